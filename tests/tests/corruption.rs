@@ -509,11 +509,13 @@ async fn a_member_in_doubt_says_so_to_those_who_probe_it() {
     let address = cluster.endpoint(flipped).trim_start_matches("http://").to_owned();
     let asked = async |path: &str| ask(&address, &format!("GET {path}")).await.expect("an answer");
     let reason = "the member is out of service until it has rebuilt itself";
-    for path in ["/health", "/health?serializable=true", "/readyz", "/readyz?verbose", "/livez"] {
+    for path in ["/health", "/health?serializable=true", "/readyz", "/readyz?verbose", "/readyz/serializable_read"] {
         let answer = asked(path).await;
         assert!(answer.status.contains("503"), "{path}: {answer:?}");
         assert!(answer.body.contains(reason), "{path}: {answer:?}");
     }
+    // It votes: whoever ended it would take the quorum from the others.
+    assert!(asked("/livez").await.status.contains("200"));
     assert!(asked("/metrics").await.body.contains("quorate_out_of_service 1"));
     cluster.restart(away);
     wait_rebuilt(&cluster, flipped).await;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quorate_checker::register::assert_linearizable;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
-use quorate_tests::client::Client;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest};
+use quorate_tests::client::{Client, bytes, prefix_end, revision};
 use quorate_tests::cluster::{Cluster, ClusterSpec, PATIENCE};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
@@ -23,13 +23,17 @@ engine_tests! {
     the_disks_of_all_fill_under_load: redb sled;
     a_disk_fills_while_much_is_under_way: redb sled;
     a_full_leader_refuses_what_others_send_it: redb;
+    data_fill_a_disk_and_make_room_when_they_are_deleted: redb;
 }
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 async fn start(nodes: usize, engines: Engines) -> Option<Cluster> {
-    let spec = ClusterSpec::new(nodes).on(engines).on_disks_of(256).quorate_flag("--wal-segment-bytes=4194304");
-    let cluster = Cluster::start(spec).await?;
+    start_on(ClusterSpec::new(nodes).on(engines).on_disks_of(512)).await
+}
+
+async fn start_on(spec: ClusterSpec) -> Option<Cluster> {
+    let cluster = Cluster::start(spec.quorate_flag("--wal-segment-bytes=4194304")).await?;
     if !cluster.is_quorate() {
         println!("etcd ends when its disk is full");
         return None;
@@ -246,4 +250,36 @@ async fn a_full_leader_refuses_what_others_send_it(engines: Engines) {
     cluster.wait_serving().await;
     assert_eq!(alarms(&client).await, [0; 0]);
     cluster.assert_replicas_equal().await;
+}
+
+/// The file of the engine does not shrink: what is deleted makes room in it, and not on the disk.
+async fn data_fill_a_disk_and_make_room_when_they_are_deleted(engines: Engines) {
+    let spec = ClusterSpec::new(1).on(engines).on_disks_of(256).quorate_flag("--wal-keep-bytes=4194304");
+    let Some(mut cluster) = start_on(spec).await else { return };
+    let client = Client::new(&cluster.endpoint(0), PATIENCE);
+    let value = "v".repeat(1_000_000);
+    let mut fitted = Vec::new();
+    for restarts in [true, false] {
+        let mut puts = 0;
+        let refusal = loop {
+            match client.put(&format!("data/{puts}"), &value).await {
+                Ok(_) => puts += 1,
+                Err(status) => break status,
+            }
+        };
+        assert_eq!(refusal.message(), NO_SPACE, "after {puts} values");
+        fitted.push(puts);
+        if restarts {
+            cluster.kill9(0);
+            cluster.restart(0);
+            cluster.wait_serving().await;
+        }
+        let range = DeleteRangeRequest { key: bytes("data/"), range_end: prefix_end("data/"), prev_kv: false };
+        let deleted = client.within(client.kv().delete_range(range)).await.expect("deletes go on");
+        let compaction = CompactionRequest { revision: revision(deleted.header).expect("one"), physical: true };
+        client.within(client.kv().compact(compaction)).await.expect("so does compaction");
+        wait_writable(&client).await;
+    }
+    println!("{fitted:?} values fitted");
+    assert!(fitted[1] * 2 > fitted[0], "{fitted:?} values fitted: little of the room was used again");
 }

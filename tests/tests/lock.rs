@@ -1,4 +1,4 @@
-//! Locks of the Lock service hold while leaders die: at most one client is inside, and all get in.
+//! Locks of the Lock service hold while leaders die and members are cut off: at most one client is inside, and all get in.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -94,4 +94,29 @@ async fn one_holds_the_lock_at_a_time_while_leaders_are_killed() {
         outcome.expect("every client gets in");
     }
     cluster.assert_replicas_equal().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_was_cut_off_takes_no_lock_away() {
+    let Some(cluster) = Cluster::start(ClusterSpec::new(3).in_namespaces()).await else { return };
+    let leader = cluster.wait_leader().await;
+    let (alone, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let client = cluster.client(other);
+    let grant = LeaseGrantRequest { ttl: 600, id: 0 };
+    let lease = client.within(client.lease().lease_grant(grant)).await.expect("a grant").id;
+    cluster.wait_serving().await;
+
+    cluster.links().split(&[alone], &[leader, other]).expect("a cut");
+    let request = LockRequest { name: bytes("l"), lease };
+    let impatient = Client::new(&cluster.endpoint(alone), Duration::from_secs(1));
+    let first = impatient.within(impatient.locks().lock(request.clone())).await;
+    assert!(first.is_err(), "a member that is cut off gave a lock: {first:?}");
+    client.within(client.locks().lock(request)).await.expect("the second try gets the lock");
+
+    cluster.links().heal().expect("mended");
+    cluster.wait_serving().await;
+    // By then the member has done what it still had to do for the first try.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let held = client.get_prefix("l/").await.expect("a read").kvs;
+    assert_eq!(held.len(), 1, "the lock was taken from whoever holds it");
 }

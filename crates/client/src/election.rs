@@ -67,7 +67,8 @@ impl Leadership {
     /// Gives leadership up.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the server refuses. While no endpoint answers it waits, until the session is lost.
+    /// [`Error::Rejected`] if the server refuses; it is then tried again in the background. While no endpoint answers it
+    /// waits, until the session is lost.
     pub async fn resign(self) -> Result<(), Error> {
         self.place.give_up().await
     }

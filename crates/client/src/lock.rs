@@ -52,7 +52,8 @@ impl LockGuard {
     /// Gives the lock up.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the server refuses. While no endpoint answers it waits, until the session is lost.
+    /// [`Error::Rejected`] if the server refuses; it is then tried again in the background. While no endpoint answers it
+    /// waits, until the session is lost.
     pub async fn unlock(self) -> Result<(), Error> {
         self.place.give_up().await
     }

@@ -22,6 +22,9 @@ use crate::{Client, Compare, Error, Is, Op, OpResponse, PutOptions, Txn, TxnResp
 /// Pause before a step that no endpoint took is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// Pause before a key is deleted that a server refused to delete.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
+
 /// How long a put whose client gave up may still be on its way: longer than servers try.
 const STRAY_PUT: Duration = Duration::from_secs(10);
 
@@ -254,16 +257,18 @@ impl Drop for Place {
             return;
         }
         if let Ok(runtime) = Handle::try_current() {
-            let withdrawal =
-                Withdrawal { session: self.session.clone(), key: self.key.clone(), known: self.revision.is_some() };
+            let (client, state) = (self.session.client.clone(), self.session.state.clone());
+            let withdrawal = Withdrawal { client, state, key: self.key.clone(), known: self.revision.is_some() };
             runtime.spawn(withdrawal.run());
         }
     }
 }
 
-/// Deletes the key of a place that was dropped. Ends when that is done, or with the session.
+/// Deletes the key of a place that was dropped. Ends when that is done, or with the session, which it does not keep alive.
 struct Withdrawal {
-    session: Arc<Shared>,
+    client: Client,
+    /// That of the session.
+    state: watch::Receiver<Option<Error>>,
     key: Vec<u8>,
     /// The key is known to have been there. If it is not, its put may be on its way still.
     known: bool,
@@ -271,24 +276,28 @@ struct Withdrawal {
 
 impl Withdrawal {
     async fn run(self) {
-        let client = &self.session.client;
+        let Self { client, mut state, key, known } = self;
         let since = Instant::now();
         let delete = async {
             loop {
-                let deleted = persist(|| client.delete(&self.key[..], None)).await.map(|answer| answer.deleted);
-                match deleted {
-                    Ok(0) if !self.known && since.elapsed() < STRAY_PUT => sleep(RETRY_PAUSE).await,
+                match persist(|| client.delete(&key[..], None)).await.map(|answer| answer.deleted) {
+                    Ok(0) if !known && since.elapsed() < STRAY_PUT => sleep(RETRY_PAUSE).await,
                     Ok(_) => return,
+                    // It may pass, as "too many requests" does, and others wait for the key to go.
                     Err(error) => {
-                        tracing::debug!(%error, "a key stays until its session ends");
-                        return;
+                        tracing::debug!(%error, "a key of a session is not deleted yet");
+                        sleep(REFUSAL_PAUSE).await;
                     }
                 }
             }
         };
+        let over = async {
+            // An error means that nobody has the session any more: its lease goes, and the key with it.
+            let _ = state.wait_for(Option::is_some).await;
+        };
         tokio::select! {
             () = delete => {}
-            _ = self.session.lost() => {}
+            () = over => {}
         }
     }
 }

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use common::Cluster;
 use quorate_client::{Client, Op, Session, Txn};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -93,6 +95,23 @@ async fn what_is_dropped_is_given_up() {
         }
     };
     timeout(PATIENCE, gone).await.expect("the leases go");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_that_passes_leaves_no_lock_behind() {
+    let Some(cluster) = Cluster::start(1).await else { return };
+    let client = cluster.client().await;
+    let session = session(&client).await;
+    let held = session.lock("l").await.unwrap();
+    // While this alarm stands, nobody may delete a key.
+    let alarm =
+        |action: AlarmAction| AlarmRequest { action: action.into(), member_id: 1, alarm: AlarmType::Corrupt.into() };
+    client.maintenance().alarm(alarm(AlarmAction::Activate)).await.unwrap();
+    held.unlock().await.unwrap_err();
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    client.maintenance().alarm(alarm(AlarmAction::Deactivate)).await.unwrap();
+    wait_keys(&client, "l/", 0).await;
+    assert!(session.is_alive());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -47,9 +47,11 @@ impl Command {
     /// a version: builds from before there were versions cannot decode it, and would stop at the log entry.
     pub fn needs_cluster_version(&self) -> bool {
         match self {
-            Self::DowngradeEnable(_) | Self::DowngradeCancel | Self::Auth(_) => true,
+            Self::DowngradeEnable(_) | Self::DowngradeCancel => true,
             // It is what says that all members know it: whoever proposes it has asked them.
             Self::ClusterVersionSet(_)
+            // No released build lacks them, and nobody could log in while a member is away that has told no version yet.
+            | Self::Auth(_)
             | Self::Txn(_)
             | Self::Compact { .. }
             | Self::LeaseGrant { .. }

@@ -39,8 +39,9 @@ pub(crate) struct DataIdentity {
     /// Random number of this directory.
     pub data_dir_id: u64,
     pub engine: EngineKind,
-    /// The members of a cluster that is being made: every one of them starts with the same. Empty when joining.
-    pub initial_members: BTreeMap<u64, Vec<String>>,
+    /// Who is in the cluster, as this member knew it last, for a time when its state cannot tell. Of a cluster that is being
+    /// made, every member starts with the same. Empty for one that joins.
+    pub members: BTreeMap<u64, Vec<String>>,
 }
 
 /// The id that etcd gives a member: SHA-1 of its sorted peer URLs, the cluster token, and for a member that is added later
@@ -114,6 +115,12 @@ pub(crate) async fn identity(config: &Config, env: &dyn Env) -> Result<(DataIden
 pub(crate) fn stored_identity(data_dir: &Path, env: &dyn Env) -> Result<Option<DataIdentity>, Error> {
     let path = data_dir.join(IDENTITY_FILE);
     read_text(env.disk().as_ref(), &path)?.map(|text| parse(&text, &path)).transpose()
+}
+
+/// Whether a data directory belongs to no member yet. It need not be empty: a first start that failed leaves files there. Of an
+/// identity that cannot be read, a start tells what is wrong with it.
+pub fn is_unclaimed(data_dir: &Path, env: &dyn Env) -> bool {
+    matches!(stored_identity(data_dir, env), Ok(None))
 }
 
 /// Makes an identity that was found now durable: from here on the directory is this member's.
@@ -217,8 +224,8 @@ async fn found(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
         }
         refuse_if_started(&info, me)?;
     }
-    let initial_members = members.into_iter().map(|(id, (_, urls))| (id, urls)).collect();
-    Ok(new_identity(config, env, cluster, me, initial_members))
+    let members = members.into_iter().map(|(id, (_, urls))| (id, urls)).collect();
+    Ok(new_identity(config, env, cluster, me, members))
 }
 
 /// The first start of a member that was added to a running cluster.
@@ -303,11 +310,11 @@ pub(crate) fn new_identity(
     env: &dyn Env,
     cluster_id: u64,
     member_id: u64,
-    initial_members: BTreeMap<u64, Vec<String>>,
+    members: BTreeMap<u64, Vec<String>>,
 ) -> DataIdentity {
     // 0 stands for "not known" in peer messages.
     let data_dir_id = env.random_u64().max(1);
-    DataIdentity { cluster_id, member_id, data_dir_id, engine: config.engine, initial_members }
+    DataIdentity { cluster_id, member_id, data_dir_id, engine: config.engine, members }
 }
 
 fn format(identity: &DataIdentity) -> String {
@@ -318,8 +325,8 @@ fn format(identity: &DataIdentity) -> String {
         identity.data_dir_id,
         identity.engine.name()
     );
-    for (id, urls) in &identity.initial_members {
-        text.push_str(&format!("initial_member {id:016x} {}\n", urls.join(" ")));
+    for (id, urls) in &identity.members {
+        text.push_str(&format!("member {id:016x} {}\n", urls.join(" ")));
     }
     let crc = crc32c::crc32c(text.as_bytes());
     text.push_str(&format!("crc32c {crc:08x}\n"));
@@ -354,19 +361,19 @@ fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {
     let number = |name: &str| {
         field(name).and_then(|v| u64::from_str_radix(v, 16).map_err(|_| bad(&format!("{name} is not a number"))))
     };
-    let mut initial_members = BTreeMap::new();
-    for line in body.lines().filter_map(|line| line.strip_prefix("initial_member ")) {
+    let mut members = BTreeMap::new();
+    for line in body.lines().filter_map(|line| line.strip_prefix("member ")) {
         let mut words = line.split(' ');
         let id =
             words.next().and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or_else(|| bad("a member has no id"))?;
-        initial_members.insert(id, words.map(str::to_owned).collect());
+        members.insert(id, words.map(str::to_owned).collect());
     }
     Ok(DataIdentity {
         cluster_id: number("cluster_id")?,
         member_id: number("member_id")?,
         data_dir_id: number("data_dir_id")?,
         engine: EngineKind::from_name(field("engine")?).ok_or_else(|| bad("the engine is unknown"))?,
-        initial_members,
+        members,
     })
 }
 
@@ -456,7 +463,7 @@ mod tests {
             member_id: 2,
             data_dir_id: 3,
             engine: EngineKind::Sled,
-            initial_members: BTreeMap::from([(2, vec!["http://a:1".into(), "http://b:2".into()])]),
+            members: BTreeMap::from([(2, vec!["http://a:1".into(), "http://b:2".into()])]),
         };
         let text = format(&identity);
         assert_eq!(parse(&text, Path::new("x")), Ok(identity));

@@ -10,6 +10,7 @@
 use crate::bootstrap::DataIdentity;
 use crate::env::Env;
 use crate::raft::{self, MemberNode};
+use crate::rebuild::Record;
 use crate::{Config, Error};
 use quorate_core::GroupId;
 use quorate_storage::Store;
@@ -34,12 +35,7 @@ pub(crate) async fn apply_flag(
     let disk = env.disk();
     let mark = config.data_dir.join(MARK);
     let fatal = |error: &std::io::Error| Error::Fatal(format!("{}: {error}", mark.display()));
-    let marked = match disk.open_read(&mark) {
-        Ok(_) => true,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
-        Err(error) => return Err(fatal(&error)),
-    };
-    match (config.force_new_cluster, marked) {
+    match (config.force_new_cluster, is_marked(config, env)?) {
         (false, false) => Ok(()),
         (false, true) => {
             disk.remove(&mark).and_then(|()| disk.sync_dir(&config.data_dir)).map_err(|error| fatal(&error))
@@ -53,8 +49,29 @@ pub(crate) async fn apply_flag(
         }
         (true, false) => {
             force(config, identity, wal, store).await?;
+            if Record::read(&config.data_dir, env)?.is_some() {
+                // There is nobody to rebuild from any more.
+                Record::remove(&config.data_dir, env)?;
+            }
             write_mark(env, &config.data_dir, &mark).map_err(|error| fatal(&error))
         }
+    }
+}
+
+/// Whether this start carries the flag out: then there are no others to count on.
+///
+/// # Errors
+/// [`Error::Fatal`] if the disk fails.
+pub(crate) fn is_due(config: &Config, env: &dyn Env) -> Result<bool, Error> {
+    Ok(config.force_new_cluster && !is_marked(config, env)?)
+}
+
+fn is_marked(config: &Config, env: &dyn Env) -> Result<bool, Error> {
+    let mark = config.data_dir.join(MARK);
+    match env.disk().open_read(&mark) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Error::Fatal(format!("{}: {error}", mark.display()))),
     }
 }
 

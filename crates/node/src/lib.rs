@@ -36,7 +36,7 @@ mod verify;
 mod versions;
 pub mod watch;
 
-pub use bootstrap::member_id;
+pub use bootstrap::{is_unclaimed, member_id};
 pub use config::*;
 pub use error::*;
 pub use health::{MemberHealth, MemberState};

@@ -12,6 +12,7 @@ use quorate_core::{Command, MemberAttributes, MemberId};
 use quorate_proto::peer_v1 as pb;
 use quorate_sabotage::sabotage;
 use quorate_storage::Store;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -156,11 +157,39 @@ async fn add(group: &Group, config: &Config, add: pb::MemberAdd) -> Result<Optio
     Ok(index.map(|index| (id, index)))
 }
 
-/// The voter that is best prepared to lead in place of `me`.
-pub(crate) fn heir(group: &Group, me: u64) -> Option<u64> {
-    let matching = group.raft.matching();
+/// The voter that is best prepared to lead in place of this member.
+pub(crate) fn heir(group: &Group, config: &Config) -> Option<u64> {
+    let me = group.state.member.get();
     let voters = raft_members(group).ok()?.into_iter().filter(|m| m.voter && m.id != me).map(|m| m.id);
-    voters.max_by_key(|id| matching.get(id).copied())
+    best_prepared(voters, me, &group.raft.matching(), active(group, config))
+}
+
+/// One that is there, and has most of the log. Among equals the next id after `me`, and after the last the first: if whoever gets
+/// the lead does not want it either, it comes round to all.
+fn best_prepared(
+    voters: impl Iterator<Item = u64>,
+    me: u64,
+    matching: &BTreeMap<u64, u64>,
+    is_active: impl Fn(u64) -> bool,
+) -> Option<u64> {
+    voters.max_by_key(|id| (is_active(*id), matching.get(id).copied(), Reverse(id.wrapping_sub(me))))
+}
+
+/// Hands leadership to a member that has a vote, or gets it in time; whether it has it then. Raft would hand over to anybody, and
+/// write nothing until another leads: with one that has no vote, for ever.
+pub(crate) async fn move_leader(group: &Group, target: u64, timeout: Duration) -> bool {
+    let moved = async {
+        loop {
+            // No change may take the vote away meanwhile.
+            let turn = group.changing.lock().await;
+            if find(group, target).is_ok_and(|member| member.voter) {
+                return group.hand_over(target, timeout).await;
+            }
+            drop(turn);
+            tokio::time::sleep(BUSY_PAUSE).await;
+        }
+    };
+    tokio::time::timeout(timeout, moved).await.unwrap_or(false)
 }
 
 async fn remove(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, Error> {
@@ -177,7 +206,7 @@ async fn remove(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, 
     }
     if id == me {
         // A leader cannot see its own removal through: another one does it.
-        if let Some(heir) = heir(group, me) {
+        if let Some(heir) = heir(group, config) {
             group.hand_over(heir, HAND_OVER_TIMEOUT).await;
         }
         return Err(Error::NotLeader);
@@ -223,7 +252,7 @@ async fn promote(group: &Group, config: &Config, id: u64) -> Result<Option<u64>,
     if !caught_up(group, id) {
         return Err(Error::LearnerNotReady);
     }
-    if config.strict_reconfig_check && !may_add_voter(&members(group)?) {
+    if config.strict_reconfig_check && !may_promote(&members(group)?) {
         return Err(Error::NotEnoughStartedMembers);
     }
     proposed(group.raft.add_voters(BTreeSet::from([id])).await)
@@ -259,6 +288,12 @@ fn may_add_voter(members: &[Member]) -> bool {
     let (voters, started) = count(members, None);
     // A cluster of one may grow: there is no other way to two.
     (voters == 1 && started == 1) || started > voters.div_ceil(2)
+}
+
+/// Likewise, with one more that has: a learner that has caught up.
+fn may_promote(members: &[Member]) -> bool {
+    let (voters, started) = count(members, None);
+    started >= voters.div_ceil(2)
 }
 
 /// Likewise, with one voter less.
@@ -360,10 +395,14 @@ async fn promote_ready(group: &Arc<Group>) -> Result<(), Error> {
 }
 
 /// Forgets members that are not in the membership any more and are not forgotten yet: their removal was interrupted between
-/// the two, or `--force-new-cluster` dropped them.
+/// the two, or `--force-new-cluster` dropped them. Clears the alarms of those that are gone: nobody else would, and writes would
+/// stay refused.
 async fn forget_gone(group: &Arc<Group>) -> Result<(), Error> {
+    let store = &group.state.store;
+    // Before the membership: who is added in between is there, not gone.
+    let known = store.members();
     let there: BTreeSet<u64> = raft_members(group)?.into_iter().map(|member| member.id).collect();
-    for (member, _) in group.state.store.members() {
+    for (member, _) in known {
         if !there.contains(&member.get()) && !sabotage!(RemovedNotForgotten) {
             tracing::info!(
                 member = format!("{:x}", member.get()),
@@ -372,6 +411,10 @@ async fn forget_gone(group: &Arc<Group>) -> Result<(), Error> {
             group.write(Command::MemberForget { member }).await?;
         }
     }
+    for alarm in store.alarms().into_iter().filter(|alarm| store.is_forgotten(alarm.member)) {
+        tracing::info!(?alarm, "the member is gone for good: clearing its alarm");
+        group.write(Command::AlarmDeactivate(alarm)).await?;
+    }
     Ok(())
 }
 
@@ -379,6 +422,8 @@ async fn forget_gone(group: &Arc<Group>) -> Result<(), Error> {
 mod tests {
     use super::*;
     use crate::Node;
+    use quorate_core::{Alarm, AlarmKind};
+    use std::net::TcpListener;
 
     async fn start_alone(dir: &tempfile::TempDir) -> Node {
         let config = Config { data_dir: dir.path().to_owned(), listen_peer_urls: Vec::new(), ..Config::default() };
@@ -394,15 +439,66 @@ mod tests {
         let added = node.member_add(vec!["http://127.0.0.1:1".into()], true).await.unwrap().body.0.id;
         let group = node.group();
         let member = find(group, added.get()).unwrap();
+        let store = &group.state.store;
+        let alarm = |member| Alarm { member, kind: AlarmKind::NoSpace };
+        for member in [added, node.member_id()] {
+            group.write(Command::AlarmActivate(alarm(member))).await.unwrap();
+        }
         // What a leader does that ends before it has the member forgotten.
         take_out(group, &member).await.unwrap();
         let forgotten = async {
-            while !group.state.store.is_forgotten(added) {
+            while !store.is_forgotten(added) || store.alarms().contains(&alarm(added)) {
                 tokio::time::sleep(PROMOTE_INTERVAL).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(10), forgotten).await.expect("whoever leads has it forgotten");
+        assert_eq!(store.alarms(), [alarm(node.member_id())], "the others' stand");
         node.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_does_not_hand_over_to_a_member_that_has_no_vote_yet() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start_alone(&dir).await;
+        let added = node.member_add(vec!["http://127.0.0.1:1".into()], false).await.unwrap().body.0;
+        assert!(!added.is_learner);
+        assert!(!move_leader(node.group(), added.id.get(), BUSY_PAUSE * 3).await);
+        node.group().write(Command::LeaseCheckpoint { remaining: Vec::new() }).await.expect("it leads as before");
+        node.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_change_through_a_follower_may_take_longer_than_an_election() {
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let urls = ports.map(|port| format!("http://{}", port.local_addr().unwrap()));
+        let mut nodes = Vec::new();
+        for (dir, url) in dirs.iter().zip(&urls) {
+            let config = Config {
+                name: url.clone(),
+                data_dir: dir.path().to_owned(),
+                listen_peer_urls: vec![url.clone()],
+                initial_advertise_peer_urls: vec![url.clone()],
+                initial_cluster: urls.iter().map(|url| (url.clone(), url.clone())).collect(),
+                ..Config::default()
+            };
+            nodes.push(Node::start(config).await.unwrap());
+        }
+        for node in &nodes {
+            node.wait_ready().await.unwrap();
+        }
+        nodes.sort_by_key(Node::leads);
+        // Another change has its turn.
+        let turn = nodes[1].group().changing.lock().await;
+        let later = async {
+            tokio::time::sleep(Config::default().election_timeout * 5 / 2).await;
+            drop(turn);
+        };
+        let (added, ()) = tokio::join!(nodes[0].member_add(vec!["http://127.0.0.1:1".into()], true), later);
+        added.expect("it is waited for");
+        for node in &nodes {
+            node.shutdown().await;
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -446,10 +542,23 @@ mod tests {
             assert_eq!(etcd, expected, "the table itself, {started} {unstarted}");
             assert_eq!(may_add_voter(&members(started, unstarted)), expected, "{started} started, {unstarted} not");
         }
+        assert!(may_promote(&members(2, 1)), "with the learner three of four have started");
+        assert!(!may_promote(&members(1, 2)));
         assert!(!may_remove_voter(&members(1, 0), 1), "the last one");
         assert!(may_remove_voter(&members(3, 0), 1));
         assert!(!may_remove_voter(&members(2, 1), 1), "the other has not started");
         assert!(may_remove_voter(&members(2, 1), 3));
+    }
+
+    #[test]
+    fn the_lead_comes_round_to_all_who_are_equally_prepared() {
+        let heir = |me: u64, matching: [u64; 3], away: u64| {
+            let matching = (1..).zip(matching).collect();
+            best_prepared((1..=3).filter(|id| *id != me), me, &matching, |id| id != away)
+        };
+        assert_eq!([1, 2, 3].map(|me| heir(me, [7; 3], 0)), [Some(2), Some(3), Some(1)]);
+        assert_eq!(heir(1, [7, 6, 7], 0), Some(3), "it has more of the log");
+        assert_eq!(heir(1, [7; 3], 2), Some(3), "the other is away");
     }
 
     #[test]

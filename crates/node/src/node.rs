@@ -15,13 +15,12 @@ use pb::request::Kind as Ask;
 use pb::response::Kind as PeerAnswer;
 
 use quorate_core::{
-    Alarm, Caller, ClusterId, ClusterVersions, Command, GroupId, KeyRange, LEASE_TTL_SECONDS_MAX, LeaseId, LogIndex,
-    MemberId, Op, OpReply, RangeCursor, RangeReply, RangeRequest, Rejection, Reply, Revision, Term, Txn, TxnReply,
-    View,
+    Alarm, Caller, ClusterId, ClusterVersions, Command, KeyRange, LEASE_TTL_SECONDS_MAX, LeaseId, LogIndex, MemberId,
+    Op, OpReply, RangeCursor, RangeReply, RangeRequest, Rejection, Reply, Revision, Term, Txn, TxnReply, View,
 };
 use quorate_proto::peer_v1 as pb;
 use quorate_sabotage::sabotage;
-use quorate_storage::{HashKv, ReadView};
+use quorate_storage::{HashKv, ReadView, Store};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::RuntimeMetrics;
@@ -310,7 +309,7 @@ impl Node {
         view.auth().check_read(&self.caller, &request.range)?;
         let header = self.header_at(view.revision());
         let cursor = RangeCursor::new(&view, &request)?;
-        Ok(RangeReader { header, view, cursor })
+        Ok(RangeReader { header, store: self.running.group.state.store.clone(), cursor })
     }
 
     fn check_running(&self) -> Result<(), Error> {
@@ -611,17 +610,7 @@ impl Node {
             let now = role.borrow_and_update().clone();
             let result = match now.leader {
                 Some(_) if now.is_leader => membership::change(group, &self.running.config, change.clone()).await,
-                Some(leader) => {
-                    let ask = Ask::MemberChange(pb::MemberChange { change: Some(change.clone()) });
-                    match group.peers().call(leader, GroupId::DEFAULT, ask, group.options.write_timeout).await {
-                        Ok(PeerAnswer::MemberChange(reply)) => Ok((reply.added, reply.index)),
-                        Err(PeerError::Failed(f)) => Err(error_code::from_code(f.code).unwrap_or(Error::LeaderChanged)),
-                        Err(PeerError::NotConnected(_) | PeerError::Refused(_) | PeerError::Overloaded) => {
-                            Err(Error::NotLeader)
-                        }
-                        Ok(_) | Err(PeerError::Lost | PeerError::Timeout) => Err(Error::TimeoutConnectionLost),
-                    }
-                }
+                Some(leader) => self.ask_leader_for_change(leader, change.clone()).await,
                 None => Err(Error::NotLeader),
             };
             match result {
@@ -630,6 +619,22 @@ impl Node {
                 }
                 result => return result,
             }
+        }
+    }
+
+    /// On a connection of its own, for a change may take long: on the one for all else, a member that says nothing for so long
+    /// counts as gone.
+    async fn ask_leader_for_change(&self, leader: u64, change: Change) -> Result<(u64, u64), Error> {
+        let group = &self.running.group;
+        let urls = membership::members(group)?.into_iter().find(|m| m.id.get() == leader).map(|m| m.peer_urls);
+        let ask = Ask::MemberChange(pb::MemberChange { change: Some(change) });
+        let (connect_timeout, timeout) = (group.options.raft.election, group.options.write_timeout);
+        let answer = group.peers().ask_once(leader, &urls.unwrap_or_default(), ask, connect_timeout, timeout).await;
+        match answer {
+            Ok(PeerAnswer::MemberChange(reply)) => Ok((reply.added, reply.index)),
+            Err(PeerError::Failed(f)) => Err(error_code::from_code(f.code).unwrap_or(Error::LeaderChanged)),
+            Err(PeerError::NotConnected(_) | PeerError::Refused(_) | PeerError::Overloaded) => Err(Error::NotLeader),
+            Ok(_) | Err(PeerError::Lost | PeerError::Timeout) => Err(Error::TimeoutConnectionLost),
         }
     }
 
@@ -650,7 +655,8 @@ impl Node {
         if !members.iter().any(|m| m.id == target && !m.is_learner) {
             return Err(Error::BadLeaderTransferee);
         }
-        if group.hand_over(target.get(), TRANSFER_TIMEOUT).await { Ok(()) } else { Err(Error::LeaderTransferTimeout) }
+        let moved = membership::move_leader(group, target.get(), TRANSFER_TIMEOUT).await;
+        if moved { Ok(()) } else { Err(Error::LeaderTransferTimeout) }
     }
 
     /// State of this member; never waits for others.
@@ -857,10 +863,11 @@ async fn read_range<'a>(
     }
 }
 
-/// A range that is read in chunks, all from one revision. Holds that revision readable while it lives.
+/// A range that is read in chunks, all from one revision. Holds nothing between them: whoever reads slowly, or not at all, must
+/// not hold compaction up.
 pub struct RangeReader {
     header: Header,
-    view: ReadView,
+    store: Arc<Store>,
     cursor: RangeCursor,
 }
 
@@ -873,8 +880,8 @@ impl RangeReader {
     /// The next chunk, of at most `keys_max` keys and about `bytes_max` bytes. The last one carries the totals.
     ///
     /// # Errors
-    /// [`Error::Fatal`] if the disk fails.
+    /// [`Rejection::Compacted`] if the revision was compacted meanwhile; [`Error::Fatal`] if the disk fails.
     pub fn next_chunk(&mut self, keys_max: usize, bytes_max: usize) -> Result<quorate_core::RangeChunk, Error> {
-        Ok(self.cursor.next_chunk(&self.view, keys_max, bytes_max).map_err(storage_error)??)
+        Ok(self.cursor.next_chunk(&self.store.view(), keys_max, bytes_max).map_err(storage_error)??)
     }
 }

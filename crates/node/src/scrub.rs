@@ -83,9 +83,9 @@ impl Scrub {
             Place::BehindSegment(before) => match self.wal.sealed_after(before) {
                 Ok(Some(segment)) => (Place::InSegment(segment), 0),
                 Ok(None) => (Place::InEngine(Scrubber::default()), 0),
-                Err(error) => {
+                Err((damaged, error)) => {
                     log_fault(group, &error);
-                    (Place::BehindSegment(before + 1), 0)
+                    (Place::BehindSegment(damaged), 0)
                 }
             },
             Place::InSegment(mut segment) => match segment.step(STEP_BYTES) {

@@ -209,11 +209,13 @@ impl Service {
         Ok(Incoming { begin, meta, installer, records: 0, _counted: SnapshotUnderWay::begin(&group.state) })
     }
 
-    async fn end_snapshot(group: &Group, incoming: Incoming, end: pb::SnapshotEnd) -> Result<pb::Vote, Error> {
+    async fn end_snapshot(group: &Group, mut incoming: Incoming, end: pb::SnapshotEnd) -> Result<pb::Vote, Error> {
         if incoming.records != end.records {
             let text = format!("the snapshot has {} records, {} were sent", incoming.records, end.records);
             return Err(Error::Fatal(text));
         }
+        // Here a full disk fails the transfer alone. Once Raft has the snapshot, everything would wait for room.
+        incoming.installer.prepare(&incoming.meta).map_err(storage_error)?;
         let vote = group.raft.install_snapshot(incoming.begin, incoming.meta, incoming.installer).await;
         vote.map_err(|e| Error::Fatal(e.to_string()))
     }

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use quorate_core::{Command, GroupId, MemberAttributes, MemberId};
 use quorate_proto::peer_v1 as pb;
 use quorate_storage::{EngineConfig, EngineError, StorageError, Store, StoreConfig};
-use quorate_wal::{FatalHook, Wal, WalError, WalOptions};
+use quorate_wal::{FatalHook, LogState, Wal, WalError, WalOptions};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -149,9 +149,10 @@ async fn open(config: &Config, env: &Arc<dyn Env>, log: &mut Option<Log>) -> Res
     } else {
         bootstrap::refuse_lost_log(env.as_ref(), &wal_dir)?;
     }
-    let (wal, ended) = open_wal(config, wal_dir, &identity, env).await?;
+    let (wal, ended) = open_wal(config, wal_dir.clone(), &identity, env).await?;
     *log = Some((wal.clone(), ended.clone()));
     if fresh {
+        refuse_old_log(&wal, &wal_dir)?;
         bootstrap::keep(config, env.as_ref(), &identity)?;
     }
     let rebuilds = rebuild_if_due(config, env, &identity, &wal).await?;
@@ -197,8 +198,8 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
     let mut tasks = listen(&config, env.as_ref(), &service).await?;
     // Not only at the first start: a member that ended between keeping its identity and this point would never begin. Where there
     // is a log or a vote, it changes nothing.
-    if !identity.initial_members.is_empty() {
-        let members = identity.initial_members.iter();
+    if !identity.members.is_empty() {
+        let members = identity.members.iter();
         let nodes = members.map(|(id, urls)| (*id, MemberNode { peer_urls: urls.clone(), promote: false })).collect();
         group.raft.initialize(nodes).await.map_err(Error::Fatal)?;
     }
@@ -215,7 +216,14 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
     tasks.push(tokio::spawn(membership::run_promoter(Arc::downgrade(&group))));
     tasks.push(tokio::spawn(publish(Arc::downgrade(&group), config.clone(), identity.clone())));
     tasks.push(tokio::spawn(Inquiry::new(&group, peers.clone(), config.clone()).run()));
-    tasks.push(tokio::spawn(watch_membership(Arc::downgrade(&group), peers, identity.member_id, stopped.clone())));
+    let watcher = MembershipWatcher {
+        peers,
+        identity: identity.clone(),
+        config: config.clone(),
+        env: env.clone(),
+        stopped: stopped.clone(),
+    };
+    tasks.push(tokio::spawn(watcher.run(Arc::downgrade(&group))));
     tasks.push(tokio::spawn(watch_failure(Arc::downgrade(&group), config.clone(), env.clone(), stopped.clone())));
     Ok(Arc::new(Running {
         config,
@@ -273,7 +281,7 @@ impl Running {
         if !self.group.role().is_leader {
             return;
         }
-        let Some(heir) = membership::heir(&self.group, self.identity.member_id) else { return };
+        let Some(heir) = membership::heir(&self.group, &self.config) else { return };
         if !self.group.hand_over(heir, TRANSFER_TIMEOUT).await {
             tracing::warn!("leadership was not taken over in time; the others will elect a leader");
         }
@@ -542,6 +550,19 @@ async fn watch_failure(
     );
 }
 
+/// A new member must not take over the log of another, nor that of its own earlier life: it would vote and apply by it.
+fn refuse_old_log(wal: &Wal, wal_dir: &Path) -> Result<(), Error> {
+    // A first start that did not come to its end has written nothing into the log.
+    if wal.group(GroupId::DEFAULT.get()).state() == LogState::default() {
+        return Ok(());
+    }
+    Err(Error::Fatal(format!(
+        "{}: the write-ahead log is that of a member that has run before, and the data directory is new: for a new member empty \
+         this directory, too (--wal-dir); for the old one bring its data directory back",
+        wal_dir.display()
+    )))
+}
+
 /// A follower applies what the leader says is committed, also while its own log waits for the disk. If it ends then, and the engine
 /// was flushed, the state is ahead of the log, which may hold other entries at its place, of a leader that was deposed.
 async fn fit_log(wal: &Wal, store: &Store) -> Result<(), Error> {
@@ -556,6 +577,10 @@ async fn fit_log(wal: &Wal, store: &Store) -> Result<(), Error> {
 /// Rebuilds the member if that is due; returns how often in a row it has done so.
 async fn rebuild_if_due(config: &Config, env: &Arc<dyn Env>, identity: &DataIdentity, wal: &Wal) -> Result<u32, Error> {
     let Some(record) = Record::read(&config.data_dir, env.as_ref())? else { return Ok(0) };
+    if disaster::is_due(config, env.as_ref())? {
+        // It goes on alone, and has nobody to rebuild itself from: what is here has to do.
+        return Ok(0);
+    }
     let attempts = record.attempts;
     if record.due.is_some() {
         config.start_progress.enter(StartStage::Rebuilding);
@@ -573,6 +598,10 @@ async fn check_data(
     hashing: &Hashing,
     peers: &Peers,
 ) -> Result<(), Error> {
+    if config.force_new_cluster {
+        // The others that the state knows are gone for good, perhaps.
+        return Ok(());
+    }
     let checked = corruption::check_at_start(config, member, hashing, peers).await;
     let store = hashing.store();
     let (refusal, why) = match (checked, store.damage()) {
@@ -608,40 +637,72 @@ async fn open_or_rebuild(config: &Config, env: &dyn Env, identity: &DataIdentity
         Ok(store) => return Ok(store),
         Err(error) => error,
     };
-    let alone = identity.initial_members.len() == 1 && config.initial_cluster.len() <= 1;
+    let others = others(config, identity);
+    let alone = others.is_empty() || disaster::is_due(config, env)?;
     if !error.is_corruption() || !rebuild::is_on(config) || alone {
         return Err(Error::Fatal(error.to_string()));
     }
-    let others = identity.initial_members.iter().filter(|(id, _)| **id != identity.member_id);
-    rebuild::make_due(config, env, &error.to_string(), others.flat_map(|(_, urls)| urls.clone()).collect())?;
+    rebuild::make_due(config, env, &error.to_string(), others)?;
     Err(Error::Rebuild(error.to_string()))
 }
 
+/// Peer URLs of the other members, for one that cannot ask its state: as it knew them last, or before that as its options say.
+fn others(config: &Config, identity: &DataIdentity) -> Vec<String> {
+    let known = identity.members.iter().filter(|(id, _)| **id != identity.member_id).flat_map(|(_, urls)| urls);
+    let named = config.initial_cluster.iter().filter(|(name, _)| identity.members.is_empty() && *name != config.name);
+    known.chain(named.map(|(_, url)| url)).cloned().collect()
+}
+
 /// Keeps the peer URLs current, and notices when this member is no longer in the membership.
-async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: u64, stopped: watch::Sender<Option<Error>>) {
-    let Some(mut news) = group.upgrade().map(|g| g.state.watch_membership()) else { return };
-    // A member that joins replays memberships of a time before it was in: only one that was in can be removed.
-    let mut was_in = false;
-    let mut known = std::collections::BTreeSet::new();
-    loop {
-        let Some(strong) = group.upgrade() else { return };
-        let members = membership::members(&strong).unwrap_or_default();
-        drop(strong);
-        let is_in = members.iter().any(|m| m.id.get() == me);
-        if was_in && !is_in {
-            stop(&stopped, Error::Removed(service::removed_text(me)));
+struct MembershipWatcher {
+    peers: Arc<Peers>,
+    identity: DataIdentity,
+    config: Arc<Config>,
+    env: Arc<dyn Env>,
+    stopped: watch::Sender<Option<Error>>,
+}
+
+impl MembershipWatcher {
+    /// Ends with the group.
+    async fn run(mut self, group: Weak<Group>) {
+        let Some(mut news) = group.upgrade().map(|g| g.state.watch_membership()) else { return };
+        let me = self.identity.member_id;
+        // A member that joins replays memberships of a time before it was in: only one that was in can be removed.
+        let mut was_in = false;
+        let mut known: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        loop {
+            let Some(strong) = group.upgrade() else { return };
+            let members = membership::members(&strong).unwrap_or_default();
+            drop(strong);
+            let now: BTreeMap<u64, Vec<String>> = members.into_iter().map(|m| (m.id.get(), m.peer_urls)).collect();
+            let is_in = now.contains_key(&me);
+            if was_in && !is_in {
+                stop(&self.stopped, Error::Removed(service::removed_text(me)));
+            }
+            was_in |= is_in;
+            for gone in known.keys().filter(|id| !now.contains_key(*id)) {
+                self.peers.remove(*gone);
+            }
+            for (id, urls) in now.iter().filter(|(id, _)| **id != me) {
+                self.peers.set_urls(*id, urls.clone());
+            }
+            if is_in && now != self.identity.members {
+                self.keep(now.clone());
+            }
+            known = now;
+            if news.changed().await.is_err() {
+                return;
+            }
         }
-        was_in |= is_in;
-        let now: std::collections::BTreeSet<u64> = members.iter().map(|m| m.id.get()).filter(|id| *id != me).collect();
-        for gone in known.difference(&now) {
-            peers.remove(*gone);
-        }
-        for member in members.into_iter().filter(|m| m.id.get() != me) {
-            peers.set_urls(member.id.get(), member.peer_urls);
-        }
-        known = now;
-        if news.changed().await.is_err() {
-            return;
+    }
+
+    /// Writes down who is in the cluster, for a start that finds the state damaged.
+    fn keep(&mut self, members: BTreeMap<u64, Vec<String>>) {
+        let identity = DataIdentity { members, ..self.identity.clone() };
+        match bootstrap::keep(&self.config, self.env.as_ref(), &identity) {
+            Ok(()) => self.identity = identity,
+            // The next change, or the next start, tries again.
+            Err(error) => tracing::warn!(%error, "cannot write down who is in the cluster"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Nodes in this process, on real disks and sockets.
 
-use quorate_core::{DeleteRange, KeyRange, LeaseId, Put, RangeRequest, Rejection, Revision};
+use quorate_core::{AuthCommand, DeleteRange, KeyRange, LeaseId, Put, RangeRequest, Rejection, Revision};
 use quorate_node::env::{BoxFuture, ByteStream, Env, Listener, OsEnv};
 use quorate_node::{Config, EngineKind, Error, InitialClusterState, Node, WatchCreate, WatchMessage};
 use quorate_wal::{Completion, Disk, LogEntry, OsDisk, Wal, WalError, WalOptions};
@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 
 fn free_port() -> u16 {
@@ -116,6 +117,27 @@ async fn long_ranges_that_wait_for_each_other_are_whole_and_of_one_revision() {
         let last = answer.body.kvs.iter().map(|kv| kv.mod_revision).max().unwrap();
         assert_eq!(last, answer.header.revision, "each write is of one of these keys");
     }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_that_nobody_reads_on_holds_no_compaction_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&configs(dir.path(), &[EngineKind::Redb])).await.remove(0);
+    for number in 0..4 {
+        node.put(put(&format!("k{number}"), "v")).await.unwrap();
+    }
+    let everything = RangeRequest::new(KeyRange::From { start: "k".into() });
+    let mut reader = node.range_chunks(everything).await.unwrap();
+    let compact = async |revision: Revision| {
+        let compacted = tokio::time::timeout(Duration::from_secs(20), node.compact(revision, true)).await;
+        compacted.expect("there is nothing to wait for").unwrap();
+    };
+    assert_eq!(reader.next_chunk(1, 1 << 20).unwrap().kvs.len(), 1);
+    compact(reader.header().revision).await;
+    assert_eq!(reader.next_chunk(1, 1 << 20).unwrap().kvs.len(), 1, "its own revision is still there");
+    compact(node.put(put("k3", "w")).await.unwrap().header.revision).await;
+    assert_eq!(reader.next_chunk(1, 1 << 20).unwrap_err(), Error::Rejected(Rejection::Compacted));
     node.shutdown().await;
 }
 
@@ -252,6 +274,16 @@ async fn leases_expire_in_time_and_take_their_keys_along() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn users_can_be_managed_while_a_member_has_not_started_yet() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = start(&configs(dir.path(), &[EngineKind::Redb; 3])[..2]).await;
+    nodes[0].auth_change(AuthCommand::UserAdd { user: "root".into(), password: None }).await.unwrap();
+    for node in &nodes {
+        node.shutdown().await;
+    }
+}
+
 /// The program that has the nodes inside may have tasks that let no other run.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tasks_of_the_caller_that_never_wait_cost_no_leader() {
@@ -274,12 +306,55 @@ async fn tasks_of_the_caller_that_never_wait_cost_no_leader() {
     }
 }
 
-/// The outside as it is, but that some URLs cannot be dialled while they are cut off.
+/// A long and narrow line between two members.
+#[derive(Clone, Copy)]
+struct Line {
+    delay: Duration,
+    bytes_per_ms: u64,
+}
+
+impl Line {
+    /// The near end of a line that has `stream` at its far end.
+    fn before(self, stream: Box<dyn ByteStream>) -> Box<dyn ByteStream> {
+        let (near, inner) = tokio::io::duplex(64 << 10);
+        let ((from_near, to_near), (from_far, to_far)) = (tokio::io::split(inner), tokio::io::split(stream));
+        tokio::spawn(self.carry(from_near, to_far));
+        tokio::spawn(self.carry(from_far, to_near));
+        Box::new(near)
+    }
+
+    async fn carry(self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+        let (sender, mut pieces) = tokio::sync::mpsc::channel(4);
+        let leave = async move {
+            let mut piece = vec![0; 16 << 10];
+            while let Ok(size @ 1..) = from.read(&mut piece).await {
+                let arrival = tokio::time::Instant::now() + self.delay;
+                if sender.send((arrival, piece[..size].to_vec())).await.is_err() {
+                    return;
+                }
+            }
+        };
+        let arrive = async move {
+            while let Some((arrival, piece)) = pieces.recv().await {
+                tokio::time::sleep_until(arrival).await;
+                tokio::time::sleep(Duration::from_millis(piece.len() as u64 / self.bytes_per_ms)).await;
+                if to.write_all(&piece).await.is_err() {
+                    return;
+                }
+            }
+            let _ = to.shutdown().await;
+        };
+        tokio::join!(leave, arrive);
+    }
+}
+
+/// The outside as it is, but that some URLs cannot be dialled while they are cut off, or that members are far from each other.
 struct Cut {
     outside: OsEnv,
     urls: Mutex<Vec<String>>,
     /// So many times they can be dialled nevertheless.
     first: AtomicUsize,
+    line: Option<Line>,
 }
 
 impl Cut {
@@ -288,7 +363,13 @@ impl Cut {
     }
 
     fn off_after(first: usize, urls: &[String]) -> Arc<Self> {
-        Arc::new(Self { outside: OsEnv::new(), urls: Mutex::new(urls.to_vec()), first: AtomicUsize::new(first) })
+        let (urls, first) = (Mutex::new(urls.to_vec()), AtomicUsize::new(first));
+        Arc::new(Self { outside: OsEnv::new(), urls, first, line: None })
+    }
+
+    fn far(line: Line) -> Arc<Self> {
+        let (urls, first) = Default::default();
+        Arc::new(Self { outside: OsEnv::new(), urls, first, line: Some(line) })
     }
 
     fn refuses(&self, url: &String) -> bool {
@@ -322,7 +403,14 @@ impl Env for Cut {
         if self.refuses(&url) {
             return Box::pin(async { Err(io::ErrorKind::HostUnreachable.into()) });
         }
-        self.outside.connect(url)
+        let (stream, line) = (self.outside.connect(url), self.line);
+        Box::pin(async move {
+            let stream = stream.await?;
+            Ok(match line {
+                Some(line) => line.before(stream),
+                None => stream,
+            })
+        })
     }
 
     fn listen(&self, url: String) -> BoxFuture<io::Result<Box<dyn Listener>>> {
@@ -339,6 +427,30 @@ impl Env for Cut {
 
     fn fatal(&self, reason: &str) {
         self.outside.fatal(reason);
+    }
+}
+
+/// A heartbeat is answered after the next one is due, and a large value is longer on its way than an election takes.
+#[tokio::test(flavor = "multi_thread")]
+async fn members_far_from_each_other_keep_their_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let far = Cut::far(Line { delay: Duration::from_millis(60), bytes_per_ms: 800 });
+    let mut nodes = Vec::new();
+    for config in configs(dir.path(), &[EngineKind::Redb; 3]) {
+        nodes.push(Node::start_in(config, far.clone()).await.unwrap());
+    }
+    for node in &nodes {
+        tokio::time::timeout(Duration::from_secs(20), node.wait_ready()).await.expect("ready in time").unwrap();
+    }
+    let before = nodes[0].status();
+    tokio::time::sleep(Config::default().election_timeout * 3).await;
+    nodes[0].put(put("large", &"v".repeat(1_300_000))).await.unwrap();
+    for node in &nodes {
+        let now = node.status();
+        assert_eq!((now.leader, now.term), (before.leader, before.term));
+    }
+    for node in &nodes {
+        node.shutdown().await;
     }
 }
 
@@ -396,6 +508,30 @@ async fn a_member_that_joins_believes_no_member_that_lags() {
     for node in &nodes {
         node.shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_that_nobody_could_renew_for_want_of_a_quorum_gets_its_time_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let configs = configs(dir.path(), &[EngineKind::Redb; 2]);
+    let mut nodes = start(&configs).await;
+    let away = nodes.iter().position(|node| !node.leads()).unwrap();
+    let (id, ttl) = nodes[away].lease_grant(LeaseId::NONE, 3).await.unwrap().body;
+    nodes.remove(away).shutdown().await;
+    let leader = nodes.remove(0);
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    // It cannot ask for votes: the leader stays the same.
+    let back = Node::start_in(configs[away].clone(), Cut::off(&leader.config().listen_peer_urls)).await.unwrap();
+    let renewed = async {
+        loop {
+            if let Ok(answer) = leader.lease_keep_alive(id).await {
+                return answer.body;
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(Duration::from_secs(20), renewed).await.expect("there is a quorum again"), ttl);
+    back.shutdown().await;
+    leader.shutdown().await;
 }
 
 /// A cluster of one, and what the second member is to be started with.
@@ -538,6 +674,46 @@ async fn a_member_that_lost_its_engine_says_what_to_do() {
     ] {
         assert!(text.contains(words), "{words}: {text}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_member_does_not_take_over_an_old_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut configs = configs(dir.path(), &[EngineKind::Redb]);
+    let log = dir.path().join("log");
+    configs[0].wal_dir = Some(log.clone());
+    start(&configs).await.remove(0).shutdown().await;
+    std::fs::remove_dir_all(&configs[0].data_dir).unwrap();
+    for _ in 0..2 {
+        let Err(Error::Fatal(text)) = Node::start(configs[0].clone()).await else { panic!("it starts") };
+        assert!(text.contains(log.to_str().unwrap()) && text.contains("empty this directory, too"), "{text}");
+    }
+    std::fs::remove_dir_all(&log).unwrap();
+    start(&configs).await.remove(0).shutdown().await;
+}
+
+/// Whatever its options still say of others.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_left_alone_waits_for_nobody_when_its_engine_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let configs = configs(dir.path(), &[EngineKind::Redb; 2]);
+    let nodes = start(&configs).await;
+    futures::future::join_all(nodes.iter().map(|node| node.shutdown())).await;
+    drop(nodes);
+    let node = start(&[Config { force_new_cluster: true, ..configs[0].clone() }]).await.remove(0);
+    let identity = || std::fs::read_to_string(configs[0].data_dir.join("IDENTITY")).unwrap();
+    while identity().contains(&configs[1].listen_peer_urls[0]) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    node.shutdown().await;
+    drop(node);
+    let engine = configs[0].data_dir.join("engine.redb");
+    let mut content = std::fs::read(&engine).unwrap();
+    let half = content.len() / 2;
+    content[4096..half].fill(0xff);
+    std::fs::write(&engine, content).unwrap();
+    let started = tokio::time::timeout(Duration::from_secs(20), Node::start(configs[0].clone())).await;
+    assert!(matches!(started.expect("it does not wait"), Err(Error::Fatal(_))));
 }
 
 /// Two changes that exclude each other are asked for at once, and only one of them is made.

@@ -204,7 +204,7 @@ async fn perf(PerfArgs { prefix, common }: PerfArgs, context: &Context) -> Resul
 async fn datascale(DatascaleArgs { prefix, common }: DatascaleArgs, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     refuse_keys(&client, &prefix).await?;
-    let endpoint = context.options.endpoints.first().cloned().unwrap_or_default();
+    let endpoint = context.endpoints().await?.into_iter().next().unwrap_or_default();
     let work = common.load.datascale();
     let before = resident_bytes(&endpoint)?;
     line(format_args!(
@@ -304,6 +304,8 @@ async fn clean(client: &Client, prefix: &str, common: &CommonArgs, context: &Con
     if found.kvs.is_empty() {
         return Ok(());
     }
+    // What follows may take long, and the figures are told after it.
+    let client = context.patient(client).await.map_err(failed)?;
     let mut range_end = prefix.as_bytes().to_vec();
     // A prefix is text: its last byte can always be raised.
     if let Some(last) = range_end.last_mut() {
@@ -318,8 +320,8 @@ async fn clean(client: &Client, prefix: &str, common: &CommonArgs, context: &Con
         line(format_args!("Compacted with revision {revision}"))?;
     }
     if common.auto_defrag {
-        for endpoint in &context.options.endpoints {
-            let pinned = client.at(endpoint).map_err(|error| Failure::arguments(error.to_string()))?;
+        for endpoint in context.endpoints().await? {
+            let pinned = client.at(&endpoint).map_err(|error| Failure::arguments(error.to_string()))?;
             pinned.maintenance().defragment(DefragmentRequest {}).await.map_err(failed)?;
             line(format_args!("Defragmented {endpoint:?}"))?;
         }

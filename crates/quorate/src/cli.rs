@@ -262,7 +262,7 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
         .and_then(|matches| Cli::from_arg_matches(&matches).map(|cli| (cli, chosen(&matches, "command_timeout"))));
     match parsed {
         Ok((Cli { options, command }, command_timeout_is_chosen)) => {
-            Ok(Invocation { command, context: Context { options, command_timeout_is_chosen } })
+            Ok(Invocation { command, context: Context::new(options, command_timeout_is_chosen) })
         }
         Err(error) => {
             // There is nowhere to report that reporting failed.
@@ -336,7 +336,10 @@ pub fn run(invocation: Invocation) -> Result<(), Failure> {
     if context.options.debug {
         context.print_options();
     }
-    runtime.block_on(dispatch(command, &context))
+    let outcome = runtime.block_on(dispatch(command, &context));
+    // A thread may still read standard input or ask for an address: the process does not stay for that.
+    runtime.shutdown_background();
+    outcome
 }
 
 async fn dispatch(command: Commands, context: &Context) -> Result<(), Failure> {

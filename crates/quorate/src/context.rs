@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use quorate_client::{Client, ConnectOptions, TlsOptions};
 use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_server::Discovery;
 
-use crate::failure::{Exit, Failure, describe};
+use crate::failure::{Exit, Failure};
 use crate::golang;
 use crate::print::{Format, Printer, Reply};
 
@@ -117,12 +118,19 @@ pub struct Context {
     /// Whether the user chose the command time-out, which long commands otherwise ignore
     /// ([`long_timeout`](Self::long_timeout)).
     pub command_timeout_is_chosen: bool,
+    /// What was typed when the password was asked for: once, however many clients log in.
+    typed_password: OnceLock<String>,
 }
 
 /// What reads or rewrites all that a member has takes as long as it takes, unless the user says otherwise.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 impl Context {
+    /// Where a command runs that has these options.
+    pub fn new(options: GlobalOptions, command_timeout_is_chosen: bool) -> Self {
+        Context { options, command_timeout_is_chosen, typed_password: OnceLock::new() }
+    }
+
     /// The time-out of a command that may work for long.
     pub fn long_timeout(&self) -> Duration {
         if self.command_timeout_is_chosen { self.options.command_timeout } else { LONG_TIMEOUT }
@@ -169,6 +177,12 @@ impl Context {
 
     /// A client for some endpoints.
     pub async fn client_of(&self, endpoints: &[String]) -> Result<Client, Failure> {
+        let options = self.connect_options(endpoints)?;
+        Client::connect(endpoints, options).await.map_err(|error| Failure::connection(&error))
+    }
+
+    /// How to connect to some endpoints. Asks for the password if need be.
+    pub fn connect_options(&self, endpoints: &[String]) -> Result<ConnectOptions, Failure> {
         let options = &self.options;
         let ping_interval = options.keepalive_time.max(Duration::from_secs(10));
         // As in etcdctl, 0 is no limit but the command's.
@@ -183,12 +197,7 @@ impl Context {
         if let Some(tls) = self.tls(endpoints)? {
             connect = connect.tls(tls);
         }
-        match Client::connect(endpoints, connect).await {
-            Ok(client) => Ok(client),
-            Err(error @ quorate_client::Error::InvalidArgument(_)) => Err(Failure::arguments(error.to_string())),
-            // A user who is not let in has no connection, for etcdctl.
-            Err(error) => Err(Failure::new(Exit::BadConnection, describe(&error))),
-        }
+        Ok(connect)
     }
 
     /// The format to print in.
@@ -222,13 +231,27 @@ impl Context {
         Ok((is_asked || is_needed).then_some(tls))
     }
 
+    /// Whom to log in as. As for etcdctl, an empty name is nobody's, and an empty password none.
+    pub fn user(&self) -> Option<&str> {
+        self.options.user.as_deref().filter(|user| !user.is_empty())
+    }
+
     fn credentials(&self) -> Result<Option<(String, String)>, Failure> {
-        let Some(user) = &self.options.user else { return Ok(None) };
-        Ok(Some(match (&self.options.password, user.split_once(':')) {
-            (Some(password), _) => (user.clone(), password.clone()),
+        let Some(user) = self.user() else { return Ok(None) };
+        let password = self.options.password.as_deref().filter(|password| !password.is_empty());
+        Ok(Some(match (password, user.split_once(':')) {
+            (Some(password), _) => (user.to_owned(), password.to_owned()),
             (None, Some((name, password))) => (name.to_owned(), password.to_owned()),
-            (None, None) => (user.clone(), ask_secret("Password: ")?),
+            (None, None) => (user.to_owned(), self.typed_password()?),
         }))
+    }
+
+    fn typed_password(&self) -> Result<String, Failure> {
+        if let Some(typed) = self.typed_password.get() {
+            return Ok(typed.clone());
+        }
+        let typed = ask_secret("Password: ")?;
+        Ok(self.typed_password.get_or_init(|| typed).clone())
     }
 
     /// Prints the options in force, as environment variables.

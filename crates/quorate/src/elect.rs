@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use quorate_client::{Client, Leadership, Session};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::context::{Context, bytes};
@@ -67,15 +68,7 @@ async fn campaign(name: &OsString, proposal: &OsString, context: &Context) -> Re
     let mut signals = Signals::new()?;
     let outcome = tokio::select! {
         leadership = session.campaign(bytes(name), bytes(proposal)) => match leadership {
-            Ok(leadership) => {
-                let request = RangeRequest { key: leadership.key().to_vec().into(), ..RangeRequest::default() };
-                let answer = client.kv().range(request).await.map_err(|error| Failure::call(&error))?;
-                context.show(Reply::Get(&answer))?;
-                tokio::select! {
-                    () = signals.next() => leadership.resign().await.map_err(|error| Failure::call(&error)),
-                    _ = session.lost() => Err(Failure::new(Exit::Error, "elect: session expired")),
-                }
-            }
+            Ok(leadership) => lead(leadership, &session, &client, context, &mut signals).await,
             Err(error) => Err(Failure::call(&error)),
         },
         () = signals.next() => Err(Failure::new(Exit::Error, "context canceled")),
@@ -83,4 +76,21 @@ async fn campaign(name: &OsString, proposal: &OsString, context: &Context) -> Re
     // Whatever happened has been told; the lease ends by itself if this fails.
     let _ = session.close().await;
     outcome
+}
+
+/// Leads until it is told to stop. If it fails, too, the caller has to close the session: nobody else can lead before.
+async fn lead(
+    leadership: Leadership,
+    session: &Session,
+    client: &Client,
+    context: &Context,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    let request = RangeRequest { key: leadership.key().to_vec().into(), ..RangeRequest::default() };
+    let answer = client.kv().range(request).await.map_err(|error| Failure::call(&error))?;
+    context.show(Reply::Get(&answer))?;
+    tokio::select! {
+        () = signals.next() => leadership.resign().await.map_err(|error| Failure::call(&error)),
+        _ = session.lost() => Err(Failure::new(Exit::Error, "elect: session expired")),
+    }
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
-use quorate_client::{Client, Error};
+use quorate_client::{Client, ConnectOptions, Error};
 use quorate_proto::etcdserverpb::*;
 use quorate_proto::quorate_v1::ClusterHealthRequest;
 use tokio::task::JoinSet;
@@ -120,12 +120,12 @@ async fn ask_each<T>(
 async fn health(endpoints: Vec<String>, context: &Context) -> Result<(), Failure> {
     let mut checks = JoinSet::new();
     for endpoint in endpoints {
-        let client = context.client_of(std::slice::from_ref(&endpoint)).await?;
-        checks.spawn(check_health(endpoint, client));
+        let options = context.connect_options(std::slice::from_ref(&endpoint))?;
+        checks.spawn(check_health(endpoint, options));
     }
     let mut checked = Vec::new();
     while let Some(check) = checks.join_next().await {
-        let (health, warnings) = check.map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+        let (health, warnings) = check.map_err(|error| Failure::new(Exit::Error, error.to_string()))??;
         warnings.iter().for_each(|warning| eprintln!("Warning: {}: {warning}", health.endpoint));
         checked.push(health);
     }
@@ -138,7 +138,18 @@ async fn health(endpoints: Vec<String>, context: &Context) -> Result<(), Failure
 
 /// A linearizable read of any key: it needs the leader and a majority. Then the alarms, because a cluster that answers reads and
 /// refuses writes is not healthy. Also returns what the server says to be unsafe.
-async fn check_health(endpoint: String, client: Client) -> (EndpointHealth, Vec<String>) {
+async fn check_health(endpoint: String, options: ConnectOptions) -> Result<(EndpointHealth, Vec<String>), Failure> {
+    let start = Instant::now();
+    let connected = Client::connect([&endpoint], options).await;
+    let client = match connected {
+        Ok(client) => client,
+        Err(error @ Error::InvalidArgument(_)) => return Err(Failure::connection(&error)),
+        // Nobody can log in where nobody answers.
+        Err(error) => {
+            let health = EndpointHealth { endpoint, took: start.elapsed(), error: Some(describe(&error)) };
+            return Ok((health, Vec::new()));
+        }
+    };
     let request = RangeRequest { key: "health".into(), ..Default::default() };
     let start = Instant::now();
     let outcome = client.kv().range(request).await;
@@ -157,7 +168,7 @@ async fn check_health(endpoint: String, client: Client) -> (EndpointHealth, Vec<
         ),
         Some(_) => Vec::new(),
     };
-    (EndpointHealth { endpoint, took, error }, warnings)
+    Ok((EndpointHealth { endpoint, took, error }, warnings))
 }
 
 /// What the alarms have against the cluster, in etcdctl's words. Nothing, too, for a user who may not ask for them.

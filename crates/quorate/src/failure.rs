@@ -73,6 +73,14 @@ impl Failure {
         Failure::new(Exit::BadArguments, message)
     }
 
+    /// A client that cannot be had. A user who is not let in has no connection, for etcdctl.
+    pub fn connection(error: &Error) -> Self {
+        match error {
+            Error::InvalidArgument(_) => Failure::arguments(error.to_string()),
+            _ => Failure::new(Exit::BadConnection, describe(error)),
+        }
+    }
+
     /// A call that failed.
     pub fn call(error: &Error) -> Self {
         Failure::new(Exit::Error, describe(error))

@@ -3,13 +3,19 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Code, Error};
 use quorate_proto::etcdserverpb::*;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::Context;
 use crate::failure::{Exit, Failure, describe};
 use crate::golang::parse_int;
 use crate::print::{Format, Reply, line};
+
+/// Shortest time that a renewal gets before another member is asked.
+const ATTEMPT_MIN: Duration = Duration::from_millis(300);
+/// Pause before a renewal that failed is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The commands about leases.
 #[derive(Debug, Clone, Subcommand)]
@@ -127,21 +133,25 @@ async fn time_to_live(args: TimeToLiveArgs, context: &Context) -> Result<(), Fai
 async fn keep_alive(args: KeepAliveArgs, context: &Context) -> Result<(), Failure> {
     let id = args.lease.parse("lease keep-alive command needs lease ID as argument")?;
     let client = context.client().await?;
+    let until = Instant::now() + context.options.command_timeout;
+    let (mut response, mut expires) = renew(&client, id, until).await.map_err(query_failed)?;
     if args.once {
-        let response = renew(&client, id, context.options.command_timeout).await.map_err(query_failed)?;
         return match response.ttl > 0 {
             true => context.show(Reply::LeaseKeepAlive(&response)),
             false => Err(Failure::new(Exit::BadConnection, "etcdserver: requested lease not found")),
         };
     }
-    loop {
-        let response = renew(&client, id, context.options.command_timeout).await.map_err(query_failed)?;
-        if response.ttl <= 0 {
-            break;
-        }
+    while response.ttl > 0 {
         context.show(Reply::LeaseKeepAlive(&response))?;
-        let ttl = Duration::from_secs(response.ttl.unsigned_abs());
-        tokio::time::sleep(ttl / 3).await;
+        sleep(Duration::from_secs(response.ttl.unsigned_abs()) / 3).await;
+        match renew(&client, id, expires).await {
+            Ok(renewed) => (response, expires) = renewed,
+            // As for etcdctl, a lease has ended that could not be renewed in its time.
+            Err(error) => {
+                eprintln!("lease {id:016x} not renewed in time ({})", describe(&error));
+                break;
+            }
+        }
     }
     match context.options.write_out {
         Format::Simple => line(format_args!("lease {id:016x} expired or revoked.")),
@@ -149,28 +159,34 @@ async fn keep_alive(args: KeepAliveArgs, context: &Context) -> Result<(), Failur
     }
 }
 
-/// Renews a lease; a time to live of 0 says that there is none. Tries other members until the time is over: a renewal
-/// may be repeated.
-async fn renew(client: &Client, id: i64, timeout: Duration) -> Result<LeaseKeepAliveResponse, Error> {
-    let deadline = tokio::time::Instant::now() + timeout;
-    let attempt = || async {
-        let requests = tokio_stream::once(LeaseKeepAliveRequest { id });
-        let mut stream = client.lease().lease_keep_alive(requests).await?;
-        let unanswered = |code, message: &str| Error::Unavailable { code, message: message.to_owned() };
-        match stream.message().await {
-            Ok(Some(response)) => Ok(response),
-            Ok(None) => Err(unanswered(quorate_client::Code::Unavailable, "the stream ended without an answer")),
-            Err(status) => Err(unanswered(status.code(), status.message())),
-        }
-    };
+/// Renews a lease, at whatever member answers before `until`: a renewal may be repeated. Returns the answer, in which a time to
+/// live of 0 says that there is no such lease, and when the lease ends unless it is renewed again.
+async fn renew(client: &Client, id: i64, until: Instant) -> Result<(LeaseKeepAliveResponse, Instant), Error> {
     loop {
-        match tokio::time::timeout_at(deadline, attempt()).await {
-            Ok(Err(Error::Unavailable { .. })) => tokio::time::sleep(Duration::from_millis(100)).await,
-            Ok(outcome) => return outcome,
-            Err(_) => {
-                let code = quorate_client::Code::DeadlineExceeded;
-                return Err(Error::Unavailable { code, message: "context deadline exceeded".to_owned() });
+        // The time to live counts from before the request left: the server's clock starts later.
+        let sent = Instant::now();
+        let left = until.saturating_duration_since(sent);
+        // A member that hangs must not use up the time of those that do not.
+        match ask(client, id, left.min(ATTEMPT_MIN.max(left / 2))).await {
+            Ok(response) => {
+                let ttl = Duration::from_secs(u64::try_from(response.ttl).unwrap_or_default());
+                return Ok((response, sent + ttl));
             }
+            Err(Error::Unavailable { .. }) if Instant::now() + RETRY_PAUSE < until => sleep(RETRY_PAUSE).await,
+            Err(error) => return Err(error),
         }
+    }
+}
+
+/// Asks one member to renew a lease.
+async fn ask(client: &Client, id: i64, patience: Duration) -> Result<LeaseKeepAliveResponse, Error> {
+    let requests = tokio_stream::once(LeaseKeepAliveRequest { id });
+    let mut stream = client.with_timeout(patience).lease().lease_keep_alive(requests).await?;
+    let unanswered = |code, message: &str| Error::Unavailable { code, message: message.to_owned() };
+    match timeout(patience, stream.message()).await {
+        Ok(Ok(Some(response))) => Ok(response),
+        Ok(Ok(None)) => Err(unanswered(Code::Unavailable, "the stream ended without an answer")),
+        Ok(Err(status)) => Err(unanswered(status.code(), status.message())),
+        Err(_) => Err(unanswered(Code::DeadlineExceeded, "no answer in time")),
     }
 }

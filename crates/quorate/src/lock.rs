@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
 
 use clap::Args;
-use quorate_client::{LockGuard, Session};
+use quorate_client::{Client, LockGuard, Session};
 use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::process::Command;
 
@@ -44,7 +44,7 @@ impl LockArgs {
         let mut signals = Signals::new()?;
         let outcome = tokio::select! {
             lock = session.lock(bytes(name)) => match lock {
-                Ok(lock) => self.hold(lock, &session, context, &mut signals).await,
+                Ok(lock) => self.hold(lock, &session, &client, context, &mut signals).await,
                 Err(error) => Err(Failure::call(&error)),
             },
             () = signals.next() => Err(Failure::new(Exit::Error, "context canceled")),
@@ -58,6 +58,7 @@ impl LockArgs {
         &self,
         lock: LockGuard,
         session: &Session,
+        client: &Client,
         context: &Context,
         signals: &mut Signals,
     ) -> Result<(), Failure> {
@@ -65,7 +66,7 @@ impl LockArgs {
             Some((program, arguments)) => run(program, arguments, &lock).await,
             None => {
                 let request = RangeRequest { key: lock.key().to_vec().into(), ..RangeRequest::default() };
-                let answer = context.client().await?.kv().range(request).await;
+                let answer = client.kv().range(request).await;
                 let answer = answer.map_err(|error| Failure::call(&error))?;
                 if answer.kvs.is_empty() {
                     return Err(Failure::new(Exit::Error, "lock lost on init"));

@@ -1,9 +1,11 @@
 //! `make-mirror`: copies keys to another cluster, and then their changes as they happen, one transaction per revision.
 
+use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
+use prost::Message as _;
 use quorate_client::{Client, Event, EventKind, WatchOptions};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -17,6 +19,8 @@ use crate::print::line;
 const TELL_EVERY: Duration = Duration::from_secs(30);
 /// Keys that are read at a time.
 const PAGE_KEYS: i64 = 1000;
+/// Most bytes of a transaction: a little less than what the destination takes if nobody has told it otherwise, 1.5 MiB.
+const TXN_BYTES: usize = 1535 << 10;
 
 /// Arguments of `make-mirror`.
 #[derive(Debug, Clone, Args)]
@@ -85,17 +89,7 @@ impl MirrorArgs {
                 "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
             ));
         }
-        let options = GlobalOptions {
-            endpoints: vec![destination],
-            user: self.dest_user.clone(),
-            password: self.dest_password.clone(),
-            cert: self.dest_cert.clone(),
-            key: self.dest_key.clone(),
-            cacert: self.dest_cacert.clone(),
-            insecure_transport: self.dest_insecure_transport,
-            ..context.options.clone()
-        };
-        let to = Context { options, command_timeout_is_chosen: context.command_timeout_is_chosen };
+        let to = self.destination_context(destination, context);
         let mirror =
             Mirror { from: context.client().await?, to: to.client().await?, args: self, copied: AtomicU64::new(0) };
         tokio::select! {
@@ -103,6 +97,23 @@ impl MirrorArgs {
             never = mirror.tell() => never,
             _ = tokio::signal::ctrl_c() => Ok(()),
         }
+    }
+
+    /// Where the destination is. As for etcdctl, how the source is found, trusted and logged in to does not count there.
+    fn destination_context(&self, address: String, context: &Context) -> Context {
+        let options = GlobalOptions {
+            endpoints: vec![address],
+            discovery_srv: None,
+            user: self.dest_user.clone(),
+            password: self.dest_password.clone(),
+            cert: self.dest_cert.clone(),
+            key: self.dest_key.clone(),
+            cacert: self.dest_cacert.clone(),
+            insecure_transport: self.dest_insecure_transport,
+            insecure_skip_tls_verify: false,
+            ..context.options.clone()
+        };
+        Context::new(options, context.command_timeout_is_chosen)
     }
 }
 
@@ -122,11 +133,9 @@ impl Mirror {
         let mut watch = self.from.watch(key, options).await.map_err(|error| Failure::call(&error))?;
         while let Some(batch) = watch.next().await {
             let events = batch.map_err(|error| Failure::new(Exit::Interrupted, error.to_string()))?.events;
-            // A revision is copied in one piece, as far as the destination takes so many operations.
+            // A revision is copied in one piece, as far as the destination takes so much.
             for revision in events.chunk_by(|one, next| one.kv.mod_revision == next.kv.mod_revision) {
-                for part in revision.chunks(self.args.max_txn_ops.max(1)) {
-                    self.apply(part.iter().map(|event| self.operation(event)).collect()).await?;
-                }
+                self.apply(revision.iter().map(|event| self.operation(event))).await?;
             }
         }
         Err(Failure::new(Exit::Interrupted, "the watch has ended"))
@@ -151,9 +160,7 @@ impl Mirror {
             let Some(last) = page.kvs.last() else { return Ok(revision) };
             // The smallest key behind the last one.
             key = [&last.key[..], b"\0"].concat();
-            for part in page.kvs.chunks(self.args.max_txn_ops.max(1)) {
-                self.apply(part.iter().map(|kv| put(self.renamed(&kv.key), kv.value.to_vec())).collect()).await?;
-            }
+            self.apply(page.kvs.iter().map(|kv| put(self.renamed(&kv.key), kv.value.to_vec()))).await?;
             if !page.more {
                 return Ok(revision);
             }
@@ -194,11 +201,15 @@ impl Mirror {
         }
     }
 
-    async fn apply(&self, success: Vec<RequestOp>) -> Result<(), Failure> {
-        let count = success.len() as u64;
-        let txn = TxnRequest { success, ..Default::default() };
-        self.to.kv().txn(txn).await.map_err(|error| Failure::call(&error))?;
-        self.copied.fetch_add(count, Relaxed);
+    async fn apply(&self, operations: impl Iterator<Item = RequestOp>) -> Result<(), Failure> {
+        let mut operations = operations.peekable();
+        while operations.peek().is_some() {
+            let success = next_part(&mut operations, self.args.max_txn_ops);
+            let count = success.len() as u64;
+            let txn = TxnRequest { success, ..Default::default() };
+            self.to.kv().txn(txn).await.map_err(|error| Failure::call(&error))?;
+            self.copied.fetch_add(count, Relaxed);
+        }
         Ok(())
     }
 
@@ -210,7 +221,59 @@ impl Mirror {
     }
 }
 
+/// The operations of the next transaction: one at least, whatever its size.
+fn next_part(operations: &mut Peekable<impl Iterator<Item = RequestOp>>, ops_max: usize) -> Vec<RequestOp> {
+    let mut part: Vec<RequestOp> = operations.next().into_iter().collect();
+    let mut bytes = part.iter().map(bytes_in_txn).sum::<usize>();
+    while let Some(next) = operations.next_if(|next| part.len() < ops_max && bytes + bytes_in_txn(next) <= TXN_BYTES) {
+        bytes += bytes_in_txn(&next);
+        part.push(next);
+    }
+    part
+}
+
+/// With what says that it is one, and how long.
+fn bytes_in_txn(operation: &RequestOp) -> usize {
+    let length = operation.encoded_len();
+    1 + prost::length_delimiter_len(length) + length
+}
+
 fn put(key: Vec<u8>, value: Vec<u8>) -> RequestOp {
     let put = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
     RequestOp { request: Some(Request::RequestPut(put)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Command;
+
+    use super::*;
+
+    fn parsed<T: Args>(line: &str) -> T {
+        let matches = T::augment_args(Command::new("test")).try_get_matches_from(line.split(' '));
+        T::from_arg_matches(&matches.unwrap()).unwrap()
+    }
+
+    #[test]
+    fn the_destination_is_not_found_and_trusted_as_the_source_is() {
+        let source = "test --discovery-srv source.test --user root:pw --cacert ca.pem --insecure-skip-tls-verify";
+        let args: MirrorArgs = parsed("test --dest-user app there:1");
+        let to = args.destination_context("there:1".to_owned(), &Context::new(parsed(source), false)).options;
+        assert_eq!((to.discovery_srv, to.endpoints), (None, vec!["there:1".to_owned()]));
+        assert_eq!((to.user.as_deref(), to.cacert, to.insecure_skip_tls_verify), (Some("app"), None, false));
+    }
+
+    #[test]
+    fn a_transaction_is_as_large_as_the_destination_takes() {
+        let parts = |kib: &[usize], ops_max| {
+            let mut operations = kib.iter().map(|&kib| put(b"key".to_vec(), vec![0; kib << 10])).peekable();
+            let parts =
+                std::iter::from_fn(|| Some(next_part(&mut operations, ops_max)).filter(|part| !part.is_empty()));
+            parts.map(|part| part.len()).collect::<Vec<_>>()
+        };
+        assert_eq!(parts(&[1; 5], 2), [2, 2, 1]);
+        assert_eq!(parts(&[1; 2], 0), [1, 1]);
+        assert_eq!(parts(&[500, 500, 500, 500], 128), [3, 1]);
+        assert_eq!(parts(&[1535, 1, 1600, 1], 128), [1, 1, 1, 1]);
+    }
 }

@@ -1,9 +1,10 @@
 //! `watch`: prints changes as they happen, and runs a command for each.
 //!
 //! Uses the client's raw layer, for the formats show the header of each answer. A watch whose connection breaks goes on
-//! at another endpoint after the last revision that was printed.
+//! at another endpoint after the last revision that was printed, with a new token if the server wants one.
 
 use std::ffi::OsString;
+use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,11 +22,15 @@ use crate::context::{Context, bytes, with_go_switches};
 use crate::failure::{Exit, Failure};
 use crate::golang::quote;
 use crate::kv::prefix_range;
-use crate::print::{Printer, Reply, event_type_name, line};
+use crate::print::{Reply, event_type_name, line};
 use crate::words;
 
 /// Pause before a broken watch tries again.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Refusals in a row after which the server is believed. A member that has just been started may refuse a new token as well.
+const REFUSALS_MAX: u32 = 12;
+/// How a server says that it does not know a token (any more).
+const TOKEN_REFUSALS: [&str; 3] = ["invalid auth token", "revision of auth store is old", "user name is empty"];
 /// Requests that wait to be sent on the stream of a watch: the watch itself, and questions about progress.
 const REQUESTS_MAX: usize = 8;
 
@@ -138,8 +143,7 @@ impl WatchArgs {
         let client = context.client().await?;
         // Nobody asks for progress here, so the channel stays silent.
         let (_silent, questions) = mpsc::channel(1);
-        let follower = Follower { client, request, printer: context.printer(), command: self.command, questions };
-        follower.run().await?;
+        Follower::new(context, client, request, self.command, questions).run().await?;
         Err(Failure::new(Exit::Interrupted, "watch is canceled by the server"))
     }
 }
@@ -174,9 +178,7 @@ async fn interact(environment: &EnvironmentRange, context: &Context) -> Result<(
             Line::Watch { request, command } => {
                 let (asker, questions) = mpsc::channel(1);
                 askers.push(asker);
-                let client = client.clone();
-                let follower = Follower { client, request: *request, printer: context.printer(), command, questions };
-                followers.spawn(follower.run());
+                followers.spawn(Follower::new(context, client.clone(), *request, command, questions).run());
             }
         }
     }
@@ -219,12 +221,14 @@ fn parse_line(line: &str, environment: &EnvironmentRange) -> Result<Line, Failur
 
 /// One watch. Ends when the server ends the watch, or with the failure that ends the process.
 struct Follower {
+    context: Context,
     client: Client,
     /// What to watch; always begins after what was printed.
     request: WatchCreateRequest,
-    printer: Printer,
     command: Vec<OsString>,
     questions: mpsc::Receiver<()>,
+    /// Refusals in a row that may pass.
+    refusals: u32,
 }
 
 /// Why a stream is over.
@@ -233,23 +237,63 @@ enum End {
     Canceled,
     /// The connection broke: the watch can go on elsewhere.
     Broken(String),
+    /// The watch was refused, and may not be after another login.
+    Refused(String),
 }
 
 impl Follower {
+    /// `client` is one of `context`.
+    fn new(
+        context: &Context,
+        client: Client,
+        request: WatchCreateRequest,
+        command: Vec<OsString>,
+        questions: mpsc::Receiver<()>,
+    ) -> Self {
+        Follower { context: context.clone(), client, request, command, questions, refusals: 0 }
+    }
+
     async fn run(mut self) -> Result<(), Failure> {
         let mut outage = false;
         loop {
-            match self.follow_stream(&mut outage).await? {
+            let why = match self.follow_stream(&mut outage).await? {
                 End::Canceled => return Ok(()),
-                End::Broken(why) => {
-                    // One message per outage is enough.
-                    if !std::mem::replace(&mut outage, true) {
-                        eprintln!("watch interrupted, trying again ({why})");
-                    }
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                End::Broken(why) => why,
+                End::Refused(why) => {
+                    self.log_in().await?;
+                    why
                 }
+            };
+            // One message per outage is enough.
+            if !std::mem::replace(&mut outage, true) {
+                eprintln!("watch interrupted, trying again ({why})");
             }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Gets a new token, which takes a new client: that of a raw watch never learns that its token was refused.
+    async fn log_in(&mut self) -> Result<(), Failure> {
+        let endpoints = self.client.endpoints();
+        let options = self.context.connect_options(&endpoints)?;
+        match Client::connect(endpoints.as_slice(), options).await {
+            Ok(client) => self.client = client,
+            // With the old token the watch is refused again, and then this is tried again.
+            Err(Error::Unavailable { .. }) => {}
+            Err(error) => return Err(Failure::connection(&error)),
+        }
+        Ok(())
+    }
+
+    /// Whether the server refuses the watch for something that may pass: a token that has expired, for a stream that is open does
+    /// not keep it alive, or no leader to ask about it.
+    fn may_be_let_in(&mut self, response: &WatchResponse) -> bool {
+        let reason = &response.cancel_reason;
+        let is_refused = response.created && response.canceled && self.context.user().is_some();
+        let may_pass =
+            reason.contains("code = Unavailable") || TOKEN_REFUSALS.iter().any(|refusal| reason.ends_with(refusal));
+        self.refusals = if is_refused && may_pass { self.refusals + 1 } else { 0 };
+        (1..=REFUSALS_MAX).contains(&self.refusals)
     }
 
     /// Follows one stream to its end.
@@ -266,6 +310,9 @@ impl Follower {
             tokio::select! {
                 answer = stream.message() => match answer {
                     Ok(Some(response)) => {
+                        if self.may_be_let_in(&response) {
+                            return Ok(End::Refused(response.cancel_reason));
+                        }
                         *outage = false;
                         if self.take(&response).await? {
                             return Ok(End::Canceled);
@@ -289,7 +336,7 @@ impl Follower {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.canceled {
             eprintln!("watch was canceled ({})", cancel_reason(response));
-            self.printer.show(Reply::Watch(response))?;
+            self.context.show(Reply::Watch(response))?;
             return Ok(true);
         }
         if response.created {
@@ -303,7 +350,7 @@ impl Follower {
             line(format_args!("progress notify: {revision}"))?;
             self.request.start_revision = self.request.start_revision.max(revision + 1);
         }
-        self.printer.show(Reply::Watch(response))?;
+        self.context.show(Reply::Watch(response))?;
         for event in &response.events {
             self.run_command(revision, event).await?;
             let printed = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -312,6 +359,7 @@ impl Follower {
         Ok(false)
     }
 
+    /// Runs the command, which has no standard input: there may be lines on it for `watch -i`.
     async fn run_command(&self, revision: i64, event: &Event) -> Result<(), Failure> {
         let Some((program, arguments)) = self.command.split_first() else { return Ok(()) };
         let kv = event.kv.clone().unwrap_or_default();
@@ -321,6 +369,7 @@ impl Follower {
             .env("ETCD_WATCH_EVENT_TYPE", quote(event_type_name(event).as_bytes()))
             .env("ETCD_WATCH_KEY", quote(&kv.key))
             .env("ETCD_WATCH_VALUE", quote(&kv.value))
+            .stdin(Stdio::null())
             .status()
             .await;
         let why = match outcome {

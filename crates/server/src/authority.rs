@@ -3,10 +3,11 @@
 //! frames.
 //!
 //! etcdctl 3.4 names an endpoint to the server as it was given on its command line: `:authority: http://127.0.0.1:2379`,
-//! or `unix:///run/etcd.sock`; later versions still send the path of a socket. Go's server takes any text there. The h2
-//! crate takes what RFC 3986 calls an authority and resets the stream with PROTOCOL_ERROR, long before a request could be
-//! seen and put right. So it happens here, on the bytes that come from the socket: in a literal `:authority`, each slash
-//! and the colon of a leading scheme are overwritten ([`value`] tells with what, and why no byte has to be held back).
+//! or `unix:///run/etcd.sock`; clientv3 3.5.0 sends all endpoints, `#initially=[https://a:2379;https://b:2379]`; later versions
+//! still send the path of a socket, the latest as `%2Frun%2Fetcd.sock`, and so do other languages' clients. Go's server takes any
+//! text there. The h2 crate takes what RFC 3986 calls an authority and resets the stream with PROTOCOL_ERROR, long before a request
+//! could be seen and put right. So it happens here, on the bytes that come from the socket: in a literal `:authority`, what may not
+//! be there is overwritten ([`value`] tells with what, and why no byte has to be held back).
 //! Nothing in this server reads the authority.
 //!
 //! Guarantees: no byte is added, removed, held back or copied; decoded lengths stay, so that the header table of the

@@ -13,6 +13,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use quorate_core::{AlarmKind, KeyRange, RangeRequest};
+use quorate_node::{Error, Node};
 use std::collections::HashSet;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -41,6 +42,8 @@ pub struct Check {
 
 #[derive(Clone, Copy, Debug)]
 enum CheckKind {
+    /// The member does its work: see [`check_life`].
+    Life,
     /// No CORRUPT alarm.
     DataCorruption,
     /// A read of this member's own state.
@@ -53,7 +56,7 @@ enum CheckKind {
 
 /// All checks, in the order in which they are run and shown.
 pub const CHECKS: &[Check] = &[
-    Check { endpoint: "livez", name: "serializable_read", kind: CheckKind::SerializableRead },
+    Check { endpoint: "livez", name: "serializable_read", kind: CheckKind::Life },
     Check { endpoint: "readyz", name: "data_corruption", kind: CheckKind::DataCorruption },
     Check { endpoint: "readyz", name: "linearizable_read", kind: CheckKind::LinearizableRead },
     Check { endpoint: "readyz", name: "non_learner", kind: CheckKind::NonLearner },
@@ -247,19 +250,38 @@ async fn unhealthy(shared: &Shared, query: &Query) -> Option<String> {
     read(shared, query.serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// Reads one key, whatever it is. A learner can, too: it is only clients whom it refuses.
+/// Whether a member does its work, as its own state tells; it needs no leader for that. One that has left service until it can
+/// rebuild itself does: it votes, and whoever ends it may cost the others their quorum.
+///
+/// # Errors
+/// Why it cannot read.
+pub async fn check_life(node: &Node) -> Result<(), Error> {
+    match look_up(node).await {
+        Err(Error::Rebuild(_)) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// Looks up one key, which need not be there: what a check costs must not grow with the data. A learner can, too: it is only
+/// clients whom it refuses.
+async fn look_up(node: &Node) -> Result<(), Error> {
+    let key = KeyRange::Single(Bytes::from_static(b"\0"));
+    node.range(RangeRequest { keys_only: true, serializable: true, ..RangeRequest::new(key) }).await.map(drop)
+}
+
 async fn read(shared: &Shared, serializable: bool) -> Result<(), String> {
-    let read = async {
+    in_time(async {
         if !serializable {
             shared.system.catch_up().await?;
         }
-        let everything = KeyRange::From { start: Bytes::from_static(b"\0") };
-        let request = RangeRequest { keys_only: true, limit: 1, serializable: true, ..RangeRequest::new(everything) };
-        shared.system.range(request).await
-    };
-    match tokio::time::timeout(CHECK_TIMEOUT, read).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(error.to_string()),
+        look_up(&shared.system).await
+    })
+    .await
+}
+
+async fn in_time(check: impl Future<Output = Result<(), Error>>) -> Result<(), String> {
+    match tokio::time::timeout(CHECK_TIMEOUT, check).await {
+        Ok(outcome) => outcome.map_err(|error| error.to_string()),
         Err(_) => Err("context deadline exceeded".to_owned()),
     }
 }
@@ -319,6 +341,7 @@ async fn run_check(shared: &Shared, kind: CheckKind) -> Result<(), String> {
             }
             Ok(())
         }
+        CheckKind::Life => in_time(check_life(&shared.system)).await,
         CheckKind::SerializableRead => read(shared, true).await,
         CheckKind::LinearizableRead => read(shared, false).await,
         CheckKind::NonLearner => {

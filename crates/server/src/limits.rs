@@ -81,6 +81,12 @@ impl Limit {
         self.named_in(Status::resource_exhausted(TOO_MANY))
     }
 
+    /// The end of a stream for whose next message there is no place. After this code etcd's clients take up a watch again; after that
+    /// of a refusal they do not.
+    pub fn interruption(self) -> Status {
+        self.named_in(Status::unavailable(TOO_MANY))
+    }
+
     /// A refusal that names the option. Clients match on etcd's text, so that it is beside the text, in the metadata.
     pub fn named_in(self, mut refusal: Status) -> Status {
         refusal.metadata_mut().insert(LIMIT, MetadataValue::from_static(self.flag()));
@@ -122,6 +128,11 @@ impl Gauge {
     /// Whether nothing more can be taken.
     pub fn is_full(&self) -> bool {
         self.used() >= self.max
+    }
+
+    /// Whether half of the bound is taken, or more: from then on something may be refused that is no larger than what is there.
+    pub fn is_half_full(&self) -> bool {
+        self.used() >= self.max / 2
     }
 
     /// Takes `amount`, unless that goes beyond the bound.
@@ -192,6 +203,7 @@ mod tests {
         let first = Gauge::take(&gauge, 6).unwrap();
         assert!(Gauge::take(&gauge, 5).is_none());
         assert_eq!(gauge.used(), 6);
+        assert!(gauge.is_half_full() && !gauge.is_full());
         let second = Gauge::take(&gauge, 4).unwrap();
         drop(first);
         assert_eq!(gauge.used(), 4);

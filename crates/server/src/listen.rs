@@ -1,7 +1,8 @@
 //! Sockets: listeners, one task per connection, HTTP/1.1 and HTTP/2 on one port. Knows limits and shutdown, not methods.
 //!
-//! Guarantees: at most `connections_max` connections are held, more wait in the kernel; a connection that does not make a
-//! request in time is closed; at shutdown each connection may finish what it has begun, for a bounded time.
+//! Guarantees: at most `connections_max` connections of clients are held, and some of those who probe; more wait in the kernel. A
+//! connection that does not make a request in time is closed; at shutdown each connection may finish what it has begun, for a
+//! bounded time.
 
 use crate::StartError;
 use crate::config::{Endpoint, Limits, ServerConfig};
@@ -13,6 +14,7 @@ use crate::inherited::Inherited;
 use crate::inline::{InlineExecutor, Requests};
 use crate::shared::Shared;
 use crate::starting::Front;
+use crate::unsent::{Pieces, Unsent};
 use crate::wire::Wire;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
@@ -45,6 +47,9 @@ const PENDING_RESETS_MAX: usize = 256;
 const CONNECTION_SHARE: usize = 4;
 /// A connection that is quiet for so long is probed, and again.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
+/// Connections to listeners of metrics and health. They have places of their own: clients that take all of theirs must not make
+/// the member look dead.
+const PROBES_MAX: usize = 64;
 /// Pause after a failed accept: without it, running out of files would spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
@@ -143,6 +148,7 @@ pub struct Acceptor {
     front: Arc<Front>,
     limits: Limits,
     connections: Arc<Semaphore>,
+    probes: Arc<Semaphore>,
     /// `--client-cert-auth`: the common name of a client's certificate says who the client is.
     names_are_users: bool,
     tasks: TaskTracker,
@@ -161,6 +167,7 @@ impl Acceptor {
             names_are_users: config.client_tls.client_cert_auth,
             limits: limits.clone(),
             connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
+            probes: Arc::new(Semaphore::new(PROBES_MAX)),
             tasks: TaskTracker::new(),
             stop,
             cut: CancellationToken::new(),
@@ -183,11 +190,12 @@ impl Acceptor {
     }
 
     async fn accept(self, mut listener: Listener) {
+        let places = if listener.serves == Serves::Metrics { &self.probes } else { &self.connections };
         loop {
             // The permit comes first: connections beyond the bound wait in the kernel and cost nothing here.
             let permit = tokio::select! {
                 () = self.stop.cancelled() => return,
-                permit = Arc::clone(&self.connections).acquire_owned() => permit,
+                permit = Arc::clone(places).acquire_owned() => permit,
             };
             // The semaphore is never closed.
             let Ok(permit) = permit else { return };
@@ -281,15 +289,17 @@ impl Acceptor {
         self.front.metrics.connections_accepted.increment();
         let active = Arc::new(AtomicBool::new(false));
         let peer = Arc::new(peer);
+        let unsent = Arc::new(Unsent::default());
         let executor = InlineExecutor::default();
         let service = {
             let (front, active, peer) = (Arc::clone(&self.front), Arc::clone(&active), Arc::clone(&peer));
+            let unsent = Arc::clone(&unsent);
             let executor = executor.clone();
             service_fn(move |mut request: Request<Incoming>| {
                 active.store(true, Relaxed);
                 request.extensions_mut().insert(Arc::clone(&peer));
                 request.extensions_mut().insert(executor.clone());
-                answer(Arc::clone(&front), serves, request)
+                answer(Arc::clone(&front), Arc::clone(&unsent), serves, request)
             })
         };
         let builder = builder(&self.limits, executor.clone());
@@ -301,6 +311,9 @@ impl Acceptor {
         let result = tokio::select! {
             result = poll_fn(|context| requests.poll_with(connection.as_mut(), context)) => result,
             () = idle(first_request, &active) => Ok(()),
+            () = unsent.stuck(|| self.front.shared().is_some_and(|shared| shared.answers.is_half_full())) => {
+                Err("the client takes nothing of a large answer, and others need the room (--max-answer-bytes)".into())
+            }
             () = self.stop.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 tokio::select! {
@@ -366,7 +379,12 @@ fn builder(limits: &Limits, executor: InlineExecutor) -> auto::Builder<InlineExe
 }
 
 /// Answers by the node, or by what there is before it.
-async fn answer(front: Arc<Front>, serves: Serves, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+async fn answer(
+    front: Arc<Front>,
+    unsent: Arc<Unsent>,
+    serves: Serves,
+    request: Request<Incoming>,
+) -> Result<Response<Pieces>, Infallible> {
     // To `HEAD` there is an answer without a body. Over HTTP/1.1 hyper sees to that.
     let wants_head = request.method() == Method::HEAD && request.version() == Version::HTTP_2;
     let mut response = match front.shared() {
@@ -381,7 +399,7 @@ async fn answer(front: Arc<Front>, serves: Serves, request: Request<Incoming>) -
     if wants_head {
         *response.body_mut() = Body::Empty;
     }
-    Ok(response)
+    Ok(response.map(|body| Pieces::new(body, unsent)))
 }
 
 async fn serve(shared: Arc<Shared>, serves: Serves, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {

@@ -1,7 +1,12 @@
 //! systemd's readiness protocol: one datagram to the socket that `NOTIFY_SOCKET` names. Without it, nothing happens.
 
 use std::os::unix::net::UnixDatagram;
+use std::pin::pin;
 use std::time::Duration;
+
+/// How long the service manager is asked for while something goes on, and how often.
+const EXTENSION: Duration = Duration::from_secs(30);
+const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The service is ready.
 pub fn ready() {
@@ -21,6 +26,18 @@ pub fn watchdog_interval() -> Option<Duration> {
         return None;
     }
     number("WATCHDOG_USEC").filter(|micros| *micros > 0).map(Duration::from_micros)
+}
+
+/// Tells, again and again, that `work` goes on: however long it takes, neither `TimeoutStartSec=` nor `WatchdogSec=` ends it.
+pub async fn while_busy<T>(work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    let pause = watchdog_interval().map_or(EXTENSION_INTERVAL, |interval| EXTENSION_INTERVAL.min(interval / 2));
+    loop {
+        send(&format!("EXTEND_TIMEOUT_USEC={}\nWATCHDOG=1", EXTENSION.as_micros()));
+        if let Ok(done) = tokio::time::timeout(pause, work.as_mut()).await {
+            return done;
+        }
+    }
 }
 
 /// The service is alive.

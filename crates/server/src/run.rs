@@ -4,6 +4,7 @@ use crate::audit::AuditLog;
 use crate::auth::{Passwords, Tokens};
 use crate::compactor::Compactor;
 use crate::config::ServerConfig;
+use crate::http::check_life;
 use crate::inherited::Inherited;
 use crate::leaderless::LeaderWatch;
 use crate::listen::{Acceptor, Listener, Serves};
@@ -12,9 +13,7 @@ use crate::shared::Shared;
 use crate::starting::Front;
 use crate::tls::Security;
 use crate::traces::Traces;
-use crate::{StartError, log, memory, notify};
-use bytes::Bytes;
-use quorate_core::{KeyRange, RangeRequest};
+use crate::{StartError, files, log, memory, notify};
 use quorate_node::env::Env;
 use quorate_node::{Error, FsyncObserver, Node};
 use std::sync::Arc;
@@ -27,8 +26,9 @@ use tokio_util::task::TaskTracker;
 ///
 /// # Errors
 /// Why it did not start, or why the node stopped.
-pub fn run(config: ServerConfig) -> Result<(), StartError> {
+pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     log::start(&config)?;
+    config.limits.connections_max = files::make_room(config.limits.connections_max);
     if config.lock_memory {
         memory::lock().map_err(|why| StartError::config(format!("--memory-mlock: {why}")))?;
     }
@@ -52,7 +52,7 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
         loop {
             // A node that waits for its cluster must be stoppable, too.
             let server = tokio::select! {
-                server = Server::start(config.clone()) => server?,
+                server = notify::while_busy(Server::start(config.clone())) => server?,
                 () = asked.as_mut() => return Ok(()),
             };
             let ready = server.node().clone();
@@ -62,7 +62,7 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
                 never = tell_when_ready(ready) => match never {},
             };
             if matches!(outcome, Err(Error::Rebuild(_))) && may_begin_anew {
-                server.shutdown().await;
+                notify::while_busy(server.shutdown()).await;
                 continue;
             }
             notify::stopping();
@@ -77,17 +77,14 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
 
 /// Tells the service manager once the member serves; never returns.
 async fn tell_when_ready(node: Node) -> std::convert::Infallible {
-    if node.wait_ready().await.is_ok() {
+    if notify::while_busy(node.wait_ready()).await.is_ok() {
         tracing::info!("ready to serve client requests");
         notify::ready();
     }
     let Some(interval) = notify::watchdog_interval() else { return std::future::pending().await };
     loop {
-        // A read of this member's own state says that the process does its work; it needs no leader.
-        let everything = KeyRange::From { start: Bytes::from_static(b"\0") };
-        let request = RangeRequest { serializable: true, keys_only: true, limit: 1, ..RangeRequest::new(everything) };
-        match tokio::time::timeout(interval / 2, node.range(request)).await {
-            Ok(Ok(_)) => notify::alive(),
+        match tokio::time::timeout(interval / 2, check_life(&node)).await {
+            Ok(Ok(())) => notify::alive(),
             Ok(Err(error)) => tracing::error!(%error, "the service manager is not told that this member is alive"),
             Err(_) => {
                 tracing::error!("a read takes too long: the service manager is not told that this member is alive")

@@ -11,7 +11,7 @@ use crate::oracle::Rule;
 use bytes::Bytes;
 use quorate_core::{
     Caller, Change, Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, KeyValue, LeaseId, Op as CoreOp,
-    OpReply, Put, RangeRequest, Record, Revision, Txn,
+    OpReply, Put, RangeRequest, Record, Rejection, Revision, Txn,
 };
 use quorate_node::{Error, Node};
 use std::sync::Arc;
@@ -223,7 +223,8 @@ pub async fn read_in_parts(node: Node, span: Span, keys_max: usize, pause: Durat
                     return Ok(Outcome::Read { revision, kvs });
                 }
             }
-            // What it reads is kept for it.
+            // A compaction may overtake it.
+            Err(Error::Rejected(Rejection::Compacted)) => return Ok(Outcome::Unknown),
             Err(error @ Error::Rejected(_)) => return Err(error.to_string()),
             Err(_) => return Ok(Outcome::Unknown),
         }

@@ -144,8 +144,10 @@ impl Library {
                     }
                 }
                 Ok(None) => return Err(format!("it ended without a header, after {} keys", kvs.len())),
-                // What it reads is kept for it.
-                Err(status) if status.code() == Code::OutOfRange => return Err(status.to_string()),
+                // A compaction may overtake it.
+                Err(status) if status.code() == Code::OutOfRange && !status.message().contains("compacted") => {
+                    return Err(status.to_string());
+                }
                 Err(_) => return Ok(Outcome::Unknown),
             }
             tokio::time::sleep(pause).await;

@@ -22,6 +22,12 @@ use std::sync::atomic::Ordering;
 
 /// Keys that are taken or looked at under one lock.
 const KEYS_PER_LOCK: usize = 512;
+/// Bytes of rows in one step: a row has all versions of its key, and there may be very many.
+const BYTES_PER_STEP: usize = 8 << 20;
+/// Keys that are looked at for what it would cost to write them.
+const KEYS_WEIGHED: usize = 1000;
+/// Versions that may be written, while nothing else is, for each record that a restart need not read then.
+const VERSIONS_PER_LAG_RECORD: u64 = 16;
 /// Keys that a drain writes at once when it has to.
 const KEYS_PER_STEP: usize = 4096;
 /// One record may be newer than the checkpoint for so many keys, if that is more than the configured bound: a restart reads
@@ -97,7 +103,18 @@ impl LagMax {
 }
 
 impl Store {
-    /// Writes up to `keys_max` changed keys to the index checkpoint. Blocks on the disk.
+    /// Whether it is worth while to bring the checkpoint forward before it has to be: not for a key with a long history that has
+    /// changed a little.
+    pub fn checkpoint_pays(&self) -> bool {
+        let lag = self.lag_records.load(Ordering::Relaxed);
+        let body = self.body();
+        let index = body.index.read();
+        let (keys, versions) = index.weigh_waiting(KEYS_WEIGHED);
+        // The other keys that wait are taken to be as these.
+        versions * index.waiting_len() as u64 <= VERSIONS_PER_LAG_RECORD * lag * keys
+    }
+
+    /// Writes up to `keys_max` changed keys to the index checkpoint, and no more than some MiB. Blocks on the disk.
     pub fn checkpoint_step(&self, keys_max: usize) -> Result<Progress> {
         let mut side = self.engine_side.lock();
         let body = self.body();
@@ -111,14 +128,20 @@ impl Store {
         };
         // Kept where it is until its rows are written, so that a failure loses none of it.
         let portion = side.portion.insert(portion);
-        let (through, left) = (portion.through, portion.keys.len().saturating_sub(keys_max));
+        let (through, mut left) = (portion.through, portion.keys.len());
         let mut state = side.state.clone();
         let mut batch = Batch::default();
         let mut written = Vec::new();
-        for keys in portion.keys[left..].rchunks(KEYS_PER_LOCK) {
+        for keys in portion.keys[left.saturating_sub(keys_max)..].rchunks(KEYS_PER_LOCK) {
             let index = body.index.read();
-            written.extend(keys.iter().rev().map(|key| write_row(&index, body.keys, key, &mut state, &mut batch)));
+            for key in keys.iter().rev() {
+                if batch.bytes() >= BYTES_PER_STEP {
+                    break;
+                }
+                written.push(write_row(&index, body.keys, key, &mut state, &mut batch));
+            }
         }
+        left -= written.len();
         if left == 0 || sabotage!(CheckpointAhead) {
             state.checkpoint = through;
         }

@@ -97,6 +97,14 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Whether a write was refused for want of space before it began: it can be tried again.
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Engine(error) => error.is_disk_full(),
+            Self::Corrupt { .. } | Self::NewerFormat { .. } | Self::Rejected(_) => false,
+        }
+    }
+
     /// Whether something on disk is not what was written.
     pub fn is_corruption(&self) -> bool {
         match self {

@@ -258,6 +258,14 @@ impl Index {
         self.waiting.len()
     }
 
+    /// Of up to `keys_max` keys that changed and wait for the checkpoint: how many they are, and how many versions they have.
+    pub fn weigh_waiting(&self, keys_max: usize) -> (u64, u64) {
+        let histories = self.waiting.changed().take(keys_max).map(|key| self.map.get(key));
+        histories.fold((0, 0), |(keys, versions), history| {
+            (keys + 1, versions + history.map_or(0, |history| history.versions().len() as u64))
+        })
+    }
+
     pub fn history(&self, key: &[u8]) -> Option<&History> {
         self.map.get(key)
     }

@@ -23,6 +23,9 @@ use std::sync::{Arc, Weak};
 /// many share a page.
 const CHECKPOINT_KEYS_PER_RECORD: usize = 4;
 
+/// Bytes of records that a flush or a compaction drains at once. The engine must have twice the space for them.
+const DRAIN_BYTES: usize = 4 << 20;
+
 /// What a step found to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -84,6 +87,7 @@ impl Store {
         let row = rows::seal(&key, &state.encode());
         batch.put(key, row);
         self.engine.write(&batch)?;
+        *self.compaction.lock() = state.compaction;
         side.state = state;
         Ok(batch.bytes())
     }
@@ -96,7 +100,15 @@ impl Store {
         self.drain_locked(&mut side, &body, bytes_max)
     }
 
+    /// Where there is too little space for `bytes_max`, the oldest entry goes alone.
     fn drain_locked(&self, side: &mut EngineSide, body: &Body, bytes_max: usize) -> Result<DrainReport> {
+        match self.drain_front(side, body, bytes_max) {
+            Err(error) if error.is_disk_full() => self.drain_front(side, body, 0),
+            outcome => outcome,
+        }
+    }
+
+    fn drain_front(&self, side: &mut EngineSide, body: &Body, bytes_max: usize) -> Result<DrainReport> {
         let front = body.tail.read().front(if rarely!(SmallDrain) { 1 } else { bytes_max });
         let Some(newest) = front.entries.last() else {
             return Ok(DrainReport { empty: true, ..DrainReport::default() });
@@ -146,7 +158,6 @@ impl Store {
     /// Drains what was committed before the call, and makes it durable. Returns the log position up to which the log may
     /// be purged. Blocks on the disk.
     pub fn flush(&self) -> Result<Applied> {
-        const BATCH_BYTES: usize = 8 << 20;
         let wanted = self.newest.lock().applied;
         loop {
             let mut side = self.engine_side.lock();
@@ -157,7 +168,7 @@ impl Store {
                 self.engine.flush()?;
                 return Ok(wanted);
             }
-            if side.state.applied >= wanted || self.drain_locked(&mut side, &body, BATCH_BYTES)?.empty {
+            if side.state.applied >= wanted || self.drain_locked(&mut side, &body, DRAIN_BYTES)?.empty {
                 if !sabotage!(FlushSkipped) {
                     self.engine.flush()?;
                 }
@@ -187,7 +198,7 @@ impl Store {
             published.compacted
         };
         if side.state.compacted < target {
-            self.drain_locked(&mut side, &body, 8 << 20)?;
+            self.drain_locked(&mut side, &body, DRAIN_BYTES)?;
             return Ok(Progress::Working);
         }
         // INVARIANT(compaction-behind-checkpoint): records above the checkpoint are all there. A tombstone that is not in
@@ -256,12 +267,12 @@ impl Store {
 
     /// Whether everything that a compaction to `revision` removes is gone from the engine.
     pub fn compaction_done(&self, revision: Revision) -> bool {
-        self.engine_side.lock().state.compaction.done >= revision
+        self.compaction.lock().done >= revision
     }
 
     /// How far the compaction that is due is: revisions that have been gone through, and how many there are. `None` if none is due.
     pub fn compaction_progress(&self) -> Option<(u64, u64)> {
-        let compaction = self.engine_side.lock().state.compaction;
+        let compaction = *self.compaction.lock();
         let due = self.body().published.lock().compacted;
         let target = if compaction.target > compaction.done { compaction.target } else { due };
         let revisions = |until: Revision| u64::try_from(until.get() - compaction.done.get()).unwrap_or_default();

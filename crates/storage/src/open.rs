@@ -61,6 +61,7 @@ impl Store {
             newest: Mutex::new(newest),
             lag_records: AtomicU64::new(records as u64),
             records_compacted: AtomicU64::default(),
+            compaction: Mutex::new(state.compaction),
             engine_side: Mutex::new(EngineSide::new(state, system_rows, lag)),
         })
     }

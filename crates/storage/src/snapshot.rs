@@ -302,8 +302,16 @@ impl Store {
             records: 0,
             batch: Batch::default(),
             unflushed_bytes: 0,
+            ready: None,
         })
     }
+}
+
+/// A generation that is written, but for the state row that puts it in force.
+struct Ready {
+    body: Arc<Body>,
+    state: GroupState,
+    system_rows: BTreeSet<SystemKey>,
 }
 
 /// A snapshot that is being taken in. Dropped without [`Installer::finish`], it leaves rows for [`Store::cleanup_step`].
@@ -316,6 +324,7 @@ pub struct Installer {
     records: u64,
     batch: Batch,
     unflushed_bytes: usize,
+    ready: Option<Ready>,
 }
 
 impl Installer {
@@ -361,20 +370,36 @@ impl Installer {
         Ok(())
     }
 
+    /// After the last record: checks that all is there, and writes everything that [`Installer::finish`] would write, but for one
+    /// row. Blocks on the disk.
+    pub fn prepare(&mut self, meta: &SnapshotMeta) -> Result<()> {
+        self.ready = Some(self.write_rest(meta, meta)?);
+        Ok(())
+    }
+
     /// Checks that all is there, switches to the snapshot, and makes it durable. What was committed and is not in the
-    /// snapshot is gone. Waits for the writer, if there is one. Blocks on the disk.
-    pub fn finish(self, meta: &SnapshotMeta) -> Result<Applied> {
+    /// snapshot is gone. Waits for the writer, if there is one. Blocks on the disk. After [`Installer::prepare`] it can be
+    /// tried again if the disk is full.
+    pub fn finish(&mut self, meta: &SnapshotMeta) -> Result<Applied> {
         self.finish_as(meta, meta)
     }
 
     /// As [`Installer::finish`], and makes it the beginning of a new cluster.
-    pub fn finish_as_new(self, meta: &SnapshotMeta, new: NewCluster) -> Result<Applied> {
+    pub fn finish_as_new(mut self, meta: &SnapshotMeta, new: NewCluster) -> Result<Applied> {
         let after = meta.begin_anew(new)?;
         self.finish_as(meta, &after)
     }
 
+    fn finish_as(&mut self, meta: &SnapshotMeta, after: &SnapshotMeta) -> Result<Applied> {
+        let ready = match self.ready.take() {
+            Some(ready) => ready,
+            None => self.write_rest(meta, after)?,
+        };
+        self.switch(ready)
+    }
+
     /// `meta` is what the records must fit, `after` the state that they become.
-    fn finish_as(mut self, meta: &SnapshotMeta, after: &SnapshotMeta) -> Result<Applied> {
+    fn write_rest(&mut self, meta: &SnapshotMeta, after: &SnapshotMeta) -> Result<Ready> {
         let newest = self.pending.take();
         let newest_revision = newest.as_ref().map_or(Revision::INITIAL, |record| record.rev.main);
         let dense = meta.revision > meta.compacted;
@@ -414,7 +439,10 @@ impl Installer {
             system_rows.insert(name);
         }
         self.write()?;
-        self.switch(state, system_rows, after)
+        let (engine, index) = (self.store.engine.clone(), std::mem::take(&mut self.index));
+        let body = Body::new(engine, self.keys, index, after.tables.clone(), &state, self.store.config);
+        body.attach_all();
+        Ok(Ready { body: Arc::new(body), state, system_rows })
     }
 
     /// Writes the checkpoint's rows.
@@ -446,33 +474,29 @@ impl Installer {
         }
     }
 
-    fn switch(
-        &mut self,
-        mut state: GroupState,
-        system_rows: BTreeSet<SystemKey>,
-        meta: &SnapshotMeta,
-    ) -> Result<Applied> {
+    fn switch(&mut self, ready: Ready) -> Result<Applied> {
         let store = self.store.clone();
-        let index = std::mem::take(&mut self.index);
-        let body = Body::new(store.engine.clone(), self.keys, index, meta.tables.clone(), &state, store.config);
-        body.attach_all();
         let mut side = store.engine_side.lock();
         let mut newest = store.newest.lock();
-        state.generation_next = side.state.generation_next;
-        store.write(&mut side, Batch::default(), state)?;
+        let state = GroupState { generation_next: side.state.generation_next, ..ready.state.clone() };
+        if let Err(error) = store.write(&mut side, Batch::default(), state) {
+            self.ready = Some(ready);
+            return Err(error);
+        }
         if !sabotage!(SnapshotNotFlushed) {
             store.engine.flush()?;
         }
-        let old = std::mem::replace(&mut *store.body.write(), Arc::new(body));
+        let Ready { body, state, system_rows } = ready;
+        let old = std::mem::replace(&mut *store.body.write(), body);
         side.switched(system_rows, &old);
         store.tell_lag(&side);
         *newest = Newest {
-            revision: meta.revision,
-            compacted: meta.compacted,
-            applied: meta.applied,
-            membership: meta.membership.clone(),
+            revision: state.revision,
+            compacted: state.compacted,
+            applied: state.applied,
+            membership: state.membership,
         };
-        Ok(meta.applied)
+        Ok(state.applied)
     }
 }
 

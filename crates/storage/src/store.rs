@@ -9,6 +9,7 @@ use crate::engine::{DiskSpace, Engine, EngineUsage, Tell};
 use crate::index::Index;
 use crate::keys::Keys;
 use crate::maintenance::EngineSide;
+use crate::rows::CompactionState;
 use crate::system::{Attachments, Tables};
 use crate::tail::{Entry, Tail};
 use crate::{ReadView, Result, Scrubbed, Scrubber, StorageError};
@@ -170,6 +171,8 @@ pub struct Store {
     /// As of the last step that changed it.
     pub(crate) lag_records: AtomicU64,
     pub(crate) records_compacted: AtomicU64,
+    /// As in the engine's state, for those who must not wait for a step or a flush.
+    pub(crate) compaction: Mutex<CompactionState>,
 }
 
 impl Store {
@@ -367,6 +370,12 @@ impl Store {
     /// The file system that the engine is on; `None` if it has no files.
     pub fn engine_disk(&self) -> Result<Option<DiskSpace>> {
         Ok(self.engine.disk()?)
+    }
+
+    /// From here on the engine uses what is free in its files before more of the disk. Reads and writes wait for a moment. Refused
+    /// without harm if there is too little space to write at all. Blocks on the disk.
+    pub fn trim(&self) -> Result<()> {
+        Ok(self.engine.trim()?)
     }
 
     /// What the engine takes on disk, for all groups together.

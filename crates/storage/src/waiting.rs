@@ -57,6 +57,11 @@ impl Waiting {
         self.changed.len() + self.again.len() + self.loose.len() + self.taken
     }
 
+    /// Keys that have changed.
+    pub fn changed(&self) -> impl Iterator<Item = &[u8]> {
+        self.changed.iter().chain(&self.again).map(|changed| &*changed.key)
+    }
+
     /// `key`, which was clean or loose or new, changed at `since`, which never goes back.
     pub fn push_changed(&mut self, since: Revision, key: Box<[u8]>) {
         self.changed.push_back(Changed { since, key });

@@ -117,6 +117,19 @@ fn reads_and_writes_go_on_and_none_is_lost() {
 }
 
 #[test]
+fn a_trimmed_file_has_no_free_space_that_the_disk_has_yet_to_give() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let mut model = sparse(&engine);
+    engine.trim().unwrap();
+    let file_len = std::fs::metadata(dir.path().join("engine.redb")).unwrap().len();
+    let usage = engine.usage().unwrap();
+    assert!(file_len < usage.file_bytes + (8 << 20), "{file_len} bytes, {usage:?}");
+    write(&engine, &mut model, (0..100).map(|i| (i, Some(vec![1; 300]))));
+    assert!(rows(&engine) == model, "the rows are as they were written");
+}
+
+#[test]
 fn a_copy_that_was_cut_short_is_removed_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
     let model = sparse(&open(dir.path()));

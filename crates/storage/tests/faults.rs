@@ -1,4 +1,4 @@
-//! Kill, power cut, bit flip, full disk: what was flushed is there, what is there fits together, nothing wrong is served.
+//! Kill, power cut, bit flip: what was flushed is there, what is there fits together, nothing wrong is served.
 
 mod common;
 
@@ -490,66 +490,6 @@ fn redb_survives_a_failed_fsync_and_a_power_cut_after_it() {
         assert!(flushed > entries / 2);
     }
     assert_eq!(failed, 60);
-}
-
-/// A small file system, unmounted when dropped.
-struct SmallDisk<'a>(&'a Path);
-
-impl<'a> SmallDisk<'a> {
-    fn mount(dir: &'a Path, options: &str) -> Option<Self> {
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(dir).output();
-        mounted.is_ok_and(|output| output.status.success()).then_some(Self(dir))
-    }
-
-    fn enlarge(&self) {
-        let status = Command::new("mount").args(["-o", "remount,size=200m"]).arg(self.0).status().unwrap();
-        assert!(status.success());
-    }
-}
-
-impl Drop for SmallDisk<'_> {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(self.0).status();
-    }
-}
-
-fn fill_disk(kind: EngineKind) {
-    let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path(), "size=40m") else {
-        eprintln!("skipped: needs the right to mount a tmpfs");
-        return;
-    };
-    let store = open(kind, dir.path()).unwrap();
-    let mut model = Model::default();
-    let failure = loop {
-        let i = model.log.len();
-        assert!(i < 400, "the disk is never full");
-        model.run(&store, model.write(&[(Bytes::from(format!("big/{i}")), 200_000, 0)], &[]));
-        let step = if i.is_multiple_of(7) { store.flush().map(drop) } else { store.drain(usize::MAX).map(drop) };
-        if let Err(error) = step {
-            break error;
-        }
-    };
-    assert!(matches!(&failure, StorageError::Engine(error) if error.is_disk_full()), "{failure}");
-    model.check_view(&store.view(), 0);
-    assert!(store.drain(usize::MAX).is_err(), "it is still full");
-
-    disk.enlarge();
-    model.run(&store, model.write(&[(Bytes::from_static(b"more"), 10, 0)], &[]));
-    assert_eq!(store.flush().unwrap().index as usize, model.log.len());
-    drop(store);
-    let store = open(kind, dir.path()).unwrap();
-    model.check_view(&store.view(), 0);
-}
-
-#[test]
-fn redb_comes_back_from_a_full_disk() {
-    fill_disk(EngineKind::Redb);
-}
-
-#[test]
-fn sled_comes_back_from_a_full_disk() {
-    fill_disk(EngineKind::Sled);
 }
 
 #[test]

@@ -163,6 +163,22 @@ fn the_checkpoint_comes_forward_while_writes_go_on() {
 }
 
 #[test]
+fn a_long_history_is_not_written_again_for_one_more_version() {
+    let engine = MemoryEngine::default();
+    let store = open(&engine, usize::MAX);
+    (0..200).for_each(|_| write(&store, &[(key(0), Some(20))]));
+    drain(&store);
+    assert!(store.checkpoint_pays());
+    while store.checkpoint_step(100).unwrap() == Progress::Working {}
+    write(&store, &[(key(0), Some(20))]);
+    drain(&store);
+    assert!(!store.checkpoint_pays());
+    (1..20).for_each(|i| write(&store, &[(key(i), Some(20))]));
+    drain(&store);
+    assert!(store.checkpoint_pays());
+}
+
+#[test]
 fn a_key_that_compaction_took_stays_away_over_restarts() {
     let engine = MemoryEngine::default();
     let store = open(&engine, usize::MAX);

@@ -318,16 +318,20 @@ impl Wal {
     /// it says of itself and of its end is checked at once.
     ///
     /// # Errors
-    /// As [`SealedSegment::step`].
-    pub fn sealed_after(&self, after: u64) -> Result<Option<SealedSegment>, WalError> {
+    /// As [`SealedSegment::step`], with the sequence of the damaged segment: behind it there may be others.
+    pub fn sealed_after(&self, after: u64) -> Result<Option<SealedSegment>, (u64, WalError)> {
         let (segment, next) = {
             let segments = self.shared().segments.lock();
             let mut newer = segments.range(after.saturating_add(1)..).map(|(_, segment)| Arc::clone(segment));
             let (Some(segment), Some(next)) = (newer.next(), newer.next()) else { return Ok(None) };
             (segment, next)
         };
-        read_header(segment.path.clone(), Arc::clone(&segment.file), segment.sequence)?;
-        let (_, header) = read_header(next.path.clone(), Arc::clone(&next.file), next.sequence)?;
+        let header_of = |segment: &Segment| {
+            let opened = read_header(segment.path.clone(), Arc::clone(&segment.file), segment.sequence);
+            opened.map(|(_, header)| header).map_err(|error| (segment.sequence, error))
+        };
+        header_of(&segment)?;
+        let header = header_of(&next)?;
         Ok(Some(SealedSegment { segment, end: header.previous_end, at: SEGMENT_HEADER_BYTES }))
     }
 }

@@ -1,7 +1,8 @@
 //! Leases of a group. TTLs and keys are replicated state; deadlines live here, on the leader only.
 //!
 //! INVARIANT(lease-early): a lease never expires early. The leader renews only after a quorum has confirmed that it leads;
-//! an expiry is proposed for the leader's own term and for no other; a new leader gives every lease its full time again.
+//! an expiry is proposed for the leader's own term and for no other; a new leader gives every lease its full time again. So does
+//! one that had no quorum for longer than an election takes, for nobody could renew meanwhile.
 
 use super::{Group, GroupState};
 use crate::Error;
@@ -25,9 +26,6 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Leases in one checkpoint command.
 const CHECKPOINTS_MAX: usize = 1000;
-
-/// Longest sleep of the driver.
-const TICK: Duration = Duration::from_secs(10);
 
 impl Group {
     /// Renews a lease at the leader. Returns its TTL in seconds, 0 if there is no such lease.
@@ -154,11 +152,16 @@ pub(super) struct Driver {
     role: watch::Receiver<Role>,
     /// The term for which the clock runs.
     running: Option<u64>,
+    /// The term for which it ran last.
+    ran: Option<u64>,
+    /// Longest sleep, and longest wait for a proposal: an election timeout, to notice in time that the quorum is away.
+    tick: Duration,
 }
 
 impl Driver {
     pub(super) fn new(group: &Arc<Group>) -> Self {
-        Self { group: Arc::downgrade(group), state: group.state.clone(), role: group.watch_role(), running: None }
+        let (state, role, tick) = (group.state.clone(), group.watch_role(), group.options.raft.election);
+        Self { group: Arc::downgrade(group), state, role, running: None, ran: None, tick }
     }
 
     /// Runs until the group is gone.
@@ -174,7 +177,7 @@ impl Driver {
                 leader_seen = role.leader;
                 self.state.figures.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
-            self.follow(&role);
+            self.follow(&role).await;
             if let Some(term) = self.running {
                 self.revoke_expired(term).await;
                 if self.state.now() >= next_checkpoint {
@@ -186,14 +189,22 @@ impl Driver {
         }
     }
 
-    /// Starts the clock once everything that earlier leaders committed is applied here; stops it when leadership is lost.
-    fn follow(&mut self, role: &Role) {
-        let leads = role.is_leader && self.state.applied().term == role.term;
+    /// Starts the clock once everything that earlier leaders committed is applied here; stops it when leadership is lost, or the
+    /// quorum, which in etcd costs the leadership.
+    async fn follow(&mut self, role: &Role) {
+        let Some(group) = self.group.upgrade() else { return };
+        let leads = role.is_leader && self.state.applied().term == role.term && group.has_leader();
         if leads && self.running != Some(role.term) {
+            // Revocations of before may be under way in this term. What is applied behind them finds them done.
+            let nothing = Command::LeaseCheckpoint { remaining: Vec::new() };
+            if self.ran == Some(role.term) && !group.propose_as_leader(role.term, &[nothing]).await {
+                return;
+            }
             let now = self.state.now();
             let mut clock = self.state.leases.lock();
             clock.become_leader(now, self.state.store.leases());
             self.running = Some(role.term);
+            self.ran = self.running;
         } else if !leads && self.running.is_some() {
             self.state.leases.lock().resign();
             self.running = None;
@@ -215,7 +226,8 @@ impl Driver {
                 }
                 return;
             }
-            group.propose_as_leader(term, &commands).await;
+            // Whether it came through, the clock sees.
+            let _ = tokio::time::timeout(self.tick, group.propose_as_leader(term, &commands)).await;
         }
         if expired.len() == REVOKES_MAX {
             tokio::time::sleep(REVOKE_PAUSE).await;
@@ -228,26 +240,27 @@ impl Driver {
             return;
         }
         if let Some(group) = self.group.upgrade() {
-            group.propose_as_leader(term, &[Command::LeaseCheckpoint { remaining }]).await;
+            let command = [Command::LeaseCheckpoint { remaining }];
+            let _ = tokio::time::timeout(self.tick, group.propose_as_leader(term, &command)).await;
         }
     }
 
     async fn sleep(&mut self, role: &Role) {
         let now = self.state.now();
-        let mut pause = TICK;
+        let mut pause = self.tick;
         if self.running.is_some() {
             if let Some(deadline) = self.state.leases.lock().next_deadline() {
                 pause = pause.min(deadline.saturating_sub(now).max(Duration::from_millis(1)));
             }
         } else if role.is_leader {
-            // Waiting for the first entry of our term to be applied.
+            // Waiting for the first entry of our term to be applied, or for a quorum.
             pause = Duration::from_millis(10);
         }
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             changed = self.role.changed() => {
                 if changed.is_err() {
-                    tokio::time::sleep(TICK).await;
+                    tokio::time::sleep(self.tick).await;
                 }
             }
             () = self.state.lease_news.notified() => {}

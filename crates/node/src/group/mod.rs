@@ -4,6 +4,7 @@ mod leases;
 mod proposer;
 mod read_index;
 mod replay;
+mod room;
 mod space;
 mod state;
 mod tokens;
@@ -310,6 +311,13 @@ impl Group {
         let durable_index = if sabotage!(LogPurgedTooFar) { last } else { durable_index };
         let upto = wanted.min(durable_index).min(self.state.log_floor());
         (upto > purged).then_some(upto)
+    }
+
+    /// Whether the log may wait no longer for members that are being sent what is to go. A snapshot costs them and this member as much
+    /// as the state is large: until the log is twice that, it is better to wait, or who has just got one would get the next.
+    pub(crate) fn log_must_go(&self, keep_bytes: u64) -> bool {
+        let bytes_max = keep_bytes.max(self.space.engine_bytes()).saturating_mul(2);
+        self.log.bytes_after_purge() > bytes_max || self.log.is_short_of_space()
     }
 
     /// The ways to the other members.

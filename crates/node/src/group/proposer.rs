@@ -7,6 +7,7 @@ use crate::peer::{AnswerReceiver, PeerError, Peers};
 use crate::raft::{ProposeError, RaftGroup, Role, entry_body};
 use bytes::Bytes;
 use pb::request::Kind as Ask;
+use pb::response::Kind as Answer;
 use quorate_core::codec::BatchEncoder;
 use quorate_core::{Caller, Command};
 use quorate_proto::peer_v1 as pb;
@@ -71,6 +72,7 @@ impl Proposer {
     pub(super) async fn run(mut self) {
         let slots = Arc::new(Semaphore::new(INFLIGHT_MAX));
         let mut taken: VecDeque<Proposal> = VecDeque::new();
+        let mut own_first = false;
         loop {
             let mut next = Next::default();
             if taken.is_empty() && !self.wait(&mut taken, &mut next).await {
@@ -78,7 +80,8 @@ impl Proposer {
             }
             // While all slots are taken, more arrives: that is what makes batches.
             let Ok(slot) = slots.clone().acquire_owned().await else { return };
-            self.collect(&mut taken, &mut next);
+            self.collect(&mut taken, &mut next, own_first);
+            own_first = !own_first;
             self.send(next, slot).await;
         }
     }
@@ -96,17 +99,28 @@ impl Proposer {
         true
     }
 
-    /// Takes everything that is there, up to the size of an entry.
-    fn collect(&mut self, taken: &mut VecDeque<Proposal>, next: &mut Next) {
-        while next.bytes < ENTRY_BYTES_MAX
-            && let Ok(ready) = self.again.try_recv()
-        {
-            next.push_own(ready);
+    /// Takes everything that is there, up to the size of an entry. Whoever comes second may find no room, so this member's
+    /// clients and the other members take turns. (A share for each would not do: the log may not take two of the largest
+    /// commands in one entry.)
+    fn collect(&mut self, taken: &mut VecDeque<Proposal>, next: &mut Next, own_first: bool) {
+        if own_first {
+            self.collect_own(taken, next);
         }
         while next.bytes < ENTRY_BYTES_MAX
             && let Ok(forwarded) = self.forwarded.try_recv()
         {
             next.push_forwarded(forwarded);
+        }
+        if !own_first {
+            self.collect_own(taken, next);
+        }
+    }
+
+    fn collect_own(&mut self, taken: &mut VecDeque<Proposal>, next: &mut Next) {
+        while next.bytes < ENTRY_BYTES_MAX
+            && let Ok(ready) = self.again.try_recv()
+        {
+            next.push_own(ready);
         }
         while taken.len() < BATCH_COMMANDS_MAX
             && let Ok(proposal) = self.local.try_recv()
@@ -141,7 +155,7 @@ impl Proposer {
     }
 
     /// Hands the work to Raft, or to the leader.
-    async fn send(&mut self, next: Next, slot: OwnedSemaphorePermit) {
+    async fn send(&mut self, mut next: Next, slot: OwnedSemaphorePermit) {
         let role = self.role.borrow_and_update().clone();
         if role.is_leader {
             self.propose(next, role.term, slot).await;
@@ -158,7 +172,10 @@ impl Proposer {
             // Raft has stopped, and the group fails whoever waits. There will be no news to wait for.
             None if role.stopped => {}
             // The commands wait for a leader, as long as their clients do.
-            None => self.send_later(next.own, slot),
+            None => {
+                self.state.waiters.retain_awaited(&mut next.own);
+                self.send_later(next.own, slot);
+            }
         }
     }
 
@@ -232,7 +249,7 @@ impl Proposer {
             }
         }
         let again = Again { sender: self.again_sender.clone(), batches: later, slot };
-        tokio::spawn(take_answers(self.state.clone(), term, answers, again));
+        tokio::spawn(take_answers(self.state.clone(), term, answers, again, self.role.clone()));
     }
 }
 
@@ -268,11 +285,17 @@ async fn take_back(state: Arc<GroupState>, own: Vec<u64>, term: u64, mut again: 
 
 /// Waits for the leader's answers to batches, by their first number, and takes back those that it did not propose. Who wants to
 /// write what the leader has no room for is told so.
-async fn take_answers(state: Arc<GroupState>, term: u64, answers: Vec<(u64, AnswerReceiver)>, mut again: Again) {
+async fn take_answers(
+    state: Arc<GroupState>,
+    term: u64,
+    answers: Vec<(u64, AnswerReceiver)>,
+    mut again: Again,
+    mut role: watch::Receiver<Role>,
+) {
     let mut unsent = !again.batches.is_empty();
     for (first_seq, answer) in answers {
-        let not_proposed = match answer.await {
-            Ok(Ok(pb::response::Kind::Forward(reply))) if reply.no_space => {
+        let not_proposed = match answer_in(term, answer, &mut role).await {
+            Ok(Answer::Forward(reply)) if reply.no_space => {
                 state.leader_room.note_none(term);
                 if let Some(rest) = state.waiters.refuse_for_space(state.member, first_seq, term) {
                     unsent = true;
@@ -280,13 +303,11 @@ async fn take_answers(state: Arc<GroupState>, term: u64, answers: Vec<(u64, Answ
                 }
                 continue;
             }
-            Ok(Ok(pb::response::Kind::Forward(reply))) => reply.not_leader,
-            Ok(Err(PeerError::NotConnected(_) | PeerError::Refused(_) | PeerError::Overloaded)) => true,
+            Ok(Answer::Forward(reply)) => reply.not_leader,
+            Err(PeerError::NotConnected(_) | PeerError::Refused(_) | PeerError::Overloaded) => true,
             // Lost on the way: the batch may be in the log. It is sent again only once that is settled, see
             // `Waiters::term_applied`.
-            Ok(Ok(_) | Err(PeerError::Lost | PeerError::Timeout | PeerError::Failed(_))) | Err(_) => {
-                sabotage!(OnceResent)
-            }
+            Ok(_) | Err(PeerError::Lost | PeerError::Timeout | PeerError::Failed(_)) => sabotage!(OnceResent),
         };
         if not_proposed && let Some(ready) = state.waiters.unsent(first_seq, term) {
             unsent = true;
@@ -299,6 +320,16 @@ async fn take_answers(state: Arc<GroupState>, term: u64, answers: Vec<(u64, Answ
     again.send();
 }
 
+/// The answer of the leader of `term`; it counts as lost if another term begins before it comes. Who led before needs a slot to
+/// answer, and all of its slots may wait for the new leader: if that one waited in turn, nobody could write any more.
+async fn answer_in(term: u64, answer: AnswerReceiver, role: &mut watch::Receiver<Role>) -> Result<Answer, PeerError> {
+    tokio::select! {
+        biased;
+        answer = answer => answer.unwrap_or(Err(PeerError::Lost)),
+        _ = role.wait_for(|role| role.term != term) => Err(PeerError::Lost),
+    }
+}
+
 impl Next {
     fn push_own(&mut self, ready: Ready) {
         self.bytes += ready.body.len();
@@ -308,5 +339,49 @@ impl Next {
     fn push_forwarded(&mut self, forwarded: Forwarded) {
         self.bytes += forwarded.body.len();
         self.forwarded.push(forwarded);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, Node};
+    use futures::FutureExt;
+    use futures::future::{join, join_all};
+    use quorate_core::{MemberId, Op, Put, Txn};
+
+    fn put(value: Vec<u8>) -> Put {
+        Put { key: "key".into(), value: value.into(), ..Put::default() }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn what_others_send_does_not_keep_own_commands_waiting() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config { data_dir: dir.path().to_owned(), listen_peer_urls: Vec::new(), ..Config::default() };
+        let node = Node::start(config).await.unwrap();
+        node.wait_ready().await.unwrap();
+        let (group, term) = (node.group(), node.group().role().term);
+        let mut encoder = BatchEncoder::new(MemberId::new(2), 1);
+        encoder.push(&Caller::Anonymous, &Command::Txn(Txn::of(Op::Put(put(vec![0; ENTRY_BYTES_MAX])))));
+        let batch = encoder.finish();
+        // Each fills an entry.
+        let others = join_all((0..20).map(|_| group.take_forwarded(batch.clone(), term)));
+        let (others, own) = join(others, node.put(put(Vec::new()))).await;
+        assert!(others.iter().all(Result::is_ok));
+        assert!(own.unwrap().header.revision < group.state.store.revision(), "it did not come last");
+        node.shutdown().await;
+    }
+
+    #[test]
+    fn nobody_waits_for_the_leader_of_an_earlier_term() {
+        let role = Role { leader: Some(2), term: 1, is_leader: false, is_learner: false, stopped: false };
+        let (roles, mut role) = watch::channel(role);
+        let (_silent, answer) = oneshot::channel();
+        roles.send_modify(|role| role.term = 2);
+        assert!(matches!(answer_in(1, answer, &mut role).now_or_never(), Some(Err(PeerError::Lost))));
+        let (sender, answer) = oneshot::channel();
+        assert!(sender.send(Err(PeerError::Overloaded)).is_ok());
+        let outcome = answer_in(1, answer, &mut role).now_or_never();
+        assert!(matches!(outcome, Some(Err(PeerError::Overloaded))), "what it has said counts");
     }
 }

@@ -3,7 +3,7 @@
 //! Without it a log that holds more than the tail may would stop its own replay for good.
 
 use super::GroupState;
-use super::upkeep::DRAIN_BYTES;
+use super::upkeep::{DRAIN_BYTES, FULL_DISK_PAUSE};
 use crate::Error;
 use crate::env::Env;
 use std::convert::Infallible;
@@ -25,19 +25,28 @@ impl ReplayDrain {
 
 async fn run(state: Arc<GroupState>, mut dropped: oneshot::Receiver<Infallible>) {
     loop {
+        let mut disk_full = false;
         while state.store.tail_is_full() {
-            let drained = state.store.drain(DRAIN_BYTES);
-            if let Err(error) = drained {
-                state.fail(Error::Fatal(error.to_string()));
-                state.room.notify_waiters();
-                return;
+            match state.store.drain(DRAIN_BYTES) {
+                Ok(_) => state.room.notify_waiters(),
+                // To end would not help: the next start would come to the same place.
+                Err(error) if error.is_disk_full() => {
+                    tracing::error!(%error, "the disk is full: the start waits until there is room");
+                    disk_full = true;
+                    break;
+                }
+                Err(error) => {
+                    state.fail(Error::Fatal(error.to_string()));
+                    state.room.notify_waiters();
+                    return;
+                }
             }
-            state.room.notify_waiters();
         }
         // Whoever waits for room says so first, and the word is kept until it is heard here.
         tokio::select! {
             _ = &mut dropped => break,
             () = state.drain_news.notified() => {}
+            () = tokio::time::sleep(FULL_DISK_PAUSE), if disk_full => {}
         }
     }
     // What it was told last is for the upkeep.

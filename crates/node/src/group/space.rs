@@ -28,9 +28,6 @@ pub(crate) const LEASE_BYTES: usize = 64;
 /// was raised, so that it does not come and go with every large write.
 const HYSTERESIS_PERCENT: u64 = 5;
 
-/// Free space on a disk that was full before the alarm goes: half as much again as the engine needs to write at all.
-const FREE_BYTES_MIN: u64 = 24 << 20;
-
 /// How long a write that a full disk refuses waits for the alarm to be raised.
 const FULL_DISK_ALARM_WAIT: Duration = Duration::from_millis(500);
 
@@ -76,8 +73,6 @@ pub(crate) struct Space {
 pub(super) struct Look {
     /// Whether a disk has no room.
     pub disk_full: bool,
-    /// Free bytes on the engine's disk; `None`: it has none.
-    pub disk_free: Option<u64>,
     /// Bytes in use.
     pub used: u64,
     /// Whether this member's alarm is raised.
@@ -102,6 +97,11 @@ impl Space {
     /// Takes note of the engine's size.
     pub(super) fn note_engine(&self, bytes: u64) {
         self.engine_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Bytes of rows in the engine, when the upkeep looked last.
+    pub(super) fn engine_bytes(&self) -> u64 {
+        self.engine_bytes.load(Ordering::Relaxed)
     }
 
     /// Takes note of whether the engine has room.
@@ -136,9 +136,8 @@ impl Space {
         if look.disk_full {
             return (!look.raised).then_some(true);
         }
-        let room = look.disk_free.is_none_or(|free| free >= FREE_BYTES_MIN);
         let ours = self.ours.load(Ordering::Relaxed);
-        let clear = look.raised && ours && !self.sticky && room && look.used < self.clear_below();
+        let clear = look.raised && ours && !self.sticky && look.used < self.clear_below();
         clear.then_some(false)
     }
 
@@ -281,7 +280,7 @@ mod tests {
     use quorate_core::{DeleteRange, KeyRange, Put};
 
     fn look(used: u64) -> Look {
-        Look { disk_full: false, disk_free: Some(1 << 30), used, raised: true }
+        Look { disk_full: false, used, raised: true }
     }
 
     #[test]
@@ -314,7 +313,7 @@ mod tests {
         assert_eq!(space.decide(look(950)), None);
         assert_eq!(space.decide(look(949)), Some(false));
         assert_eq!(space.decide(Look { raised: false, ..look(949) }), None);
-        assert_eq!(space.decide(Look { disk_free: Some(1 << 20), ..look(0) }), None, "the disk is as good as full");
+        assert_eq!(space.decide(Look { disk_full: true, ..look(0) }), None);
         let sticky = Space::new(Some(1000), true);
         sticky.note_alarm(true, true);
         assert_eq!(sticky.decide(look(0)), None);

@@ -409,4 +409,8 @@ impl ApplyHooks for GroupState {
         tracing::error!(group = self.group.get(), reason, "the group stops: its state cannot be read or trusted");
         self.fail(Error::Fatal(reason.to_owned()));
     }
+
+    fn has_ended(&self) -> bool {
+        self.failure().is_some()
+    }
 }

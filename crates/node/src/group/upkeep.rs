@@ -1,13 +1,14 @@
 //! What goes on behind the replies, on a thread that may block: bring the tail to the engine, make it durable, let go of
 //! the log behind it, checkpoint the index, compact.
 
+use super::room::{Room, Sight};
 use super::space::Look;
 use super::{Group, GroupState};
 use crate::Error;
 use crate::config::FsyncObserver;
 use crate::raft::last_of;
 use quorate_core::{Command, Revision};
-use quorate_storage::{Progress, StorageError, Store};
+use quorate_storage::{EngineUsage, Progress, StorageError, Store};
 use quorate_wal::Wal;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,7 +25,7 @@ const CHECKPOINT_KEYS: usize = 4096;
 const CHECKPOINT_STEPS_MAX: usize = 32;
 
 /// Pause before a full disk is tried again.
-const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
 /// How often a tail that fills is looked at.
 const DRAIN_PAUSE: Duration = Duration::from_millis(50);
@@ -68,6 +69,10 @@ pub(crate) struct Upkeep {
     handle: tokio::runtime::Handle,
     /// Whether the engine had no room at the last attempt.
     engine_full: bool,
+    /// As of the last look; none before the first.
+    room: Option<Room>,
+    /// Whether the engine's disk has little more than its reserve, or less.
+    is_tight: bool,
     /// Log entries up to here were there when the member started.
     recovery_index: u64,
     /// Whether they are not all applied yet.
@@ -96,6 +101,8 @@ impl Upkeep {
             wal,
             handle: tokio::runtime::Handle::current(),
             engine_full: false,
+            room: None,
+            is_tight: false,
             recovery_index,
             is_settling: group.state.applied().index < recovery_index,
             stop,
@@ -118,7 +125,7 @@ impl Upkeep {
             };
             let result = if stopping { self.flush().map(|_| ()) } else { self.step().await };
             if let Err(error) = &result
-                && disk_is_full(error)
+                && error.is_disk_full()
                 && !stopping
             {
                 // Nothing is lost: what the engine did not take stays in the tail and in the log.
@@ -126,8 +133,13 @@ impl Upkeep {
                     tracing::error!(%error, "the disk is full");
                 }
                 self.set_engine_full(true);
-                if let Err(error) = self.watch_space() {
-                    tracing::warn!(%error, "cannot tell how full the disk is");
+                // What a compaction frees may be the room that a drain waits for.
+                for outcome in [self.compact(), self.watch_space()] {
+                    if let Err(error) = outcome
+                        && !error.is_disk_full()
+                    {
+                        tracing::warn!(%error, "cannot make room, or tell how much there is");
+                    }
                 }
                 tokio::time::sleep(FULL_DISK_PAUSE).await;
                 continue;
@@ -217,36 +229,53 @@ impl Upkeep {
     }
 
     /// Tells the quota how much the engine holds.
-    fn note_engine(&self, group: &Group) -> Result<u64, StorageError> {
-        let used = self.store.engine_usage()?.used_bytes;
-        group.space.note_engine(used);
-        Ok(used)
+    fn note_engine(&self, group: &Group) -> Result<EngineUsage, StorageError> {
+        let usage = self.store.engine_usage()?;
+        group.space.note_engine(usage.used_bytes);
+        Ok(usage)
     }
 
-    /// Looks at the space of this member, and raises or clears its NOSPACE alarm. A full disk raises it before the log itself
-    /// has no room left.
+    /// Looks at the engine's disk; whether there is room for more. `used`: what the engine holds, and what waits for it.
+    fn has_room(&mut self, files: u64, used: u64, is_raised: bool) -> Result<bool, StorageError> {
+        let Some(disk) = self.store.engine_disk()? else { return Ok(true) };
+        let free = disk.free_bytes.saturating_sub(self.store.tail_bytes() as u64);
+        let sight = Sight { free, reserve: disk.reserve_bytes(), files, rows: used };
+        self.is_tight = free < 2 * sight.reserve;
+        let room = self.room.map_or_else(|| Room::at_start(sight, is_raised), |room| room.next(sight));
+        let in_files = |room: Option<Room>| matches!(room, Some(Room::InFiles { .. }));
+        if in_files(Some(room)) && !in_files(self.room) {
+            match self.store.trim() {
+                Err(error) if error.is_disk_full() => return Ok(false),
+                outcome => outcome?,
+            }
+            tracing::info!(free, "little of the disk is free: what is free in the engine's files is used again");
+        }
+        self.room = Some(room);
+        Ok(!matches!(room, Room::Nowhere { .. }))
+    }
+
+    /// Looks at the space of this member, and raises or clears its NOSPACE alarm. A disk that runs full raises it while there is
+    /// still room for what the alarm lets through.
     fn watch_space(&mut self) -> Result<(), StorageError> {
         let log_full = self.wal.metrics().short_of_space;
         if log_full {
             self.wal.retry_space();
         }
         let Some(group) = self.group.upgrade() else { return Ok(()) };
-        let used = self.note_engine(&group)?;
+        let usage = self.note_engine(&group)?;
         let Some(changing) = group.space.try_change() else { return Ok(()) };
         let alarm = group.no_space_alarm();
         let raised = self.store.alarms().contains(&alarm);
         group.space.note_alarm(raised, self.is_settling);
+        let used = usage.used_bytes + self.store.tail_bytes() as u64;
+        // Until the log is applied again nobody knows whether the alarm stands: it stays as it is.
+        let has_room = if self.is_settling { !raised } else { self.has_room(usage.file_bytes, used, raised)? };
         self.is_settling &= self.state.applied().index < self.recovery_index;
-        let look = Look {
-            disk_full: log_full || self.engine_full,
-            disk_free: self.store.engine_disk()?.map(|disk| disk.free_bytes),
-            used: used + self.store.tail_bytes() as u64,
-            raised,
-        };
+        let look = Look { disk_full: log_full || self.engine_full || !has_room, used, raised };
         let Some(raise) = group.space.decide(look) else { return Ok(()) };
         let command = if raise { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
         if raise {
-            tracing::error!("a disk of this member is full: writes are refused (NOSPACE) until there is room");
+            tracing::error!("a disk of this member is used up: writes are refused (NOSPACE) until there is room");
             group.space.claim_alarm(None);
         } else {
             tracing::info!(used, "there is room again: clearing NOSPACE");
@@ -266,7 +295,7 @@ impl Upkeep {
     /// to do.
     fn checkpoint(&self) -> Result<bool, StorageError> {
         let metrics = self.store.metrics();
-        if metrics.checkpoint_keys == 0 && metrics.checkpoint_lag_records == 0 {
+        if metrics.checkpoint_keys == 0 && metrics.checkpoint_lag_records == 0 || !self.store.checkpoint_pays() {
             return Ok(false);
         }
         for _ in 0..CHECKPOINT_STEPS_MAX {
@@ -282,6 +311,8 @@ impl Upkeep {
         let is_quiet = self.applied.1.elapsed() >= self.options.quiet;
         since >= self.options.flush_interval
             || self.unflushed_bytes >= self.options.flush_bytes
+            // The log goes behind it, and what it takes is missed.
+            || self.is_tight && self.dirty
             || is_quiet && since >= self.options.quiet
     }
 
@@ -301,8 +332,9 @@ impl Upkeep {
     /// The log goes only behind what the engine holds durably, and only as far as nobody is likely to need it any more.
     async fn purge_log(&self, durable_index: u64) {
         let Some(group) = self.group.upgrade() else { return };
-        if let Some(upto) = group.purgeable(durable_index, self.options.wal_keep_bytes) {
-            group.raft.purge(upto).await;
+        let keep_bytes = self.options.wal_keep_bytes;
+        if let Some(upto) = group.purgeable(durable_index, keep_bytes) {
+            group.raft.purge(upto, self.is_tight || group.log_must_go(keep_bytes)).await;
         }
     }
 
@@ -316,8 +348,4 @@ impl Upkeep {
         self.next_compaction = Instant::now() + pause;
         Ok(())
     }
-}
-
-fn disk_is_full(error: &StorageError) -> bool {
-    matches!(error, StorageError::Engine(error) if error.is_disk_full())
 }

@@ -191,9 +191,16 @@ impl Waiters {
         self.fail_where(error, |_| true);
     }
 
-    /// Drops what nobody waits for any more. (Whoever waited has timed out by itself.)
+    /// Drops what nobody waits for any more, so that it is not sent again. (Whoever waited has left, or timed out by itself.)
     pub(super) fn sweep(&self, now: Instant) {
-        self.inner.lock().batches.retain(|_, batch| batch.give_up > now);
+        let awaited = |batch: &Batch| batch.waiters.iter().any(|waiter| !waiter.is_closed());
+        self.inner.lock().batches.retain(|_, batch| batch.give_up > now && awaited(batch));
+    }
+
+    /// Leaves the batches that somebody may still wait for.
+    pub(super) fn retain_awaited(&self, batches: &mut Vec<Ready>) {
+        let inner = self.inner.lock();
+        batches.retain(|ready| inner.batches.contains_key(&ready.first_seq));
     }
 
     fn fail_where(&self, error: &Error, which: impl Fn(&Batch) -> bool) {
@@ -250,6 +257,31 @@ mod tests {
         assert_eq!(waiters.mark_sent(seq, 2), Mark::Send);
         assert!(waiters.unsent(seq, 2).is_some());
         assert!(waiters.unsent(seq, 2).is_none(), "one refusal, one more attempt");
+    }
+
+    #[test]
+    fn what_was_given_up_waits_for_no_leader() {
+        let waiters = Waiters::new(0);
+        let mut batches = vec![Ready { first_seq: registered(&waiters), body: Bytes::new() }];
+        waiters.retain_awaited(&mut batches);
+        assert_eq!(batches.len(), 1);
+        waiters.sweep(Instant::now());
+        waiters.retain_awaited(&mut batches);
+        assert!(batches.is_empty());
+    }
+
+    #[test]
+    fn what_nobody_waits_for_is_not_sent_again() {
+        let waiters = Waiters::new(0);
+        let ready = Ready { first_seq: waiters.reserve(1), body: Bytes::new() };
+        let (waits, outcome) = oneshot::channel();
+        let now = Instant::now();
+        waiters.register(&ready, vec![waits], now + std::time::Duration::from_secs(1));
+        waiters.sweep(now);
+        assert_eq!(waiters.mark_sent(ready.first_seq, 2), Mark::Send);
+        drop(outcome);
+        waiters.sweep(now);
+        assert_eq!(waiters.mark_sent(ready.first_seq, 3), Mark::Gone);
     }
 
     #[test]

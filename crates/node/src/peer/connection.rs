@@ -12,7 +12,9 @@ use quorate_core::GroupId;
 use quorate_proto::peer_v1 as pb;
 use quorate_sabotage::sabotage;
 use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -24,10 +26,13 @@ const UNANSWERED_MAX: usize = 8192;
 /// Requests that are taken from the queue and written in one go.
 const WRITE_BATCH: usize = 256;
 
+/// What is written at a time of something large.
+const PART_BYTES: usize = 64 << 10;
+
 /// How long to wait between two attempts to dial.
 const REDIAL_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often a member is asked something small, to see whether it is there and how far away.
+/// How often a member is asked something small on each connection, to see whether it is there and how far away.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A connection to a member.
@@ -41,7 +46,7 @@ impl Connection {
     /// Sends a request. If the queue is full, or the connection is lost, the answer says so.
     pub(crate) fn send(&self, group: GroupId, ask: Ask) -> AnswerReceiver {
         let (answer, receiver) = oneshot::channel();
-        self.enqueue(Outgoing { group, ask, answer });
+        self.enqueue(Outgoing { group, ask, is_heartbeat: false, answer });
         receiver
     }
 
@@ -100,7 +105,7 @@ pub(super) async fn connect(
 }
 
 async fn connect_one(env: &dyn Env, dial: &Dial<'_>, url: &str) -> Result<Connection, (PeerError, pb::Refusal)> {
-    let not_connected = |e: std::io::Error| (PeerError::NotConnected(format!("{url}: {e}")), pb::Refusal::None);
+    let not_connected = |e: io::Error| (PeerError::NotConnected(format!("{url}: {e}")), pb::Refusal::None);
     let stream = env.connect(url.to_owned()).await.map_err(not_connected)?;
     let (read, mut write) = tokio::io::split(stream);
     let mut out = BytesMut::from(&frame::PREFACE[..]);
@@ -123,11 +128,22 @@ async fn connect_one(env: &dyn Env, dial: &Dial<'_>, url: &str) -> Result<Connec
     let (queue, receiver) = mpsc::channel(WRITE_BATCH * 16);
     let unanswered = Unanswered::default();
     let closed = Arc::new(Notify::new());
+    let moving = Arc::<AtomicBool>::default();
     let traffic = dial.traffic.clone();
-    tokio::spawn(write_requests(write, receiver, unanswered.clone(), closed.clone(), traffic.clone()));
+    tokio::spawn(write_requests(write, receiver, unanswered.clone(), closed.clone(), moving.clone(), traffic.clone()));
     let from = Dialled { member: dial.to, url: url.to_owned() };
-    tokio::spawn(read_responses(reader, unanswered, closed.clone(), timeout, traffic.clone(), from));
+    tokio::spawn(read_responses(reader, unanswered, closed.clone(), moving, timeout, traffic.clone(), from));
     Ok(Connection { queue, closed, traffic })
+}
+
+/// Sends requests, and notes in `moving` whenever a part of something large has left: it cannot be answered before all of it has. (A
+/// little the system takes for a dead peer, too.)
+async fn send(write: &mut WriteHalf<Box<dyn ByteStream>>, requests: &[u8], moving: &AtomicBool) -> io::Result<()> {
+    for part in requests.chunks(PART_BYTES) {
+        write.write_all(part).await?;
+        moving.fetch_or(requests.len() > PART_BYTES, Relaxed);
+    }
+    write.flush().await
 }
 
 /// Owns the sending half. Ends when the connection is dropped or broken; then everything unanswered is lost.
@@ -136,6 +152,7 @@ async fn write_requests(
     mut queue: mpsc::Receiver<Outgoing>,
     unanswered: Unanswered,
     closed: Arc<Notify>,
+    moving: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
 ) {
     let mut next_id: u64 = 1;
@@ -149,7 +166,7 @@ async fn write_requests(
         if received == 0 {
             break;
         }
-        for Outgoing { group, ask, answer } in batch.drain(..) {
+        for Outgoing { group, ask, answer, .. } in batch.drain(..) {
             if unanswered.lock().len() >= UNANSWERED_MAX {
                 let _ = answer.send(Err(PeerError::Overloaded));
                 continue;
@@ -161,7 +178,7 @@ async fn write_requests(
         }
         // Where nothing arrives any more, the system would go on trying for minutes.
         let sent = tokio::select! {
-            sent = frame::send(&mut write, &out) => sent.is_ok(),
+            sent = send(&mut write, &out, &moving) => sent.is_ok(),
             () = closed.notified() => false,
         };
         if !sent {
@@ -197,6 +214,7 @@ async fn read_responses(
     mut reader: FrameReader<ReadHalf<Box<dyn ByteStream>>>,
     unanswered: Unanswered,
     closed: Arc<Notify>,
+    moving: Arc<AtomicBool>,
     idle_timeout: Duration,
     traffic: Arc<Traffic>,
     from: Dialled,
@@ -214,8 +232,8 @@ async fn read_responses(
                 tracing::debug!(%error, "peer connection ended");
                 break;
             }
-            // Silence is fine while nothing is owed; and what was asked a moment ago is not late.
-            Err(_elapsed) if !is_owed => continue,
+            // Silence is fine while nothing is owed, or not all was asked; and what was asked a moment ago is not late.
+            Err(_elapsed) if !is_owed || moving.swap(false, Relaxed) => continue,
             Err(_elapsed) => {
                 let Dialled { member, url } = &from;
                 let to = format!("{member:x}");
@@ -252,7 +270,8 @@ async fn time_answer(answer: AnswerReceiver, traffic: Arc<Traffic>) {
     }
 }
 
-/// Keeps a connection to one member as long as somebody wants to send.
+/// Keeps two connections to one member as long as somebody wants to send: one for heartbeats, so that they do not wait until something
+/// large has left, and one for the rest.
 pub(super) struct Link {
     pub(super) env: Arc<dyn Env>,
     pub(super) identity: Identity,
@@ -267,20 +286,25 @@ pub(super) struct Link {
 impl Link {
     /// Runs until the queue is closed.
     pub(super) async fn run(self, mut queue: mpsc::Receiver<Outgoing>) {
-        let mut connection: Option<Connection> = None;
+        let mut connections: [Option<Connection>; 2] = [None, None];
         let mut reported = Reported::default();
-        let mut probes = tokio::time::interval(PROBE_INTERVAL);
+        let mut probes = tokio::time::interval(PROBE_INTERVAL / 2);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut as_heartbeat = true;
         loop {
             let outgoing = tokio::select! {
                 outgoing = queue.recv() => match outgoing {
                     Some(outgoing) => outgoing,
                     None => break,
                 },
-                _ = probes.tick() => self.probe(),
+                _ = probes.tick() => {
+                    as_heartbeat = !as_heartbeat;
+                    self.probe(as_heartbeat)
+                }
             };
+            let connection = &mut connections[usize::from(outgoing.is_heartbeat)];
             if connection.as_ref().is_some_and(|c| c.queue.is_closed()) {
-                connection = None;
+                *connection = None;
                 self.traffic.set_connected(false);
             }
             if connection.is_none() {
@@ -288,7 +312,7 @@ impl Link {
                     Ok(new) => {
                         reported.clear();
                         tracing::info!(to = format!("{:x}", self.to), "connected to a peer");
-                        connection = Some(new);
+                        *connection = Some(new);
                         self.traffic.set_connected(true);
                     }
                     Err((error, refusal)) => {
@@ -303,12 +327,12 @@ impl Link {
                     }
                 }
             }
-            if let Some(connection) = &connection {
+            if let Some(connection) = connection {
                 connection.enqueue(outgoing);
             }
         }
         self.traffic.set_connected(false);
-        if let Some(connection) = connection {
+        for connection in connections.into_iter().flatten() {
             connection.closed.notify_waiters();
         }
     }
@@ -327,10 +351,11 @@ impl Link {
     }
 
     /// A question that any member answers at once, and whose answer tells how long that took.
-    fn probe(&self) -> Outgoing {
+    fn probe(&self, is_heartbeat: bool) -> Outgoing {
         let (answer, receiver) = oneshot::channel();
         tokio::spawn(time_answer(receiver, self.traffic.clone()));
-        Outgoing { group: GroupId::DEFAULT, ask: Ask::ClusterInfo(pb::ClusterInfo { confirm: false }), answer }
+        let ask = Ask::ClusterInfo(pb::ClusterInfo { confirm: false });
+        Outgoing { group: GroupId::DEFAULT, ask, is_heartbeat, answer }
     }
 
     fn refuse(&self, outgoing: Outgoing, error: &PeerError) {
@@ -362,7 +387,8 @@ mod tests {
         let (unanswered, closed) = (Unanswered::default(), Arc::new(Notify::new()));
         let from = Dialled { member: 1, url: String::new() };
         let idle = Duration::from_secs(1);
-        tokio::spawn(read_responses(FrameReader::new(read), unanswered.clone(), closed, idle, Arc::default(), from));
+        let (reader, moving, traffic) = (FrameReader::new(read), Arc::default(), Arc::default());
+        tokio::spawn(read_responses(reader, unanswered.clone(), closed, moving, idle, traffic, from));
         // The silence before the question does not count.
         tokio::time::sleep(idle * 9 / 10).await;
         let (answer, mut outcome) = oneshot::channel();
@@ -378,10 +404,11 @@ mod tests {
         // As TLS does with what the socket has no room for.
         let (_read, write) = split(Box::new(tokio::io::BufWriter::new(near)) as Box<dyn ByteStream>);
         let (queue, requests) = mpsc::channel(1);
-        tokio::spawn(write_requests(write, requests, Arc::default(), Arc::default(), Arc::default()));
+        let (unanswered, closed, moving, traffic) = Default::default();
+        tokio::spawn(write_requests(write, requests, unanswered, closed, moving, traffic));
         let (answer, _outcome) = oneshot::channel();
         let ask = Ask::Forward(pb::Forward { batch: vec![7; 100].into(), term: 1 });
-        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, ask, answer }).await.is_ok());
+        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, ask, is_heartbeat: false, answer }).await.is_ok());
         let request: pb::Request = FrameReader::new(far).next().await.unwrap();
         assert_eq!(request.id, 1);
     }
@@ -392,10 +419,11 @@ mod tests {
         let (_read, write) = split(Box::new(near) as Box<dyn ByteStream>);
         let (queue, requests) = mpsc::channel(1);
         let closed = Arc::new(Notify::new());
-        let writing = tokio::spawn(write_requests(write, requests, Arc::default(), closed.clone(), Arc::default()));
+        let (unanswered, moving, traffic) = Default::default();
+        let writing = tokio::spawn(write_requests(write, requests, unanswered, closed.clone(), moving, traffic));
         let (answer, outcome) = oneshot::channel();
         let ask = Ask::Forward(pb::Forward { batch: vec![0; 100].into(), term: 1 });
-        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, ask, answer }).await.is_ok());
+        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, ask, is_heartbeat: false, answer }).await.is_ok());
         tokio::time::sleep(Duration::from_secs(1)).await;
         closed.notify_one();
         assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));

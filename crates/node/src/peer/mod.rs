@@ -1,7 +1,7 @@
 //! Streams between members. Knows frames, connections and who is who; does not know Raft.
 //!
-//! One long-lived connection per direction and pair, for all groups; requests are matched with responses by id, and many
-//! are on the way at once. Every queue is bounded: a full one answers [`PeerError::Overloaded`] at once.
+//! Two long-lived connections per direction and pair, for all groups: one for heartbeats, one for the rest. Requests are matched with
+//! responses by id, and many are on the way at once. Every queue is bounded: a full one answers [`PeerError::Overloaded`] at once.
 
 mod connection;
 mod frame;
@@ -63,6 +63,7 @@ pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Answer, PeerError>>;
 pub(crate) struct Outgoing {
     group: GroupId,
     ask: Ask,
+    is_heartbeat: bool,
     answer: oneshot::Sender<Result<Answer, PeerError>>,
 }
 
@@ -146,7 +147,7 @@ impl Peers {
         }
     }
 
-    /// Forgets a member: its connection ends when what is queued is answered.
+    /// Forgets a member: its connections end when what is queued is answered.
     pub(crate) fn remove(&self, member: u64) {
         self.members.lock().remove(&member);
         self.traffic.lock().remove(&member);
@@ -174,8 +175,17 @@ impl Peers {
 
     /// Sends a request; requests to one member keep their order.
     pub(crate) fn send(&self, member: u64, group: GroupId, ask: Ask) -> AnswerReceiver {
+        self.enqueue(member, group, ask, false)
+    }
+
+    /// Sends a heartbeat: it does not wait until what was sent before has left.
+    pub(crate) fn send_heartbeat(&self, member: u64, group: GroupId, ask: Ask) -> AnswerReceiver {
+        self.enqueue(member, group, ask, true)
+    }
+
+    fn enqueue(&self, member: u64, group: GroupId, ask: Ask, is_heartbeat: bool) -> AnswerReceiver {
         let (answer, receiver) = oneshot::channel();
-        let outgoing = Outgoing { group, ask, answer };
+        let outgoing = Outgoing { group, ask, is_heartbeat, answer };
         let rejected = match self.members.lock().get(&member) {
             Some(peer) => match peer.queue.try_send(outgoing) {
                 Ok(()) => return receiver,

@@ -5,6 +5,7 @@ use super::contact::Contact;
 use super::durable::DurableMarks;
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
+use super::purge::PurgeTarget;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
 use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, Types};
 use crate::peer::Peers;
@@ -73,12 +74,19 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     raft: Raft<Types, StateMachine<H>>,
     role: watch::Receiver<Role>,
     contact: Contact,
+    purging: Arc<PurgeTarget>,
     group: GroupId,
 }
 
 impl<H: ApplyHooks> Clone for RaftGroup<H> {
     fn clone(&self) -> Self {
-        Self { raft: self.raft.clone(), role: self.role.clone(), contact: self.contact.clone(), group: self.group }
+        Self {
+            raft: self.raft.clone(),
+            role: self.role.clone(),
+            contact: self.contact.clone(),
+            purging: self.purging.clone(),
+            group: self.group,
+        }
     }
 }
 
@@ -95,7 +103,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ) -> Result<Self, String> {
         refuse_lost_engine(&log, &store)?;
         let config = Arc::new(raft_config(options).validate().map_err(|e| e.to_string())?);
-        let network = NetworkFactory::new(peers, group, options.election);
+        let purging = Arc::<PurgeTarget>::default();
+        let network = NetworkFactory::new(peers, group, options.election, purging.clone());
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store, hooks, durable.clone());
         let raft = Raft::new(id, config, network, LogStore::new(log, durable), state_machine)
@@ -103,7 +112,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             .map_err(|e| format!("cannot start Raft for group {group}: {e}"))?;
         let contact = Contact::new();
         let role = watch_role(&raft, contact.clone());
-        Ok(Self { raft, role, contact, group })
+        Ok(Self { raft, role, contact, purging, group })
     }
 
     /// Follows who leads.
@@ -205,14 +214,27 @@ impl<H: ApplyHooks> RaftGroup<H> {
         Ok(codec::vote_to_pb(&response.vote))
     }
 
-    /// Tells Raft what storage holds durably, and lets it drop the log up to `upto`.
-    pub(crate) async fn purge(&self, upto: u64) {
+    /// Tells Raft what storage holds durably, and lets it drop the log up to `upto`. It waits for followers that are being sent what is
+    /// to go; with `insist` they get a snapshot instead.
+    pub(crate) async fn purge(&self, upto: u64, insist: bool) {
         // An error means that Raft has stopped: then nothing is to purge.
         let _ = self.raft.trigger().snapshot().await;
         if rarely!(SnapshotBeforePurge) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+        let (snapshot, purged) = self.snapshot_and_purged();
+        // Raft drops nothing that it has not seen in a snapshot.
+        let upto = self.purging.next(upto.min(snapshot), purged);
         let _ = self.raft.trigger().purge_log(upto).await;
+        if insist {
+            self.purging.insist();
+        }
+    }
+
+    fn snapshot_and_purged(&self) -> (u64, u64) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.snapshot.as_ref().map_or(0, |l| l.index()), metrics.purged.as_ref().map_or(0, |l| l.index()))
     }
 
     /// Adds or updates learners.

@@ -16,8 +16,8 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use tokio::sync::oneshot;
 
-/// Most bytes of log that one replication message or one apply batch reads.
-const READ_BYTES_MAX: u64 = 2 << 20;
+/// Most bytes of log in one message to a follower, if it is more than one entry. It is sent again as a whole if its connection breaks.
+const READ_BYTES_MAX: u64 = 512 << 10;
 
 /// The log of one group. Clones share it.
 #[derive(Clone)]

@@ -7,6 +7,7 @@ mod durable;
 mod handle;
 mod log_store;
 mod network;
+mod purge;
 mod runtime;
 mod state_machine;
 #[cfg(test)]

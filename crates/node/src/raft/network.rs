@@ -1,9 +1,10 @@
 //! openraft's network over our peer streams: pipelined appends, votes, snapshots in chunks with back pressure.
 
 use super::codec;
+use super::purge::PurgeTarget;
 use super::state_machine::SnapshotHandle;
 use super::types::{CommittedLeaderId, MemberNode, Types, Vote};
-use crate::peer::{PeerError, Peers};
+use crate::peer::{AnswerReceiver, PeerError, Peers};
 use futures::stream::{BoxStream, StreamExt};
 use futures::{FutureExt, Stream};
 use openraft::base::BoxFuture;
@@ -16,6 +17,7 @@ use openraft::raft::{
 use openraft::{OptionalSend, Snapshot};
 use pb::request::Kind as Ask;
 use pb::response::Kind as Answer;
+use prost::Message as _;
 use quorate_core::GroupId;
 use quorate_proto::peer_v1 as pb;
 use quorate_sabotage::rarely;
@@ -27,6 +29,9 @@ use std::time::Duration;
 
 /// Appends under way to one follower. Deeper pipelines defeat batching.
 const APPENDS_INFLIGHT_MAX: usize = 3;
+
+/// What the slowest line that is reckoned with carries: a megabit a second.
+const LINE_BYTES_PER_MS: u64 = 125;
 
 /// Record bytes in one snapshot chunk.
 const SNAPSHOT_CHUNK_BYTES: usize = 512 << 10;
@@ -42,11 +47,18 @@ pub(super) struct NetworkFactory {
     peers: Arc<Peers>,
     group: GroupId,
     timeout: Duration,
+    purging: Arc<PurgeTarget>,
 }
 
 impl NetworkFactory {
-    pub(super) fn new(peers: Arc<Peers>, group: GroupId, timeout: Duration) -> Self {
-        Self { peers, group, timeout }
+    pub(super) fn new(peers: Arc<Peers>, group: GroupId, timeout: Duration, purging: Arc<PurgeTarget>) -> Self {
+        Self { peers, group, timeout, purging }
+    }
+
+    fn client(&self, target: u64, node: &MemberNode, is_heartbeat: bool) -> Network {
+        self.peers.set_urls(target, node.peer_urls.clone());
+        let (peers, purging) = (self.peers.clone(), self.purging.clone());
+        Network { peers, group: self.group, target, timeout: self.timeout, purging, is_heartbeat }
     }
 }
 
@@ -54,8 +66,11 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, node: &MemberNode) -> Network {
-        self.peers.set_urls(target, node.peer_urls.clone());
-        Network { peers: self.peers.clone(), group: self.group, target, timeout: self.timeout }
+        self.client(target, node, false)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Network {
+        self.client(target, node, true)
     }
 }
 
@@ -65,6 +80,9 @@ pub(super) struct Network {
     group: GroupId,
     target: u64,
     timeout: Duration,
+    purging: Arc<PurgeTarget>,
+    /// Whether only heartbeats go this way.
+    is_heartbeat: bool,
 }
 
 impl Network {
@@ -76,6 +94,25 @@ impl Network {
             self.peers.refused(pb::Refusal::Removed, &failure.text);
         }
         result.map_err(rpc_error)
+    }
+
+    /// Sends an append. Also returns how long it may take until it is answered, once all before it are.
+    fn send_append(&self, request: &AppendEntriesRequest<Types>) -> (Duration, AnswerReceiver) {
+        let append = codec::append_to_pb(request);
+        let transfer = Duration::from_millis(append.encoded_len() as u64 / LINE_BYTES_PER_MS);
+        let ask = Ask::Append(append);
+        let answer = if self.is_heartbeat {
+            self.peers.send_heartbeat(self.target, self.group, ask)
+        } else {
+            self.peers.send(self.target, self.group, ask)
+        };
+        (self.timeout + transfer, answer)
+    }
+
+    /// Whether the log may not wait any more until these entries have been sent.
+    fn is_overdue(&self, request: &AppendEntriesRequest<Types>) -> bool {
+        let before = request.prev_log_id.as_ref().map_or(0, |id| id.index());
+        !request.entries.is_empty() && self.purging.is_overdue(before)
     }
 
     fn wrong_answer(&self, to: &str) -> RPCError<Types> {
@@ -122,7 +159,8 @@ impl RaftNetworkV2<Types> for Network {
         }
     }
 
-    /// Sends up to [`APPENDS_INFLIGHT_MAX`] requests ahead of their answers; the peer answers in order.
+    /// Sends up to [`APPENDS_INFLIGHT_MAX`] requests ahead of their answers; the peer answers in order. When the log may wait no longer
+    /// for a follower, it ends with an error: openraft then purges what it had put off, and sends a snapshot.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -134,7 +172,7 @@ impl RaftNetworkV2<Types> for Network {
         struct State<S> {
             input: S,
             input_done: bool,
-            inflight: VecDeque<tokio::sync::oneshot::Receiver<Result<Answer, PeerError>>>,
+            inflight: VecDeque<(Duration, AnswerReceiver)>,
             failed: bool,
         }
         let this = &*self;
@@ -149,16 +187,19 @@ impl RaftNetworkV2<Types> for Network {
                     biased;
                     answer = async {
                         match state.inflight.front_mut() {
-                            Some(first) => tokio::time::timeout(this.timeout, first).await,
+                            Some((patience, first)) => tokio::time::timeout(*patience, first).await,
                             None => std::future::pending().await,
                         }
                     } => Some(answer),
                     request = state.input.next(), if may_send => {
                         match request {
-                            Some(request) => {
-                                let ask = Ask::Append(codec::append_to_pb(&request));
-                                state.inflight.push_back(this.peers.send(this.target, this.group, ask));
+                            Some(request) if this.is_overdue(&request) => {
+                                let to = format!("{:x}", this.target);
+                                tracing::warn!(to, "a member is too far behind for the log: it gets a snapshot");
+                                state.failed = true;
+                                return Some((Err(network_error("a snapshot is due".into())), state));
                             }
+                            Some(request) => state.inflight.push_back(this.send_append(&request)),
                             None => state.input_done = true,
                         }
                         None
@@ -279,10 +320,43 @@ impl Network {
     }
 }
 
-async fn wait(answer: tokio::sync::oneshot::Receiver<Result<Answer, PeerError>>) -> Result<(), RPCError<Types>> {
+async fn wait(answer: AnswerReceiver) -> Result<(), RPCError<Types>> {
     match tokio::time::timeout(SNAPSHOT_CHUNK_TIMEOUT, answer).await {
         Err(_elapsed) => Err(rpc_error(PeerError::Timeout)),
         Ok(Err(_dropped)) => Err(rpc_error(PeerError::Lost)),
         Ok(Ok(answer)) => answer.map(|_| ()).map_err(rpc_error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::OsEnv;
+    use crate::peer::Identity;
+
+    #[tokio::test]
+    async fn a_follower_for_which_the_log_may_not_wait_is_sent_no_more_of_it() {
+        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
+        let (timeout, purging) = (Duration::from_secs(1), Arc::<PurgeTarget>::default());
+        let refused = Arc::new(|_: pb::Refusal, _: &str| {});
+        let peers = Peers::new(Arc::new(OsEnv::new()), identity, timeout, refused, Arc::new(|_| None));
+        let mut factory = NetworkFactory::new(peers, GroupId::DEFAULT, timeout, purging.clone());
+        // It has no URL: whatever is sent fails at once, for another reason.
+        let mut network = factory.new_client(2, &MemberNode::default()).await;
+        purging.next(10, 0);
+        purging.insist();
+        for (prev, entries, expected) in [(9, 1, true), (10, 1, false), (9, 0, false)] {
+            let entry = |index| codec::entry_from_body(1, index, bytes::Bytes::from_static(&[0])).unwrap();
+            let request = AppendEntriesRequest::<Types> {
+                vote: Vote::new_committed(1, 1),
+                prev_log_id: Some(codec::log_id(1, prev)),
+                entries: (0..entries).map(|i| entry(prev + 1 + i)).collect(),
+                leader_commit: None,
+            };
+            let requests = futures::stream::iter([request]);
+            let mut answers = network.stream_append(requests, RPCOption::new(timeout)).await.unwrap();
+            let error = answers.next().await.unwrap().unwrap_err().to_string();
+            assert_eq!(error.contains("a snapshot is due"), expected, "{entries} after {prev}: {error}");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! openraft's runtime: tokio, with a random generator that a simulation can seed.
+//! openraft's runtime: tokio, with a random generator that a simulation can seed, and with more patience.
 
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
@@ -7,7 +7,12 @@ use rand10::rngs::SmallRng;
 use std::future::Future;
 use std::time::Duration;
 
-/// [`TokioRuntime`], but random numbers come from [`crate::env::thread_random_u64`].
+/// openraft waits for the answer to a heartbeat for one interval, and for a vote no longer than the shortest election timeout. Between
+/// sites an answer takes longer, and is worth as much: what counts is when the question was sent. So it has this many times as long; and
+/// at most an election timeout, for then our own network gives it up.
+const PATIENCE: u32 = 5;
+
+/// [`TokioRuntime`], but random numbers come from [`crate::env::thread_random_u64`], and answers may take longer.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 
@@ -41,7 +46,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        TokioRuntime::timeout(duration * PATIENCE, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {

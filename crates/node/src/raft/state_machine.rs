@@ -13,10 +13,14 @@ use quorate_sabotage::sabotage;
 use quorate_storage::{Applied, Installer, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Bytes of records that are copied at a time between two stores of one process.
 const COPY_BYTES: usize = 1 << 20;
+
+/// Pause before a full disk is tried again.
+const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
 /// One applied command, for whoever waits for it.
 pub(crate) struct AppliedCommand {
@@ -59,6 +63,11 @@ pub(crate) trait ApplyHooks: Send + Sync + 'static {
 
     /// The state cannot be trusted or read any more.
     fn fatal(&self, reason: &str);
+
+    /// Whether the group has ended, so that nothing is worth waiting for.
+    fn has_ended(&self) -> bool {
+        false
+    }
 }
 
 /// When an entry passed the stages of apply.
@@ -196,6 +205,20 @@ impl<H: ApplyHooks> StateMachine<H> {
         Ok((last, codec::decode_membership(&self.store.membership())?))
     }
 
+    /// All but one row is written already (see [`Installer::prepare`]). If the disk is full by now, it waits: an error would end
+    /// the member, which would have to receive all of it again.
+    async fn finish_install(&self, installer: &mut Installer, meta: &StoredSnapshotMeta) -> io::Result<Applied> {
+        loop {
+            match installer.finish(meta) {
+                Err(error) if error.is_disk_full() && !self.hooks.has_ended() => {
+                    tracing::error!(%error, "a snapshot waits for its last row");
+                }
+                outcome => return outcome.map_err(|e| self.fail(e)),
+            }
+            tokio::time::sleep(FULL_DISK_PAUSE).await;
+        }
+    }
+
     fn copy_from(&self, other: &Store) -> Result<Applied, StorageError> {
         let mut export = other.export();
         let mut installer = self.store.begin_install()?;
@@ -266,7 +289,7 @@ impl<H: ApplyHooks> RaftStateMachine<Types> for StateMachine<H> {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> Result<(), io::Error> {
         // An error here leaves the old generation in place; openraft stops, which is right: never `Ok` after a failure.
         match snapshot {
-            SnapshotHandle::Received { installer, meta } => installer.finish(&meta).map_err(|e| self.fail(e))?,
+            SnapshotHandle::Received { mut installer, meta } => self.finish_install(&mut installer, &meta).await?,
             // From a store of this process, as a network without sockets hands it over.
             SnapshotHandle::Export { store, .. } => self.copy_from(&store).map_err(|e| self.fail(e))?,
         };

@@ -191,8 +191,8 @@ impl Keeper {
     async fn leave(&mut self, group: &Arc<Group>, why: &str) -> Result<(), Error> {
         let (me, role) = (group.state.member, group.role());
         if role.is_leader {
-            // Who leads decides what the others get: it must not be one that is in doubt.
-            let heir = membership::heir(group, me.get()).ok_or(Error::NoLeader)?;
+            // Who leads decides what the others get: it must not be one that is in doubt. (Nor the heir: it would go on to the next.)
+            let heir = membership::heir(group, &self.config).ok_or(Error::NoLeader)?;
             group.hand_over(heir, HAND_OVER_TIMEOUT).await;
             return Ok(());
         }

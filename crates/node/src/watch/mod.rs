@@ -111,7 +111,7 @@ pub struct WatchOptions {
     pub hub_queue_bytes_max: usize,
     /// Revisions in one message, and in one chunk of history.
     pub message_revisions_max: usize,
-    /// Bytes after which a message, or a chunk of history, takes no further revision.
+    /// Bytes after which a message, or a chunk of history, takes no further revision. In a message, what was there before counts.
     pub message_bytes_max: usize,
 }
 

@@ -431,7 +431,7 @@ impl WatchStream {
         self.notify_at = (listeners > 0).then(|| self.next_notify());
     }
 
-    /// Looks up what a message still lacks.
+    /// Looks up what a message still lacks. What makes it too large goes into the next one.
     fn finish(&mut self, outgoing: Outgoing) -> Result<WatchMessage, Error> {
         let (watch_id, revision, records) = match outgoing {
             Outgoing::Ready(message) => return Ok(message),
@@ -442,11 +442,22 @@ impl WatchStream {
             watcher.quiet = false;
             prev_kv = watcher.create.prev_kv;
         }
+        // What was there before is found only here, and may be larger than all that is new: it counts, too.
+        let mut size = MessageSize::new(&self.hub.options);
         let mut events = Vec::with_capacity(records.len());
-        for record in records {
+        let mut records = records.into_iter().peekable();
+        while let Some(record) = records.next_if(|record| size.add(record)) {
             let prev_kv = if prev_kv { self.previous(&record)? } else { None };
+            size.add_bytes(prev_kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len()));
             events.push(WatchEvent { record: Arc::unwrap_or_clone(record), prev_kv });
         }
+        let (last, rest) = (size.revision(), records.collect::<Vec<_>>());
+        let revision = if rest.is_empty() {
+            revision
+        } else {
+            self.outbox.push_front(Outgoing::Events { watch_id, revision, records: rest });
+            last
+        };
         self.hub.figures.delivered(events.len());
         Ok(WatchMessage::Events { watch_id, revision, events })
     }

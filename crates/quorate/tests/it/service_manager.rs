@@ -1,5 +1,5 @@
-//! What systemd does with a service: it opens its socket, hears that it is ready and alive, and stops it. Python stands in for
-//! systemd, because a test must not pass file descriptors by unsafe code.
+//! What systemd does with a service: it opens its socket, lets it have few files, hears that it starts, is ready and alive, and
+//! stops it. Python stands in for systemd, because a test must not pass file descriptors by unsafe code.
 
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use crate::programs::{QUORATE, free_ports};
 
 const LAUNCHER: &str = "
-import os, socket, sys
+import os, resource, socket, sys
 listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
 listener.bind(('127.0.0.1', int(sys.argv[1])))
 listener.listen(16)
 if listener.fileno() != 3:
     os.dup2(listener.fileno(), 3)
 os.set_inheritable(3, True)
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 os.environ['LISTEN_FDS'] = '1'
 os.environ['LISTEN_PID'] = str(os.getpid())
 os.execv(sys.argv[2], sys.argv[2:])
@@ -49,7 +50,8 @@ fn a_socket_of_the_service_manager_is_served_and_the_watchdog_is_fed() {
     while TcpStream::connect(("127.0.0.1", client_port)).is_err() {
         assert!(Instant::now() < patience, "nobody listens");
     }
-    let mut expected = vec!["READY=1", "WATCHDOG=1", "WATCHDOG=1", "STOPPING=1"];
+    let starting = "EXTEND_TIMEOUT_USEC=30000000\nWATCHDOG=1";
+    let mut expected = vec![starting, "READY=1", "WATCHDOG=1", "WATCHDOG=1", "STOPPING=1"];
     while let Some(next) = expected.first() {
         let mut buffer = [0; 64];
         let length = notified.recv(&mut buffer).unwrap_or_else(|error| panic!("{next} does not come: {error}"));
@@ -58,7 +60,13 @@ fn a_socket_of_the_service_manager_is_served_and_the_watchdog_is_fed() {
         if got == *next {
             expected.remove(0);
         } else {
-            assert_eq!(got, "WATCHDOG=1");
+            assert!(got.ends_with("WATCHDOG=1"), "{got}");
+        }
+        if got == "READY=1" {
+            let limits = std::fs::read_to_string(format!("/proc/{}/limits", process.id())).unwrap();
+            let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
+            let files: Vec<_> = files.split_whitespace().collect();
+            assert_eq!(files[0], files[1], "it takes all that it may have");
         }
         if expected == ["STOPPING=1"] && got == "WATCHDOG=1" {
             let status = Command::new("kill").args(["-TERM", &process.id().to_string()]).status().unwrap();

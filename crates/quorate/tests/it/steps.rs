@@ -254,6 +254,7 @@ pub const AUTH: &[Step] = &[
     step("user revoke-role ann"),
     step("auth enable"),
     step("get x"),
+    step("get x --user "),
     step("get x --user nobody:pw"),
     step("get x --user ann:wrong"),
     step("get x --user ann:annpw2"),

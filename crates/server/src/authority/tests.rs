@@ -115,6 +115,7 @@ async fn each_form_of_a_literal_is_put_right() {
                 ("https://[::1]:2379", "httpsB33[::1]:2379"),
                 ("unixs:///a~b/c", "unixsB333a~b3c"),
                 ("/run/etcd.sock", "3run3etcd.sock"),
+                ("%2Frun%2Fetcd.sock", ".2Frun.2Fetcd.sock"),
                 ("localhost:2379", "localhost:2379"),
                 ("[::1]:2379", "[::1]:2379"),
                 ("h", "h"),
@@ -124,6 +125,28 @@ async fn each_form_of_a_literal_is_put_right() {
             }
         }
     }
+}
+
+/// What clientv3 3.5.0 sends with one endpoint, and with three.
+#[tokio::test]
+async fn lists_of_endpoints_become_valid() {
+    for (sent, expected) in [
+        ("ffa35464987451ea0ffdce94d68b8c30113ab81702e1b8265d7fff9f", "'4nitially=@httpsB33127.0.0.1B2379~"),
+        (
+            "ffa35464987451ea0ffdce94d68b8c30102ef817657106e09975ffb9d29ad171860205df02ecae215c132ebff73a535a2e30c040bbe05d95\
+             c4cdc132ebfffc",
+            "'4nitially=@httpsB3310.90.3.21B2379;httpsB3310.90.3.22B2379;httpsB3310.90.3.23B2379~",
+        ),
+    ] {
+        let value = bytes_of(sent);
+        let mut sent = headers(&[&[0x83, 0x86, 0x84, 0x41, 0x80 | value.len() as u8][..], &value].concat());
+        assert_eq!(authority(&sent).await.as_deref(), Some(expected));
+        let (whole, mut frames) = (pass(&sent), Frames::default());
+        sent.chunks_mut(1).for_each(|byte| frames.pass(byte, |_| ()));
+        assert_eq!(sent, whole, "it makes no difference where reads are split");
+    }
+    let plain = headers(&block(0x41, "#initially=[https://[::1]:2379]", false));
+    assert_eq!(authority(&plain).await.as_deref(), Some("3initially=@httpsB33@BB1~B2379~"));
 }
 
 #[tokio::test]

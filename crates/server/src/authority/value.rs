@@ -3,11 +3,22 @@
 //! A slash becomes a `3` and a scheme's colon a `B`: `http://127.0.0.1:2379` arrives as `httpB33127.0.0.1:2379`. The code
 //! of each pair differs in its last bit alone. So lengths stay, coded and decoded; and when it is known which character it
 //! is, the bit to change is in the byte at hand, although the start of its code may have been passed on before.
+//!
+//! `%` becomes a `.`: their codes differ in the fifth of six bits, and but for a space, which has no place there either, nothing
+//! else begins with the same five. A `#` comes in front of a list, `#initially=[https://a:2379;https://b:2379]`, and no character
+//! that is allowed is as long; but `#i` becomes `'4`, which differs from it in the second byte alone. The list loses its colons
+//! and brackets, for only one address may have them.
 
 /// Schemes that etcd's endpoints have. A host that is called so loses the colon before its port, which harms nobody.
 const SCHEMES: [&[u8]; 4] = [b"http", b"https", b"unix", b"unixs"];
 /// The longest of them.
 const SCHEME_BYTES_MAX: usize = 5;
+
+/// The first five bits of `%` and of a space.
+const PERCENT: (u8, u16) = (5, 0b01010);
+/// The second byte of a value that begins with `#i`, and of one that begins with `'4`.
+const HASH_I: u8 = 0xa3;
+const QUOTE_4: u8 = 0x4d;
 
 /// The codes of ASCII's characters: their length in bits, the first code of that length, and whose it and the following
 /// ones are. What is not here has longer codes, and is in no authority.
@@ -54,20 +65,35 @@ impl Authority {
             if self.huffman {
                 self.pass_coded(byte);
             } else if self.is_misplaced(*byte) {
-                *byte = if *byte == b'/' { b'3' } else { b'B' };
+                *byte = match *byte {
+                    b':' => b'B',
+                    b'%' => b'.',
+                    b'[' => b'@',
+                    b']' => b'~',
+                    _ => b'3',
+                };
             }
         }
     }
 
     fn pass_coded(&mut self, byte: &mut u8) {
+        let coded = *byte;
         for place in (0..8).rev() {
             let bit = 1 << place;
-            self.code = self.code << 1 | u16::from(*byte & bit != 0);
+            self.code = self.code << 1 | u16::from(coded & bit != 0);
             // Beyond the longest code it never decodes again, and the rest passes.
             self.bits = self.bits.saturating_add(1);
+            if (self.bits, self.code) == PERCENT {
+                *byte ^= bit;
+            }
             if let Some(character) = decode(self.bits, self.code) {
-                if self.is_misplaced(character) {
-                    *byte ^= bit;
+                match (self.is_misplaced(character), character) {
+                    // What had to be done, was done a bit ago.
+                    (false, _) | (true, b'%') => {}
+                    // No client begins with another `#`, and nothing could be done.
+                    (true, b'#') if coded != HASH_I => {}
+                    (true, b'#') => *byte = QUOTE_4,
+                    (true, _) => *byte ^= bit,
                 }
                 (self.code, self.bits) = (0, 0);
             }
@@ -76,9 +102,12 @@ impl Authority {
 
     /// Takes the next character; whether it must be overwritten.
     fn is_misplaced(&mut self, character: u8) -> bool {
+        let is_list = self.start[0] == b'#';
         let misplaced = match character {
-            b'/' => true,
-            b':' => self.start.get(..self.length).is_some_and(|start| SCHEMES.contains(&start)),
+            b'/' | b'%' => true,
+            b'#' => self.length == 0,
+            b'[' | b']' => is_list,
+            b':' => is_list || self.start.get(..self.length).is_some_and(|start| SCHEMES.contains(&start)),
             _ => false,
         };
         if let Some(place) = self.start.get_mut(self.length) {

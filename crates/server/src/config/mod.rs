@@ -21,6 +21,7 @@ use crate::traces::{MILLION, TraceOptions};
 use crate::{Discovery, Registry, StartError};
 pub use dump::{DumpFormat, check, dump, masked_arguments};
 use flags::Gate;
+use quorate_node::env::OsEnv;
 use quorate_node::{Config, EngineKind, InitialClusterState};
 use settings::Settings;
 use std::collections::BTreeMap;
@@ -279,11 +280,9 @@ impl ServerConfig {
         Ok(())
     }
 
+    /// The node's own answer: were it another one, a member could found a cluster of which nobody has told it.
     fn is_first_start(&self) -> bool {
-        // What `--auto-tls` has made is no data.
-        let is_data =
-            |entry: std::io::Result<std::fs::DirEntry>| entry.map_or(true, |entry| entry.file_name() != "fixtures");
-        std::fs::read_dir(&self.node.data_dir).map_or(true, |mut entries| !entries.any(is_data))
+        quorate_node::is_unclaimed(&self.node.data_dir, &OsEnv::new())
     }
 
     /// Fills in the members of a new cluster, if they are to be found and there is no data yet.

@@ -45,6 +45,17 @@ fn a_name_alone_makes_a_cluster_of_one() {
 }
 
 #[test]
+fn what_is_left_of_a_start_that_failed_makes_no_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = format!("--data-dir={}", dir.path().display());
+    let config = parse(&["--name=a", "--initial-cluster=b=http://localhost:2380", &data_dir]).unwrap();
+    for (file, is_refused) in [("LOCK", true), ("lost+found", true), ("IDENTITY", false)] {
+        std::fs::write(dir.path().join(file), "").unwrap();
+        assert_eq!(config.check_first_start().is_err(), is_refused, "{file}");
+    }
+}
+
+#[test]
 fn what_kubeadm_passes_without_tls_is_accepted() {
     let config = parse(&[
         "--name=m",

@@ -74,13 +74,12 @@ pub fn counted(shared: &Shared, message: Bytes) -> Bytes {
 }
 
 /// As [`counted`], if there is room for it, or no other.
-fn counted_if_room(shared: &Shared, message: Bytes) -> Result<Bytes, Status> {
+pub fn counted_if_room(shared: &Shared, message: Bytes) -> Option<Bytes> {
     if message.len() <= ANSWER_BYTES_UNCOUNTED {
-        return Ok(message);
+        return Some(message);
     }
-    let taken = Gauge::take_or_be_alone(Arc::clone(&shared.answers), message.len());
-    let taken = taken.ok_or_else(|| Limit::AnswerBytes.refusal())?;
-    Ok(Bytes::from_owner(CountedAnswer { message, _taken: taken }))
+    let taken = Gauge::take_or_be_alone(Arc::clone(&shared.answers), message.len())?;
+    Some(Bytes::from_owner(CountedAnswer { message, _taken: taken }))
 }
 
 /// How long the audit log waits for the message of a call that is refused without it.
@@ -459,7 +458,7 @@ impl<'a> Call<'a> {
         // INVARIANT(refusal-unchanged): what has changed something is answered: a refusal says that nothing has happened.
         let message = match has_changed(&reply) {
             true => counted(self.client, out.freeze()),
-            false => counted_if_room(self.client, out.freeze())?,
+            false => counted_if_room(self.client, out.freeze()).ok_or_else(|| Limit::AnswerBytes.refusal())?,
         };
         track.sent(1, message.len());
         Ok(message)

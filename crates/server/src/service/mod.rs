@@ -13,12 +13,17 @@ mod range_stream;
 mod recipe;
 pub mod watch;
 
-use crate::grpc::{Body, Out, Session};
+use crate::grpc::{Body, Out, Session, counted_if_room};
+use crate::limits::Limit;
 use bytes::BytesMut;
 use futures::stream;
 use prost::Message;
 use std::pin::Pin;
+use std::time::Duration;
 use tonic::{Code, Status};
+
+/// How much later a stream ends for whose next message there is no room. Its client asks for the same again at once.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(1);
 
 /// A stream of answers that makes the next one when it is asked: nothing runs ahead of a slow client.
 trait Answers: Send + 'static {
@@ -58,15 +63,22 @@ fn body(answers: impl Answers) -> Body {
                 Ok(()) => answers.next(&mut out).await,
                 Err(failure) => Err(failure),
             };
+            let Session { client, track, .. } = answers.session();
             let end = match next {
-                Ok(true) => {
-                    answers.session().track.sent(out.messages, out.bytes());
-                    return Some((Out::Messages(out.bytes.freeze()), Some(answers)));
-                }
+                // It does not wait for room: streams that nobody reads would hold up all others.
+                Ok(true) => match counted_if_room(client, out.bytes.freeze()) {
+                    Some(bytes) => {
+                        track.sent(out.messages, bytes.len());
+                        return Some((Out::Messages(bytes), Some(answers)));
+                    }
+                    None => {
+                        tokio::time::sleep(NO_ROOM_PAUSE).await;
+                        Err(Limit::AnswerBytes.interruption())
+                    }
+                },
                 Ok(false) => Ok(()),
                 Err(failure) => Err(failure),
             };
-            let track = &mut answers.session().track;
             match &end {
                 Ok(()) => track.end(Code::Ok),
                 Err(failure) => track.fail(failure),

@@ -19,7 +19,7 @@ use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request;
 use pb::response_op::Response;
 use quorate_core::{
-    Compare, CompareResult as Is, CompareTarget as Target, DeleteRange, KeyRange, LeaseId, Op, Revision, Txn,
+    Compare, CompareResult as Is, CompareTarget as Target, DeleteRange, KeyRange, LeaseId, Op, Rejection, Revision, Txn,
 };
 use quorate_node::{Error, Node, WatchControl, WatchCreate, WatchMessage, WatchStream};
 use quorate_proto::etcdserverpb as pb;
@@ -34,13 +34,13 @@ use tonic::{Code, Status};
 /// Time to live of a lease that the server makes because the client brought none. As in etcd, nobody keeps it alive.
 const LEASE_TTL_SECONDS: i64 = 60;
 
-/// Pause before something that failed for want of a leader is tried again.
+/// Pause before something that failed for the moment is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a key is tried to be taken back. By then a cluster without a leader is somebody's task.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What is left of it when the server stops.
+/// How long whatever outlives its request goes on when the server stops.
 const WITHDRAWAL_TIMEOUT_STOPPING: Duration = Duration::from_secs(1);
 
 /// The keys below a name: the prefix and its end.
@@ -155,7 +155,7 @@ impl Place {
         let (prefix, _) = range_of(&name);
         let key = Bytes::from([&prefix[..], format!("{:x}", session.lease).as_bytes()].concat());
         loop {
-            let withdrawal = Withdrawal::prepare(client, &session, &key)?;
+            let withdrawal = Withdrawal::prepare(client, &session)?;
             let queued = Self::enqueue(client, &name, &key, &session, &value, withdrawal).await?;
             // Of a place that another request made, and that went meanwhile, nothing is left to wait with.
             if let Some(place) = queued {
@@ -170,7 +170,7 @@ impl Place {
         key: &Bytes,
         session: &Session,
         value: &Bytes,
-        mut withdrawal: Withdrawal,
+        withdrawal: Withdrawal,
     ) -> Result<Option<Self>, Status> {
         let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease: session.lease, ..Default::default() };
         let request = pb::TxnRequest {
@@ -178,28 +178,18 @@ impl Place {
             success: vec![op(Request::RequestPut(put)), op(Request::RequestRange(oldest(name)))],
             failure: vec![op(Request::RequestRange(get(key))), op(Request::RequestRange(oldest(name)))],
         };
-        let response = match kv::txn(client, request).await {
-            Ok(response) => response,
-            Err(failure) => {
-                if failure.code() != Code::Unavailable {
-                    withdrawal.nothing_was_put();
-                }
-                return Err(failure);
-            }
-        };
+        // A task, which goes on if this request ends: whoever does not hear what became of its key cannot take it back.
+        let put = client.detached.spawn(withdrawal.put(client.clone(), key.clone(), request));
+        let (response, withdrawal) = put.await.map_err(|_| status(&Error::Stopped))??;
         let mut header = response.header.unwrap_or_default();
         let mut responses = response.responses.into_iter();
         let mine = found(responses.next());
         let owner = found(responses.next());
         let revision = match mine {
-            None => {
-                withdrawal.was_put_at(header.revision);
-                header.revision
-            }
+            None => header.revision,
             Some(kv) => {
                 // Another request made the place, and may still count on it. If its client is gone, as when this one is
                 // the same client's second try, it must not take the key away any more: it does not if the key changed.
-                withdrawal.nothing_was_put();
                 let rewritten = rewrite(client, key, kv.create_revision, session.lease, value.clone()).await?;
                 let Some(of_rewrite) = rewritten else { return Ok(None) };
                 header = of_rewrite;
@@ -338,7 +328,11 @@ async fn wait_for_delete(client: &Client, keys: [Bytes; 2], seen: i64) -> Result
 }
 
 /// Takes back what a request left in the store, if it ends before its client has it: the client went away or its deadline
-/// passed, the session ended, or it is not known whether the key was put. Counts as a request until that is done.
+/// passed, or the session ended. Counts as a request until that is done.
+///
+/// A key is taken back only if this member has heard that this very request put it: what a later try with the same lease
+/// puts through another member looks alike. If it does not hear so in time, the key, if there is one, is left to such a
+/// try or to the end of the lease, as in etcd.
 struct Withdrawal {
     node: Node,
     what: Option<What>,
@@ -351,44 +345,48 @@ struct Withdrawal {
 enum What {
     /// The lease that was made for the request, and with it the key.
     Lease(LeaseId),
-    /// The key, if it was created as said and nobody has written it since.
-    Key { key: Bytes, created: Is, revision: Revision },
+    /// The key that the request put at this revision, if nobody has written it since.
+    Key(Bytes, Revision),
 }
 
 impl Withdrawal {
-    fn prepare(client: &Client, session: &Session, key: &Bytes) -> Result<Self, Status> {
-        let permit = Gauge::take(Arc::clone(&client.requests), 1);
-        let what = if session.made_here {
-            What::Lease(LeaseId::new(session.lease))
-        } else {
-            What::Key { key: key.clone(), created: Is::Greater, revision: client.node.header().revision }
-        };
-        if permit.is_none() {
-            // A lease that was made ends by itself.
-            return Err(Limit::Requests.refusal());
-        }
+    fn prepare(client: &Client, session: &Session) -> Result<Self, Status> {
+        // Without a permit, a lease that was made ends by itself.
+        let permit = Gauge::take(Arc::clone(&client.requests), 1).ok_or_else(|| Limit::Requests.refusal())?;
         Ok(Self {
             // Taking back is the server's business: it put the key, and the client may have lost the right to it since.
             node: client.system.clone(),
-            what: Some(what),
-            permit,
+            what: session.made_here.then(|| What::Lease(LeaseId::new(session.lease))),
+            permit: Some(permit),
             tasks: client.detached.clone(),
             runtime: Handle::current(),
             stopping: client.stopping.clone(),
         })
     }
 
-    fn was_put_at(&mut self, at: i64) {
-        if let Some(What::Key { created, revision, .. }) = &mut self.what {
-            (*created, *revision) = (Is::Equal, Revision::new(at));
+    /// Carries out the transaction that puts the key, unless it is there.
+    async fn put(
+        mut self,
+        client: Client,
+        key: Bytes,
+        request: pb::TxnRequest,
+    ) -> Result<(pb::TxnResponse, Self), Status> {
+        let response = tokio::select! {
+            response = kv::txn(&client, request) => response?,
+            () = stopped(&self.stopping) => return Err(status(&Error::Stopped)),
+        };
+        if response.succeeded && self.what.is_none() {
+            let revision = response.header.unwrap_or_default().revision;
+            self.what = Some(What::Key(key, Revision::new(revision)));
         }
+        Ok((response, self))
     }
+}
 
-    fn nothing_was_put(&mut self) {
-        if let Some(What::Key { .. }) = self.what {
-            self.what = None;
-        }
-    }
+/// Resolves when whatever outlives its request has to end, because the server stops.
+async fn stopped(stopping: &CancellationToken) {
+    stopping.cancelled().await;
+    tokio::time::sleep(WITHDRAWAL_TIMEOUT_STOPPING).await;
 }
 
 impl Drop for Withdrawal {
@@ -415,13 +413,9 @@ struct Withdraw {
 
 impl Withdraw {
     async fn run(self) {
-        let stopped = async {
-            self.stopping.cancelled().await;
-            tokio::time::sleep(WITHDRAWAL_TIMEOUT_STOPPING).await;
-        };
         let done = tokio::select! {
             () = self.carry_out() => true,
-            () = stopped => false,
+            () = stopped(&self.stopping) => false,
             () = tokio::time::sleep(WITHDRAWAL_TIMEOUT) => false,
         };
         if !done {
@@ -433,10 +427,10 @@ impl Withdraw {
 
     async fn carry_out(&self) {
         while let Err(error) = self.attempt().await {
-            if status(&error).code() != Code::Unavailable {
-                // Lease or key are gone.
+            if error == Error::Rejected(Rejection::LeaseNotFound) {
                 return;
             }
+            // All else may pass: no leader, too many requests, an alarm.
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -444,15 +438,12 @@ impl Withdraw {
     async fn attempt(&self) -> Result<(), Error> {
         match &self.what {
             What::Lease(id) => self.node.lease_revoke(*id).await.map(drop),
-            What::Key { key, created, revision } => {
+            What::Key(key, revision) => {
                 // INVARIANT(one-holder): whoever joins writes the key, and from then on it is no longer this request's.
                 let range = KeyRange::Single(key.clone());
-                let compares = vec![
-                    Compare { range: range.clone(), result: *created, target: Target::Create(*revision) },
-                    Compare { range: range.clone(), result: Is::Equal, target: Target::Version(1) },
-                ];
+                let compare = Compare { range: range.clone(), result: Is::Equal, target: Target::Mod(*revision) };
                 let delete = Op::DeleteRange(DeleteRange { range, prev_kv: false });
-                self.node.txn(Txn { compares, ..Txn::of(delete) }).await.map(drop)
+                self.node.txn(Txn { compares: vec![compare], ..Txn::of(delete) }).await.map(drop)
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Every bound refuses with etcd's text, names its option beside it, and counts; or makes wait.
 
-use crate::harness::{TestServer, outcome, start};
+use crate::harness::{TestServer, http, outcome, start};
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -101,6 +101,31 @@ async fn answers_that_nobody_reads() {
     drop(slow);
     // Beyond the bound, but alone.
     until_read(&mut kv, read).await;
+    server.server.shutdown().await;
+}
+
+/// A watch ends for which there is no room, with the code after which clients take it up again.
+#[tokio::test]
+async fn watches_beside_answers_that_nobody_reads() {
+    let server = start(&["--max-answer-bytes=500000"]).await;
+    server.kv().await.put(put(300_000)).await.unwrap();
+    let watch = async || {
+        let create = pb::WatchCreateRequest { key: "a".into(), start_revision: 1, ..Default::default() };
+        let requests = [pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }];
+        let requests = tokio_stream::iter(requests).chain(tokio_stream::pending());
+        let mut answers = server.watch().await.watch(requests).await.unwrap().into_inner();
+        loop {
+            match answers.message().await {
+                Ok(Some(answer)) if answer.events.is_empty() => {}
+                outcome => return outcome,
+            }
+        }
+    };
+    let slow = slow_reader(&server).await;
+    check(&server, watch().await, Code::Unavailable, TOO_MANY, "max-answer-bytes").await;
+    drop(slow);
+    let again = async { while watch().await.is_err() {} };
+    timeout(PATIENCE, again).await.expect("there is room again");
     server.server.shutdown().await;
 }
 
@@ -354,11 +379,15 @@ async fn streams_of_a_connection() {
 
 #[tokio::test]
 async fn connections() {
-    let server = start(&["--max-connections=2"]).await;
+    let server = start(&["--max-connections=2", "--listen-metrics-urls=http://127.0.0.1:0"]).await;
     let two = [server.kv().await, server.kv().await];
     for kv in &two {
-        kv.clone().put(put(1)).await.unwrap();
+        timeout(PATIENCE, kv.clone().put(put(1))).await.expect("a place").unwrap();
     }
+    // Those who probe have places of their own.
+    let (_, probed) = &server.server.addresses()[1];
+    let alive = timeout(PATIENCE, http(probed, "GET", "/livez")).await.expect("a place");
+    assert!(alive.starts_with("HTTP/1.1 200 OK"), "{alive}");
     let address = format!("http://{}", server.address);
     let mut third = tokio::spawn(async move {
         let channel = Channel::from_shared(address).unwrap().connect().await.unwrap();

@@ -2,6 +2,7 @@
 
 use crate::harness::{TestServer, outcome, start};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_proto::v3lockpb::lock_client::LockClient;
@@ -123,6 +124,27 @@ async fn a_client_that_stops_waiting_leaves_the_queue() {
     server.wait_keys("l/", 1).await;
     server.unlock(&held.key).await;
     server.wait_keys("l/", 0).await;
+    server.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_that_passes_leaves_no_key_behind() {
+    let server = start(&[]).await;
+    answer(server.ask("l", server.granted().await).await).await.unwrap();
+    let waits = server.ask("l", server.granted().await).await;
+    server.wait_keys("l/", 2).await;
+    // While this alarm stands, nobody may delete a key.
+    let alarm = |action: AlarmAction| pb::AlarmRequest {
+        action: action.into(),
+        member_id: 1,
+        alarm: pb::AlarmType::Corrupt.into(),
+    };
+    let mut maintenance = server.maintenance().await;
+    maintenance.alarm(alarm(AlarmAction::Activate)).await.unwrap();
+    waits.abort();
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    maintenance.alarm(alarm(AlarmAction::Deactivate)).await.unwrap();
+    server.wait_keys("l/", 1).await;
     server.server.shutdown().await;
 }
 

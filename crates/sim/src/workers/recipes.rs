@@ -92,7 +92,10 @@ impl Worker {
             for _ in 0..self.random.between(1, 4) {
                 counter += 1;
                 let name = format!("{RECIPES}{}", self.random.below(2));
-                let Some(held) = self.take(&library, &session, &name, counter, served).await else { break };
+                let Some(held) = self.take(&library, &session, &name, counter, served).await else {
+                    // Members may be asked again for the same, on the same lease.
+                    if served { continue } else { break }
+                };
                 self.hold(held, name, counter).await;
                 if self.stop.is_set() || !session.is_alive() {
                     break;

@@ -64,6 +64,12 @@ pub trait Engine: Send + Sync {
     /// [`EngineError::NoSpace`], and without harm, if it needs more disk space than there is. An engine that knows how far it is
     /// tells it in bytes of rows.
     fn compact(&self, progress: Tell<'_>) -> Result<(), EngineError>;
+
+    /// From here on what is free in the files is used before more of the disk, if that is not so anyway. Everything else waits for
+    /// a moment. Refused with [`EngineError::NoSpace`], and without harm, if there is too little space to write at all.
+    fn trim(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
 }
 
 /// What an engine takes on disk.
@@ -90,6 +96,13 @@ pub struct DiskSpace {
     pub total_bytes: u64,
     /// Bytes that are free for this process.
     pub free_bytes: u64,
+}
+
+impl DiskSpace {
+    /// What is to be kept free: deletes, compaction and a restart need room themselves, and so does the log, if it is there.
+    pub fn reserve_bytes(self) -> u64 {
+        (self.total_bytes / 8).clamp(64 << 20, 256 << 20).min(self.total_bytes / 4)
+    }
 }
 
 /// Puts and deletes, to be written as one. Of two operations on one key the later counts.

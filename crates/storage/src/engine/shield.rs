@@ -137,6 +137,10 @@ impl<E: Engine> Engine for Shield<E> {
     fn compact(&self, progress: Tell<'_>) -> Result<(), EngineError> {
         self.call(|engine| engine.compact(&mut |done, total| unshielded(|| progress(done, total))))
     }
+
+    fn trim(&self) -> Result<(), EngineError> {
+        self.call(E::trim)
+    }
 }
 
 #[cfg(test)]

@@ -277,7 +277,7 @@ impl Engine for SledEngine {
     }
 
     fn write(&self, batch: &Batch) -> Result<(), EngineError> {
-        self.space.admit(batch)?;
+        self.space.admit(batch, || self.flush())?;
         let mut used_bytes = self.used_bytes.lock();
         let (after, held) = self.with(|tree| weigh(tree, *used_bytes, batch))?;
         let mut writes = sled::Batch::default();

@@ -31,17 +31,27 @@ impl Space {
         Ok(DiskSpace { total_bytes: stats.total_space(), free_bytes: stats.available_space() })
     }
 
-    /// Whether there is space for `batch`; if so, it counts as written.
-    pub fn admit(&self, batch: &Batch) -> Result<(), EngineError> {
-        let error = |source| EngineError::Io { path: self.dir.clone(), source };
-        let available = fs4::available_space(&self.dir).map_err(error)?;
-        let pending = (self.unflushed_bytes.load(Ordering::Relaxed) + batch.bytes()) as u64;
+    /// Whether there is space for `batch`; if so, it counts as written. On a disk that is short of space `flush` comes first: what
+    /// was written before has its space then, and what that has freed can be used again.
+    pub fn admit(&self, batch: &Batch, flush: impl FnOnce() -> Result<(), EngineError>) -> Result<(), EngineError> {
         let margin = if batch.mostly_deletes() { MARGIN_DELETE_BYTES } else { MARGIN_BYTES };
-        if available < pending * WRITE_AMPLIFICATION + margin {
+        let wanted = batch.bytes() as u64 * WRITE_AMPLIFICATION + margin;
+        let (disk, pending) = (self.disk()?, self.pending_bytes());
+        let is_short = disk.free_bytes < pending + wanted + disk.reserve_bytes();
+        // A flush that runs out of space would end the engine.
+        if is_short && pending > 0 && disk.free_bytes >= pending.max(MARGIN_DELETE_BYTES) {
+            flush()?;
+        }
+        if self.disk()?.free_bytes < self.pending_bytes() + wanted {
             return Err(EngineError::NoSpace { path: self.dir.clone() });
         }
         self.unflushed_bytes.fetch_add(batch.bytes(), Ordering::Relaxed);
         Ok(())
+    }
+
+    /// What the disk may still have to give for what was written.
+    fn pending_bytes(&self) -> u64 {
+        self.unflushed_bytes.load(Ordering::Relaxed) as u64 * WRITE_AMPLIFICATION
     }
 
     /// So many bytes of what was written have taken their space.

@@ -161,6 +161,13 @@ fn sealed_segments_of_a_log_in_use_are_read_again_in_steps() {
             }
         };
         assert!(matches!(fault, WalError::Corrupt { path, .. } if path == segment_path(after)));
+
+        // In its header, which also says where the segment before it ends.
+        disk.flip_bit(&segment_path(after), 8 * 20);
+        for before in [after - 2, after - 1] {
+            let (damaged, _) = sealed(before).err().unwrap();
+            assert_eq!(damaged, after, "whoever goes on behind it does not meet it again");
+        }
         log.abandon().await;
     });
 }

@@ -279,6 +279,28 @@ async fn prev_kv_is_what_was_there_unless_compacted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_was_there_before_counts_for_the_size_of_a_message() {
+    let large = "x".repeat(10_000);
+    let mut bed = bed(WatchOptions { message_bytes_max: large.len(), ..WatchOptions::default() });
+    bed.txn(&format!("a={large} b={large} c={large}"));
+    bed.control.create(WatchCreate { prev_kv: true, ..create("..", 0) });
+    drain(&mut bed.stream).await;
+    // One from the queue, one from history.
+    for ops in ["-a -b", "-c", "d=1"] {
+        bed.txn(ops);
+    }
+    bed.control.create(WatchCreate { prev_kv: true, ..create("..", 3) });
+    let mut told = Vec::new();
+    while let Some(message) = try_next(&mut bed.stream).await {
+        if let WatchMessage::Events { watch_id, revision, events } = message {
+            told.push((watch_id, revision.get(), events.len()));
+        }
+    }
+    told.sort_unstable();
+    assert_eq!(told, [(0, 3, 2), (0, 4, 1), (0, 5, 1), (1, 3, 2), (1, 4, 1), (1, 5, 1)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn start_before_compaction_is_created_then_canceled() {
     let mut bed = bed(WatchOptions::default());
     for value in 1..=4 {

@@ -12,7 +12,7 @@ use super::space::Space;
 use super::{Batch, DiskSpace, Engine, EngineConfig, EngineUsage, Tell, Visit};
 use crate::EngineError;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{MappedRwLockReadGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use redb::{
     Builder, CompactionError, CursorError, Database, DatabaseError, Durability, ReadableDatabase, ReadableTable,
     StorageBackend, Table, TableDefinition, TableError,
@@ -49,8 +49,9 @@ const COPIES_PER_SYNC: usize = 32;
 pub struct RedbEngine {
     path: PathBuf,
     config: EngineConfig,
-    /// Written only when another file takes the place of this one; everything else shares it.
-    database: RwLock<Database>,
+    /// Written only when it is opened again, or another file takes the place of this one; everything else shares it. `None` if it
+    /// could not be opened again.
+    database: RwLock<Option<Database>>,
     /// The copy that [`Engine::compact`] is making. Held by every write, so that none comes between two portions unseen, and
     /// taken before `database`.
     copy: Mutex<Option<Copy>>,
@@ -110,7 +111,7 @@ impl RedbEngine {
         Self {
             path,
             config,
-            database: RwLock::new(database),
+            database: RwLock::new(Some(database)),
             copy: Mutex::default(),
             compacting: Mutex::default(),
             name_is_new: AtomicBool::new(false),
@@ -132,7 +133,7 @@ impl RedbEngine {
     }
 
     fn tables_missing(&self) -> Result<bool, EngineError> {
-        let read = self.database.read().begin_read().map_err(|error| self.error(error.into()))?;
+        let read = self.database()?.begin_read().map_err(|error| self.error(error.into()))?;
         match read.open_table(BYTES_TABLE) {
             Ok(_) => Ok(false),
             Err(TableError::TableDoesNotExist(_)) => Ok(true),
@@ -140,9 +141,17 @@ impl RedbEngine {
         }
     }
 
+    fn database(&self) -> Result<MappedRwLockReadGuard<'_, Database>, EngineError> {
+        RwLockReadGuard::try_map(self.database.read(), Option::as_ref).map_err(|_none| {
+            let source = io::Error::other("the database could not be opened again");
+            EngineError::Io { path: self.path.clone(), source }
+        })
+    }
+
     fn commit(&self, durability: Durability, batch: &Batch) -> Result<(), EngineError> {
         let mut copy = self.copy.lock();
-        apply(&self.database.read(), durability, batch.operations()).map_err(|error| self.error(error))?;
+        let database = self.database()?;
+        apply(&database, durability, batch.operations()).map_err(|error| self.error(error))?;
         if let Some(copy) = copy.as_mut() {
             copy.follow(batch);
         }
@@ -153,7 +162,7 @@ impl RedbEngine {
         &self,
         look: impl FnOnce(&redb::ReadOnlyTable<&'static [u8], &'static [u8]>) -> Result<T, redb::StorageError>,
     ) -> Result<T, EngineError> {
-        let database = self.database.read();
+        let database = self.database()?;
         let run = || -> Result<T, redb::Error> {
             let read = database.begin_read()?;
             let table = read.open_table(TABLE)?;
@@ -291,7 +300,7 @@ impl Engine for RedbEngine {
 
     fn write(&self, batch: &Batch) -> Result<(), EngineError> {
         if let Some(space) = &self.space {
-            space.admit(batch)?;
+            space.admit(batch, || self.flush())?;
         }
         self.commit(Durability::None, batch)
     }
@@ -308,7 +317,7 @@ impl Engine for RedbEngine {
     }
 
     fn usage(&self) -> Result<EngineUsage, EngineError> {
-        let database = self.database.read();
+        let database = self.database()?;
         let run = || -> Result<u64, redb::Error> {
             let table = database.begin_read()?.open_table(BYTES_TABLE)?;
             Ok(table.get(())?.map_or(0, |bytes| bytes.value()))
@@ -343,12 +352,25 @@ impl Engine for RedbEngine {
         }
         outcome
     }
+
+    /// The file is twice as long after it grew, and new pages may lie anywhere in it, also where it has no space on the disk yet.
+    /// redb cuts off what is free at its end when it closes it.
+    fn trim(&self) -> Result<(), EngineError> {
+        let Some(space) = &self.space else { return Ok(()) };
+        space.admit(&Batch::default(), || Ok(()))?;
+        self.flush()?;
+        let _no_writes = self.copy.lock();
+        let mut database = self.database.write();
+        drop(database.take());
+        *database = Some(builder(self.config).open(&self.path).map_err(|error| open_error(&self.path, error))?);
+        Ok(())
+    }
 }
 
 impl RedbEngine {
     /// Gives free space at the end of the file back. Everything else waits. For a backend that is not a file.
     fn compact_in_place(&self) -> Result<(), EngineError> {
-        match self.database.write().compact() {
+        match self.database.write().as_mut().map_or(Ok(false), Database::compact) {
             Ok(_) => Ok(()),
             Err(CompactionError::Storage(error)) => Err(self.error(error.into())),
             // Transactions live no longer than a call, and calls hold the lock; savepoints are never made.
@@ -367,7 +389,7 @@ impl RedbEngine {
             if rows.is_empty() {
                 break;
             }
-            space.admit(&rows)?;
+            space.admit(&rows, || Ok(()))?;
             let is_due = portion % COPIES_PER_SYNC == 0;
             copy.take(&rows, if is_due { Durability::Immediate } else { Durability::None })?;
             MutexGuard::unlock_fair(guard);
@@ -404,7 +426,7 @@ impl RedbEngine {
         let (path, database) = copy.finish(self.config)?;
         fs::rename(&path, &self.path).map_err(|source| EngineError::Io { path, source })?;
         self.name_is_new.store(true, Ordering::Release);
-        let old = std::mem::replace(&mut *self.database.write(), database);
+        let old = self.database.write().replace(database);
         drop(guard);
         // Its file has no name any more; to close it takes a while.
         drop(old);

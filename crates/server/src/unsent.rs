@@ -1,0 +1,163 @@
+//! What a connection has of large answers and has not sent yet. It gets them in pieces, so that it is seen whether the client takes
+//! any. Knows bytes, not requests.
+
+use crate::grpc::{Body, READ_TIMEOUT};
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+use tokio::sync::Notify;
+
+/// Bytes that a connection gets at a time.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// How often a client is looked at before it counts as stuck. A pause of this process takes the place of one look, and no more.
+const LOOKS: u32 = 3;
+
+/// What one connection has not sent yet.
+#[derive(Default)]
+pub struct Unsent {
+    /// Large parts of answers of which the connection has anything.
+    parts: AtomicUsize,
+    /// Pieces that it has taken, and parts that it has sent.
+    steps: AtomicU64,
+    /// There is a part.
+    begun: Notify,
+}
+
+impl Unsent {
+    /// Resolves when the client has taken nothing of a large answer for [`READ_TIMEOUT`], in which others wanted its place.
+    pub async fn stuck(&self, is_wanted: impl Fn() -> bool) {
+        let mut looks = 0;
+        while looks < LOOKS {
+            if self.parts.load(Relaxed) == 0 {
+                self.begun.notified().await;
+            }
+            let before = self.steps.load(Relaxed);
+            tokio::time::sleep(READ_TIMEOUT / LOOKS).await;
+            let is_stuck = self.parts.load(Relaxed) > 0 && self.steps.load(Relaxed) == before && is_wanted();
+            looks = if is_stuck { looks + 1 } else { 0 };
+        }
+    }
+}
+
+/// A large part of an answer. It is there for as long as the connection has any piece of it.
+struct Part {
+    bytes: Bytes,
+    unsent: Arc<Unsent>,
+}
+
+impl Part {
+    fn new(bytes: Bytes, unsent: Arc<Unsent>) -> Self {
+        unsent.parts.fetch_add(1, Relaxed);
+        unsent.begun.notify_one();
+        Self { bytes, unsent }
+    }
+}
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        self.unsent.parts.fetch_sub(1, Relaxed);
+        self.unsent.steps.fetch_add(1, Relaxed);
+    }
+}
+
+/// A response body of which the connection gets large parts in pieces.
+pub struct Pieces {
+    body: Body,
+    /// Of the last part.
+    rest: Bytes,
+    unsent: Arc<Unsent>,
+}
+
+impl Pieces {
+    /// The same body.
+    pub fn new(body: Body, unsent: Arc<Unsent>) -> Self {
+        Self { body, rest: Bytes::new(), unsent }
+    }
+}
+
+impl http_body::Body for Pieces {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let this = &mut *self;
+        if this.rest.is_empty() {
+            let Some(Ok(frame)) = ready!(Pin::new(&mut this.body).poll_frame(context)) else {
+                return Poll::Ready(None);
+            };
+            match frame.into_data() {
+                Ok(data) if data.len() > PIECE_BYTES => {
+                    this.rest = Bytes::from_owner(Part::new(data, Arc::clone(&this.unsent)));
+                }
+                Ok(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+            }
+        }
+        // Asked for when the connection has room for it.
+        this.unsent.steps.fetch_add(1, Relaxed);
+        let length = this.rest.len().min(PIECE_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(this.rest.split_to(length)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        if self.rest.is_empty() { self.body.size_hint() } else { SizeHint::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body::Body as _;
+    use http_body_util::BodyExt;
+    use std::time::Duration;
+    use tokio::time::{sleep, timeout};
+
+    async fn piece(body: &mut Pieces) -> Bytes {
+        body.frame().await.expect("there is more").unwrap().into_data().expect("data")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_takes_nothing_is_stuck_while_others_want_its_place() {
+        let unsent = Arc::new(Unsent::default());
+        let is_stuck = async |is_wanted: bool| timeout(READ_TIMEOUT * 2, unsent.stuck(|| is_wanted)).await.is_ok();
+        let message: Bytes = (0..4 * PIECE_BYTES).map(|place| place as u8).collect();
+        let mut body = Pieces::new(Body::Full(message.clone()), Arc::clone(&unsent));
+        assert!(!is_stuck(true).await, "it has nothing yet");
+        let mut taken = vec![piece(&mut body).await];
+        assert!(!is_stuck(false).await);
+        assert!(is_stuck(true).await);
+        // Slow, but steady.
+        let reads = async {
+            while !body.is_end_stream() {
+                sleep(READ_TIMEOUT - Duration::from_secs(1)).await;
+                taken.push(piece(&mut body).await);
+            }
+        };
+        tokio::select! {
+            () = unsent.stuck(|| true) => panic!("it reads"),
+            () = reads => {}
+        }
+        assert_eq!(taken.concat(), message);
+        assert!(is_stuck(true).await, "the last piece is not sent yet");
+        drop(taken);
+        assert!(!is_stuck(true).await);
+    }
+}
