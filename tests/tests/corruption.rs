@@ -79,8 +79,9 @@ async fn wait_for_alarm(client: &Client, member: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_data_differ_does_not_start() {
-    for member in 0..2 {
-        let spec = ClusterSpec::new(3).quorate_flag("--self-rebuild=false");
+    // The first start carries the flag out. Left behind, it changes nothing at the next one.
+    for (member, forced) in ["--force-new-cluster=false", "--force-new-cluster"].into_iter().enumerate() {
+        let spec = ClusterSpec::new(3).quorate_flag("--self-rebuild=false").quorate_flag(forced);
         let Some(mut cluster) = start(spec).await else { return };
         corrupt_member(&mut cluster, member).await;
         let status = cluster.wait_exit(member, PATIENCE).await.expect("it ends by itself");

@@ -134,6 +134,10 @@ impl<V: View> View for Overlay<'_, V> {
         })
     }
 
+    fn keep(&self, bytes: usize) -> Result<(), Self::Error> {
+        self.view.keep(bytes)
+    }
+
     fn record(&self, rev: Rev) -> Result<Record, Self::Error> {
         if rev.main > self.before
             && let Some(record) = self.records.get(rev.sub as usize)

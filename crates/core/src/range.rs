@@ -47,7 +47,7 @@ fn read<V: View>(view: &V, request: &RangeRequest, at: Revision) -> Result<Range
         || (request.sort_order == SortOrder::Ascend && request.sort_target != SortTarget::Key)
         || has_filters(request);
     let hits_max = if whole { usize::MAX } else { limit.saturating_add(1) };
-    let Hits { mut hits, seen } = collect(view, request, at, hits_max);
+    let Hits { mut hits, seen } = collect(view, request, at, hits_max)?;
     let count = if seen < hits_max { seen as i64 } else { view.count(&request.range, at) };
     let more = hits.len() > limit;
 
@@ -110,16 +110,18 @@ struct Hits {
 }
 
 /// Looks at the first `seen_max` keys of the range.
-fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, seen_max: usize) -> Hits {
+fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, seen_max: usize) -> Result<Hits, V::Error> {
     let mut hits = Vec::new();
     let mut seen = 0;
+    let mut kept = Ok(());
     let mut take = |key: &[u8], meta: KeyMeta| {
         seen += 1;
         if passes_filters(request, &meta) {
             let key = if request.keys_only { Bytes::copy_from_slice(key) } else { Bytes::new() };
+            kept = view.keep(size_of::<Hit>() + key.len());
             hits.push(Hit { key, meta });
         }
-        if seen == seen_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if seen == seen_max || kept.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     match &request.range {
         KeyRange::Single(key) => {
@@ -130,7 +132,7 @@ fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, seen_max: us
         }
         range @ (KeyRange::Interval { .. } | KeyRange::From { .. }) => view.keys(range, at, &mut take),
     }
-    Hits { hits, seen }
+    kept.map(|()| Hits { hits, seen })
 }
 
 /// Turns hits into what the client gets.
@@ -218,16 +220,18 @@ fn directed(ordering: Ordering, descend: bool) -> Ordering {
 pub struct RangeCursor {
     request: RangeRequest,
     at: Revision,
-    /// What is still to be read.
+    /// What is still to be read, or counted.
     rest: KeyRange,
     /// How many keys the limit still allows.
     left: usize,
+    /// How many keys were found.
+    count: i64,
 }
 
 /// A piece of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeChunk {
-    /// The next keys, in key order.
+    /// The next keys, in key order. None while what the limit has cut off is counted.
     pub kvs: Vec<KeyValue>,
     /// There with the last chunk only.
     pub totals: Option<RangeTotals>,
@@ -253,12 +257,17 @@ impl RangeCursor {
     pub fn new<V: View>(view: &V, request: &RangeRequest) -> Result<Self, Rejection> {
         let at = resolve(view, request.revision)?;
         let left = if request.count_only { 0 } else { limit(request) };
-        Ok(Self { request: request.clone(), at, rest: request.range.clone(), left })
+        Ok(Self { request: request.clone(), at, rest: request.range.clone(), left, count: 0 })
     }
 
     /// The revision that all chunks are read at.
     pub fn revision(&self) -> Revision {
         self.at
+    }
+
+    /// Whether there are no more keys to come: what the limit has cut off is counted.
+    pub fn is_counting(&self) -> bool {
+        self.left == 0
     }
 
     /// The next chunk: at most `keys_max` keys (at least one, if there is one), and none after the payload has reached
@@ -278,7 +287,7 @@ impl RangeCursor {
         let keys_max = keys_max.max(1);
         let mut kvs: Vec<KeyValue> = Vec::new();
         let mut bytes = 0;
-        loop {
+        while self.left > 0 {
             let wanted = (keys_max - kvs.len()).min(self.left).min(KEYS_PER_LOOK);
             let (found, more) = self.look_ahead(view, wanted);
             for (key, meta) in found {
@@ -289,17 +298,29 @@ impl RangeCursor {
                 bytes += kv.key.len() + kv.value.len();
                 self.rest = self.rest.clone().after(&kv.key);
                 self.left -= 1;
+                self.count += 1;
                 kvs.push(kv);
             }
-            if !more || self.left == 0 {
-                let more = more && !self.request.count_only && !sabotage!(RangeLimitIgnoresMore);
-                let count = view.count(&self.request.range, self.at);
-                return Ok(Ok(RangeChunk { kvs, totals: Some(RangeTotals { more, count }) }));
+            if !more {
+                return Ok(Ok(RangeChunk { kvs, totals: Some(RangeTotals { more: false, count: self.count }) }));
             }
-            if kvs.len() == keys_max {
+            if kvs.len() == keys_max && self.left > 0 {
                 return Ok(Ok(RangeChunk { kvs, totals: None }));
             }
         }
+        Ok(Ok(RangeChunk { kvs, totals: self.count_on(view) }))
+    }
+
+    /// Counts some of what the limit has cut off. The totals, if that was the last of it.
+    fn count_on<V: View>(&mut self, view: &V) -> Option<RangeTotals> {
+        let (count, last) = view.count_some(&self.rest, self.at);
+        self.count += count;
+        if let Some(last) = last {
+            self.rest = self.rest.clone().after(&last);
+            return None;
+        }
+        let more = !self.request.count_only && !sabotage!(RangeLimitIgnoresMore);
+        Some(RangeTotals { more, count: self.count })
     }
 
     fn read<V: View>(&self, view: &V, key: Bytes, meta: KeyMeta) -> Result<KeyValue, V::Error> {

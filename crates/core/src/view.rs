@@ -33,6 +33,18 @@ pub trait View {
         count
     }
 
+    /// Counts the first keys of `range` that were live at `at`, as many as takes no time to speak of. With them comes the key
+    /// behind which to go on, if there may be more.
+    fn count_some(&self, range: &KeyRange, at: Revision) -> (i64, Option<Vec<u8>>) {
+        (self.count(range, at), None)
+    }
+
+    /// Told what a read keeps in memory of a key that it has found, beside its record. A view may end a read of too much with an
+    /// error; never one that commands are applied to, for that would be the end of the node.
+    fn keep(&self, _bytes: usize) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
     /// The record that `rev` names. Only asked for records that the index says exist: that it is missing is an error.
     fn record(&self, rev: Rev) -> Result<Record, Self::Error>;
 

@@ -39,9 +39,8 @@ pub(crate) struct DataIdentity {
     /// Random number of this directory.
     pub data_dir_id: u64,
     pub engine: EngineKind,
-    /// Who is in the cluster, as this member knew it last, for a time when its state cannot tell. Of a cluster that is being
-    /// made, every member starts with the same. Empty for one that joins.
-    pub members: BTreeMap<u64, Vec<String>>,
+    /// The members of a cluster that is being made: every one of them starts with the same. Empty when joining.
+    pub initial_members: BTreeMap<u64, Vec<String>>,
 }
 
 /// The id that etcd gives a member: SHA-1 of its sorted peer URLs, the cluster token, and for a member that is added later
@@ -224,8 +223,8 @@ async fn found(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
         }
         refuse_if_started(&info, me)?;
     }
-    let members = members.into_iter().map(|(id, (_, urls))| (id, urls)).collect();
-    Ok(new_identity(config, env, cluster, me, members))
+    let initial_members = members.into_iter().map(|(id, (_, urls))| (id, urls)).collect();
+    Ok(new_identity(config, env, cluster, me, initial_members))
 }
 
 /// The first start of a member that was added to a running cluster.
@@ -310,11 +309,11 @@ pub(crate) fn new_identity(
     env: &dyn Env,
     cluster_id: u64,
     member_id: u64,
-    members: BTreeMap<u64, Vec<String>>,
+    initial_members: BTreeMap<u64, Vec<String>>,
 ) -> DataIdentity {
     // 0 stands for "not known" in peer messages.
     let data_dir_id = env.random_u64().max(1);
-    DataIdentity { cluster_id, member_id, data_dir_id, engine: config.engine, members }
+    DataIdentity { cluster_id, member_id, data_dir_id, engine: config.engine, initial_members }
 }
 
 fn format(identity: &DataIdentity) -> String {
@@ -325,12 +324,10 @@ fn format(identity: &DataIdentity) -> String {
         identity.data_dir_id,
         identity.engine.name()
     );
-    for (id, urls) in &identity.members {
-        text.push_str(&format!("member {id:016x} {}\n", urls.join(" ")));
+    for (id, urls) in &identity.initial_members {
+        text.push_str(&format!("initial_member {id:016x} {}\n", urls.join(" ")));
     }
-    let crc = crc32c::crc32c(text.as_bytes());
-    text.push_str(&format!("crc32c {crc:08x}\n"));
-    text
+    with_checksum(text)
 }
 
 fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {
@@ -349,10 +346,7 @@ fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {
             path.display()
         )));
     }
-    let (body, crc) = text.rsplit_once("crc32c ").ok_or_else(|| bad("the checksum is missing"))?;
-    if u32::from_str_radix(crc.trim_end(), 16) != Ok(crc32c::crc32c(body.as_bytes())) {
-        return Err(bad("the checksum does not match"));
-    }
+    let body = checked(text).ok_or_else(|| bad("the checksum does not match"))?;
     let field = |name: &str| {
         body.lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
@@ -361,24 +355,37 @@ fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {
     let number = |name: &str| {
         field(name).and_then(|v| u64::from_str_radix(v, 16).map_err(|_| bad(&format!("{name} is not a number"))))
     };
-    let mut members = BTreeMap::new();
-    for line in body.lines().filter_map(|line| line.strip_prefix("member ")) {
+    let mut initial_members = BTreeMap::new();
+    for line in body.lines().filter_map(|line| line.strip_prefix("initial_member ")) {
         let mut words = line.split(' ');
         let id =
             words.next().and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or_else(|| bad("a member has no id"))?;
-        members.insert(id, words.map(str::to_owned).collect());
+        initial_members.insert(id, words.map(str::to_owned).collect());
     }
     Ok(DataIdentity {
         cluster_id: number("cluster_id")?,
         member_id: number("member_id")?,
         data_dir_id: number("data_dir_id")?,
         engine: EngineKind::from_name(field("engine")?).ok_or_else(|| bad("the engine is unknown"))?,
-        members,
+        initial_members,
     })
 }
 
 fn fatal(path: &Path, error: &std::io::Error) -> Error {
     Error::Fatal(format!("{}: {error}", path.display()))
+}
+
+/// Ends the text of a small file with its checksum.
+pub(crate) fn with_checksum(mut text: String) -> String {
+    let crc = crc32c::crc32c(text.as_bytes());
+    text.push_str(&format!("crc32c {crc:08x}\n"));
+    text
+}
+
+/// What stands before the checksum; `None` if that is missing or does not match.
+pub(crate) fn checked(text: &str) -> Option<&str> {
+    let (body, crc) = text.rsplit_once("crc32c ")?;
+    (u32::from_str_radix(crc.trim_end(), 16) == Ok(crc32c::crc32c(body.as_bytes()))).then_some(body)
 }
 
 /// The text of a small file; `None` if it is not there.
@@ -463,7 +470,7 @@ mod tests {
             member_id: 2,
             data_dir_id: 3,
             engine: EngineKind::Sled,
-            members: BTreeMap::from([(2, vec!["http://a:1".into(), "http://b:2".into()])]),
+            initial_members: BTreeMap::from([(2, vec!["http://a:1".into(), "http://b:2".into()])]),
         };
         let text = format(&identity);
         assert_eq!(parse(&text, Path::new("x")), Ok(identity));

@@ -77,6 +77,9 @@ pub struct Config {
     pub wal_keep_bytes: u64,
     /// Most bytes of rows in the engine before the NOSPACE alarm. 0 is the default: what the disk holds. Negative: no limit.
     pub quota_bytes: i64,
+    /// Most memory that the keys may take before the NOSPACE alarm, unless `quota_bytes` says that there is no limit. A member that
+    /// gets a snapshot has them twice for a while.
+    pub index_bytes_max: u64,
     /// Whether a NOSPACE alarm goes by request only, as in etcd, and not by itself when there is space again.
     pub alarm_sticky: bool,
     /// Most operations in one transaction.
@@ -87,6 +90,8 @@ pub struct Config {
     pub inflight_bytes_max: usize,
     /// Most commands of clients that wait to be taken up, and as many reads that wait for the leader; more are refused. At least 1.
     pub waiting_max: usize,
+    /// Most bytes that the answers to long reads have in memory while they are made, each and together; more are refused.
+    pub answer_bytes_max: usize,
     /// Most hashes, defragmentations and beginnings of snapshots at a time; more are refused. At least 1.
     pub heavy_max: usize,
     /// How long a write may take before its outcome is called unknown (on top of twice the election timeout).
@@ -164,11 +169,14 @@ impl Default for Config {
             wal_segment_bytes: 64 << 20,
             wal_keep_bytes: 64 << 20,
             quota_bytes: 0,
+            index_bytes_max: u64::MAX,
             alarm_sticky: false,
             txn_ops_max: 128,
             request_bytes_max: 1_572_864,
             inflight_bytes_max: 64 << 20,
             waiting_max: 65_536,
+            // No message is longer.
+            answer_bytes_max: (1 << 31) - 1,
             heavy_max: 3,
             write_timeout: Duration::from_secs(5),
             read_timeout: Duration::from_secs(5),

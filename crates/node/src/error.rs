@@ -42,6 +42,18 @@ pub enum Error {
     /// changed.
     #[error("etcdserver: too many requests")]
     TooManyProposalBytes,
+    /// The answers to long reads that are being made have more bytes together than
+    /// [`Config::answer_bytes_max`](crate::Config::answer_bytes_max).
+    #[error("etcdserver: too many requests")]
+    TooManyAnswerBytes,
+    /// The answer to a read has more by itself.
+    #[error("grpc: trying to send message larger than max ({bytes} vs. {bytes_max})")]
+    AnswerTooLarge {
+        /// What it had when it was given up.
+        bytes: usize,
+        /// What it may have.
+        bytes_max: usize,
+    },
     /// The node stops or has stopped.
     #[error("etcdserver: server stopped")]
     Stopped,

@@ -52,6 +52,8 @@ pub(crate) fn to_code(error: &Error) -> u32 {
         | Error::TimeoutWaitAppliedIndex => TABLE.iter().find(|(_, e)| e == error).map_or(0, |(code, _)| *code),
         // Of no use to another member's client, or with a text of its own.
         Error::Rejected(_)
+        | Error::TooManyAnswerBytes
+        | Error::AnswerTooLarge { .. }
         | Error::TimeoutLeaderFailure
         | Error::TimeoutConnectionLost
         | Error::NotSupportedForLearner

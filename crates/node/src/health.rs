@@ -56,7 +56,8 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
     let role = group.role();
     let mut errors = Vec::new();
     errors.extend(group.state.doubt().map(|why| format!("out of service until it has rebuilt itself: {why}")));
-    if !group.has_leader() {
+    let has_leader = group.has_leader();
+    if !has_leader {
         errors.push(Error::NoLeader.to_string());
     }
     if let Some(failure) = group.state.failure() {
@@ -69,7 +70,7 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         });
     }
     pb::MemberStatus {
-        is_leader: role.is_leader,
+        is_leader: role.is_leader && has_leader,
         term: role.term,
         applied_index: group.state.applied().index,
         committed_index: committed,

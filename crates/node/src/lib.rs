@@ -18,6 +18,7 @@ mod group;
 mod health;
 mod inquiry;
 pub mod lease_clock;
+mod long_read;
 mod membership;
 mod metrics;
 mod node;

@@ -151,6 +151,7 @@ fn store(running: &Running, page: &mut Page) {
         "Total number of db keys compacted.",
         metrics.records_compacted as f64,
     );
+    page.gauge("quorate_index_bytes", "Memory that the keys take, about.", metrics.index_bytes as f64);
     page.gauge("quorate_tail_bytes", "Bytes of records that the engine does not have yet.", metrics.tail_bytes as f64);
     page.gauge("quorate_checkpoint_keys", "Keys that wait for the index checkpoint.", metrics.checkpoint_keys as f64);
     page.gauge(

@@ -3,6 +3,7 @@
 use crate::env::{Env, OsEnv};
 use crate::error::storage_error;
 use crate::group::{Group, LEASE_BYTES, Written, txn_cost};
+use crate::long_read::{self, BoundedView};
 use crate::peer::PeerError;
 use crate::snapshot::SnapshotReader;
 use crate::stages::{self, Stage};
@@ -20,19 +21,11 @@ use quorate_core::{
 };
 use quorate_proto::peer_v1 as pb;
 use quorate_sabotage::sabotage;
-use quorate_storage::{HashKv, ReadView, Store};
+use quorate_storage::{HashKv, Store};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::RuntimeMetrics;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
-
-/// Bytes and keys of a range that are read before other requests get their turn.
-const RANGE_CHUNK_BYTES: usize = 1 << 20;
-const RANGE_CHUNK_KEYS: usize = 1000;
-
-/// Reads of long ranges at a time. Each has its whole answer in memory; more of them would not make any of them faster.
-pub(crate) const LONG_READS_MAX: usize = 4;
 
 /// How often a physical compaction is looked at. It ends when the caller goes away, or when the old data is gone.
 const COMPACTION_POLL: Duration = Duration::from_millis(10);
@@ -93,7 +86,7 @@ pub struct Member {
 /// State of this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The leader, if one is known.
+    /// The leader, if there is one that gets things done, as far as this member can tell ([`Node::has_leader`]).
     pub leader: Option<MemberId>,
     /// Raft term.
     pub term: Term,
@@ -265,18 +258,28 @@ impl Node {
         self.running.group.linearize().await
     }
 
-    /// Reads a range: linearizable, unless `request.serializable`. A large range is read in steps, so that it holds nothing
-    /// up; all of it is from one revision. Of such large ones a few are read at a time, and the others wait.
+    /// Reads a range: linearizable, unless `request.serializable`. A large range is read in steps, or on a thread of its own, so that
+    /// it holds nothing up; all of it is from one revision. Of such large ones a few are read at a time, and the others wait.
     ///
     /// # Errors
-    /// Rejections of [`quorate_core::range`]; [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
+    /// Rejections of [`quorate_core::range`]; [`Error::AnswerTooLarge`], [`Error::TooManyAnswerBytes`];
+    /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
     pub async fn range(&self, request: RangeRequest) -> Result<Answer<RangeReply>, Error> {
         let before = sabotage!(HeaderBeforeRead).then(|| self.header());
         if !request.serializable {
             self.refuse_on_learner()?;
             self.running.group.linearize().await?;
         }
-        let turns = &self.running.long_reads;
+        let is_one_key = matches!(request.range, KeyRange::Single(_));
+        if !is_one_key && !request.count_only && !request.is_streamable() {
+            let caller = self.caller.clone();
+            // What has to be sorted or filtered cannot be read in steps.
+            let read = self.read(move |view| {
+                view.auth().check_read(&caller, &request.range)?;
+                Ok(quorate_core::range(view, &request)??)
+            });
+            return Box::pin(read).await;
+        }
         let mut turn = None;
         loop {
             self.check_running()?;
@@ -284,15 +287,47 @@ impl Node {
             view.auth().check_read(&self.caller, &request.range)?;
             let header = before.unwrap_or_else(|| self.header_at(view.revision()));
             let began = Instant::now();
-            let body = read_range(&view, &request, turns, turn).await;
+            let body = long_read::range(&view, &request, &self.running.long_reads, turn).await;
             stages::note(Stage::Engine, began.elapsed());
             if let Some(body) = body? {
                 return Ok(Answer { header, body });
             }
             // Nothing is kept while it waits: what was read is read again, maybe from a later revision.
             drop(view);
-            turn = Some(turns.acquire().await.map_err(|_| Error::Stopped)?);
+            turn = Some(self.running.long_reads.turn().await?);
         }
+    }
+
+    /// Carries out a read that cannot be done in steps: at once if it is short, else on a thread of its own.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<Answer<T>, Error> {
+        self.check_running()?;
+        let view = self.running.group.state.store.view();
+        let began = Instant::now();
+        let outcome = long_read::at_once(&view, &read);
+        stages::note(Stage::Engine, began.elapsed());
+        if let Some(body) = outcome {
+            return Ok(Answer { header: self.header_at(view.revision()), body: body? });
+        }
+        drop(view);
+        Box::pin(self.read_long(read)).await
+    }
+
+    async fn read_long<T: Send + 'static>(
+        &self,
+        read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<Answer<T>, Error> {
+        let turn = self.running.long_reads.turn().await?;
+        self.check_running()?;
+        let view = self.running.group.state.store.view();
+        let header = self.header_at(view.revision());
+        let began = Instant::now();
+        let work = move |given_up: &dyn Fn() -> bool| long_read::to_the_end(&view, &turn, given_up, &read);
+        let body = self.on_thread("quorate-read", work).await?;
+        stages::note(Stage::Engine, began.elapsed());
+        Ok(Answer { header, body: body? })
     }
 
     /// Opens a range for reading in chunks, all from one revision. For ranges that do not fit in memory.
@@ -352,16 +387,12 @@ impl Node {
         if !txn.is_serializable() {
             self.running.group.linearize().await?;
         }
-        self.check_running()?;
-        let view = self.running.group.state.store.view();
-        let began = Instant::now();
-        let effects = quorate_core::apply(&view, &self.caller, &Command::Txn(txn)).map_err(storage_error);
-        stages::note(Stage::Engine, began.elapsed());
-        let effects = effects?;
-        match effects.reply? {
-            Reply::Txn(body) => Ok(Answer { header: self.header_at(view.revision()), body }),
+        let (caller, command) = (self.caller.clone(), Command::Txn(txn));
+        self.read(move |view| match quorate_core::apply(view, &caller, &command)?.reply? {
+            Reply::Txn(body) => Ok(body),
             other => Err(wrong_reply(&other)),
-        }
+        })
+        .await
     }
 
     /// Writes one key.
@@ -673,7 +704,7 @@ impl Node {
         let me = self.member_id().get();
         let is_learner = membership::members(group).is_ok_and(|m| m.iter().any(|m| m.id.get() == me && m.is_learner));
         Status {
-            leader: role.leader.map(MemberId::new),
+            leader: role.leader.filter(|_| group.has_leader()).map(MemberId::new),
             term: Term::new(role.term),
             committed_index: LogIndex::new(committed),
             applied_index: LogIndex::new(group.state.applied().index),
@@ -743,7 +774,7 @@ impl Node {
             *shown.lock() = None;
             outcome
         };
-        self.on_thread("quorate-defragment", work).await?.map_err(storage_error)?;
+        self.on_thread_if_free("quorate-defragment", work).await?.map_err(storage_error)?;
         Ok(self.answer(()))
     }
 
@@ -756,16 +787,28 @@ impl Node {
         }
     }
 
+    /// Runs something that reads everything on a thread of its own. Of those there may be a few.
+    async fn on_thread_if_free<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let Ok(permit) = self.running.heavy.clone().try_acquire_owned() else { return Err(Error::TooManyHeavy) };
+        let work = move |given_up: &dyn Fn() -> bool| {
+            let _permit = permit;
+            work(given_up)
+        };
+        self.on_thread(name, work).await
+    }
+
     /// Runs something that blocks for long on a thread of its own. It can ask whether the caller has given up.
     async fn on_thread<T: Send + 'static>(
         &self,
         name: &'static str,
         work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let Ok(permit) = self.running.heavy.clone().try_acquire_owned() else { return Err(Error::TooManyHeavy) };
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let task = async move {
-            let _permit = permit;
             let outcome = work(&|| sender.is_closed());
             // The caller may have given up.
             let _ = sender.send(outcome);
@@ -783,7 +826,8 @@ impl Node {
         self.check_running()?;
         self.check_root()?;
         let store = self.running.group.state.store.clone();
-        self.on_thread("quorate-snapshot", move |given_up| SnapshotReader::new(store.export(), given_up)).await?
+        self.on_thread_if_free("quorate-snapshot", move |given_up| SnapshotReader::new(store.export(), given_up))
+            .await?
     }
 
     /// Whether a leader is there, as far as this member can tell. A leader that has lost its quorum does not count.
@@ -824,43 +868,6 @@ impl Node {
 
 fn wrong_reply(reply: &Reply) -> Error {
     Error::Fatal(format!("the state machine answered something else than was asked: {reply:?}"))
-}
-
-/// Reads a range; yields now and then if it is long, for which it needs one of the `turns`. `None` if there is none left.
-async fn read_range<'a>(
-    view: &ReadView,
-    request: &RangeRequest,
-    turns: &'a Semaphore,
-    mut turn: Option<SemaphorePermit<'a>>,
-) -> Result<Option<RangeReply>, Error> {
-    let whole_at_once = matches!(request.range, KeyRange::Single(_)) || request.count_only || !request.is_streamable();
-    // What has to be sorted or filtered is read in one go. If that is much, it needs its turn as well.
-    let at = if request.revision > Revision::ZERO { request.revision } else { view.revision() };
-    let is_long =
-        !request.is_streamable() && !request.count_only && view.count(&request.range, at) > RANGE_CHUNK_KEYS as i64;
-    if is_long && turn.is_none() {
-        let Ok(permit) = turns.try_acquire() else { return Ok(None) };
-        turn = Some(permit);
-    }
-    if whole_at_once {
-        return Ok(Some(quorate_core::range(view, request).map_err(storage_error)??));
-    }
-    let mut cursor = RangeCursor::new(view, request)?;
-    let mut reply = RangeReply::default();
-    loop {
-        let chunk = cursor.next_chunk(view, RANGE_CHUNK_KEYS, RANGE_CHUNK_BYTES).map_err(storage_error)??;
-        reply.kvs.extend(chunk.kvs);
-        if let Some(totals) = chunk.totals {
-            reply.more = totals.more;
-            reply.count = totals.count;
-            return Ok(Some(reply));
-        }
-        if turn.is_none() {
-            let Ok(permit) = turns.try_acquire() else { return Ok(None) };
-            turn = Some(permit);
-        }
-        tokio::task::yield_now().await;
-    }
 }
 
 /// A range that is read in chunks, all from one revision. Holds nothing between them: whoever reads slowly, or not at all, must

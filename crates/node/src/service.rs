@@ -2,12 +2,14 @@
 
 use crate::bootstrap::DataIdentity;
 use crate::corruption::{self, Hashing};
+use crate::env::blocking;
 use crate::error::storage_error;
 use crate::error_code;
 use crate::group::{Group, GroupState};
 use crate::peer::{PROTOCOL_VERSION, PeerService, Traffic};
 use crate::raft::ProposeError;
 use crate::rebuild::{Leave, Outgoing, Pulls};
+use crate::snapshot::member_json;
 use crate::{Config, Error, membership};
 use pb::request::Kind as Ask;
 use pb::response::Kind as Answer;
@@ -15,6 +17,7 @@ use quorate_core::{GroupId, MemberId, Revision};
 use quorate_proto::peer_v1 as pb;
 use quorate_sabotage::sabotage;
 use quorate_storage::{Installer, SnapshotMeta};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -43,6 +46,17 @@ pub(crate) struct Incoming {
     installer: Installer,
     records: u64,
     _counted: SnapshotUnderWay,
+}
+
+impl Incoming {
+    /// Blocks on the disk.
+    fn take(&mut self, chunk: pb::SnapshotChunk) -> Result<(), Error> {
+        for record in chunk.records {
+            self.installer.push(crate::snapshot::decode_record(record)?).map_err(storage_error)?;
+            self.records += 1;
+        }
+        Ok(())
+    }
 }
 
 /// Counts as a snapshot that is being received as long as it lives.
@@ -104,7 +118,7 @@ impl Service {
     }
 
     async fn answer(&self, group: &Arc<Group>, ask: Ask) -> Result<Answer, Error> {
-        let unknown = |error: std::io::Error| Error::Fatal(error.to_string());
+        let unknown = |error: io::Error| Error::Fatal(error.to_string());
         match ask {
             Ask::Vote(request) => {
                 self.refuse_removed(&request)?;
@@ -204,7 +218,7 @@ impl Service {
 
     fn begin_snapshot(&self, group: &Group, begin: pb::SnapshotBegin) -> Result<Incoming, Error> {
         let meta = SnapshotMeta::decode(&begin.meta).map_err(storage_error)?;
-        let installer = group.state.store.begin_install().map_err(storage_error)?;
+        let installer = blocking(|| group.state.store.begin_install()).map_err(storage_error)?;
         tracing::info!(index = meta.applied.index, "receiving a snapshot from the leader");
         Ok(Incoming { begin, meta, installer, records: 0, _counted: SnapshotUnderWay::begin(&group.state) })
     }
@@ -215,7 +229,7 @@ impl Service {
             return Err(Error::Fatal(text));
         }
         // Here a full disk fails the transfer alone. Once Raft has the snapshot, everything would wait for room.
-        incoming.installer.prepare(&incoming.meta).map_err(storage_error)?;
+        blocking(|| incoming.installer.prepare(&incoming.meta)).map_err(storage_error)?;
         let vote = group.raft.install_snapshot(incoming.begin, incoming.meta, incoming.installer).await;
         vote.map_err(|e| Error::Fatal(e.to_string()))
     }
@@ -255,6 +269,15 @@ impl PeerService for Service {
         }
     }
 
+    fn members(&self) -> io::Result<String> {
+        let told = membership::told(&self.group.state.store);
+        let members = membership::members(&self.group).map_err(|error| io::Error::other(error.to_string()))?;
+        let members = members
+            .iter()
+            .map(|member| member_json(member.id.get(), &member.peer_urls, member.is_learner, told.get(&member.id)));
+        Ok(format!("[{}]", members.collect::<Vec<_>>().join(",")))
+    }
+
     fn traffic(&self, member: u64) -> Arc<Traffic> {
         self.group.peers().traffic(member)
     }
@@ -291,11 +314,7 @@ impl PeerService for Service {
                 Ok((Some(incoming), nothing))
             }
             (Ask::SnapshotChunk(chunk), Some(mut incoming)) => {
-                for record in chunk.records {
-                    let record = crate::snapshot::decode_record(record).map_err(|e| failure(&e))?;
-                    incoming.installer.push(record).map_err(|e| failure(&storage_error(e)))?;
-                    incoming.records += 1;
-                }
+                blocking(|| incoming.take(chunk)).map_err(|e| failure(&e))?;
                 Ok((Some(incoming), nothing))
             }
             (Ask::SnapshotEnd(end), Some(incoming)) => {
@@ -334,6 +353,6 @@ impl PeerService for Service {
         ask: Ask,
     ) -> Result<(Option<Outgoing>, Answer), pb::Failure> {
         let group = self.group(group).ok_or_else(|| failure(&Error::NotLeader))?;
-        self.pulls.next(group, outgoing, ask).map_err(|error| failure(&error))
+        blocking(|| self.pulls.next(group, outgoing, ask)).map_err(|error| failure(&error))
     }
 }

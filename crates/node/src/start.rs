@@ -5,10 +5,11 @@ use crate::corruption::{self, CorruptionChecks, Hashing, Schedule};
 use crate::env::{Env, Listener};
 use crate::group::{Group, GroupOptions, Upkeep, UpkeepOptions};
 use crate::inquiry::Inquiry;
-use crate::node::{LONG_READS_MAX, Work};
+use crate::long_read::LongReads;
+use crate::node::Work;
 use crate::peer::{self, Identity, Peers};
 use crate::raft::{MemberNode, RaftOptions, last_of, members_of};
-use crate::rebuild::{self, Keeper, Leave, Pulls, Record};
+use crate::rebuild::{self, Keeper, Leave, PeersFile, Pulls, Record};
 use crate::scrub::Scrub;
 use crate::service::{self, Service};
 use crate::start_stage::StartStage;
@@ -68,8 +69,7 @@ pub(crate) struct Running {
     pub(crate) stopped: watch::Sender<Option<Error>>,
     /// Requests that read everything: a few at a time.
     pub(crate) heavy: Arc<Semaphore>,
-    /// Reads of ranges that have more than a chunk in memory.
-    pub(crate) long_reads: Semaphore,
+    pub(crate) long_reads: Arc<LongReads>,
     pub(crate) hashing: Hashing,
     /// How far the defragmentation is that is under way.
     pub(crate) defragmentation: Arc<Mutex<Option<Work>>>,
@@ -131,6 +131,8 @@ struct Opened {
     store: Arc<Store>,
     /// How often in a row the member has rebuilt itself.
     rebuilds: u32,
+    /// Whether this start carries `--force-new-cluster` out.
+    forced: bool,
     lock: Box<dyn Send + Sync>,
 }
 
@@ -155,19 +157,21 @@ async fn open(config: &Config, env: &Arc<dyn Env>, log: &mut Option<Log>) -> Res
         refuse_old_log(&wal, &wal_dir)?;
         bootstrap::keep(config, env.as_ref(), &identity)?;
     }
-    let rebuilds = rebuild_if_due(config, env, &identity, &wal).await?;
-    let store = open_or_rebuild(config, env.as_ref(), &identity).await?;
+    // It goes on alone then, with what is here: the others that it knows are gone for good, perhaps.
+    let forced = disaster::is_due(config, env.as_ref())?;
+    let rebuilds = if forced { 0 } else { rebuild_if_due(config, env, &identity, &wal).await? };
+    let store = open_or_rebuild(config, env.as_ref(), &identity, forced).await?;
     // Engines do not see to it that the name of a new file stays; nor did a process that ended before it could. Without it a power
     // cut takes the state, and the log may begin behind that by then.
     env.disk().sync_dir(&config.data_dir).map_err(|error| in_use(&config.data_dir, &error))?;
     fit_log(&wal, &store).await?;
     // Behind it: what it appends must be the end of the log.
     disaster::apply_flag(config, env.as_ref(), &identity, &wal, &store).await?;
-    Ok(Opened { identity, wal, log_ended: ended, store, rebuilds, lock })
+    Ok(Opened { identity, wal, log_ended: ended, store, rebuilds, forced, lock })
 }
 
 async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) -> Result<Arc<Running>, Error> {
-    let Opened { identity, wal, log_ended, store, rebuilds, lock } = open(&config, &env, log).await?;
+    let Opened { identity, wal, log_ended, store, rebuilds, forced, lock } = open(&config, &env, log).await?;
     let stopped = watch::Sender::new(None);
     let peers = Peers::new(
         env.clone(),
@@ -179,8 +183,10 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
     let member = MemberId::new(identity.member_id);
     let heavy = Arc::new(Semaphore::new(config.heavy_max));
     let hashing = Hashing::new(env.clone(), store.clone(), heavy.clone());
-    config.start_progress.enter(StartStage::Comparing);
-    check_data(&config, env.as_ref(), member, &hashing, &peers).await?;
+    if !forced {
+        config.start_progress.enter(StartStage::Comparing);
+        check_data(&config, env.as_ref(), member, &hashing, &peers).await?;
+    }
     let group =
         Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, &wal, peers.clone())
             .await
@@ -198,8 +204,8 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
     let mut tasks = listen(&config, env.as_ref(), &service).await?;
     // Not only at the first start: a member that ended between keeping its identity and this point would never begin. Where there
     // is a log or a vote, it changes nothing.
-    if !identity.members.is_empty() {
-        let members = identity.members.iter();
+    if !identity.initial_members.is_empty() {
+        let members = identity.initial_members.iter();
         let nodes = members.map(|(id, urls)| (*id, MemberNode { peer_urls: urls.clone(), promote: false })).collect();
         group.raft.initialize(nodes).await.map_err(Error::Fatal)?;
     }
@@ -216,15 +222,9 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
     tasks.push(tokio::spawn(membership::run_promoter(Arc::downgrade(&group))));
     tasks.push(tokio::spawn(publish(Arc::downgrade(&group), config.clone(), identity.clone())));
     tasks.push(tokio::spawn(Inquiry::new(&group, peers.clone(), config.clone()).run()));
-    let watcher = MembershipWatcher {
-        peers,
-        identity: identity.clone(),
-        config: config.clone(),
-        env: env.clone(),
-        stopped: stopped.clone(),
-    };
-    tasks.push(tokio::spawn(watcher.run(Arc::downgrade(&group))));
+    tasks.push(tokio::spawn(watch_membership(Arc::downgrade(&group), peers, identity.member_id, stopped.clone())));
     tasks.push(tokio::spawn(watch_failure(Arc::downgrade(&group), config.clone(), env.clone(), stopped.clone())));
+    let long_reads = LongReads::new(config.answer_bytes_max);
     Ok(Arc::new(Running {
         config,
         env,
@@ -233,7 +233,7 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
         wal,
         stopped,
         heavy,
-        long_reads: Semaphore::new(LONG_READS_MAX),
+        long_reads,
         hashing,
         defragmentation: Arc::default(),
         runtime: Handle::current(),
@@ -452,10 +452,16 @@ fn start_upkeep(config: &Config, env: &dyn Env, group: &Arc<Group>, wal: &Wal) -
     let stop = Arc::new(Notify::new());
     let (done, stopped) = watch::channel(false);
     let upkeep = Upkeep::new(group, wal.clone(), upkeep_options(config), stop.clone());
+    let peers_file = PeersFile::new(group.state.clone(), &config.data_dir);
     env.spawn_dedicated(
         "quorate-upkeep",
         Box::pin(async move {
-            upkeep.run().await;
+            tokio::select! {
+                // A change that came before the stop is still written down.
+                biased;
+                () = peers_file.run() => {}
+                () = upkeep.run() => {}
+            }
             done.send_replace(true);
         }),
     );
@@ -471,6 +477,7 @@ fn upkeep_options(config: &Config) -> UpkeepOptions {
         quiet: config.flush_interval.min(QUIET),
         compaction_batch: config.compaction_batch,
         compaction_pause: config.compaction_pause,
+        index_bytes_max: if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max },
         flush_observer: config.flush_observer.clone(),
     }
 }
@@ -577,10 +584,6 @@ async fn fit_log(wal: &Wal, store: &Store) -> Result<(), Error> {
 /// Rebuilds the member if that is due; returns how often in a row it has done so.
 async fn rebuild_if_due(config: &Config, env: &Arc<dyn Env>, identity: &DataIdentity, wal: &Wal) -> Result<u32, Error> {
     let Some(record) = Record::read(&config.data_dir, env.as_ref())? else { return Ok(0) };
-    if disaster::is_due(config, env.as_ref())? {
-        // It goes on alone, and has nobody to rebuild itself from: what is here has to do.
-        return Ok(0);
-    }
     let attempts = record.attempts;
     if record.due.is_some() {
         config.start_progress.enter(StartStage::Rebuilding);
@@ -598,10 +601,6 @@ async fn check_data(
     hashing: &Hashing,
     peers: &Peers,
 ) -> Result<(), Error> {
-    if config.force_new_cluster {
-        // The others that the state knows are gone for good, perhaps.
-        return Ok(());
-    }
     let checked = corruption::check_at_start(config, member, hashing, peers).await;
     let store = hashing.store();
     let (refusal, why) = match (checked, store.damage()) {
@@ -632,13 +631,18 @@ async fn open_patiently(config: &Config, env: &dyn Env) -> Result<Arc<Store>, St
 }
 
 /// Opens the storage engine. If what it holds is damaged, and there are others, the member has to rebuild itself.
-async fn open_or_rebuild(config: &Config, env: &dyn Env, identity: &DataIdentity) -> Result<Arc<Store>, Error> {
+async fn open_or_rebuild(
+    config: &Config,
+    env: &dyn Env,
+    identity: &DataIdentity,
+    forced: bool,
+) -> Result<Arc<Store>, Error> {
     let error = match open_patiently(config, env).await {
         Ok(store) => return Ok(store),
         Err(error) => error,
     };
-    let others = others(config, identity);
-    let alone = others.is_empty() || disaster::is_due(config, env)?;
+    let others = rebuild::others(config, env, identity);
+    let alone = forced || others.is_empty();
     if !error.is_corruption() || !rebuild::is_on(config) || alone {
         return Err(Error::Fatal(error.to_string()));
     }
@@ -646,63 +650,31 @@ async fn open_or_rebuild(config: &Config, env: &dyn Env, identity: &DataIdentity
     Err(Error::Rebuild(error.to_string()))
 }
 
-/// Peer URLs of the other members, for one that cannot ask its state: as it knew them last, or before that as its options say.
-fn others(config: &Config, identity: &DataIdentity) -> Vec<String> {
-    let known = identity.members.iter().filter(|(id, _)| **id != identity.member_id).flat_map(|(_, urls)| urls);
-    let named = config.initial_cluster.iter().filter(|(name, _)| identity.members.is_empty() && *name != config.name);
-    known.chain(named.map(|(_, url)| url)).cloned().collect()
-}
-
 /// Keeps the peer URLs current, and notices when this member is no longer in the membership.
-struct MembershipWatcher {
-    peers: Arc<Peers>,
-    identity: DataIdentity,
-    config: Arc<Config>,
-    env: Arc<dyn Env>,
-    stopped: watch::Sender<Option<Error>>,
-}
-
-impl MembershipWatcher {
-    /// Ends with the group.
-    async fn run(mut self, group: Weak<Group>) {
-        let Some(mut news) = group.upgrade().map(|g| g.state.watch_membership()) else { return };
-        let me = self.identity.member_id;
-        // A member that joins replays memberships of a time before it was in: only one that was in can be removed.
-        let mut was_in = false;
-        let mut known: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-        loop {
-            let Some(strong) = group.upgrade() else { return };
-            let members = membership::members(&strong).unwrap_or_default();
-            drop(strong);
-            let now: BTreeMap<u64, Vec<String>> = members.into_iter().map(|m| (m.id.get(), m.peer_urls)).collect();
-            let is_in = now.contains_key(&me);
-            if was_in && !is_in {
-                stop(&self.stopped, Error::Removed(service::removed_text(me)));
-            }
-            was_in |= is_in;
-            for gone in known.keys().filter(|id| !now.contains_key(*id)) {
-                self.peers.remove(*gone);
-            }
-            for (id, urls) in now.iter().filter(|(id, _)| **id != me) {
-                self.peers.set_urls(*id, urls.clone());
-            }
-            if is_in && now != self.identity.members {
-                self.keep(now.clone());
-            }
-            known = now;
-            if news.changed().await.is_err() {
-                return;
-            }
+async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: u64, stopped: watch::Sender<Option<Error>>) {
+    let Some(mut news) = group.upgrade().map(|g| g.state.watch_membership()) else { return };
+    // A member that joins replays memberships of a time before it was in: only one that was in can be removed.
+    let mut was_in = false;
+    let mut known = std::collections::BTreeSet::new();
+    loop {
+        let Some(strong) = group.upgrade() else { return };
+        let members = membership::members(&strong).unwrap_or_default();
+        drop(strong);
+        let is_in = members.iter().any(|m| m.id.get() == me);
+        if was_in && !is_in {
+            stop(&stopped, Error::Removed(service::removed_text(me)));
         }
-    }
-
-    /// Writes down who is in the cluster, for a start that finds the state damaged.
-    fn keep(&mut self, members: BTreeMap<u64, Vec<String>>) {
-        let identity = DataIdentity { members, ..self.identity.clone() };
-        match bootstrap::keep(&self.config, self.env.as_ref(), &identity) {
-            Ok(()) => self.identity = identity,
-            // The next change, or the next start, tries again.
-            Err(error) => tracing::warn!(%error, "cannot write down who is in the cluster"),
+        was_in |= is_in;
+        let now: std::collections::BTreeSet<u64> = members.iter().map(|m| m.id.get()).filter(|id| *id != me).collect();
+        for gone in known.difference(&now) {
+            peers.remove(*gone);
+        }
+        for member in members.into_iter().filter(|m| m.id.get() != me) {
+            peers.set_urls(member.id.get(), member.peer_urls);
+        }
+        known = now;
+        if news.changed().await.is_err() {
+            return;
         }
     }
 }

@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+/// A host has at most 253 characters, the path of a socket 108.
+const URL_BYTES_MAX: usize = 1024;
+
 /// Where a URL leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
@@ -21,6 +24,12 @@ pub fn is_tls(url: &str) -> bool {
 /// # Errors
 /// Says what is wrong with the URL.
 pub fn place(url: &str) -> Result<Place, String> {
+    if url.len() > URL_BYTES_MAX {
+        return Err(format!("a URL has {} bytes: more than {URL_BYTES_MAX}", url.len()));
+    }
+    if url.contains(|c: char| c.is_whitespace() || c.is_control()) {
+        return Err(format!("{url:?}: a URL has no white space and no control characters"));
+    }
     match url.split_once("://") {
         Some(("http" | "https", rest)) => host_port(url, rest).map(Place::Tcp),
         Some(("unix" | "unixs", "")) => Err(format!("{url}: the path is missing")),
@@ -60,6 +69,7 @@ mod tests {
 
     #[test]
     fn table() {
+        let long = format!("unix:///{}", "a".repeat(URL_BYTES_MAX));
         let tcp = |at: &str| Ok(Place::Tcp(at.to_owned()));
         let unix = |at: &str| Ok(Place::Unix(at.into()));
         for (url, expected, tls) in [
@@ -80,6 +90,9 @@ mod tests {
             "http://a:1/x",
             "ftp://a:1",
             "unix://",
+            "unix:///a\nmember x",
+            "http://a\tb:1",
+            &long,
         ] {
             assert!(place(bad).is_err(), "{bad}");
         }

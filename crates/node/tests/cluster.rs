@@ -1,6 +1,8 @@
 //! Nodes in this process, on real disks and sockets.
 
-use quorate_core::{AuthCommand, DeleteRange, KeyRange, LeaseId, Put, RangeRequest, Rejection, Revision};
+use quorate_core::{
+    AuthCommand, DeleteRange, KeyRange, LeaseId, Op, Put, RangeRequest, Rejection, Revision, SortOrder, Txn,
+};
 use quorate_node::env::{BoxFuture, ByteStream, Env, Listener, OsEnv};
 use quorate_node::{Config, EngineKind, Error, InitialClusterState, Node, WatchCreate, WatchMessage};
 use quorate_wal::{Completion, Disk, LogEntry, OsDisk, Wal, WalError, WalOptions};
@@ -120,6 +122,74 @@ async fn long_ranges_that_wait_for_each_other_are_whole_and_of_one_revision() {
     node.shutdown().await;
 }
 
+/// Of reads in steps, of those on a thread of their own, and of transactions.
+#[tokio::test(flavor = "multi_thread")]
+async fn answers_to_reads_have_a_bound_and_those_to_writes_have_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { answer_bytes_max: 2 << 20, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
+    let node = start(&[config]).await.remove(0);
+    let value = "x".repeat(600 << 10);
+    for number in 0..4 {
+        node.put(put(&format!("long/{number}"), &value)).await.unwrap();
+    }
+    let range = KeyRange::Interval { start: "long/".into(), end: "long0".into() };
+    let all = RangeRequest::new(range.clone());
+    let sorted = RangeRequest { sort_order: SortOrder::Descend, ..all.clone() };
+    let outcomes = [
+        node.range(all.clone()).await.map(drop),
+        node.range(sorted.clone()).await.map(drop),
+        node.txn(Txn::of(Op::Range(all))).await.map(drop),
+    ];
+    for outcome in outcomes {
+        assert!(matches!(outcome, Err(Error::AnswerTooLarge { .. })), "{outcome:?}");
+    }
+    let last = node.range(RangeRequest { limit: 3, ..sorted }).await.unwrap().body;
+    assert_eq!((last.kvs.len(), &last.kvs[0].key[..], last.count), (3, &b"long/3"[..], 4));
+    let (deleted, shown) = node.delete_range(DeleteRange { range, prev_kv: true }).await.unwrap().body;
+    assert_eq!((deleted, shown.len()), (4, 4));
+    node.shutdown().await;
+}
+
+/// Writes have the upkeep come round each 50 ms. With one step each time this would take half a minute.
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_keeps_up_with_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = configs(dir.path(), &[EngineKind::Redb]).remove(0);
+    let config = Config { compaction_batch: 1, compaction_pause: Duration::from_millis(1), ..config };
+    let node = start(&[config]).await.remove(0);
+    let puts = (0..600).map(|number| node.put(put(&format!("k{}", number % 300), "v")));
+    assert!(futures::future::join_all(puts).await.iter().all(Result::is_ok));
+    let writes = async { while node.put(put("more", "v")).await.is_ok() {} };
+    let compaction = tokio::time::timeout(Duration::from_secs(20), node.compact(Revision::new(601), true));
+    tokio::select! {
+        () = writes => panic!("a write has failed"),
+        done = compaction => { done.expect("it keeps up").unwrap(); }
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_memory_has_no_room_for_are_refused_until_others_are_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { index_bytes_max: 20_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
+    let node = start(&[config]).await.remove(0);
+    let refused_and_taken_again = async {
+        let mut number = 0;
+        while node.put(put(&format!("k{number}"), "v")).await.is_ok() {
+            number += 1;
+        }
+        assert_eq!(node.put(put("k", "v")).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
+        let range = KeyRange::From { start: "k".into() };
+        let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();
+        node.compact(deleted.header.revision, true).await.unwrap();
+        while node.put(put("k", "v")).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), refused_and_taken_again).await.expect("the alarm comes and goes");
+    node.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_range_that_nobody_reads_on_holds_no_compaction_up() {
     let dir = tempfile::tempdir().unwrap();
@@ -208,6 +278,7 @@ async fn a_member_that_is_left_alone_knows_that_nobody_leads() {
     // It hands its lead to the last, which may take it and then never hear that anybody follows.
     second[0].shutdown().await;
     has_leader_becomes(last[0], false).await;
+    assert_eq!(last[0].status().leader, None, "it names nobody who led once, itself included");
     assert!(matches!(
         last[0].put(put("a", "b")).await,
         Err(Error::NoLeader | Error::Timeout | Error::TimeoutLeaderFailure)
@@ -316,7 +387,8 @@ struct Line {
 impl Line {
     /// The near end of a line that has `stream` at its far end.
     fn before(self, stream: Box<dyn ByteStream>) -> Box<dyn ByteStream> {
-        let (near, inner) = tokio::io::duplex(64 << 10);
+        // A socket takes as much at once.
+        let (near, inner) = tokio::io::duplex(2 << 20);
         let ((from_near, to_near), (from_far, to_far)) = (tokio::io::split(inner), tokio::io::split(stream));
         tokio::spawn(self.carry(from_near, to_far));
         tokio::spawn(self.carry(from_far, to_near));
@@ -430,11 +502,11 @@ impl Env for Cut {
     }
 }
 
-/// A heartbeat is answered after the next one is due, and a large value is longer on its way than an election takes.
+/// A heartbeat is answered after the next one is due, and a large value is longer on its way than three elections take.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_far_from_each_other_keep_their_leader() {
     let dir = tempfile::tempdir().unwrap();
-    let far = Cut::far(Line { delay: Duration::from_millis(60), bytes_per_ms: 800 });
+    let far = Cut::far(Line { delay: Duration::from_millis(60), bytes_per_ms: 300 });
     let mut nodes = Vec::new();
     for config in configs(dir.path(), &[EngineKind::Redb; 3]) {
         nodes.push(Node::start_in(config, far.clone()).await.unwrap());
@@ -443,8 +515,8 @@ async fn members_far_from_each_other_keep_their_leader() {
         tokio::time::timeout(Duration::from_secs(20), node.wait_ready()).await.expect("ready in time").unwrap();
     }
     let before = nodes[0].status();
-    tokio::time::sleep(Config::default().election_timeout * 3).await;
-    nodes[0].put(put("large", &"v".repeat(1_300_000))).await.unwrap();
+    let leader = nodes.iter().find(|node| node.leads()).unwrap();
+    leader.put(put("large", &"v".repeat(900_000))).await.unwrap();
     for node in &nodes {
         let now = node.status();
         assert_eq!((now.leader, now.term), (before.leader, before.term));
@@ -700,11 +772,13 @@ async fn a_member_that_is_left_alone_waits_for_nobody_when_its_engine_is_damaged
     let nodes = start(&configs).await;
     futures::future::join_all(nodes.iter().map(|node| node.shutdown())).await;
     drop(nodes);
+    let read = |file: &str| std::fs::read_to_string(configs[0].data_dir.join(file)).unwrap_or_default();
+    let identity = read("IDENTITY");
     let node = start(&[Config { force_new_cluster: true, ..configs[0].clone() }]).await.remove(0);
-    let identity = || std::fs::read_to_string(configs[0].data_dir.join("IDENTITY")).unwrap();
-    while identity().contains(&configs[1].listen_peer_urls[0]) {
+    while read("PEERS") != "quorate-peers-1\ncrc32c b1396580\n" {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    assert_eq!(read("IDENTITY"), identity, "who it is does not depend on who else there is");
     node.shutdown().await;
     drop(node);
     let engine = configs[0].data_dir.join("engine.redb");
@@ -714,6 +788,30 @@ async fn a_member_that_is_left_alone_waits_for_nobody_when_its_engine_is_damaged
     std::fs::write(&engine, content).unwrap();
     let started = tokio::time::timeout(Duration::from_secs(20), Node::start(configs[0].clone())).await;
     assert!(matches!(started.expect("it does not wait"), Err(Error::Fatal(_))));
+}
+
+/// As etcd's does: some clients find the cluster by it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_port_tells_plain_http_who_is_in_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let configs = configs(dir.path(), &[EngineKind::Memory]);
+    let node = start(&configs).await.remove(0);
+    let url = &configs[0].listen_peer_urls[0];
+    let ask = async |path: &str| {
+        let mut stream = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await.unwrap();
+        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        answer
+    };
+    let members = format!(
+        r#"[{{"id":{},"peerURLs":["{url}"],"name":"n0","clientURLs":["http://n0:2379"]}}]"#,
+        node.member_id().get()
+    );
+    let answer = ask("/members").await;
+    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with(&members), "{answer}");
+    assert!(ask("/").await.starts_with("HTTP/1.1 404 "));
+    node.shutdown().await;
 }
 
 /// Two changes that exclude each other are asked for at once, and only one of them is made.

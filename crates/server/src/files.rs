@@ -2,9 +2,9 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What clients leave to the node: its log, its storage engine (sled has 80 files), other members, and those who probe it. A log
-/// that cannot open its next file ends the process.
-const RESERVED: u64 = 256;
+/// What clients leave to the node: its log, its storage engine (sled has 80 files), other members, and those who probe it (256). A
+/// log that cannot open its next file ends the process.
+const RESERVED: u64 = 448;
 
 /// Lifts the limit as far as it goes, as Go does for etcd: many services are started with 1024 and may have more. Returns how many
 /// of `connections` there is room for.
@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn the_node_keeps_files_for_itself() {
-        for (files, expected) in [(1 << 20, 16_384), (16_640, 16_384), (16_639, 16_383), (1024, 768), (100, 50)] {
+        for (files, expected) in [(1 << 20, 16_384), (16_832, 16_384), (16_831, 16_383), (1024, 576), (100, 50)] {
             assert_eq!(room(16_384, files), expected, "{files}");
         }
     }

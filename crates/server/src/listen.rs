@@ -49,7 +49,7 @@ const CONNECTION_SHARE: usize = 4;
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 /// Connections to listeners of metrics and health. They have places of their own: clients that take all of theirs must not make
 /// the member look dead.
-const PROBES_MAX: usize = 64;
+const PROBES_MAX: usize = 256;
 /// Pause after a failed accept: without it, running out of files would spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
@@ -308,24 +308,43 @@ impl Acceptor {
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let mut requests = Requests::new(executor);
         let first_request = tokio::time::sleep(self.limits.header_read_timeout);
+        let served = async {
+            tokio::select! {
+                result = poll_fn(|context| requests.poll_with(connection.as_mut(), context)) => return result,
+                () = self.over(serves) => {}
+            }
+            connection.as_mut().graceful_shutdown();
+            poll_fn(|context| requests.poll_with(connection.as_mut(), context)).await
+        };
+        let is_wanted =
+            || serves == Serves::Metrics || self.front.shared().is_some_and(|shared| shared.answers.is_half_full());
         let result = tokio::select! {
-            result = poll_fn(|context| requests.poll_with(connection.as_mut(), context)) => result,
+            result = served => result,
             () = idle(first_request, &active) => Ok(()),
-            () = unsent.stuck(|| self.front.shared().is_some_and(|shared| shared.answers.is_half_full())) => {
-                Err("the client takes nothing of a large answer, and others need the room (--max-answer-bytes)".into())
+            () = unsent.stuck(is_wanted) => {
+                Err("the client takes nothing of a large answer, and others need its place (--max-answer-bytes)".into())
             }
-            () = self.stop.cancelled() => {
-                connection.as_mut().graceful_shutdown();
-                tokio::select! {
-                    result = poll_fn(|context| requests.poll_with(connection.as_mut(), context)) => result,
-                    () = self.cut.cancelled() => Ok(()),
-                }
-            }
+            () = self.cut.cancelled() => Ok(()),
         };
         self.front.metrics.connections_closed.increment();
         if let Err(error) = result {
             let common_name = peer.common_name.as_deref();
             tracing::debug!(remote = %peer.remote, common_name, error, "a connection ended with an error");
+        }
+    }
+
+    /// Resolves when a connection may finish what it has begun, and no more: when the server stops. One of those who probe has as much
+    /// time as there is for the first request: were they kept, those that a scraper forgets would take all places.
+    async fn over(&self, serves: Serves) {
+        let probed = async {
+            match serves {
+                Serves::Metrics => tokio::time::sleep(self.limits.header_read_timeout).await,
+                Serves::All | Serves::Grpc | Serves::Http => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = self.stop.cancelled() => {}
+            () = probed => {}
         }
     }
 }

@@ -37,6 +37,10 @@ pub fn status(error: &Error) -> Status {
         Error::TooManyWaiting => return Limit::Waiting.refusal(),
         Error::TooManyHeavy => return Limit::Heavy.refusal(),
         Error::TooManyProposalBytes => return Limit::ProposalBytes.refusal(),
+        Error::TooManyAnswerBytes => return Limit::AnswerBytes.refusal(),
+        Error::AnswerTooLarge { .. } => {
+            return Limit::AnswerBytes.named_in(Status::resource_exhausted(error.to_string()));
+        }
         Error::MemberBadUrls => Code::InvalidArgument,
         Error::MemberNotFound => Code::NotFound,
         Error::LeaderTransferTimeout => Code::Unknown,
@@ -171,6 +175,12 @@ mod tests {
             (Error::TooManyWaiting, 8, "etcdserver: too many requests"),
             (Error::TooManyHeavy, 8, "etcdserver: too many requests"),
             (Error::TooManyProposalBytes, 8, "etcdserver: too many requests"),
+            (Error::TooManyAnswerBytes, 8, "etcdserver: too many requests"),
+            (
+                Error::AnswerTooLarge { bytes: 3, bytes_max: 2 },
+                8,
+                "grpc: trying to send message larger than max (3 vs. 2)",
+            ),
             (Error::NoLeader, 14, "etcdserver: no leader"),
             (Error::NotLeader, 9, "etcdserver: not leader"),
             (Error::LeaderChanged, 14, "etcdserver: leader changed"),

@@ -72,6 +72,11 @@ pub(crate) enum History {
 
 const _: () = assert!(size_of::<History>() == 40);
 
+/// What a key takes in memory beside its own bytes: a place in the tree, a third of which is empty, most likely.
+const KEY_BYTES: usize = size_of::<(Box<[u8]>, History)>() * 3 / 2;
+/// What each version but one takes: vectors grow by doubling.
+const VERSION_BYTES: usize = size_of::<Version>() * 2;
+
 impl History {
     /// As a clean row has it; `None` if there are no versions.
     pub fn from_versions(mut versions: Vec<Version>) -> Option<Self> {
@@ -154,6 +159,15 @@ impl History {
         }
     }
 
+    /// What it takes in memory with its key, about. Nothing, if it is only there until the next compaction: as that may need another
+    /// revision, who has deleted keys to make room would wait for ever.
+    fn bytes(&self, key: &[u8]) -> u64 {
+        match self.versions() {
+            [only] if only.kind == Kind::Delete => 0,
+            versions => (KEY_BYTES + key.len() + (versions.len() - 1) * VERSION_BYTES) as u64,
+        }
+    }
+
     /// The versions that are not newer than `revision` and that a compaction to `compacted` leaves.
     pub fn retained(&self, compacted: Revision, revision: Revision) -> &[Version] {
         let versions = self.versions();
@@ -171,6 +185,7 @@ pub(crate) struct Index {
     waiting: Waiting,
     live: u64,
     versions: u64,
+    bytes: u64,
 }
 
 impl Index {
@@ -230,7 +245,8 @@ impl Index {
         }
         let live = entries.iter().filter(|(_, history)| history.newest().kind == Kind::Put).count() as u64;
         let versions = entries.iter().map(|(_, history)| history.versions().len() as u64).sum();
-        Self { map: entries.into_iter().collect(), waiting, live, versions }
+        let bytes = entries.iter().map(|(key, history)| history.bytes(key)).sum();
+        Self { map: entries.into_iter().collect(), waiting, live, versions, bytes }
     }
 
     /// Keys that are live at the newest revision.
@@ -241,6 +257,11 @@ impl Index {
     /// Versions of all keys.
     pub fn versions(&self) -> u64 {
         self.versions
+    }
+
+    /// Memory that it takes, about.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// How many keys there are, with those that are deleted and not compacted.
@@ -313,7 +334,9 @@ impl Index {
                 if newest.rev() >= version.rev() {
                     return newest.meta();
                 }
+                self.bytes -= history.bytes(key);
                 history.push(version);
+                self.bytes += history.bytes(key);
                 match history.row() {
                     Row::Clean | Row::Loose => {
                         history.set_row(Row::Behind);
@@ -325,7 +348,9 @@ impl Index {
             }
             None => {
                 let row = if self.waiting.adopt(key) { Row::Behind } else { Row::Missing };
-                self.map.insert(key.into(), History::One(version, row));
+                let history = History::One(version, row);
+                self.bytes += history.bytes(key);
+                self.map.insert(key.into(), history);
                 self.waiting.push_changed(record.rev.main, key.into());
                 None
             }
@@ -340,11 +365,15 @@ impl Index {
         let before = match self.map.get_mut(record.key.as_ref()) {
             Some(history) => {
                 let before = history.newest().kind;
+                self.bytes -= history.bytes(&record.key);
                 history.push(version);
+                self.bytes += history.bytes(&record.key);
                 before == Kind::Put
             }
             None => {
-                self.map.insert(record.key.as_ref().into(), History::One(version, Row::Clean));
+                let history = History::One(version, Row::Clean);
+                self.bytes += history.bytes(&record.key);
+                self.map.insert(record.key.as_ref().into(), history);
                 false
             }
         };
@@ -364,6 +393,7 @@ impl Index {
     pub fn prune(&mut self, key: &[u8], compacted: Revision) {
         let Some(history) = self.map.get_mut(key) else { return };
         let before = history.versions().len();
+        self.bytes -= history.bytes(key);
         if !history.prune(compacted) {
             self.versions -= before as u64;
             let exists = history.row().exists();
@@ -373,6 +403,7 @@ impl Index {
             }
             return;
         }
+        self.bytes += history.bytes(key);
         let superseded = before - history.versions().len();
         self.versions -= superseded as u64;
         if superseded > 0 && history.row() == Row::Clean {

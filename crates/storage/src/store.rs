@@ -24,6 +24,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// Keys that a commit changes in the index under one lock: readers need not wait until a million are deleted.
+const KEYS_PER_LOCK: usize = 512;
+
 /// A position in the group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Applied {
@@ -65,6 +68,8 @@ pub struct Metrics {
     pub keys: u64,
     /// Versions of keys in the index: live ones, and what compaction has not removed.
     pub versions: u64,
+    /// Memory that the index takes, about.
+    pub index_bytes: u64,
     /// The newest revision.
     pub revision: Revision,
     /// The oldest readable revision.
@@ -138,10 +143,11 @@ impl Body {
 
     /// What one commit does to index and small tables.
     pub fn follow(&self, records: &[Record], changes: &[quorate_core::SystemChange]) {
-        let before: Vec<Option<KeyMeta>> = {
+        let mut before = Vec::with_capacity(records.len());
+        for records in records.chunks(KEYS_PER_LOCK) {
             let mut index = self.index.write();
-            records.iter().map(|record| index.apply(record)).collect()
-        };
+            before.extend(records.iter().map(|record| index.apply(record)));
+        }
         let mut system = self.system.write();
         for (record, before) in records.iter().zip(before) {
             system.attachments.follow(record, before);
@@ -338,9 +344,9 @@ impl Store {
             let published = body.published.lock();
             (published.revision, published.compacted)
         };
-        let (keys, versions, checkpoint_keys) = {
+        let (keys, versions, index_bytes, checkpoint_keys) = {
             let index = body.index.read();
-            (index.live(), index.versions(), index.waiting_len() as u64)
+            (index.live(), index.versions(), index.bytes(), index.waiting_len() as u64)
         };
         let (cache_hits, cache_misses) = body.cache.counts();
         let tail_bytes = body.tail.read().bytes() as u64;
@@ -348,6 +354,7 @@ impl Store {
         Metrics {
             keys,
             versions,
+            index_bytes,
             revision,
             compacted,
             records_compacted: self.records_compacted.load(Ordering::Relaxed),

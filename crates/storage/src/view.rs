@@ -83,6 +83,10 @@ impl View for ReadView {
         self.body.count(range, at)
     }
 
+    fn count_some(&self, range: &KeyRange, at: Revision) -> (i64, Option<Vec<u8>>) {
+        self.body.count_some(range, None, at)
+    }
+
     fn record(&self, rev: Rev) -> Result<Record> {
         self.body.record(rev)
     }
@@ -202,23 +206,25 @@ impl Body {
     }
 
     pub(crate) fn count(&self, range: &KeyRange, at: Revision) -> i64 {
-        let mut after: Option<Vec<u8>> = None;
-        let mut live = 0;
-        loop {
-            let index = self.index.read();
-            let mut seen = 0;
-            let mut last = None;
-            for (key, history) in index.range(range, after.as_deref()).take(KEYS_PER_COUNT) {
-                seen += 1;
-                last = Some(key);
-                live += i64::from(history.at(at).is_some_and(|version| version.meta().is_some()));
-            }
-            let last = last.map(<[u8]>::to_vec);
-            if seen < KEYS_PER_COUNT {
-                return live;
-            }
+        let (mut live, mut after) = self.count_some(range, None, at);
+        while let Some(key) = after {
+            let (more, last) = self.count_some(range, Some(&key), at);
+            live += more;
             after = last;
         }
+        live
+    }
+
+    /// Counts under one lock, behind the key `after`. With it comes the last key that was looked at, if there may be more.
+    fn count_some(&self, range: &KeyRange, after: Option<&[u8]>, at: Revision) -> (i64, Option<Vec<u8>>) {
+        let index = self.index.read();
+        let (mut live, mut seen, mut last) = (0, 0, None);
+        for (key, history) in index.range(range, after).take(KEYS_PER_COUNT) {
+            seen += 1;
+            last = Some(key);
+            live += i64::from(history.at(at).is_some_and(|version| version.meta().is_some()));
+        }
+        (live, last.filter(|_| seen == KEYS_PER_COUNT).map(<[u8]>::to_vec))
     }
 
     /// The record that the index says is there.

@@ -8,8 +8,8 @@ use common::{Entry, Model, alarm, all};
 use proptest::prelude::*;
 use quorate_core::auth::{Access, PasswordHash, Permission, Role, User};
 use quorate_core::{
-    ClusterVersion, ClusterVersions, GroupId, KeyRange, Lease, LeaseId, MemberAttributes, MemberId, Rejection,
-    Revision, SystemChange, View,
+    ClusterVersion, ClusterVersions, GroupId, KeyRange, Lease, LeaseId, MemberAttributes, MemberId, RangeCursor,
+    RangeRequest, RangeTotals, Rejection, Revision, SystemChange, View,
 };
 use quorate_storage::engine::{Engine, EngineConfig, EngineKind, MemoryEngine, open_engine};
 use quorate_storage::{Progress, ReadView, SnapshotMeta, StorageError, Store, StoreConfig};
@@ -355,8 +355,10 @@ fn run(place: Place<'_>, steps: Vec<Step>) {
     let kept = run.model.kept(run.model.revision()).len();
     assert_eq!(store.metrics().versions, kept as u64, "versions in the index");
     while !store.drain(1000).unwrap().empty {}
+    let index_bytes = store.metrics().index_bytes;
     run.store = None;
     drop(store);
+    assert_eq!(run.place.open().metrics().index_bytes, index_bytes, "what it was, change by change");
     assert_eq!(record_rows(run.place.engine().as_ref()), kept, "records in the engine");
 }
 
@@ -478,4 +480,21 @@ fn keys_are_visited_in_bounded_looks_and_a_break_ends_them() {
     assert_eq!(seen, puts[..1500].iter().map(|(key, ..)| key.clone()).collect::<Vec<_>>());
     assert_eq!(view.count(&all(), Revision::new(2)), 2000);
     assert_eq!(view.count(&all(), Revision::new(1)), 0);
+}
+
+#[test]
+fn what_a_limit_cuts_off_is_counted_in_steps() {
+    let store = Place::Memory(MemoryEngine::default()).open();
+    let mut model = Model::default();
+    let puts: Vec<_> = (0..5000).map(|i| (Bytes::from(format!("{i:05}")), 0, 0)).collect();
+    model.run(&store, model.write(&puts, &[]));
+    let view = store.view();
+    for (count_only, keys) in [(false, 1), (true, 0)] {
+        let request = RangeRequest { limit: 1, count_only, ..RangeRequest::new(all()) };
+        let mut cursor = RangeCursor::new(&view, &request).unwrap();
+        let first = cursor.next_chunk(&view, 10, 100).unwrap().unwrap();
+        assert_eq!((first.kvs.len(), first.totals), (keys, None));
+        let last = cursor.next_chunk(&view, 10, 100).unwrap().unwrap();
+        assert_eq!((last.kvs.len(), last.totals), (0, Some(RangeTotals { more: !count_only, count: 5000 })));
+    }
 }

@@ -2,7 +2,7 @@
 //! their history, at equal revisions.
 //!
 //! - When it starts, a member compares itself with its peers before it takes part ([`check_at_start`]).
-//! - Now and then, and after each compaction, the leader compares all members ([`CorruptionChecks`]) and raises CORRUPT
+//! - Now and then, and after compactions, the leader compares all members ([`CorruptionChecks`]) and raises CORRUPT
 //!   for those that differ from the majority.
 //!
 //! Reads everything, so it is slow: a check works at its leisure on a thread of its own, and holds up nothing but the removal
@@ -31,8 +31,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use verdict::judge;
 
-/// How long the others may take to hash what they have.
-const HASH_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long the others may take to hash what they have: enough for 100 GB at 30 MB/s.
+const HASH_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// After a comparison, compactions have none for so many times as long as it took. With much data there would be one all the time.
+const REST: u32 = 20;
 
 /// How often the leader looks whether a check is due, at most.
 const TICK: Duration = Duration::from_secs(1);
@@ -55,13 +58,15 @@ pub(crate) struct CorruptionChecks {
     last_compaction: Instant,
     /// The compaction that was compared last.
     compared: Revision,
+    /// Until then no compaction is.
+    rests_until: Instant,
 }
 
 impl CorruptionChecks {
     /// A task that was not started.
     pub(crate) fn new(group: Weak<Group>, hashing: Hashing, schedule: Schedule) -> Self {
         let now = Instant::now();
-        Self { group, hashing, schedule, last: now, last_compaction: now, compared: Revision::ZERO }
+        Self { group, hashing, schedule, last: now, last_compaction: now, compared: Revision::ZERO, rests_until: now }
     }
 
     pub(crate) async fn run(mut self) {
@@ -70,26 +75,32 @@ impl CorruptionChecks {
         loop {
             tokio::time::sleep(shortest.min(TICK)).await;
             let Some(group) = self.group.upgrade() else { return };
-            let Some(revision) = self.due(&group) else { continue };
+            let Some(revision) = self.due() else { continue };
             if !group.role().is_leader {
                 continue;
             }
+            let began = Instant::now();
             if let Err(error) = check(&group, &self.hashing, revision).await {
                 tracing::info!(%error, revision = revision.get(), "could not compare the data of the members");
             }
+            self.rest_after(began.elapsed());
         }
+    }
+
+    fn rest_after(&mut self, took: Duration) {
+        self.rests_until = Instant::now() + took * REST;
     }
 
     /// The revision to compare at now. A member that does not lead keeps the time, and finds no more to do when it leads than
     /// there is.
-    fn due(&mut self, group: &Group) -> Option<Revision> {
-        let store = &group.state.store;
+    fn due(&mut self) -> Option<Revision> {
+        let store = self.hashing.store();
         let is_due = |last: Instant, interval: Duration| !interval.is_zero() && last.elapsed() >= interval;
         if is_due(self.last, self.schedule.interval) {
             self.last = Instant::now();
             return Some(store.revision());
         }
-        if is_due(self.last_compaction, self.schedule.compaction_interval) {
+        if is_due(self.last_compaction, self.schedule.compaction_interval) && Instant::now() >= self.rests_until {
             self.last_compaction = Instant::now();
             let compacted = store.compacted();
             if compacted > self.compared {
@@ -202,4 +213,32 @@ fn of_reply(reply: &pb::HashReply) -> HashKv {
 /// As it travels.
 pub(crate) fn to_reply(hash: HashKv) -> pb::HashReply {
     pb::HashReply { hash: hash.hash, compact_revision: hash.compact_revision.get(), revision: hash.hash_revision.get() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::OsEnv;
+    use quorate_core::{Delta, GroupId};
+    use quorate_storage::engine::MemoryEngine;
+    use quorate_storage::{Applied, Store, StoreConfig};
+    use std::sync::Arc;
+    use tokio::sync::Semaphore;
+
+    #[tokio::test(start_paused = true)]
+    async fn compactions_are_compared_for_a_small_part_of_the_time_only() {
+        let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
+        let hashing = Hashing::new(Arc::new(OsEnv::new()), Arc::new(store), Arc::new(Semaphore::new(1)));
+        let schedule = Schedule { interval: Duration::ZERO, compaction_interval: Duration::from_secs(1) };
+        let mut checks = CorruptionChecks::new(Weak::new(), hashing, schedule);
+        checks.rest_after(Duration::from_secs(10));
+        let mut writer = checks.hashing.store().writer();
+        writer.commit(Delta { compacted: Some(Revision::INITIAL), ..Delta::default() }, Applied::default());
+        writer.publish();
+        drop(writer);
+        tokio::time::advance(Duration::from_secs(199)).await;
+        assert_eq!(checks.due(), None);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(checks.due(), Some(Revision::INITIAL), "not forgotten");
+    }
 }

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A boxed future, as the traits here return it.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -105,6 +105,13 @@ pub trait Env: Send + Sync + 'static {
     /// The end of the process after a failure that must not be survived: an fsync error, corruption of what was
     /// acknowledged. In production it logs and aborts.
     fn fatal(&self, reason: &str);
+}
+
+/// Runs a part of a task that may take long, on the disk or for its computing. The node's other tasks go on meanwhile, on another
+/// thread if there was one for all of them. In a simulation they wait.
+pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    let may_move = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if may_move { tokio::task::block_in_place(work) } else { work() }
 }
 
 thread_local! {

@@ -56,12 +56,17 @@ impl Group {
 
     /// Answers a lease request as leader; `None`: this member does not lead, or its clock does not run yet.
     pub(crate) async fn lease_as_leader(&self, ask: &Ask) -> Option<Answer> {
-        if !self.role().is_leader {
+        let role = self.role();
+        if !role.is_leader {
             return None;
         }
         // A deposed leader that does not know it yet must neither renew nor tell of time that is left.
         if !sabotage!(LeaseRenewedByOldLeader) {
             self.linearize().await.ok()?;
+            // It may be the next leader that has answered, and the clock here has not been told to stop.
+            if self.role() != role {
+                return None;
+            }
         }
         let mut renewed_checkpoint = None;
         let answer = {
@@ -107,8 +112,7 @@ impl Group {
         };
         if let Some(id) = renewed_checkpoint {
             // The next leader must not take the old checkpoint for what is left: answer only when it is gone.
-            let term = self.role().term;
-            if !self.propose_as_leader(term, &[Command::LeaseCheckpoint { remaining: vec![(id, 0)] }]).await {
+            if !self.propose_as_leader(role.term, &[Command::LeaseCheckpoint { remaining: vec![(id, 0)] }]).await {
                 return None;
             }
         }

@@ -71,7 +71,7 @@ pub(crate) struct Space {
 /// What the upkeep sees of this member's space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Look {
-    /// Whether a disk has no room.
+    /// Whether a disk has no room, or the memory for keys.
     pub disk_full: bool,
     /// Bytes in use.
     pub used: u64,

@@ -33,6 +33,12 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(50);
 /// How often the upkeep looks round when nothing calls it.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long compaction may make drains and flushes wait at a time, but for one step.
+const COMPACTION_TIME_MAX: Duration = Duration::from_millis(50);
+
+/// Part of the memory for keys that must be free again before the alarm goes, in percent.
+const HYSTERESIS_PERCENT: u64 = 5;
+
 /// Bounds of the upkeep.
 #[derive(Clone, Debug)]
 pub(crate) struct UpkeepOptions {
@@ -46,6 +52,8 @@ pub(crate) struct UpkeepOptions {
     pub wal_keep_bytes: u64,
     pub compaction_batch: usize,
     pub compaction_pause: Duration,
+    /// Most memory that the key index may take before the NOSPACE alarm.
+    pub index_bytes_max: u64,
     pub flush_observer: Option<FsyncObserver>,
 }
 
@@ -254,6 +262,13 @@ impl Upkeep {
         Ok(!matches!(room, Room::Nowhere { .. }))
     }
 
+    /// Whether there is memory for more keys.
+    fn has_memory(&self, is_raised: bool) -> bool {
+        let max = self.options.index_bytes_max;
+        let part = if is_raised { max / 100 * HYSTERESIS_PERCENT } else { 0 };
+        self.store.metrics().index_bytes < max - part
+    }
+
     /// Looks at the space of this member, and raises or clears its NOSPACE alarm. A disk that runs full raises it while there is
     /// still room for what the alarm lets through.
     fn watch_space(&mut self) -> Result<(), StorageError> {
@@ -270,12 +285,14 @@ impl Upkeep {
         let used = usage.used_bytes + self.store.tail_bytes() as u64;
         // Until the log is applied again nobody knows whether the alarm stands: it stays as it is.
         let has_room = if self.is_settling { !raised } else { self.has_room(usage.file_bytes, used, raised)? };
+        let has_memory = self.is_settling || self.has_memory(raised);
         self.is_settling &= self.state.applied().index < self.recovery_index;
-        let look = Look { disk_full: log_full || self.engine_full || !has_room, used, raised };
+        let look = Look { disk_full: log_full || self.engine_full || !has_room || !has_memory, used, raised };
         let Some(raise) = group.space.decide(look) else { return Ok(()) };
         let command = if raise { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
         if raise {
-            tracing::error!("a disk of this member is used up: writes are refused (NOSPACE) until there is room");
+            let what = if has_memory { "a disk" } else { "the memory for keys" };
+            tracing::error!("{what} of this member is used up: writes are refused (NOSPACE) until there is room");
             group.space.claim_alarm(None);
         } else {
             tracing::info!(used, "there is room again: clearing NOSPACE");
@@ -340,12 +357,20 @@ impl Upkeep {
 
     fn compact(&mut self) -> Result<(), StorageError> {
         self.compacted = self.store.compacted();
-        let cleaning = self.store.cleanup_step(self.options.compaction_batch)?;
-        let progress = self.store.compaction_step(self.options.compaction_batch)?;
-        let busy = cleaning == Progress::Working || progress == Progress::Working;
-        let pause = if busy { self.options.compaction_pause } else { IDLE_PAUSE };
-        self.dirty |= busy;
-        self.next_compaction = Instant::now() + pause;
-        Ok(())
+        let (began, pause) = (Instant::now(), self.options.compaction_pause);
+        // Under a load the upkeep comes round less often than steps are due. Without those that it has missed, compaction would fall
+        // behind the writes.
+        let mut late = began.saturating_duration_since(self.next_compaction);
+        loop {
+            let cleaning = self.store.cleanup_step(self.options.compaction_batch)?;
+            let progress = self.store.compaction_step(self.options.compaction_batch)?;
+            let busy = cleaning == Progress::Working || progress == Progress::Working;
+            self.dirty |= busy;
+            if !busy || late <= pause || began.elapsed() >= COMPACTION_TIME_MAX {
+                self.next_compaction = Instant::now() + if busy { pause } else { IDLE_PAUSE };
+                return Ok(());
+            }
+            late -= pause;
+        }
     }
 }

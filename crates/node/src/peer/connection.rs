@@ -2,7 +2,9 @@
 
 use super::frame::{self, FrameReader};
 use super::reported::Reported;
-use super::{AnswerReceiver, Identity, KnownDirectory, OnRefusal, Outgoing, PeerError, Traffic, await_answer};
+use super::{
+    AnswerReceiver, Identity, KnownDirectory, OnRefusal, Outgoing, PeerError, Traffic, await_answer, transfer_time,
+};
 use crate::env::{ByteStream, Env};
 use bytes::BytesMut;
 use parking_lot::Mutex;
@@ -14,7 +16,6 @@ use quorate_sabotage::sabotage;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -26,13 +27,10 @@ const UNANSWERED_MAX: usize = 8192;
 /// Requests that are taken from the queue and written in one go.
 const WRITE_BATCH: usize = 256;
 
-/// What is written at a time of something large.
-const PART_BYTES: usize = 64 << 10;
-
 /// How long to wait between two attempts to dial.
 const REDIAL_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often a member is asked something small on each connection, to see whether it is there and how far away.
+/// How often a member is asked something small, to see whether it is there and how far away.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A connection to a member.
@@ -46,7 +44,7 @@ impl Connection {
     /// Sends a request. If the queue is full, or the connection is lost, the answer says so.
     pub(crate) fn send(&self, group: GroupId, ask: Ask) -> AnswerReceiver {
         let (answer, receiver) = oneshot::channel();
-        self.enqueue(Outgoing { group, ask, is_heartbeat: false, answer });
+        self.enqueue(Outgoing { group, ask, answer });
         receiver
     }
 
@@ -69,7 +67,13 @@ impl Connection {
     }
 }
 
-type Unanswered = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<Answer, PeerError>>>>>;
+/// A request that has left, or is about to.
+struct Asked {
+    bytes: usize,
+    answer: oneshot::Sender<Result<Answer, PeerError>>,
+}
+
+type Unanswered = Arc<Mutex<HashMap<u64, Asked>>>;
 
 /// Whom to dial, as whom.
 pub(super) struct Dial<'a> {
@@ -128,22 +132,11 @@ async fn connect_one(env: &dyn Env, dial: &Dial<'_>, url: &str) -> Result<Connec
     let (queue, receiver) = mpsc::channel(WRITE_BATCH * 16);
     let unanswered = Unanswered::default();
     let closed = Arc::new(Notify::new());
-    let moving = Arc::<AtomicBool>::default();
     let traffic = dial.traffic.clone();
-    tokio::spawn(write_requests(write, receiver, unanswered.clone(), closed.clone(), moving.clone(), traffic.clone()));
+    tokio::spawn(write_requests(write, receiver, unanswered.clone(), closed.clone(), traffic.clone()));
     let from = Dialled { member: dial.to, url: url.to_owned() };
-    tokio::spawn(read_responses(reader, unanswered, closed.clone(), moving, timeout, traffic.clone(), from));
+    tokio::spawn(read_responses(reader, unanswered, closed.clone(), timeout, traffic.clone(), from));
     Ok(Connection { queue, closed, traffic })
-}
-
-/// Sends requests, and notes in `moving` whenever a part of something large has left: it cannot be answered before all of it has. (A
-/// little the system takes for a dead peer, too.)
-async fn send(write: &mut WriteHalf<Box<dyn ByteStream>>, requests: &[u8], moving: &AtomicBool) -> io::Result<()> {
-    for part in requests.chunks(PART_BYTES) {
-        write.write_all(part).await?;
-        moving.fetch_or(requests.len() > PART_BYTES, Relaxed);
-    }
-    write.flush().await
 }
 
 /// Owns the sending half. Ends when the connection is dropped or broken; then everything unanswered is lost.
@@ -152,7 +145,6 @@ async fn write_requests(
     mut queue: mpsc::Receiver<Outgoing>,
     unanswered: Unanswered,
     closed: Arc<Notify>,
-    moving: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
 ) {
     let mut next_id: u64 = 1;
@@ -166,19 +158,20 @@ async fn write_requests(
         if received == 0 {
             break;
         }
-        for Outgoing { group, ask, answer, .. } in batch.drain(..) {
+        for Outgoing { group, ask, answer } in batch.drain(..) {
             if unanswered.lock().len() >= UNANSWERED_MAX {
                 let _ = answer.send(Err(PeerError::Overloaded));
                 continue;
             }
             let request = pb::Request { id: next_id, group: group.get(), kind: Some(ask) };
-            unanswered.lock().insert(next_id, answer);
-            next_id += 1;
+            let before = out.len();
             frame::encode(&request, &mut out);
+            unanswered.lock().insert(next_id, Asked { bytes: out.len() - before, answer });
+            next_id += 1;
         }
         // Where nothing arrives any more, the system would go on trying for minutes.
         let sent = tokio::select! {
-            sent = send(&mut write, &out, &moving) => sent.is_ok(),
+            sent = frame::send(&mut write, &out) => sent.is_ok(),
             () = closed.notified() => false,
         };
         if !sent {
@@ -214,15 +207,15 @@ async fn read_responses(
     mut reader: FrameReader<ReadHalf<Box<dyn ByteStream>>>,
     unanswered: Unanswered,
     closed: Arc<Notify>,
-    moving: Arc<AtomicBool>,
     idle_timeout: Duration,
     traffic: Arc<Traffic>,
     from: Dialled,
 ) {
+    let (mut heard, mut patience) = (Instant::now(), idle_timeout);
     loop {
         let is_owed = !unanswered.lock().is_empty();
         let response = tokio::select! {
-            response = tokio::time::timeout(idle_timeout, reader.next::<pb::Response>()) => response,
+            response = tokio::time::timeout_at(heard + patience, reader.next::<pb::Response>()) => response,
             () = closed.notified() => break,
         };
         traffic.received(reader.take_received());
@@ -232,33 +225,48 @@ async fn read_responses(
                 tracing::debug!(%error, "peer connection ended");
                 break;
             }
-            // Silence is fine while nothing is owed, or not all was asked; and what was asked a moment ago is not late.
-            Err(_elapsed) if !is_owed || moving.swap(false, Relaxed) => continue,
+            // Silence is fine while nothing is owed; and what was asked a moment ago is not late.
+            Err(_elapsed) if !is_owed => {
+                (heard, patience) = (Instant::now(), idle_timeout);
+                continue;
+            }
             Err(_elapsed) => {
+                // Nor is what the line has not carried yet: the system takes it at once, and does not tell when it leaves.
+                let needed = idle_timeout + transfer_time(awaited_bytes(&unanswered));
+                if patience < needed {
+                    patience = needed;
+                    continue;
+                }
                 let Dialled { member, url } = &from;
                 let to = format!("{member:x}");
-                tracing::info!(to, url, ?idle_timeout, "a peer owes answers and says nothing: dropping the connection");
+                tracing::info!(to, url, ?patience, "a peer owes answers and says nothing: dropping the connection");
                 break;
             }
         };
-        let Some(answer) = unanswered.lock().remove(&response.id) else { continue };
+        (heard, patience) = (Instant::now(), idle_timeout);
+        let Some(asked) = unanswered.lock().remove(&response.id) else { continue };
         let result = match response.kind {
             Some(Answer::Failure(failure)) => Err(PeerError::Failed(failure)),
             Some(kind) => Ok(kind),
             None => Err(PeerError::Lost),
         };
         // Whoever asked may have given up.
-        let _ = answer.send(result);
+        let _ = asked.answer.send(result);
     }
     closed.notify_waiters();
     closed.notify_one();
     lose(&unanswered);
 }
 
+/// What nobody waits for any more does not count: a dead connection would live as long as somebody tries again and again.
+fn awaited_bytes(unanswered: &Unanswered) -> usize {
+    unanswered.lock().values().filter(|asked| !asked.answer.is_closed()).map(|asked| asked.bytes).sum()
+}
+
 fn lose(unanswered: &Unanswered) {
     let lost: Vec<_> = unanswered.lock().drain().collect();
-    for (_, answer) in lost {
-        let _ = answer.send(Err(PeerError::Lost));
+    for (_, asked) in lost {
+        let _ = asked.answer.send(Err(PeerError::Lost));
     }
 }
 
@@ -270,8 +278,8 @@ async fn time_answer(answer: AnswerReceiver, traffic: Arc<Traffic>) {
     }
 }
 
-/// Keeps two connections to one member as long as somebody wants to send: one for heartbeats, so that they do not wait until something
-/// large has left, and one for the rest.
+/// Keeps a connection to one member as long as somebody wants to send.
+#[derive(Clone)]
 pub(super) struct Link {
     pub(super) env: Arc<dyn Env>,
     pub(super) identity: Identity,
@@ -281,42 +289,39 @@ pub(super) struct Link {
     pub(super) on_refusal: OnRefusal,
     pub(super) known_directory: KnownDirectory,
     pub(super) traffic: Arc<Traffic>,
+    /// What was said of the member: there are two links to it, and it is said once.
+    pub(super) reported: Arc<Mutex<Reported>>,
 }
 
 impl Link {
     /// Runs until the queue is closed.
     pub(super) async fn run(self, mut queue: mpsc::Receiver<Outgoing>) {
-        let mut connections: [Option<Connection>; 2] = [None, None];
-        let mut reported = Reported::default();
-        let mut probes = tokio::time::interval(PROBE_INTERVAL / 2);
+        let mut connection: Option<Connection> = None;
+        let mut probes = tokio::time::interval(PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut as_heartbeat = true;
         loop {
             let outgoing = tokio::select! {
                 outgoing = queue.recv() => match outgoing {
                     Some(outgoing) => outgoing,
                     None => break,
                 },
-                _ = probes.tick() => {
-                    as_heartbeat = !as_heartbeat;
-                    self.probe(as_heartbeat)
-                }
+                _ = probes.tick() => self.probe(),
             };
-            let connection = &mut connections[usize::from(outgoing.is_heartbeat)];
             if connection.as_ref().is_some_and(|c| c.queue.is_closed()) {
-                *connection = None;
+                connection = None;
                 self.traffic.set_connected(false);
             }
             if connection.is_none() {
                 match self.dial().await {
                     Ok(new) => {
-                        reported.clear();
-                        tracing::info!(to = format!("{:x}", self.to), "connected to a peer");
-                        *connection = Some(new);
-                        self.traffic.set_connected(true);
+                        self.reported.lock().clear();
+                        if self.traffic.set_connected(true) {
+                            tracing::info!(to = format!("{:x}", self.to), "connected to a peer");
+                        }
+                        connection = Some(new);
                     }
                     Err((error, refusal)) => {
-                        self.report(&error, refusal, &mut reported);
+                        self.report(&error, refusal);
                         self.refuse(outgoing, &error);
                         // What has piled up meanwhile waits for the same dead member: answer it too.
                         tokio::time::sleep(REDIAL_PAUSE).await;
@@ -327,12 +332,12 @@ impl Link {
                     }
                 }
             }
-            if let Some(connection) = connection {
+            if let Some(connection) = &connection {
                 connection.enqueue(outgoing);
             }
         }
         self.traffic.set_connected(false);
-        for connection in connections.into_iter().flatten() {
+        if let Some(connection) = connection {
             connection.closed.notify_waiters();
         }
     }
@@ -351,11 +356,10 @@ impl Link {
     }
 
     /// A question that any member answers at once, and whose answer tells how long that took.
-    fn probe(&self, is_heartbeat: bool) -> Outgoing {
+    fn probe(&self) -> Outgoing {
         let (answer, receiver) = oneshot::channel();
         tokio::spawn(time_answer(receiver, self.traffic.clone()));
-        let ask = Ask::ClusterInfo(pb::ClusterInfo { confirm: false });
-        Outgoing { group: GroupId::DEFAULT, ask, is_heartbeat, answer }
+        Outgoing { group: GroupId::DEFAULT, ask: Ask::ClusterInfo(pb::ClusterInfo { confirm: false }), answer }
     }
 
     fn refuse(&self, outgoing: Outgoing, error: &PeerError) {
@@ -364,9 +368,10 @@ impl Link {
         let _ = outgoing.answer.send(Err(error.clone()));
     }
 
-    fn report(&self, error: &PeerError, refusal: pb::Refusal, reported: &mut Reported) {
+    fn report(&self, error: &PeerError, refusal: pb::Refusal) {
         let text = error.to_string();
-        if let Some(unsaid) = reported.take(&text) {
+        let unsaid = self.reported.lock().take(&text);
+        if let Some(unsaid) = unsaid {
             tracing::warn!(to = format!("{:x}", self.to), error = text, unsaid, "cannot connect to a peer");
         }
         if let PeerError::Refused(words) = error {
@@ -378,24 +383,28 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::LINE_BYTES_PER_MS;
     use tokio::io::{duplex, split};
 
     #[tokio::test(start_paused = true)]
     async fn who_was_asked_a_moment_ago_is_not_late() {
-        let (near, _far) = duplex(1024);
-        let (read, _write) = split(Box::new(near) as Box<dyn ByteStream>);
-        let (unanswered, closed) = (Unanswered::default(), Arc::new(Notify::new()));
-        let from = Dialled { member: 1, url: String::new() };
         let idle = Duration::from_secs(1);
-        let (reader, moving, traffic) = (FrameReader::new(read), Arc::default(), Arc::default());
-        tokio::spawn(read_responses(reader, unanswered.clone(), closed, moving, idle, traffic, from));
-        // The silence before the question does not count.
-        tokio::time::sleep(idle * 9 / 10).await;
-        let (answer, mut outcome) = oneshot::channel();
-        unanswered.lock().insert(1, answer);
-        tokio::time::sleep(idle * 9 / 10).await;
-        assert!(outcome.try_recv().is_err(), "it has not had its time yet");
-        assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));
+        // The second is still on the line for three seconds.
+        for bytes in [0, 3000 * LINE_BYTES_PER_MS] {
+            let (near, _far) = duplex(1024);
+            let (read, _write) = split(Box::new(near) as Box<dyn ByteStream>);
+            let (unanswered, closed) = (Unanswered::default(), Arc::new(Notify::new()));
+            let from = Dialled { member: 1, url: String::new() };
+            let reader = FrameReader::new(read);
+            tokio::spawn(read_responses(reader, unanswered.clone(), closed, idle, Arc::default(), from));
+            // The silence before the question does not count.
+            tokio::time::sleep(idle * 9 / 10).await;
+            let (answer, mut outcome) = oneshot::channel();
+            unanswered.lock().insert(1, Asked { bytes, answer });
+            tokio::time::sleep(idle * 9 / 10 + transfer_time(bytes)).await;
+            assert!(outcome.try_recv().is_err(), "it has not had its time yet");
+            assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));
+        }
     }
 
     #[tokio::test]
@@ -404,11 +413,11 @@ mod tests {
         // As TLS does with what the socket has no room for.
         let (_read, write) = split(Box::new(tokio::io::BufWriter::new(near)) as Box<dyn ByteStream>);
         let (queue, requests) = mpsc::channel(1);
-        let (unanswered, closed, moving, traffic) = Default::default();
-        tokio::spawn(write_requests(write, requests, unanswered, closed, moving, traffic));
+        let (unanswered, closed, traffic) = Default::default();
+        tokio::spawn(write_requests(write, requests, unanswered, closed, traffic));
         let (answer, _outcome) = oneshot::channel();
         let ask = Ask::Forward(pb::Forward { batch: vec![7; 100].into(), term: 1 });
-        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, ask, is_heartbeat: false, answer }).await.is_ok());
+        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, ask, answer }).await.is_ok());
         let request: pb::Request = FrameReader::new(far).next().await.unwrap();
         assert_eq!(request.id, 1);
     }
@@ -419,11 +428,11 @@ mod tests {
         let (_read, write) = split(Box::new(near) as Box<dyn ByteStream>);
         let (queue, requests) = mpsc::channel(1);
         let closed = Arc::new(Notify::new());
-        let (unanswered, moving, traffic) = Default::default();
-        let writing = tokio::spawn(write_requests(write, requests, unanswered, closed.clone(), moving, traffic));
+        let (unanswered, traffic) = Default::default();
+        let writing = tokio::spawn(write_requests(write, requests, unanswered, closed.clone(), traffic));
         let (answer, outcome) = oneshot::channel();
         let ask = Ask::Forward(pb::Forward { batch: vec![0; 100].into(), term: 1 });
-        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, ask, is_heartbeat: false, answer }).await.is_ok());
+        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, ask, answer }).await.is_ok());
         tokio::time::sleep(Duration::from_secs(1)).await;
         closed.notify_one();
         assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));

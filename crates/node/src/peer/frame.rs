@@ -13,6 +13,9 @@ pub(super) const FRAME_BYTES_MAX: usize = 64 << 20;
 
 const HEADER_BYTES: usize = 8;
 
+/// Largest head of a request in plain HTTP.
+const HTTP_HEAD_BYTES_MAX: usize = 8 << 10;
+
 /// Appends a message as a frame.
 pub(super) fn encode(message: &impl Message, out: &mut BytesMut) {
     let length = message.encoded_len();
@@ -50,6 +53,24 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// How many bytes have come since it was asked the last time.
     pub(super) fn take_received(&mut self) -> usize {
         std::mem::take(&mut self.received)
+    }
+
+    /// The request, if the other side speaks plain HTTP. It is read to its end: closing a connection with unread bytes in it makes the
+    /// system drop what was answered.
+    pub(super) async fn http_request(&mut self) -> io::Result<Option<Bytes>> {
+        while self.buffer.len() < PREFACE.len() {
+            self.fill().await?;
+        }
+        if !self.buffer.starts_with(b"GET ") {
+            return Ok(None);
+        }
+        while !self.buffer.ends_with(b"\r\n\r\n") {
+            if self.buffer.len() > HTTP_HEAD_BYTES_MAX {
+                return Err(invalid("the head of an HTTP request is too long"));
+            }
+            self.fill().await?;
+        }
+        Ok(Some(self.buffer.split().freeze()))
     }
 
     /// Reads the preface.

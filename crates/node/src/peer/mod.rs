@@ -30,6 +30,9 @@ pub(crate) const PROTOCOL_VERSION: u32 = 1;
 /// Requests to one member that wait to be sent.
 const QUEUE_MAX: usize = 4096;
 
+/// What the slowest line that is reckoned with carries: a megabit a second.
+const LINE_BYTES_PER_MS: usize = 125;
+
 /// Members whose traffic is counted. A cluster has a handful; more have introduced themselves by mistake.
 const TRAFFIC_MAX: usize = 64;
 
@@ -63,7 +66,6 @@ pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Answer, PeerError>>;
 pub(crate) struct Outgoing {
     group: GroupId,
     ask: Ask,
-    is_heartbeat: bool,
     answer: oneshot::Sender<Result<Answer, PeerError>>,
 }
 
@@ -108,6 +110,7 @@ pub(crate) struct Peers {
 struct Peer {
     urls: Arc<Mutex<Vec<String>>>,
     queue: mpsc::Sender<Outgoing>,
+    heartbeats: mpsc::Sender<Outgoing>,
 }
 
 impl Peers {
@@ -130,7 +133,6 @@ impl Peers {
             Some(peer) => *peer.urls.lock() = urls,
             None => {
                 let urls = Arc::new(Mutex::new(urls));
-                let (queue, receiver) = mpsc::channel(QUEUE_MAX);
                 let link = connection::Link {
                     env: self.env.clone(),
                     identity: self.identity.clone(),
@@ -140,9 +142,13 @@ impl Peers {
                     on_refusal: self.on_refusal.clone(),
                     known_directory: self.known_directory.clone(),
                     traffic: self.traffic(member),
+                    reported: Arc::default(),
                 };
+                let (queue, others) = mpsc::channel(QUEUE_MAX);
+                tokio::spawn(link.clone().run(others));
+                let (heartbeats, receiver) = mpsc::channel(QUEUE_MAX);
                 tokio::spawn(link.run(receiver));
-                members.insert(member, Peer { urls, queue });
+                members.insert(member, Peer { urls, queue, heartbeats });
             }
         }
     }
@@ -178,25 +184,28 @@ impl Peers {
         self.enqueue(member, group, ask, false)
     }
 
-    /// Sends a heartbeat: it does not wait until what was sent before has left.
+    /// Sends a heartbeat: it does not wait until what was sent before has left, nor until there is a connection for that.
     pub(crate) fn send_heartbeat(&self, member: u64, group: GroupId, ask: Ask) -> AnswerReceiver {
         self.enqueue(member, group, ask, true)
     }
 
     fn enqueue(&self, member: u64, group: GroupId, ask: Ask, is_heartbeat: bool) -> AnswerReceiver {
         let (answer, receiver) = oneshot::channel();
-        let outgoing = Outgoing { group, ask, is_heartbeat, answer };
+        let outgoing = Outgoing { group, ask, answer };
         let rejected = match self.members.lock().get(&member) {
-            Some(peer) => match peer.queue.try_send(outgoing) {
-                Ok(()) => return receiver,
-                Err(mpsc::error::TrySendError::Full(outgoing)) => {
-                    self.traffic(member).send_failed();
-                    (outgoing, PeerError::Overloaded)
+            Some(peer) => {
+                let queue = if is_heartbeat { &peer.heartbeats } else { &peer.queue };
+                match queue.try_send(outgoing) {
+                    Ok(()) => return receiver,
+                    Err(mpsc::error::TrySendError::Full(outgoing)) => {
+                        self.traffic(member).send_failed();
+                        (outgoing, PeerError::Overloaded)
+                    }
+                    Err(mpsc::error::TrySendError::Closed(outgoing)) => {
+                        (outgoing, PeerError::NotConnected("the member was removed".into()))
+                    }
                 }
-                Err(mpsc::error::TrySendError::Closed(outgoing)) => {
-                    (outgoing, PeerError::NotConnected("the member was removed".into()))
-                }
-            },
+            }
             None => (outgoing, PeerError::NotConnected("no such member".into())),
         };
         // The receiver is in our hands: it is there.
@@ -301,5 +310,28 @@ async fn await_answer(receiver: AnswerReceiver, timeout: Duration) -> Result<Ans
         Err(_elapsed) => Err(PeerError::Timeout),
         Ok(Err(_dropped)) => Err(PeerError::Lost),
         Ok(Ok(answer)) => answer,
+    }
+}
+
+/// How long the slowest line takes to carry so much.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis((bytes / LINE_BYTES_PER_MS) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::OsEnv;
+
+    #[tokio::test]
+    async fn neither_connection_to_a_member_waits_for_the_other() {
+        let member = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
+        let (patience, refused) = (Duration::from_secs(60), Arc::new(|_: pb::Refusal, _: &str| {}));
+        let peers = Peers::new(Arc::new(OsEnv::new()), identity, patience, refused, Arc::new(|_| None));
+        peers.set_urls(2, vec![format!("http://{}", member.local_addr().unwrap())]);
+        let (_silent, _) = member.accept().await.unwrap();
+        let second = tokio::time::timeout(patience / 2, member.accept()).await;
+        assert!(second.is_ok(), "the first has not been answered yet");
     }
 }

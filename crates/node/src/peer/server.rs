@@ -15,7 +15,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::io::{AsyncWriteExt, WriteHalf};
+use tokio::io::{AsyncWrite, AsyncWriteExt, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -38,6 +38,9 @@ pub(crate) trait PeerService: Send + Sync + 'static {
 
     /// Accepts or refuses whoever dialled.
     fn hello(&self, hello: &pb::Hello) -> pb::HelloReply;
+
+    /// The members, in etcd's JSON.
+    fn members(&self) -> io::Result<String>;
 
     /// Where to count what goes to and comes from a member.
     fn traffic(&self, member: u64) -> Arc<Traffic>;
@@ -182,15 +185,20 @@ async fn serve_connection<S: PeerService>(
     requests: Arc<Requests>,
     introduced: &AtomicBool,
 ) -> io::Result<()> {
-    let (mut reader, mut write, hello) = tokio::time::timeout(HELLO_TIMEOUT, async {
-        let (read, write) = tokio::io::split(opening.await?);
+    let opened = tokio::time::timeout(HELLO_TIMEOUT, async {
+        let (read, mut write) = tokio::io::split(opening.await?);
         let mut reader = FrameReader::new(read);
+        if let Some(request) = reader.http_request().await? {
+            answer_http(&request, &*service, &mut write).await?;
+            return Ok(None);
+        }
         reader.preface().await?;
         let hello: pb::Hello = reader.next().await?;
-        Ok::<_, io::Error>((reader, write, hello))
+        Ok::<_, io::Error>(Some((reader, write, hello)))
     })
     .await
     .map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))??;
+    let Some((mut reader, mut write, hello)) = opened else { return Ok(()) };
     introduced.store(true, Relaxed);
     let reply = service.hello(&hello);
     let refused = !reply.refusal.is_empty();
@@ -223,6 +231,24 @@ async fn serve_connection<S: PeerService>(
     drop(session);
     writer.abort();
     result
+}
+
+/// Tells who is in the cluster, as etcd does on this port: where SRV records name no other port, Patroni asks here.
+async fn answer_http<S: PeerService, W: AsyncWrite + Unpin>(
+    request: &[u8],
+    service: &S,
+    write: &mut W,
+) -> io::Result<()> {
+    let (status, body) = match request.starts_with(b"GET /members ") {
+        true => ("200 OK", service.members()?),
+        false => ("404 Not Found", String::new()),
+    };
+    let length = body.len();
+    let head = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+    );
+    frame::send(write, (head + &body).as_bytes()).await?;
+    write.shutdown().await
 }
 
 /// One accepted connection.

@@ -43,11 +43,13 @@ impl Traffic {
         self.receive_failures.fetch_add(1, Relaxed);
     }
 
-    /// Whether there is a connection to the member now.
-    pub(super) fn set_connected(&self, connected: bool) {
-        if self.connected.swap(connected, Relaxed) && !connected {
+    /// Whether there is a connection to the member now. Returns whether that is news.
+    pub(super) fn set_connected(&self, connected: bool) -> bool {
+        let was_connected = self.connected.swap(connected, Relaxed);
+        if was_connected && !connected {
             self.disconnections.fetch_add(1, Relaxed);
         }
+        was_connected != connected
     }
 
     pub(super) fn round_trip(&self, took: Duration) {

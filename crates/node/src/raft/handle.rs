@@ -3,6 +3,7 @@
 use super::codec;
 use super::contact::Contact;
 use super::durable::DurableMarks;
+use super::followers::Followers;
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::purge::PurgeTarget;
@@ -75,7 +76,9 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     role: watch::Receiver<Role>,
     contact: Contact,
     purging: Arc<PurgeTarget>,
+    followers: Arc<Followers>,
     group: GroupId,
+    election: Duration,
 }
 
 impl<H: ApplyHooks> Clone for RaftGroup<H> {
@@ -85,7 +88,9 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
             role: self.role.clone(),
             contact: self.contact.clone(),
             purging: self.purging.clone(),
+            followers: self.followers.clone(),
             group: self.group,
+            election: self.election,
         }
     }
 }
@@ -103,8 +108,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ) -> Result<Self, String> {
         refuse_lost_engine(&log, &store)?;
         let config = Arc::new(raft_config(options).validate().map_err(|e| e.to_string())?);
-        let purging = Arc::<PurgeTarget>::default();
-        let network = NetworkFactory::new(peers, group, options.election, purging.clone());
+        let (purging, followers) = (Arc::<PurgeTarget>::default(), Arc::<Followers>::default());
+        let election = options.election;
+        let network = NetworkFactory::new(peers, group, election, purging.clone(), followers.clone());
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store, hooks, durable.clone());
         let raft = Raft::new(id, config, network, LogStore::new(log, durable), state_machine)
@@ -112,7 +118,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             .map_err(|e| format!("cannot start Raft for group {group}: {e}"))?;
         let contact = Contact::new();
         let role = watch_role(&raft, contact.clone());
-        Ok(Self { raft, role, contact, purging, group })
+        Ok(Self { raft, role, contact, purging, followers, group, election })
     }
 
     /// Follows who leads.
@@ -154,15 +160,30 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// An index such that a read that has applied it is linearizable. Asks a quorum. Only the leader can.
     pub(crate) async fn read_index(&self) -> Result<(u64, u64), ProposeError> {
-        match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
+        let came = tokio::time::Instant::now();
+        let (term, index) = match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok((read, _applied)) => {
                 let id = read.log_id();
-                Ok((id.committed_leader_id().term, id.index()))
+                (id.committed_leader_id().term, id.index())
             }
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ProposeError::Unknown),
-            Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => return Err(ProposeError::NotLeader),
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => return Err(ProposeError::Unknown),
+            Err(RaftError::Fatal(_)) => return Err(ProposeError::Stopped),
+        };
+        // INVARIANT(read-majority): a majority has answered what was sent after the read came. Had a later leader been elected before,
+        // one of them would have voted for it, and refused. openraft's word is not enough: see `followers`.
+        let (me, voters) = self.voters();
+        match tokio::time::timeout(self.election, self.followers.majority(me, term, came, &voters)).await {
+            Ok(()) => Ok((term, index)),
+            Err(_elapsed) => Err(ProposeError::Unknown),
         }
+    }
+
+    /// This member, and who votes: in the midst of a change, before and after it.
+    fn voters(&self) -> (u64, Vec<BTreeSet<u64>>) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.id, metrics.membership_config.membership().get_joint_config().clone())
     }
 
     /// Opens a stream of appends from a leader: replies come in the order of the requests.
@@ -472,6 +493,7 @@ async fn run_append_stream<H: ApplyHooks>(
     mut requests: mpsc::Receiver<(u64, pb::Append)>,
     reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
 ) {
+    let metrics = raft.server_metrics();
     loop {
         let (input, input_rx) = mpsc::channel(APPENDS_INFLIGHT_MAX);
         let stream = futures::stream::unfold(input_rx, |mut rx: mpsc::Receiver<_>| async move {
@@ -486,12 +508,10 @@ async fn run_append_stream<H: ApplyHooks>(
                     let id: u64 = inflight.pop_front().unwrap_or_default();
                     match result {
                         Some(Ok(Ok(log_id))) => {
-                            contact.note();
                             let matching = pb::Matching { log_id: log_id.as_ref().map(codec::log_id_to_pb) };
                             reply(id, Ok(append_reply(pb::append_reply::Result::Matching(matching))));
                         }
                         Some(Ok(Err(StreamAppendError::Conflict(log_id)))) => {
-                            contact.note();
                             let conflict = codec::log_id_to_pb(&log_id);
                             reply(id, Ok(append_reply(pb::append_reply::Result::Conflict(conflict))));
                             break false;
@@ -515,6 +535,10 @@ async fn run_append_stream<H: ApplyHooks>(
                     let Some((id, append)) = request else { return };
                     match codec::append_from_pb(append) {
                         Ok(append) => {
+                            // Not when it is answered: that may take as long as the disk does. (Of a new leader the role tells.)
+                            if append.vote == metrics.borrow_watched().vote {
+                                contact.note();
+                            }
                             inflight.push_back(id);
                             if input.send(append).await.is_err() {
                                 break false;

@@ -4,6 +4,7 @@
 mod codec;
 mod contact;
 mod durable;
+mod followers;
 mod handle;
 mod log_store;
 mod network;

@@ -1,10 +1,12 @@
 //! openraft's network over our peer streams: pipelined appends, votes, snapshots in chunks with back pressure.
 
 use super::codec;
+use super::followers::Followers;
 use super::purge::PurgeTarget;
 use super::state_machine::SnapshotHandle;
 use super::types::{CommittedLeaderId, MemberNode, Types, Vote};
-use crate::peer::{AnswerReceiver, PeerError, Peers};
+use crate::env::blocking;
+use crate::peer::{AnswerReceiver, PeerError, Peers, transfer_time};
 use futures::stream::{BoxStream, StreamExt};
 use futures::{FutureExt, Stream};
 use openraft::base::BoxFuture;
@@ -26,12 +28,10 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Appends under way to one follower. Deeper pipelines defeat batching.
 const APPENDS_INFLIGHT_MAX: usize = 3;
-
-/// What the slowest line that is reckoned with carries: a megabit a second.
-const LINE_BYTES_PER_MS: u64 = 125;
 
 /// Record bytes in one snapshot chunk.
 const SNAPSHOT_CHUNK_BYTES: usize = 512 << 10;
@@ -48,17 +48,31 @@ pub(super) struct NetworkFactory {
     group: GroupId,
     timeout: Duration,
     purging: Arc<PurgeTarget>,
+    followers: Arc<Followers>,
 }
 
 impl NetworkFactory {
-    pub(super) fn new(peers: Arc<Peers>, group: GroupId, timeout: Duration, purging: Arc<PurgeTarget>) -> Self {
-        Self { peers, group, timeout, purging }
+    pub(super) fn new(
+        peers: Arc<Peers>,
+        group: GroupId,
+        timeout: Duration,
+        purging: Arc<PurgeTarget>,
+        followers: Arc<Followers>,
+    ) -> Self {
+        Self { peers, group, timeout, purging, followers }
     }
 
     fn client(&self, target: u64, node: &MemberNode, is_heartbeat: bool) -> Network {
         self.peers.set_urls(target, node.peer_urls.clone());
-        let (peers, purging) = (self.peers.clone(), self.purging.clone());
-        Network { peers, group: self.group, target, timeout: self.timeout, purging, is_heartbeat }
+        Network {
+            peers: self.peers.clone(),
+            group: self.group,
+            target,
+            timeout: self.timeout,
+            purging: self.purging.clone(),
+            followers: self.followers.clone(),
+            is_heartbeat,
+        }
     }
 }
 
@@ -81,8 +95,18 @@ pub(super) struct Network {
     target: u64,
     timeout: Duration,
     purging: Arc<PurgeTarget>,
+    followers: Arc<Followers>,
     /// Whether only heartbeats go this way.
     is_heartbeat: bool,
+}
+
+/// An append under way.
+struct Sent {
+    term: u64,
+    at: Instant,
+    /// How long it may take until it is answered, once all before it are.
+    patience: Duration,
+    answer: AnswerReceiver,
 }
 
 impl Network {
@@ -96,17 +120,17 @@ impl Network {
         result.map_err(rpc_error)
     }
 
-    /// Sends an append. Also returns how long it may take until it is answered, once all before it are.
-    fn send_append(&self, request: &AppendEntriesRequest<Types>) -> (Duration, AnswerReceiver) {
+    fn send_append(&self, request: &AppendEntriesRequest<Types>) -> Sent {
+        let (term, at) = (request.vote.leader_id().term, Instant::now());
         let append = codec::append_to_pb(request);
-        let transfer = Duration::from_millis(append.encoded_len() as u64 / LINE_BYTES_PER_MS);
+        let patience = self.timeout + transfer_time(append.encoded_len());
         let ask = Ask::Append(append);
         let answer = if self.is_heartbeat {
             self.peers.send_heartbeat(self.target, self.group, ask)
         } else {
             self.peers.send(self.target, self.group, ask)
         };
-        (self.timeout + transfer, answer)
+        Sent { term, at, patience, answer }
     }
 
     /// Whether the log may not wait any more until these entries have been sent.
@@ -172,7 +196,7 @@ impl RaftNetworkV2<Types> for Network {
         struct State<S> {
             input: S,
             input_done: bool,
-            inflight: VecDeque<(Duration, AnswerReceiver)>,
+            inflight: VecDeque<Sent>,
             failed: bool,
         }
         let this = &*self;
@@ -187,7 +211,7 @@ impl RaftNetworkV2<Types> for Network {
                     biased;
                     answer = async {
                         match state.inflight.front_mut() {
-                            Some((patience, first)) => tokio::time::timeout(*patience, first).await,
+                            Some(first) => tokio::time::timeout(first.patience, &mut first.answer).await,
                             None => std::future::pending().await,
                         }
                     } => Some(answer),
@@ -206,13 +230,16 @@ impl RaftNetworkV2<Types> for Network {
                     }
                 };
                 let Some(answer) = answered else { continue };
-                state.inflight.pop_front();
+                let sent = state.inflight.pop_front();
                 let result = match answer {
                     Err(_elapsed) => Err(rpc_error(PeerError::Timeout)),
                     Ok(Err(_dropped)) => Err(rpc_error(PeerError::Lost)),
                     Ok(Ok(Err(error))) => Err(rpc_error(error)),
                     Ok(Ok(Ok(answer))) => append_result(answer).ok_or_else(|| this.wrong_answer("an append")),
                 };
+                if let (Some(sent), Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) = (sent, &result) {
+                    this.followers.note(this.target, sent.term, sent.at);
+                }
                 // After a refusal or an error, what was sent behind it is answered with refusals too: end the stream.
                 state.failed = !matches!(result, Ok(Ok(_)));
                 return Some((result, state));
@@ -285,7 +312,7 @@ impl Network {
     /// Streams the export over a connection of its own, one chunk ahead of the answers: what is in memory is two chunks.
     async fn send_snapshot(&self, vote: Vote, store: &Store) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
         let connection = self.peers.connect_for_snapshot(self.target, SNAPSHOT_END_TIMEOUT).await.map_err(rpc_error)?;
-        let mut export = store.export();
+        let mut export = blocking(|| store.export());
         let meta = export.meta();
         let membership = codec::decode_membership(&meta.membership).map_err(|e| network_error(e.to_string()))?;
         let begin = pb::SnapshotBegin {
@@ -299,7 +326,7 @@ impl Network {
         let mut previous = None;
         loop {
             let bytes = if rarely!(SmallSnapshotChunk) { 1 } else { SNAPSHOT_CHUNK_BYTES };
-            let records = export.next(bytes).map_err(|e| network_error(e.to_string()))?;
+            let records = blocking(|| export.next(bytes)).map_err(|e| network_error(e.to_string()))?;
             if let Some(answer) = previous.take() {
                 wait(answer).await?;
             }
@@ -340,7 +367,7 @@ mod tests {
         let (timeout, purging) = (Duration::from_secs(1), Arc::<PurgeTarget>::default());
         let refused = Arc::new(|_: pb::Refusal, _: &str| {});
         let peers = Peers::new(Arc::new(OsEnv::new()), identity, timeout, refused, Arc::new(|_| None));
-        let mut factory = NetworkFactory::new(peers, GroupId::DEFAULT, timeout, purging.clone());
+        let mut factory = NetworkFactory::new(peers, GroupId::DEFAULT, timeout, purging.clone(), Arc::default());
         // It has no URL: whatever is sent fails at once, for another reason.
         let mut network = factory.new_client(2, &MemberNode::default()).await;
         purging.next(10, 0);

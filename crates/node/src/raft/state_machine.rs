@@ -4,11 +4,16 @@
 use super::codec;
 use super::durable::DurableMarks;
 use super::types::{CommittedLeaderId, Entry, LogId, SnapshotMeta, StoredMembership, Types};
+use crate::env::blocking;
 use futures::{Stream, TryStreamExt};
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
-use quorate_core::{Change, Delta, Effects, MemberId, Record, Rejection, Reply, Request, Revision, SystemChange, View};
+use quorate_core::codec::{Entry as Commands, decode_entry};
+use quorate_core::{
+    Change, Command, Delta, Effects, KeyRange, MemberId, Op, Record, Rejection, Reply, Request, Revision, SystemChange,
+    Txn, View,
+};
 use quorate_sabotage::sabotage;
 use quorate_storage::{Applied, Installer, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
 use std::io;
@@ -137,7 +142,17 @@ impl<H: ApplyHooks> StateMachine<H> {
                 self.hooks.on_applied(revision, &[], &[], Vec::new(), log_id, times);
                 Ok(())
             }
-            EntryPayload::Normal(data) => self.apply_commands(&data.0.slice(1..), applied, log_id, times),
+            EntryPayload::Normal(data) => {
+                let entry = decode_entry(data.0.slice(1..))
+                    .map_err(|e| self.fail(format!("log entry {} cannot be decoded: {e}", log_id.1)))?;
+                let mut commands = entry.batches.iter().flat_map(|batch| &batch.requests);
+                // Raft must have its turn meanwhile, or a delete of a million keys costs the leader its lead.
+                if commands.any(|request| may_take_long(&request.command)) {
+                    blocking(|| self.apply_commands(entry, applied, log_id, times))
+                } else {
+                    self.apply_commands(entry, applied, log_id, times)
+                }
+            }
             EntryPayload::Membership(membership) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
                 let mut writer = self.store.writer();
@@ -152,13 +167,11 @@ impl<H: ApplyHooks> StateMachine<H> {
 
     fn apply_commands(
         &self,
-        body: &bytes::Bytes,
+        entry: Commands,
         applied: Applied,
         log_id: (u64, u64),
         times: ApplyTimes,
     ) -> io::Result<()> {
-        let entry = quorate_core::codec::decode_entry(body.clone())
-            .map_err(|e| self.fail(format!("log entry {} cannot be decoded: {e}", log_id.1)))?;
         let mut records: Vec<Record> = Vec::new();
         let mut system: Vec<SystemChange> = Vec::new();
         let mut batches = Vec::with_capacity(entry.batches.len());
@@ -209,7 +222,7 @@ impl<H: ApplyHooks> StateMachine<H> {
     /// the member, which would have to receive all of it again.
     async fn finish_install(&self, installer: &mut Installer, meta: &StoredSnapshotMeta) -> io::Result<Applied> {
         loop {
-            match installer.finish(meta) {
+            match blocking(|| installer.finish(meta)) {
                 Err(error) if error.is_disk_full() && !self.hooks.has_ended() => {
                     tracing::error!(%error, "a snapshot waits for its last row");
                 }
@@ -241,6 +254,36 @@ impl<H: ApplyHooks> StateMachine<H> {
             snapshot: SnapshotHandle::Export { store: self.store.clone(), floor },
         })
     }
+}
+
+/// Whether nobody knows beforehand how many keys the command reads or changes.
+fn may_take_long(command: &Command) -> bool {
+    match command {
+        Command::Txn(txn) => has_range(txn),
+        Command::LeaseRevoke { .. } => true,
+        Command::Compact { .. }
+        | Command::LeaseGrant { .. }
+        | Command::LeaseCheckpoint { .. }
+        | Command::MemberPublish { .. }
+        | Command::MemberForget { .. }
+        | Command::AlarmActivate(_)
+        | Command::AlarmDeactivate(_)
+        | Command::ClusterVersionSet(_)
+        | Command::DowngradeEnable(_)
+        | Command::DowngradeCancel
+        | Command::Auth(_) => false,
+    }
+}
+
+fn has_range(txn: &Txn) -> bool {
+    let is_range = |range: &KeyRange| !matches!(range, KeyRange::Single(_));
+    txn.compares.iter().any(|compare| is_range(&compare.range))
+        || txn.success.iter().chain(&txn.failure).any(|op| match op {
+            Op::Range(request) => is_range(&request.range),
+            Op::DeleteRange(delete) => is_range(&delete.range),
+            Op::Put(_) => false,
+            Op::Txn(txn) => has_range(txn),
+        })
 }
 
 /// Only for a bug that is put in on purpose.

@@ -1,19 +1,33 @@
-//! openraft's own suite for log storage and state machine, over our log and store.
+//! openraft's own suite for log storage and state machine, over our log and store; and what a stream of appends tells.
 
+use super::codec;
 use super::durable::DurableMarks;
+use super::handle::{RaftGroup, RaftOptions, entry_body};
 use super::log_store::LogStore;
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::{StoredMembership, Types};
+use crate::env::OsEnv;
+use crate::peer::{Identity, Peers};
 use openraft::StorageError;
+use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
-use quorate_core::{GroupId, MemberId, Record, Revision, SystemChange};
+use quorate_core::codec::{BatchEncoder, encode_entry};
+use quorate_core::{
+    Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Record, Revision, SystemChange, Txn,
+};
+use quorate_proto::peer_v1 as pb;
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{Store, StoreConfig};
 use quorate_wal::{OsDisk, Wal, WalOptions};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
 
 /// Hooks that nobody listens to.
-struct Deaf;
+#[derive(Default)]
+struct Deaf {
+    /// What they wait for when an entry is applied.
+    other_task: Option<Mutex<mpsc::Receiver<()>>>,
+}
 
 impl ApplyHooks for Deaf {
     fn answers(&self, _: MemberId) -> bool {
@@ -29,6 +43,9 @@ impl ApplyHooks for Deaf {
         _: (u64, u64),
         _: ApplyTimes,
     ) {
+        if let Some(other_task) = &self.other_task {
+            other_task.lock().unwrap().recv_timeout(Duration::from_secs(10)).expect("another task has its turn");
+        }
     }
 
     fn on_membership(&self, _: &StoredMembership, _: (u64, u64)) {}
@@ -56,17 +73,81 @@ impl StoreBuilder<Types, LogStore, StateMachine<Deaf>, tempfile::TempDir> for Bu
         let (wal, writer, preparer) = Wal::open(Arc::new(OsDisk), options, fatal).expect("an empty log");
         tokio::spawn(writer.run());
         tokio::spawn(preparer.run());
-        let engine = Arc::new(MemoryEngine::default());
-        let store = Store::open(engine, GroupId::DEFAULT, StoreConfig::default()).expect("an empty store");
-        Ok((
-            dir,
-            LogStore::new(wal.group(0), DurableMarks::default()),
-            StateMachine::new(Arc::new(store), Arc::new(Deaf), DurableMarks::default()),
-        ))
+        Ok((dir, LogStore::new(wal.group(0), DurableMarks::default()), state_machine(Deaf::default())))
     }
+}
+
+fn state_machine(hooks: Deaf) -> StateMachine<Deaf> {
+    let engine = Arc::new(MemoryEngine::default());
+    let store = Store::open(engine, GroupId::DEFAULT, StoreConfig::default()).expect("an empty store");
+    StateMachine::new(Arc::new(store), Arc::new(hooks), DurableMarks::default())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_and_state_machine_pass_openrafts_suite() {
     Suite::test_all(Builder).await.unwrap();
+}
+
+/// The leader's heartbeats are such tasks, and there is one thread for all of them on a small machine.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_delete_of_many_keys_holds_up_no_other_task() {
+    let range = KeyRange::From { start: "a".into() };
+    let delete = Command::Txn(Txn::of(Op::DeleteRange(DeleteRange { range, prev_kv: false })));
+    let mut batch = BatchEncoder::new(MemberId::new(1), 1);
+    batch.push(&Caller::System, &delete);
+    let entry = codec::entry_from_body(1, 1, entry_body(&encode_entry(0, &[batch.finish()]))).unwrap();
+    let (sender, other_task) = mpsc::channel();
+    let mut machine = state_machine(Deaf { other_task: Some(Mutex::new(other_task)) });
+    let applying = tokio::spawn(async move {
+        tokio::spawn(async move { sender.send(()) });
+        machine.apply(futures::stream::iter([Ok((entry, None))])).await
+    });
+    applying.await.unwrap().unwrap();
+}
+
+/// Raft answers an append when it is durable.
+#[tokio::test]
+async fn a_leader_is_heard_while_the_disk_stands_still() {
+    let dir = tempfile::tempdir().unwrap();
+    let fatal = Arc::new(|error: &quorate_wal::WalError| panic!("{error}"));
+    let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::new(dir.path().join("wal")) };
+    let (wal, writer, preparer) = Wal::open(Arc::new(OsDisk), options, fatal).unwrap();
+    tokio::spawn(preparer.run());
+    let (stall, stalled) = tokio::sync::oneshot::channel::<()>();
+    tokio::spawn(async move {
+        let mut writing = std::pin::pin!(writer.run());
+        tokio::select! {
+            () = &mut writing => {}
+            _ = stalled => std::future::pending().await,
+        }
+    });
+    let election = Duration::from_secs(1);
+    let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
+    let refused = Arc::new(|_: pb::Refusal, _: &str| {});
+    let peers = Peers::new(Arc::new(OsEnv::new()), identity, election, refused, Arc::new(|_| None));
+    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true };
+    let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
+    let (log, hooks) = (wal.group(0), Arc::new(Deaf::default()));
+    let group = RaftGroup::start(1, GroupId::DEFAULT, &options, log, Arc::new(store), hooks, peers).await.unwrap();
+    let (replies, mut replied) = tokio::sync::mpsc::unbounded_channel();
+    let appends = group.append_stream(move |id, _| {
+        let _ = replies.send(id);
+    });
+    let vote = Some(pb::Vote { term: 1, node_id: 2, committed: true });
+    let first = pb::Append { vote, ..pb::Append::default() };
+    let entry = pb::LogEntry { term: 1, index: 0, body: vec![0].into() };
+    let second = pb::Append { entries: vec![entry], ..first.clone() };
+    appends.send((1, first)).await.unwrap();
+    assert_eq!(replied.recv().await, Some(1));
+
+    stall.send(()).unwrap();
+    tokio::time::sleep(election / 5).await;
+    appends.send((2, second)).await.unwrap();
+    let heard = async {
+        while group.since_contact().is_none_or(|quiet| quiet > election / 10) {
+            tokio::time::sleep(election / 100).await;
+        }
+    };
+    tokio::time::timeout(election * 10, heard).await.expect("it was heard");
+    assert!(replied.try_recv().is_err(), "nothing is durable yet");
 }

@@ -12,10 +12,12 @@
 //! One member at a time, and only while all others are there ([`Leave`]); at most [`ATTEMPTS_MAX`] times in a row.
 
 mod leave;
+mod peers_file;
 mod pull;
 mod record;
 
 pub(crate) use leave::Leave;
+pub(crate) use peers_file::{PeersFile, others};
 pub(crate) use pull::{Outgoing, Pulls, fit_log, pull};
 pub(crate) use record::Record;
 

@@ -144,7 +144,7 @@ async fn attempt(
     purged: u64,
 ) -> Result<Applied, Error> {
     let own: BTreeSet<&String> = config.initial_advertise_peer_urls.iter().chain(&config.listen_peer_urls).collect();
-    let known = record.peer_urls.iter().chain(identity.members.values().flatten());
+    let known = record.peer_urls.iter().chain(identity.initial_members.values().flatten());
     let urls: BTreeSet<&String> = known.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
     let me =
         Identity { cluster_id: identity.cluster_id, member_id: identity.member_id, data_dir_id: identity.data_dir_id };

@@ -1,7 +1,7 @@
 //! The file `REBUILD`: that this member has to rebuild itself before it takes part again, why, and how often it has done so.
 
 use crate::Error;
-use crate::bootstrap::{read_text, write_text};
+use crate::bootstrap::{checked, read_text, with_checksum, write_text};
 use crate::env::Env;
 use std::path::Path;
 
@@ -67,17 +67,11 @@ impl Record {
         for url in &self.peer_urls {
             text.push_str(&format!("peer {url}\n"));
         }
-        let crc = crc32c::crc32c(text.as_bytes());
-        text.push_str(&format!("crc32c {crc:08x}\n"));
-        text
+        with_checksum(text)
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (body, crc) = text.rsplit_once("crc32c ")?;
-        if u32::from_str_radix(crc.trim_end(), 16) != Ok(crc32c::crc32c(body.as_bytes())) {
-            return None;
-        }
-        let mut lines = body.lines();
+        let mut lines = checked(text)?.lines();
         if lines.next() != Some(FORMAT) {
             return None;
         }

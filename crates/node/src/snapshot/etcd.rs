@@ -252,15 +252,7 @@ fn member_elements(meta: &SnapshotMeta) -> io::Result<(Elements, String)> {
         let attributes = told.get(&MemberId::new(member.id));
         let learner = !member.voter && !member.node.promote;
         if learner { &mut learners } else { &mut voters }.push(member.id);
-        let mut json = format!("{{\"id\":{},\"peerURLs\":{}", member.id, json_texts(&member.node.peer_urls));
-        if learner {
-            json.push_str(",\"isLearner\":true");
-        }
-        if let Some(told) = attributes {
-            let _ = write!(json, ",\"name\":{}", json_text(&told.name));
-            let _ = write!(json, ",\"clientURLs\":{}", json_texts(&told.client_urls));
-        }
-        json.push('}');
+        let json = member_json(member.id, &member.node.peer_urls, learner, attributes.copied());
         elements.insert(id_text(member.id), json.into_bytes());
     }
     let mut conf_state = "{".to_owned();
@@ -271,6 +263,20 @@ fn member_elements(meta: &SnapshotMeta) -> io::Result<(Elements, String)> {
     }
     conf_state.push_str("\"auto_leave\":false}");
     Ok((elements, conf_state))
+}
+
+/// A member as etcd writes it: in a snapshot, and where it tells who is in the cluster.
+pub(crate) fn member_json(id: u64, peer_urls: &[String], learner: bool, told: Option<&MemberAttributes>) -> String {
+    let mut json = format!("{{\"id\":{id},\"peerURLs\":{}", json_texts(peer_urls));
+    if learner {
+        json.push_str(",\"isLearner\":true");
+    }
+    if let Some(told) = told {
+        let _ = write!(json, ",\"name\":{}", json_text(&told.name));
+        let _ = write!(json, ",\"clientURLs\":{}", json_texts(&told.client_urls));
+    }
+    json.push('}');
+    json
 }
 
 fn json_texts(texts: &[String]) -> String {

@@ -13,6 +13,7 @@ mod reader;
 mod tests;
 
 pub use blocks::SNAPSHOT_MAGIC;
+pub(crate) use etcd::member_json;
 pub(crate) use file::{HashCheck, Opened, SnapshotFile};
 pub use file::{SnapshotStatus, snapshot_status};
 pub use reader::SnapshotReader;

@@ -3,8 +3,9 @@
 use super::figures::Counted;
 use super::inbox::Inbox;
 use super::index::Index;
+use super::turns::Turns;
 use super::{History, ProgressJitter, WatchControl, WatchCreate, WatchFigures, WatchOptions, WatchStream};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::{Change, Record, Revision};
 use quorate_sabotage::sabotage;
 use std::collections::BTreeMap;
@@ -33,8 +34,15 @@ impl WatchHub {
             closed: false,
             matches: Vec::new(),
         };
-        let (options, figures) = (Arc::new(options), Arc::default());
-        Self { shared: Arc::new(Shared { state: Mutex::new(state), history, options, progress_jitter, figures }) }
+        let shared = Shared {
+            state: Mutex::new(state),
+            history,
+            turns: Turns::default(),
+            options: Arc::new(options),
+            progress_jitter,
+            figures: Arc::default(),
+        };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Tells of changes: all records of all revisions after the last published one, up to `revision`, in order. Readers
@@ -48,10 +56,15 @@ impl WatchHub {
         if !continues {
             state.send_to_history(revision);
         }
-        state.published = revision;
-        if continues && !state.live.is_empty() {
-            state.fan_out(records);
+        let mut rest = records;
+        while continues && !rest.is_empty() && !state.live.is_empty() {
+            rest = state.fan_out(rest, self.shared.options.fan_out_events_max);
+            if !rest.is_empty() {
+                // Streams must not wait until all of a large batch is in the queues.
+                MutexGuard::bump(&mut state);
+            }
         }
+        state.published = revision;
     }
 
     /// Tells that the store is at `revision` now without having gone through the changes one by one (it was replaced by
@@ -117,6 +130,7 @@ const KEY_BYTES_PER_WATCHER: u64 = 256;
 pub(super) struct Shared {
     state: Mutex<State>,
     pub(super) history: Arc<dyn History>,
+    pub(super) turns: Turns,
     pub(super) options: Arc<WatchOptions>,
     pub(super) progress_jitter: ProgressJitter,
     pub(super) figures: Arc<WatchFigures>,
@@ -244,19 +258,44 @@ impl State {
         }
     }
 
-    /// Puts each record into the queues of those who want it.
+    /// Takes watchers out, given in order. The last goes first: those of one range are in one sorted list, of which nothing
+    /// has to move when its end leaves.
+    fn forget_all(&mut self, tokens: impl DoubleEndedIterator<Item = Token>) {
+        tokens.rev().for_each(|token| self.forget(token));
+    }
+
+    /// Publishes the first of `records`, as many as do not make too many events at once: puts each into the queues of those
+    /// who want it. Returns the others.
     ///
-    /// INVARIANT(watch-atomic): a watcher gets all of the batch at once, because its stream must never see half a
-    /// revision.
-    fn fan_out(&mut self, records: &[Record]) {
-        let Self { index, live, matches, .. } = self;
+    /// INVARIANT(watch-atomic): a watcher gets whole revisions at once, because its stream must never see half of one.
+    fn fan_out<'a>(&mut self, records: &'a [Record], events_max: usize) -> &'a [Record] {
+        let mut end = records.len();
         for (place, record) in records.iter().enumerate() {
+            let begins_revision = place > 0 && records[place - 1].rev.main != record.rev.main;
+            // Early, so that a revision has almost all of the room for itself.
+            if begins_revision && self.matches.len() >= events_max / 16 {
+                end = place;
+                break;
+            }
+            if self.matches.len() > events_max {
+                self.leave_to_history(records);
+            }
+            let Self { index, live, matches, .. } = self;
             index.matches(&record.key, &mut |token| {
                 if live.get(&token).is_some_and(|live| wants(&live.create, record)) {
                     matches.push((token, place));
                 }
             });
         }
+        let (records, rest) = records.split_at(end);
+        self.published = records.last().map_or(self.published, |record| record.rev.main);
+        self.deliver(records);
+        rest
+    }
+
+    /// Puts what was matched of `records` into the queues.
+    fn deliver(&mut self, records: &[Record]) {
+        let Self { live, matches, .. } = self;
         if matches.is_empty() {
             return;
         }
@@ -281,20 +320,36 @@ impl State {
         }
         matches.clear();
         matches.shrink_to(MATCHES_KEPT);
-        overflowed.into_iter().for_each(|token| self.forget(token));
+        self.forget_all(overflowed.into_iter());
+    }
+
+    /// One revision makes too many events. Whoever was found so far reads it in history: nothing of it is in the queues yet.
+    /// Those who are found from here on want the rest of it only, and stay live.
+    fn leave_to_history(&mut self, records: &[Record]) {
+        let mut first_matches = std::mem::take(&mut self.matches);
+        first_matches.sort_unstable();
+        first_matches.dedup_by_key(|(token, _)| *token);
+        let behind: Vec<_> = first_matches.into_iter().map(|(token, place)| (token, records[place].rev.main)).collect();
+        self.read_history(&behind);
     }
 
     /// Makes every live watcher read history that starts at or before `to`.
     fn send_to_history(&mut self, to: Revision) {
         let next = self.published.next();
-        let behind: Vec<Token> =
-            self.live.iter().filter(|(_, live)| live.create.start_revision <= to).map(|(token, _)| *token).collect();
-        for token in behind {
-            if let Some(live) = self.live.get(&token) {
-                live.inbox.send_to_history(live.watch_id, next.max(live.create.start_revision));
+        let starts = self.live.iter().map(|(token, live)| (*token, live.create.start_revision));
+        let behind: Vec<_> =
+            starts.filter(|(_, start)| *start <= to).map(|(token, start)| (token, next.max(start))).collect();
+        self.read_history(&behind);
+    }
+
+    /// Makes live watchers read history, each from a revision on.
+    fn read_history(&mut self, behind: &[(Token, Revision)]) {
+        for (token, next_revision) in behind {
+            if let Some(live) = self.live.get(token) {
+                live.inbox.send_to_history(live.watch_id, *next_revision);
             }
-            self.forget(token);
         }
+        self.forget_all(behind.iter().map(|(token, _)| *token));
     }
 }
 

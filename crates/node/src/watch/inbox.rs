@@ -76,8 +76,8 @@ pub(super) enum Mail {
 /// Shared by a stream, its controls and the hub.
 pub(super) struct Inbox {
     state: Mutex<State>,
-    /// Wakes the stream, which is one task, when there is a first request or `pending` gets a first entry. The stream
-    /// only sleeps when it has found both empty.
+    /// Wakes the stream, which is one task, when there is a first request, `pending` gets a first entry, or it is the
+    /// stream's turn to read history. The stream only sleeps when it has found nothing of that.
     wake: Notify,
     /// Wakes those who wait to put down a request.
     room: Notify,
@@ -119,6 +119,11 @@ impl Inbox {
     /// Waits until there may be something new. A call that came between the last look and this wait is not lost.
     pub(super) async fn changed(&self) {
         self.wake.notified().await;
+    }
+
+    /// Makes the stream look again.
+    pub(super) fn wake(&self) {
+        self.wake.notify_one();
     }
 
     fn has_room(&self) -> bool {

@@ -24,10 +24,10 @@
 //! - `Live`: the watcher is in the hub's index. `next_revision` is the front of its queue, or published + 1 if the queue
 //!   is empty. Publishing adds to the queue.
 //! - `CatchingUp { next_revision }`: the watcher is not in the index, has no queue, and reads history through [`History`]
-//!   in chunks, together with the stream's other watchers of this state.
+//!   in chunks, together with the stream's other watchers of this state. A few streams read at a time.
 //! - Overflow: a queue that is full (events, bytes, or bytes of the whole hub) is dropped, and the watcher reads from the
-//!   first revision that was in it. The same happens to every live watcher when history moves without events, because
-//!   the state was replaced ([`WatchHub::advance`]).
+//!   first revision that was in it. The same happens to those who want a revision that makes too many events, and to every
+//!   live watcher when history moves without events, because the state was replaced ([`WatchHub::advance`]).
 //! - The way back to `Live` is taken under the hub's lock, and only if no revision lies between: publishing takes the
 //!   same lock, so a revision is either in the history that was read or comes into the queue, never both, never neither.
 //!
@@ -52,6 +52,7 @@ mod queue;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 pub use api::{WatchCreate, WatchEvent, WatchMessage};
 pub use figures::WatchFigures;
@@ -109,6 +110,8 @@ pub struct WatchOptions {
     /// Bytes that wait for all watchers of the hub; likewise, for whoever comes next. An event that waits for several
     /// watchers counts for each.
     pub hub_queue_bytes_max: usize,
+    /// Events of one revision, counted as above. Beyond it, those who want them read history.
+    pub fan_out_events_max: usize,
     /// Revisions in one message, and in one chunk of history.
     pub message_revisions_max: usize,
     /// Bytes after which a message, or a chunk of history, takes no further revision. In a message, what was there before counts.
@@ -125,6 +128,7 @@ impl Default for WatchOptions {
             queue_events_max: 1024,
             queue_bytes_max: 4 << 20,
             hub_queue_bytes_max: 256 << 20,
+            fan_out_events_max: 1 << 20,
             message_revisions_max: 1000,
             message_bytes_max: 1 << 20,
         }

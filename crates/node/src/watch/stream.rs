@@ -5,6 +5,7 @@ use super::hub::{HubFull, Shared, Token, WATCHERS_PER_LOCK, wants};
 use super::inbox::{Inbox, Mail, Request};
 use super::index::Index;
 use super::queue::{MessageSize, event_bytes};
+use super::turns::Place;
 use super::{WatchCreate, WatchEvent, WatchMessage};
 use crate::Error;
 use quorate_core::{KeyValue, Record, Rejection, Revision};
@@ -35,6 +36,8 @@ pub struct WatchStream {
     notify_at: Option<Instant>,
     /// Whose turn it is when both live events and history are there.
     history_turn: bool,
+    /// Among the streams that want to read history.
+    place: Place,
     failed: bool,
     _counted: Counted,
 }
@@ -70,6 +73,16 @@ enum Step {
     End,
 }
 
+/// A call of `next`. However it ends, the stream leaves the line of those who read history: its owner may wait for a slow
+/// client now.
+struct Call<'a>(&'a mut WatchStream);
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        self.0.place.leave(&self.0.hub.turns);
+    }
+}
+
 /// What a chunk of history holds: everything up to `end` for the watchers that needed something of it.
 struct Chunk {
     end: Revision,
@@ -92,6 +105,7 @@ impl WatchStream {
             progress_due: 0,
             notify_at: None,
             history_turn: false,
+            place: Place::default(),
             failed: false,
             _counted,
         }
@@ -99,14 +113,15 @@ impl WatchStream {
 
     /// The next message. Waits as long as nothing happens. `None` when the node stops, when history cannot be read (the
     /// node stops then, too), or when the client ran too many requests ahead. A call that is dropped while it waits
-    /// loses nothing.
+    /// loses nothing. One that has begun must not be put aside: it may keep other streams from reading history.
     pub async fn next(&mut self) -> Option<WatchMessage> {
+        let call = Call(self);
         loop {
-            match self.step() {
+            match call.0.step() {
                 Step::Message(message) => return Some(message),
                 Step::More => {}
                 Step::Yield => tokio::task::yield_now().await,
-                Step::Wait => self.changed().await,
+                Step::Wait => call.0.changed().await,
                 Step::End => return None,
             }
         }
@@ -137,13 +152,19 @@ impl WatchStream {
             self.notify_progress();
             return Step::More;
         }
-        if !self.behind.is_empty() && (self.history_turn || !self.inbox.has_mail()) {
-            self.history_turn = false;
-            return match self.catch_up() {
-                Ok(()) if self.outbox.is_empty() => Step::Yield,
-                Ok(()) => Step::More,
-                Err(error) => self.fail(&error),
-            };
+        if self.behind.is_empty() {
+            self.place.leave(&self.hub.turns);
+        } else if self.history_turn || !self.inbox.has_mail() {
+            // A stream with a watcher that is not synced leaves progress requests unanswered.
+            self.progress_due = 0;
+            if self.place.may_read(&self.hub.turns, &self.inbox) {
+                self.history_turn = false;
+                return match self.catch_up() {
+                    Ok(()) if self.outbox.is_empty() => Step::Yield,
+                    Ok(()) => Step::More,
+                    Err(error) => self.fail(&error),
+                };
+            }
         }
         self.history_turn = true;
         if sabotage!(WatchProgressAhead) && self.progress_due > 0 {
@@ -273,8 +294,6 @@ impl WatchStream {
 
     /// Reads one chunk of history for all watchers that need something of it, and makes those live that have got all.
     fn catch_up(&mut self) -> Result<(), Error> {
-        // A stream with a watcher that is not synced leaves progress requests unanswered.
-        self.progress_due = 0;
         self.cancel_compacted();
         let Some((from, _)) = self.behind.first().copied() else { return Ok(()) };
         let from = if sabotage!(WatchCompactedSilently) { from.max(self.hub.history.compacted()) } else { from };

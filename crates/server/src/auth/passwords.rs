@@ -128,6 +128,7 @@ pub fn imported(base64_text: &str) -> Result<PasswordHash, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use quorate_node::env::OsEnv;
 
     fn passwords(queue_max: usize) -> Passwords {
@@ -172,6 +173,19 @@ mod tests {
         for bad in [text.as_str(), "", "cGFzcw==", &costly] {
             assert_eq!(imported(bad).unwrap_err().code(), tonic::Code::InvalidArgument, "{bad}");
         }
+    }
+
+    #[tokio::test]
+    async fn whoever_leaves_while_waiting_costs_nothing() {
+        let passwords = passwords(8);
+        let threads = u32::try_from(passwords.threads.available_permits()).unwrap();
+        let busy = passwords.threads.acquire_many(threads).await.unwrap();
+        let (begun, has_begun) = oneshot::channel();
+        let waits = passwords.work(move || begun.send(()));
+        assert!(waits.now_or_never().is_none());
+        drop(busy);
+        has_begun.await.unwrap_err();
+        assert_eq!(passwords.queued(), 0);
     }
 
     #[tokio::test]

@@ -504,7 +504,7 @@ pub const FLAGS: &[Flag] = &[
     used("max-auth-tokens", "65536", Integer, Auth, "Most simple tokens; beyond it the least used ones end early"),
     used(
         "max-login-queue",
-        "256",
+        "65536",
         Integer,
         Auth,
         "Most passwords being hashed or verified or waiting for it; more are refused",

@@ -425,7 +425,10 @@ struct Share {
 }
 
 const MEMORY_SHARE: Share = Share { part: 8, most: 256 << 20 };
+/// Of one answer. While it is encoded, it is in memory twice. No message is longer than that.
+const ANSWER_SHARE: Share = Share { part: 8, most: (1 << 31) - 1 };
 const PROPOSALS_SHARE: Share = Share { part: 16, most: 64 << 20 };
+const KEYS_SHARE: Share = Share { part: 2, most: usize::MAX };
 
 impl Share {
     fn bytes(self) -> usize {
@@ -496,10 +499,13 @@ fn read_node(settings: &Settings) -> Result<Config, StartError> {
         wal_segment_bytes: settings.integer("wal-segment-bytes")?,
         wal_keep_bytes: settings.integer("wal-keep-bytes")?,
         quota_bytes: settings.integer("quota-backend-bytes")?,
+        index_bytes_max: KEYS_SHARE.bytes() as u64,
         alarm_sticky: settings.boolean("alarm-sticky")?,
         txn_ops_max: settings.integer("max-txn-ops")?,
         request_bytes_max: settings.bytes("max-request-bytes")?,
         inflight_bytes_max: bytes_or_share(settings, "max-proposal-bytes", PROPOSALS_SHARE)?,
+        answer_bytes_max: bytes_or_share(settings, "max-answer-bytes", MEMORY_SHARE)?
+            .clamp(ANSWER_SHARE.bytes(), ANSWER_SHARE.most),
         waiting_max: at_least_one(settings, "max-waiting-requests")?,
         heavy_max: at_least_one(settings, "max-heavy-tasks")?,
         slow_apply: settings.duration("warning-apply-duration")?,

@@ -243,7 +243,7 @@ fn framed(id: schema::MessageId, json: &[u8]) -> Result<Bytes, String> {
     let mut message = Vec::with_capacity(json.len());
     decode::message(id, json, &mut message)?;
     let mut frame = BytesMut::with_capacity(grpc::PREFIX_BYTES + message.len());
-    grpc::put_prefix(message.len(), &mut frame);
+    frame.put_slice(&grpc::prefix(message.len()).map_err(|failure| failure.message().to_owned())?);
     frame.put_slice(&message);
     Ok(frame.freeze())
 }

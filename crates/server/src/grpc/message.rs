@@ -312,18 +312,29 @@ pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
 }
 
 /// Appends a message with its prefix.
-pub fn encode<M: Message>(message: &M, out: &mut BytesMut) {
+///
+/// # Errors
+/// As [`prefix`]; then nothing is appended.
+pub fn encode<M: Message>(message: &M, out: &mut BytesMut) -> Result<(), Status> {
     let length = message.encoded_len();
+    let prefix = prefix(length)?;
     out.reserve(PREFIX_BYTES + length);
-    put_prefix(length, out);
+    out.put_slice(&prefix);
     message.encode_raw(out);
+    Ok(())
 }
 
-/// Appends what comes before a message of `length` bytes.
-pub fn put_prefix(length: usize, out: &mut BytesMut) {
-    out.put_u8(0);
-    // A length beyond 4 GiB cannot be framed; requests and ranges are bounded far below.
-    out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+/// What comes before a message of `length` bytes.
+///
+/// # Errors
+/// grpc-go's, for a message of 2 GiB or more.
+pub fn prefix(length: usize) -> Result<[u8; PREFIX_BYTES], Status> {
+    let Ok(framed) = i32::try_from(length) else {
+        let text = format!("grpc: trying to send message larger than max ({length} vs. {})", i32::MAX);
+        return Err(Status::new(Code::ResourceExhausted, text));
+    };
+    let [a, b, c, d] = framed.to_be_bytes();
+    Ok([0, a, b, c, d])
 }
 
 /// The messages in whole frames that [`encode`] made.
@@ -425,9 +436,22 @@ mod tests {
     #[test]
     fn a_message_that_was_encoded_is_read_again() {
         let mut out = BytesMut::new();
-        encode(&quorate_proto::etcdserverpb::LeaseGrantRequest { ttl: 5, id: 7 }, &mut out);
+        encode(&quorate_proto::etcdserverpb::LeaseGrantRequest { ttl: 5, id: 7 }, &mut out).unwrap();
         let message = messages(&[&out], 100).unwrap().remove(0);
         let request: quorate_proto::etcdserverpb::LeaseGrantRequest = decode(message.into()).unwrap();
         assert_eq!((request.ttl, request.id), (5, 7));
+    }
+
+    #[test]
+    fn a_message_that_is_too_large_to_be_framed_is_refused() {
+        // All have the same bytes.
+        let kv = quorate_proto::mvccpb::KeyValue { value: vec![0; 1 << 20].into(), ..Default::default() };
+        let answer = quorate_proto::etcdserverpb::RangeResponse { kvs: vec![kv; 2048], ..Default::default() };
+        let mut out = BytesMut::new();
+        let refusal = encode(&answer, &mut out).unwrap_err();
+        assert_eq!(refusal.code(), Code::ResourceExhausted);
+        let length = answer.encoded_len();
+        let text = format!("grpc: trying to send message larger than max ({length} vs. 2147483647)");
+        assert_eq!((refusal.message(), out.len()), (text.as_str(), 0));
     }
 }

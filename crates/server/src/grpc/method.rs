@@ -167,6 +167,23 @@ impl Method {
         )
     }
 
+    /// Whether it may matter that it is done twice. A recipe looks itself what was done already.
+    pub const fn is_unsafe_to_repeat(self) -> bool {
+        let is_write = self.is_proposed() && !self.is_recipe();
+        is_write
+            || matches!(
+                self,
+                Self::MemberRemove
+                    | Self::MemberPromote
+                    | Self::Alarm
+                    | Self::Defragment
+                    | Self::MoveLeader
+                    | Self::Downgrade
+                    | Self::AuthEnable
+                    | Self::AuthDisable
+            )
+    }
+
     /// Whether it is a recipe of etcd's clients, carried out here in the client's name.
     pub const fn is_recipe(self) -> bool {
         matches!(

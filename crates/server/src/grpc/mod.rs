@@ -30,7 +30,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response};
 use hyper::rt::Executor as _;
 pub use message::{
-    Encoding, MessageReader, PREFIX_BYTES, READ_TIMEOUT, Source, decode, encode, put_prefix, split_messages, too_late,
+    Encoding, MessageReader, PREFIX_BYTES, READ_TIMEOUT, Source, decode, encode, prefix, split_messages, too_late,
 };
 pub use method::{Kind, Method};
 use prost::Message;
@@ -50,7 +50,7 @@ pub use track::Track;
 pub const OVERHEAD_BYTES: usize = 512 << 10;
 
 /// Answers up to this size do not count: they are bounded by the number of requests.
-const ANSWER_BYTES_UNCOUNTED: usize = 64 << 10;
+pub const ANSWER_BYTES_UNCOUNTED: usize = 64 << 10;
 
 /// A large answer. It counts for as long as the connection has any part of it.
 struct CountedAnswer {
@@ -74,7 +74,7 @@ pub fn counted(shared: &Shared, message: Bytes) -> Bytes {
 }
 
 /// As [`counted`], if there is room for it, or no other.
-pub fn counted_if_room(shared: &Shared, message: Bytes) -> Option<Bytes> {
+fn counted_if_room(shared: &Shared, message: Bytes) -> Option<Bytes> {
     if message.len() <= ANSWER_BYTES_UNCOUNTED {
         return Some(message);
     }
@@ -135,6 +135,8 @@ pub async fn serve(shared: Arc<Shared>, request: Request<Source>) -> Response<Bo
     // Whoever sets a deadline pays for it. What was proposed by then may still happen, as with a client that leaves.
     match tokio::time::timeout(timeout, Box::pin(call)).await {
         Ok(response) => response,
+        // As in etcd: after the code of a deadline its clients send everything again, also a write that may have been done.
+        Err(_) if method.is_unsafe_to_repeat() => refusal(&status(&quorate_node::Error::Timeout)),
         Err(_) => refusal(&deadline_exceeded()),
     }
 }
@@ -453,10 +455,11 @@ impl<'a> Call<'a> {
             return Err(rejected(Rejection::TooManyOps));
         }
         let reply = handler(self.client, decode(message)?).await?;
+        let has_changed = has_changed(&reply);
         let mut out = BytesMut::new();
-        encode(&reply, &mut out);
         // INVARIANT(refusal-unchanged): what has changed something is answered: a refusal says that nothing has happened.
-        let message = match has_changed(&reply) {
+        encode(&reply, &mut out).map_err(|failure| if has_changed { unknown(failure) } else { failure })?;
+        let message = match has_changed {
             true => counted(self.client, out.freeze()),
             false => counted_if_room(self.client, out.freeze()).ok_or_else(|| Limit::AnswerBytes.refusal())?,
         };

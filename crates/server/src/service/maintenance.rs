@@ -22,8 +22,7 @@ pub async fn status(client: &Client, _: pb::StatusRequest) -> Result<pb::StatusR
     let header = client.node.header();
     let status = client.node.status();
     let mut errors = Vec::new();
-    // A leader that has lost its quorum leads nobody.
-    if !client.node.has_leader() {
+    if status.leader.is_none() {
         errors.push(Error::NoLeader.to_string());
     }
     // The trailing space is etcd's.

@@ -13,7 +13,7 @@ mod range_stream;
 mod recipe;
 pub mod watch;
 
-use crate::grpc::{Body, Out, Session, counted_if_room};
+use crate::grpc::{ANSWER_BYTES_UNCOUNTED, Body, Out, Session, counted};
 use crate::limits::Limit;
 use bytes::BytesMut;
 use futures::stream;
@@ -27,6 +27,9 @@ const NO_ROOM_PAUSE: Duration = Duration::from_secs(1);
 
 /// A stream of answers that makes the next one when it is asked: nothing runs ahead of a slow client.
 trait Answers: Send + 'static {
+    /// Whether clients go on where such a stream has ended. No other one ends for want of room.
+    const RESUMES: bool = false;
+
     /// Counters of the call.
     fn session(&mut self) -> &mut Session;
 
@@ -39,11 +42,15 @@ trait Answers: Send + 'static {
 struct Outbox {
     bytes: BytesMut,
     messages: u64,
+    /// A message cannot be sent: the stream ends.
+    failure: Option<Status>,
 }
 
 impl Outbox {
     fn push<M: Message>(&mut self, message: &M) {
-        crate::grpc::encode(message, &mut self.bytes);
+        if let Err(failure) = crate::grpc::encode(message, &mut self.bytes) {
+            self.failure = Some(failure);
+        }
         self.messages += 1;
     }
 
@@ -53,7 +60,7 @@ impl Outbox {
 }
 
 /// The response body that sends `answers`.
-fn body(answers: impl Answers) -> Body {
+fn body<A: Answers>(answers: A) -> Body {
     let stream: Pin<Box<dyn futures::Stream<Item = Out> + Send>> =
         Box::pin(stream::unfold(Some(Box::new(answers)), |answers| async move {
             let mut answers = answers?;
@@ -63,19 +70,21 @@ fn body(answers: impl Answers) -> Body {
                 Ok(()) => answers.next(&mut out).await,
                 Err(failure) => Err(failure),
             };
+            let next = out.failure.take().map_or(next, Err);
             let Session { client, track, .. } = answers.session();
             let end = match next {
-                // It does not wait for room: streams that nobody reads would hold up all others.
-                Ok(true) => match counted_if_room(client, out.bytes.freeze()) {
-                    Some(bytes) => {
-                        track.sent(out.messages, bytes.len());
-                        return Some((Out::Messages(bytes), Some(answers)));
-                    }
-                    None => {
-                        tokio::time::sleep(NO_ROOM_PAUSE).await;
-                        Err(Limit::AnswerBytes.interruption())
-                    }
-                },
+                // It does not wait for room: streams that nobody reads would hold up all others. Nor does the size of the message
+                // count: a revision is never cut, and one that is too large now would be so each time.
+                Ok(true) if A::RESUMES && out.bytes() > ANSWER_BYTES_UNCOUNTED && client.answers.is_full() => {
+                    drop(out);
+                    tokio::time::sleep(NO_ROOM_PAUSE).await;
+                    Err(Limit::AnswerBytes.interruption())
+                }
+                Ok(true) => {
+                    let bytes = counted(client, out.bytes.freeze());
+                    track.sent(out.messages, bytes.len());
+                    return Some((Out::Messages(bytes), Some(answers)));
+                }
                 Ok(false) => Ok(()),
                 Err(failure) => Err(failure),
             };

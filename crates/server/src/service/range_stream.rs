@@ -54,7 +54,14 @@ impl Answers for RangeAnswers {
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
         let bytes_max = self.session.client.request_bytes_max;
         let Some(reader) = &mut self.reader else { return Ok(false) };
-        let chunk = reader.next_chunk(self.chunk_keys, bytes_max).map_err(|error| status(&error))?;
+        let chunk = loop {
+            let chunk = reader.next_chunk(self.chunk_keys, bytes_max).map_err(|error| status(&error))?;
+            if chunk.totals.is_some() || !chunk.kvs.is_empty() {
+                break chunk;
+            }
+            // What the limit has cut off is counted.
+            tokio::task::yield_now().await;
+        };
         let mut response =
             pb::RangeResponse { kvs: chunk.kvs.into_iter().map(convert::key_value).collect(), ..Default::default() };
         // Header, more and count belong to the last message.

@@ -57,6 +57,8 @@ enum Event {
 }
 
 impl Answers for WatchAnswers {
+    const RESUMES: bool = true;
+
     fn session(&mut self) -> &mut Session {
         &mut self.session
     }
@@ -124,6 +126,11 @@ impl WatchAnswers {
                         self.creates.push_back(Pending::Asked { fragment });
                         self.control.create(create);
                     }
+                    // This member cannot tell, and another one may. Clients resume all watchers of a stream that ends so; one that is
+                    // denied, they close.
+                    Err(failure) if matches!(failure.code(), Code::Unavailable | Code::ResourceExhausted) => {
+                        return Err(Limit::of(&failure).map_or(failure, Limit::interruption));
+                    }
                     Err(denial) => {
                         self.session.client.metrics.denied.increment();
                         // grpc-go's way to print an error; clients look for what is in it.
@@ -141,7 +148,7 @@ impl WatchAnswers {
         Ok(())
     }
 
-    /// Whether the client may have the watcher. Asked for at its creation, and not again, as in etcd.
+    /// Whether the client may have the watcher, if that can be told. Asked for at its creation, and not again, as in etcd.
     async fn permit(&self, create: &WatchCreate) -> Result<(), Status> {
         let client = self.session.client.proven().await?;
         client.node.check_read(&create.range).map_err(rejected)

@@ -51,6 +51,16 @@ async fn an_idle_http2_connection_stays() {
     server.server.shutdown().await;
 }
 
+/// A scraper may forget connections that it keeps: they must not take the places of those who probe.
+#[tokio::test]
+async fn a_connection_to_a_listener_of_metrics_does_not_stay() {
+    let server = start(&["--header-read-timeout=300ms", "--listen-metrics-urls=http://127.0.0.1:0"]).await;
+    let mut stream = TcpStream::connect(&server.server.addresses()[1].1).await.unwrap();
+    stream.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    closed(stream).await;
+    server.server.shutdown().await;
+}
+
 #[tokio::test]
 async fn nonsense_closes_its_own_connection() {
     let server = start(&[]).await;
@@ -183,16 +193,22 @@ async fn beyond_the_bound_a_request_is_refused() {
 #[tokio::test]
 async fn a_request_is_given_up_at_the_clients_deadline() {
     let server = start(&[]).await;
-    let mut client = h2_client(&server).await.ready().await.unwrap();
-    let request = http::Request::post("http://x/etcdserverpb.KV/Put")
-        .header("content-type", "application/grpc")
-        .header("grpc-timeout", "100m")
-        .body(());
-    // Its message never comes.
-    let (response, _stream) = client.send_request(request.unwrap(), false).unwrap();
-    let response = tokio::time::timeout(Duration::from_secs(10), response).await.expect("an answer").unwrap();
-    assert_eq!(response.headers()["grpc-status"], "4");
-    assert_eq!(response.headers()["grpc-message"], "context%20deadline%20exceeded");
+    for (method, code, text) in [
+        ("Range", "4", "context%20deadline%20exceeded"),
+        // With the code of the deadline, clients would ask again, and what may have been done would be done twice.
+        ("Put", "14", "etcdserver:%20request%20timed%20out"),
+    ] {
+        let mut client = h2_client(&server).await.ready().await.unwrap();
+        let request = http::Request::post(format!("http://x/etcdserverpb.KV/{method}"))
+            .header("content-type", "application/grpc")
+            .header("grpc-timeout", "100m")
+            .body(());
+        // Its message never comes.
+        let (response, _stream) = client.send_request(request.unwrap(), false).unwrap();
+        let response = tokio::time::timeout(Duration::from_secs(10), response).await.expect("an answer").unwrap();
+        assert_eq!(response.headers()["grpc-status"], code);
+        assert_eq!(response.headers()["grpc-message"], text);
+    }
     let mut request = tonic::Request::new(pb::RangeRequest { key: "a".into(), ..Default::default() });
     request.set_timeout(Duration::from_secs(30));
     server.kv().await.range(request).await.unwrap();

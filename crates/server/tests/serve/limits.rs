@@ -108,7 +108,8 @@ async fn answers_that_nobody_reads() {
 #[tokio::test]
 async fn watches_beside_answers_that_nobody_reads() {
     let server = start(&["--max-answer-bytes=500000"]).await;
-    server.kv().await.put(put(300_000)).await.unwrap();
+    let mut kv = server.kv().await;
+    kv.put(put(600_000)).await.unwrap();
     let watch = async || {
         let create = pb::WatchCreateRequest { key: "a".into(), start_revision: 1, ..Default::default() };
         let requests = [pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }];
@@ -126,6 +127,12 @@ async fn watches_beside_answers_that_nobody_reads() {
     drop(slow);
     let again = async { while watch().await.is_err() {} };
     timeout(PATIENCE, again).await.expect("there is room again");
+
+    // An event that is larger than the bound gets through beside other answers: it will never be smaller.
+    kv.put(put(100_000)).await.unwrap();
+    until_read(&mut kv, || pb::RangeRequest { key: "a".into(), ..Default::default() }).await;
+    let _slow = slow_reader(&server).await;
+    assert!(watch().await.unwrap().is_some());
     server.server.shutdown().await;
 }
 
@@ -277,6 +284,25 @@ async fn watchers() {
     server.server.shutdown().await;
 }
 
+/// A token of which a member does not know yet is no reason to refuse a watcher: its client would give it up.
+#[tokio::test]
+async fn watchers_whose_client_cannot_be_told_yet() {
+    let server = start(&["--max-waiting-requests=1"]).await;
+    with_root(&server).await;
+    let client = server.watch().await;
+    let watches = || {
+        let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+        let requests = [pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }];
+        let mut request = tonic::Request::new(tokio_stream::iter(requests).chain(tokio_stream::pending()));
+        // It was given at a place of the log that is not there yet.
+        request.metadata_mut().insert("token", "x.18446744073709551615".parse().unwrap());
+        let mut client = client.clone();
+        async move { client.watch(request).await?.into_inner().message().await }
+    };
+    check(&server, Err::<(), _>(refused(watches).await), Code::Unavailable, TOO_MANY, "max-waiting-requests").await;
+    server.server.shutdown().await;
+}
+
 /// Asks for the same many times at once, until one is refused.
 async fn refused<T, F>(ask: impl Fn() -> F) -> Status
 where
@@ -402,14 +428,20 @@ async fn connections() {
     server.server.shutdown().await;
 }
 
-#[tokio::test]
-async fn tokens() {
-    let server = start(&["--max-auth-tokens=2"]).await;
+/// Turns authentication on. The user is `root`, with the password `x`.
+async fn with_root(server: &TestServer) -> AuthClient<Channel> {
     let mut auth = AuthClient::new(server.channel().await);
     let request = pb::AuthUserAddRequest { name: "root".into(), password: "x".into(), ..Default::default() };
     auth.user_add(request).await.unwrap();
     auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    auth
+}
+
+#[tokio::test]
+async fn tokens() {
+    let server = start(&["--max-auth-tokens=2"]).await;
+    let mut auth = with_root(&server).await;
     let mut tokens = Vec::new();
     for _ in 0..3 {
         let request = pb::AuthenticateRequest { name: "root".into(), password: "x".into() };

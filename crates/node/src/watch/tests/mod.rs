@@ -1,5 +1,6 @@
 //! Transcripts of one stream: `check` drains it and compares what it said.
 
+mod crowd;
 mod model;
 mod store;
 mod stress;

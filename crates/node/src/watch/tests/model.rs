@@ -241,11 +241,12 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 fn options() -> impl Strategy<Value = WatchOptions> {
-    (1..6usize, 1..5usize, prop_oneof![Just(1usize), Just(300), Just(1 << 20)], 1..8usize).prop_map(
-        |(events, revisions, bytes, hub_events)| WatchOptions {
+    (1..6usize, 1..5usize, prop_oneof![Just(1usize), Just(300), Just(1 << 20)], 1..8usize, 1..40usize).prop_map(
+        |(events, revisions, bytes, hub_events, fan_out_events)| WatchOptions {
             progress_interval: Duration::from_secs(5),
             queue_events_max: events,
             hub_queue_bytes_max: hub_events * 2 * size_of::<Record>(),
+            fan_out_events_max: fan_out_events,
             message_revisions_max: revisions,
             message_bytes_max: bytes,
             ..WatchOptions::default()
