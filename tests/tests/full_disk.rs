@@ -24,6 +24,7 @@ engine_tests! {
     a_disk_fills_while_much_is_under_way: redb sled;
     a_full_leader_refuses_what_others_send_it: redb;
     data_fill_a_disk_and_make_room_when_they_are_deleted: redb;
+    a_member_without_room_for_two_states_stops_nobody: redb;
 }
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -282,4 +283,49 @@ async fn data_fill_a_disk_and_make_room_when_they_are_deleted(engines: Engines) 
     }
     println!("{fitted:?} values fitted");
     assert!(fitted[1] * 2 > fitted[0], "{fitted:?} values fitted: little of the room was used again");
+}
+
+/// A member that takes in a snapshot still has its old state. There is less than the reserve left then, and enough for the rest.
+async fn a_member_without_room_for_two_states_stops_nobody(engines: Engines) {
+    const VALUES_BEFORE: usize = 70;
+    const VALUES: usize = 94;
+    let spec = ClusterSpec::new(3).on(engines).on_disks_of(256).quorate_flag("--wal-keep-bytes=4194304");
+    // Nor have two states room in the quota.
+    let spec = spec.quorate_flag("--quota-backend-bytes=130000000");
+    let Some(mut cluster) = start_on(spec).await else { return };
+    let leader = cluster.wait_leader().await;
+    let away = (leader + 1) % 3;
+    let client = Client::new(&cluster.endpoint(leader), PATIENCE);
+    let value = "v".repeat(1_000_000);
+    for number in 0..VALUES {
+        if number == VALUES_BEFORE {
+            cluster.wait_member_serving(away).await;
+            cluster.kill9(away);
+        }
+        client.put(&format!("data/{number}"), &value).await.expect("there is room for one state");
+    }
+    // The log goes behind what the engine has made durable, a second after the last write.
+    for _ in 0..3 {
+        client.put("pause", "1").await.expect("a put");
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+    }
+
+    cluster.restart(away);
+    let returning = Client::new(&cluster.endpoint(away), Duration::from_secs(2));
+    let last = format!("data/{}", VALUES - 1);
+    let mut deadline = Instant::now() + PATIENCE;
+    let mut is_back = false;
+    while Instant::now() < deadline {
+        // Whether it serves already is not the question here.
+        let _ = returning.put("meanwhile", "0").await;
+        client.put("meanwhile", "1").await.expect("the disk of one member is its own affair");
+        if !is_back && returning.get(&last, true).await.is_ok_and(|(_, kv)| kv.is_some()) {
+            // It removes its old state now.
+            (is_back, deadline) = (true, Instant::now() + Duration::from_secs(4));
+        }
+    }
+    assert!(is_back, "m{away} does not catch up within {PATIENCE:?}");
+    assert!(cluster.log(away).contains("receiving a snapshot"), "the log went back far enough: that checks nothing");
+    assert_eq!(alarms(&client).await, [0; 0]);
+    cluster.assert_replicas_equal().await;
 }

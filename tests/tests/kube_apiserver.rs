@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_tests::network::free_port;
 use quorate_tests::programs::Program;
 use quorate_tests::secure::SecureCluster;
-use quorate_tests::tools::{in_path, script, skip};
+use quorate_tests::tools::{of_conda, script};
 
 /// One kube-apiserver. Dropped, it ends.
 struct ApiServer {
@@ -76,12 +76,7 @@ fn spawn(binary: &Path, dir: &Path, arguments: &[String]) -> Child {
 }
 
 fn kube_apiserver() -> Option<PathBuf> {
-    let named = std::env::var_os("KUBE_APISERVER").map(PathBuf::from);
-    let found = named.or_else(|| in_path("kube-apiserver"));
-    if found.is_none() {
-        skip("kube-apiserver, in the path or where KUBE_APISERVER says");
-    }
-    found
+    std::env::var_os("KUBE_APISERVER").map(PathBuf::from).or_else(|| of_conda("kube-apiserver"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

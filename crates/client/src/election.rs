@@ -6,6 +6,7 @@ use quorate_proto::v3electionpb::{LeaderRequest, LeaderResponse};
 use tokio::time::sleep;
 use tonic::{Code, Status, Streaming};
 
+use crate::error::text;
 use crate::session::{Place, Session};
 use crate::{Client, Compare, Error, Op, PutOptions, Txn};
 
@@ -129,13 +130,33 @@ impl Observer {
         match stream.message().await {
             Ok(Some(leader)) => Ok(leader),
             Ok(None) => Err(Error::unavailable(&Status::unavailable("the stream ended"))),
-            Err(status) => match status.code() {
-                // Elections of etcd tell everything with the code "unknown".
-                Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::DeadlineExceeded => {
-                    Err(Error::unavailable(&status))
-                }
-                _ => Err(Error::rejected(&status)),
-            },
+            Err(status) => Err(end_of(&status)),
         }
+    }
+}
+
+/// Why a stream ended: [`Error::Unavailable`] if another one may fare better.
+fn end_of(status: &Status) -> Error {
+    match status.code() {
+        // Elections tell everything with the code "unknown". Of that, what a user may not see does not pass.
+        Code::Unknown if status.message() == text::PERMISSION_DENIED => Error::rejected(status),
+        Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::DeadlineExceeded => {
+            Error::unavailable(status)
+        }
+        _ => Error::rejected(status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_observer_goes_on_unless_it_is_refused() {
+        let passes = |code, message: &str| matches!(end_of(&Status::new(code, message)), Error::Unavailable { .. });
+        assert!(passes(Code::Unknown, "etcdserver: no leader"));
+        assert!(passes(Code::Unknown, "election: observe closed early"));
+        assert!(!passes(Code::Unknown, text::PERMISSION_DENIED));
+        assert!(!passes(Code::PermissionDenied, text::PERMISSION_DENIED));
     }
 }

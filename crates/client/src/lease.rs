@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
@@ -100,7 +101,7 @@ impl Client {
             }
         };
         tokio::spawn(renewer.run(expires, interval, handle));
-        Ok(KeepAlive { id, state: watched, _alive: alive })
+        Ok(KeepAlive { id, state: watched, alive: Mutex::new(Some(alive)) })
     }
 }
 
@@ -131,7 +132,7 @@ pub struct KeepAlive {
     id: i64,
     state: watch::Receiver<Option<Error>>,
     /// Tells the task by its end to stop.
-    _alive: oneshot::Sender<()>,
+    alive: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl KeepAlive {
@@ -143,6 +144,11 @@ impl KeepAlive {
     /// The lease has been renewed in time so far.
     pub fn is_alive(&self) -> bool {
         self.state.borrow().is_none()
+    }
+
+    /// Ends the renewals, whoever still has this: the lease counts as lost.
+    pub(crate) fn stop(&self) {
+        *self.alive.lock() = None;
     }
 
     /// What the task says: `None` as long as all is well.
@@ -186,7 +192,7 @@ impl Renewer {
     async fn run(mut self, expires: Instant, interval: Duration, handle: oneshot::Receiver<()>) {
         tokio::select! {
             // Nothing is ever sent: it ends when the handle is dropped.
-            _ = handle => {}
+            _ = handle => drop(self.state.send(Some(lost(self.id, "it is not renewed any more")))),
             error = self.keep_alive(expires, interval) => drop(self.state.send(Some(error))),
         }
     }

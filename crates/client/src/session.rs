@@ -104,6 +104,8 @@ impl Session {
     /// As for [`lease_revoke`](Client::lease_revoke). The lease then ends in its time.
     pub async fn close(self) -> Result<(), Error> {
         self.shared.closed.store(true, Ordering::Relaxed);
+        // If the lease cannot be revoked, a lock that is still there must not keep it alive.
+        self.shared.alive.stop();
         match self.shared.client.lease_revoke(self.lease()).await {
             // An earlier attempt may have done it.
             Err(error) if error.is_lease_lost() => Ok(()),

@@ -28,6 +28,12 @@ async fn wait_keys(client: &Client, prefix: &str, count: usize) {
     timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("not {count} keys below {prefix}"));
 }
 
+/// While this alarm stands, nobody may delete a key or revoke a lease.
+async fn alarm(client: &Client, action: AlarmAction) {
+    let request = AlarmRequest { action: action.into(), member_id: 1, alarm: AlarmType::Corrupt.into() };
+    client.maintenance().alarm(request).await.unwrap();
+}
+
 async fn session(client: &Client) -> Session {
     client.session(20).await.unwrap()
 }
@@ -103,15 +109,25 @@ async fn a_refusal_that_passes_leaves_no_lock_behind() {
     let client = cluster.client().await;
     let session = session(&client).await;
     let held = session.lock("l").await.unwrap();
-    // While this alarm stands, nobody may delete a key.
-    let alarm =
-        |action: AlarmAction| AlarmRequest { action: action.into(), member_id: 1, alarm: AlarmType::Corrupt.into() };
-    client.maintenance().alarm(alarm(AlarmAction::Activate)).await.unwrap();
+    alarm(&client, AlarmAction::Activate).await;
     held.unlock().await.unwrap_err();
     tokio::time::sleep(Duration::from_millis(200)).await;
-    client.maintenance().alarm(alarm(AlarmAction::Deactivate)).await.unwrap();
+    alarm(&client, AlarmAction::Deactivate).await;
     wait_keys(&client, "l/", 0).await;
     assert!(session.is_alive());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_does_not_keep_a_session_alive_whose_close_failed() {
+    let Some(cluster) = Cluster::start(1).await else { return };
+    let client = cluster.client().await;
+    let session = client.session(3).await.unwrap();
+    let held = session.lock("l").await.unwrap();
+    alarm(&client, AlarmAction::Activate).await;
+    session.close().await.unwrap_err();
+    alarm(&client, AlarmAction::Deactivate).await;
+    assert!(timeout(PATIENCE, held.lost()).await.unwrap().is_lease_lost());
+    wait_keys(&client, "l/", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

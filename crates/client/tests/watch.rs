@@ -255,3 +255,20 @@ async fn a_watch_leaves_a_server_that_hangs() {
     }
     cluster.freeze(follower, false);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_watch_is_confirmed_in_time_though_a_server_hangs() {
+    let Some(cluster) = Cluster::start(3).await else { return };
+    let follower = (cluster.leader().await + 1) % 3;
+    cluster.freeze(follower, true);
+    // Each begins at a random endpoint, so some are at the one that hangs.
+    let mut watches = Vec::new();
+    for _ in 0..20 {
+        let client = cluster.client().await;
+        watches.push(tokio::spawn(async move { client.watch("a", None).await }));
+    }
+    for watch in watches {
+        watch.await.unwrap().unwrap();
+    }
+    cluster.freeze(follower, false);
+}

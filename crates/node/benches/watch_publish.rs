@@ -18,6 +18,10 @@ fn main() {
 struct NoHistory;
 
 impl History for NoHistory {
+    fn revision(&self) -> Revision {
+        Revision::ZERO
+    }
+
     fn compacted(&self) -> Revision {
         Revision::ZERO
     }

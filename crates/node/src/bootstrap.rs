@@ -132,7 +132,8 @@ pub(crate) fn keep(config: &Config, env: &dyn Env, identity: &DataIdentity) -> R
 /// acknowledged.
 pub(crate) fn refuse_lost_log(env: &dyn Env, wal_dir: &Path) -> Result<(), Error> {
     match env.disk().list(wal_dir) {
-        Ok(names) if !names.is_empty() => Ok(()),
+        // Its own files count: beside them there may be a lock, or a note of the operator.
+        Ok(names) if names.iter().any(|name| name.ends_with(".wal")) => Ok(()),
         Ok(_) | Err(_) => Err(Error::Fatal(format!(
             "{}: the write-ahead log is gone, and what it held that no other file holds is lost: bring the directory back, or \
              remove the member (`quorate member remove`), add it again (`quorate member add`), and start it with an empty \

@@ -49,5 +49,5 @@ pub use restore::{Defragmented, Restore, Restored, defragment, restore, snapshot
 pub use snapshot::{SNAPSHOT_MAGIC, SnapshotReader, SnapshotStatus, snapshot_status};
 pub use start_stage::{StartProgress, StartStage};
 pub use verify::{DiskFault, Verified, Verify, verify};
-pub use versions::{API_VERSION, Downgrade};
+pub use versions::{API_VERSION, Downgrade, ETCD_SERVER, version_json};
 pub use watch::{WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};

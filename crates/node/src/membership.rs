@@ -457,6 +457,23 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn the_links_to_a_member_whose_addition_was_never_committed_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start_alone(&dir).await;
+        let added = node.member_add(vec!["http://127.0.0.1:1".into()], true).await.unwrap().body.0.id.get();
+        let peers = node.group().peers();
+        // As Raft does when it begins to add one.
+        peers.set_urls(7, vec!["http://127.0.0.1:1".into()]);
+        let ended = async {
+            while peers.linked() != BTreeSet::from([added]) {
+                tokio::time::sleep(PROMOTE_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), ended).await.expect("only members are dialled");
+        node.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_leader_does_not_hand_over_to_a_member_that_has_no_vote_yet() {
         let dir = tempfile::tempdir().unwrap();
         let node = start_alone(&dir).await;

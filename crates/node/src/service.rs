@@ -10,6 +10,7 @@ use crate::peer::{PROTOCOL_VERSION, PeerService, Traffic};
 use crate::raft::ProposeError;
 use crate::rebuild::{Leave, Outgoing, Pulls};
 use crate::snapshot::member_json;
+use crate::versions::{API_VERSION, version_json};
 use crate::{Config, Error, membership};
 use pb::request::Kind as Ask;
 use pb::response::Kind as Answer;
@@ -164,7 +165,8 @@ impl Service {
                 self.cluster_info(confirmed).map(Answer::ClusterInfo)
             }
             Ask::Hash(request) => self.hash(group, request).await.map(Answer::Hash),
-            Ask::Status(_) => Ok(Answer::Status(crate::health::local(group, &self.config))),
+            // Raft must have its turn while an engine that writes does not tell how large it is.
+            Ask::Status(_) => Ok(Answer::Status(blocking(|| crate::health::local(group, &self.config)))),
             Ask::Rebuild(request) => {
                 let leave = self.leave.ask(group, request.member_id, self.config.election_timeout).await;
                 Ok(Answer::Rebuild(pb::RebuildReply { refusal: leave.err().unwrap_or_default() }))
@@ -276,6 +278,11 @@ impl PeerService for Service {
             .iter()
             .map(|member| member_json(member.id.get(), &member.peer_urls, member.is_learner, told.get(&member.id)));
         Ok(format!("[{}]", members.collect::<Vec<_>>().join(",")))
+    }
+
+    fn version(&self) -> String {
+        let agreed = self.group.state.store.versions().current;
+        version_json(&format!("{}.0", agreed.unwrap_or(API_VERSION)))
     }
 
     fn traffic(&self, member: u64) -> Arc<Traffic> {

@@ -21,7 +21,7 @@ use quorate_core::{Command, GroupId, MemberAttributes, MemberId};
 use quorate_proto::peer_v1 as pb;
 use quorate_storage::{EngineConfig, EngineError, StorageError, Store, StoreConfig};
 use quorate_wal::{FatalHook, LogState, Wal, WalError, WalOptions};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -58,6 +58,9 @@ const IN_USE_PAUSE: Duration = Duration::from_millis(50);
 
 /// How often a member looks whether the cluster still knows its name.
 const TOLD_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often a member looks for links to members that never came.
+const STRAY_LINKS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A running node.
 pub(crate) struct Running {
@@ -151,6 +154,7 @@ async fn open(config: &Config, env: &Arc<dyn Env>, log: &mut Option<Log>) -> Res
     } else {
         bootstrap::refuse_lost_log(env.as_ref(), &wal_dir)?;
     }
+    let log_lock = take_log_patiently(config, env.as_ref()).await?;
     let (wal, ended) = open_wal(config, wal_dir.clone(), &identity, env).await?;
     *log = Some((wal.clone(), ended.clone()));
     if fresh {
@@ -167,6 +171,8 @@ async fn open(config: &Config, env: &Arc<dyn Env>, log: &mut Option<Log>) -> Res
     fit_log(&wal, &store).await?;
     // Behind it: what it appends must be the end of the log.
     disaster::apply_flag(config, env.as_ref(), &identity, &wal, &store).await?;
+    // The data directory goes last: whoever waits for it finds the log free.
+    let lock = Box::new((log_lock, lock));
     Ok(Opened { identity, wal, log_ended: ended, store, rebuilds, forced, lock })
 }
 
@@ -222,6 +228,7 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
     tasks.push(tokio::spawn(membership::run_promoter(Arc::downgrade(&group))));
     tasks.push(tokio::spawn(publish(Arc::downgrade(&group), config.clone(), identity.clone())));
     tasks.push(tokio::spawn(Inquiry::new(&group, peers.clone(), config.clone()).run()));
+    tasks.push(tokio::spawn(end_stray_links(Arc::downgrade(&group), peers.clone())));
     tasks.push(tokio::spawn(watch_membership(Arc::downgrade(&group), peers, identity.member_id, stopped.clone())));
     tasks.push(tokio::spawn(watch_failure(Arc::downgrade(&group), config.clone(), env.clone(), stopped.clone())));
     let long_reads = LongReads::new(config.answer_bytes_max);
@@ -311,14 +318,35 @@ pub(crate) fn take_directory(config: &Config, env: &dyn Env) -> Result<Box<dyn S
 
 async fn take_directory_patiently(config: &Config, env: &dyn Env) -> Result<Box<dyn Send + Sync>, Error> {
     let dir = &config.data_dir;
-    env.disk().create_dir_all(dir).map_err(|error| in_use(dir, &error))?;
+    take_patiently(dir, env).await.map_err(|error| in_use(dir, &error))
+}
+
+/// The lock of the data directory says nothing of a log that is elsewhere. Without one of its own, a second member with the same
+/// `--wal-dir` would write over what the first has acknowledged: already to open and close a log writes to it.
+async fn take_log_patiently(config: &Config, env: &dyn Env) -> Result<Option<Box<dyn Send + Sync>>, Error> {
+    let Some(dir) = config.wal_dir.as_ref().filter(|dir| **dir != config.data_dir) else { return Ok(None) };
+    let taken = take_patiently(dir, env).await.map_err(|error| {
+        Error::Fatal(if error.kind() == std::io::ErrorKind::WouldBlock {
+            format!(
+                "{}: the write-ahead log is in use by another process: stop it, or give this member its own --wal-dir",
+                dir.display()
+            )
+        } else {
+            format!("{}: cannot use the directory of the write-ahead log: {error} (--wal-dir)", dir.display())
+        })
+    })?;
+    Ok(Some(taken))
+}
+
+async fn take_patiently(dir: &Path, env: &dyn Env) -> std::io::Result<Box<dyn Send + Sync>> {
+    env.disk().create_dir_all(dir)?;
     let patience = Instant::now() + IN_USE_PATIENCE;
     loop {
         match env.lock_dir(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && Instant::now() < patience => {
                 tokio::time::sleep(IN_USE_PAUSE).await;
             }
-            outcome => return outcome.map_err(|error| in_use(dir, &error)),
+            outcome => return outcome,
         }
     }
 }
@@ -392,6 +420,10 @@ async fn open_wal(
 
 /// How far the state in the storage engine is, durably, as a log wants to know it; nothing, if the engine cannot be read.
 async fn state_has(config: &Config, env: &dyn Env) -> BTreeMap<u32, (u64, u64)> {
+    // To open an engine makes one, and without an identity beside it the next start would take it for what a restore has left.
+    if bootstrap::is_unclaimed(&config.data_dir, env) {
+        return BTreeMap::new();
+    }
     let is_due = Record::read(&config.data_dir, env).map(|record| record.is_some_and(|record| record.due.is_some()));
     if !matches!(is_due, Ok(false)) {
         return BTreeMap::new();
@@ -655,7 +687,7 @@ async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: u64, stoppe
     let Some(mut news) = group.upgrade().map(|g| g.state.watch_membership()) else { return };
     // A member that joins replays memberships of a time before it was in: only one that was in can be removed.
     let mut was_in = false;
-    let mut known = std::collections::BTreeSet::new();
+    let mut known = BTreeSet::new();
     loop {
         let Some(strong) = group.upgrade() else { return };
         let members = membership::members(&strong).unwrap_or_default();
@@ -665,7 +697,7 @@ async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: u64, stoppe
             stop(&stopped, Error::Removed(service::removed_text(me)));
         }
         was_in |= is_in;
-        let now: std::collections::BTreeSet<u64> = members.iter().map(|m| m.id.get()).filter(|id| *id != me).collect();
+        let now: BTreeSet<u64> = members.iter().map(|m| m.id.get()).filter(|id| *id != me).collect();
         for gone in known.difference(&now) {
             peers.remove(*gone);
         }
@@ -676,6 +708,24 @@ async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: u64, stoppe
         if news.changed().await.is_err() {
             return;
         }
+    }
+}
+
+/// Raft makes links to a member when it begins to add it. If that is never committed, nobody else ends them.
+async fn end_stray_links(group: Weak<Group>, peers: Arc<Peers>) {
+    let mut stray = BTreeSet::new();
+    loop {
+        tokio::time::sleep(STRAY_LINKS_INTERVAL).await;
+        let Some(group) = group.upgrade() else { return };
+        let mut known = group.raft.members_in_log();
+        known.extend(membership::members(&group).unwrap_or_default().iter().map(|member| member.id.get()));
+        drop(group);
+        let unknown: BTreeSet<u64> = peers.linked().difference(&known).copied().collect();
+        // At the second look: Raft tells of a membership a moment after it has made the links.
+        for member in unknown.intersection(&stray) {
+            peers.remove(*member);
+        }
+        stray = unknown;
     }
 }
 

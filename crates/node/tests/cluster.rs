@@ -760,8 +760,36 @@ async fn a_new_member_does_not_take_over_an_old_log() {
         let Err(Error::Fatal(text)) = Node::start(configs[0].clone()).await else { panic!("it starts") };
         assert!(text.contains(log.to_str().unwrap()) && text.contains("empty this directory, too"), "{text}");
     }
+    // In the first record.
+    let segment = log.join(format!("{:016x}.wal", 1));
+    let mut content = std::fs::read(&segment).unwrap();
+    content[64] ^= 1;
+    std::fs::write(&segment, content).unwrap();
+    let Err(Error::Fatal(text)) = Node::start(configs[0].clone()).await else { panic!("it starts") };
+    assert!(text.contains("is damaged at offset"), "{text}");
     std::fs::remove_dir_all(&log).unwrap();
+    // Nothing is left of all that.
     start(&configs).await.remove(0).shutdown().await;
+}
+
+/// The first would find what the second has written there at its next start.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_members_never_have_one_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("log");
+    let [first, second] = ["first", "second"].map(|name| {
+        let config = configs(&dir.path().join(name), &[EngineKind::Redb]).remove(0);
+        Config { wal_dir: Some(log.clone()), ..config }
+    });
+    let node = start(std::slice::from_ref(&first)).await.remove(0);
+    let Err(Error::Fatal(text)) = Node::start(second).await else { panic!("it starts") };
+    assert!(text.contains("the write-ahead log is in use by another process"), "{text}");
+    node.put(put("k", "v")).await.unwrap();
+    node.shutdown().await;
+    drop(node);
+    let node = start(&[first]).await.remove(0);
+    assert_eq!(value(&node, "k").await.as_deref(), Some("v"));
+    node.shutdown().await;
 }
 
 /// Whatever its options still say of others.
@@ -792,7 +820,7 @@ async fn a_member_that_is_left_alone_waits_for_nobody_when_its_engine_is_damaged
 
 /// As etcd's does: some clients find the cluster by it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_port_tells_plain_http_who_is_in_the_cluster() {
+async fn a_peer_port_tells_plain_http_its_version_and_who_is_in_the_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let configs = configs(dir.path(), &[EngineKind::Memory]);
     let node = start(&configs).await.remove(0);
@@ -810,6 +838,9 @@ async fn a_peer_port_tells_plain_http_who_is_in_the_cluster() {
     );
     let answer = ask("/members").await;
     assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with(&members), "{answer}");
+    let answer = ask("/version").await;
+    let version = r#"{"etcdserver":"3.6.10","etcdcluster":"3.6.0","storage":"3.6.0"}"#;
+    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with(version), "{answer}");
     assert!(ask("/").await.starts_with("HTTP/1.1 404 "));
     node.shutdown().await;
 }

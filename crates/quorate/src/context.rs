@@ -155,7 +155,7 @@ impl Context {
     pub async fn endpoints(&self) -> Result<Vec<String>, Failure> {
         let options = &self.options;
         let Some(domain) = options.discovery_srv.clone().filter(|domain| !domain.is_empty()) else {
-            return Ok(options.endpoints.clone());
+            return Ok(self.given_endpoints());
         };
         let discovery = Discovery {
             domain,
@@ -172,7 +172,15 @@ impl Context {
                 secure
             });
         }
-        Ok(if found.is_empty() { options.endpoints.clone() } else { found })
+        Ok(if found.is_empty() { self.given_endpoints() } else { found })
+    }
+
+    /// Without what is between two commas, or behind the last: lists that a script made have that, and etcdctl lets it pass.
+    fn given_endpoints(&self) -> Vec<String> {
+        let given = &self.options.endpoints;
+        let named: Vec<String> = given.iter().filter(|endpoint| !endpoint.trim().is_empty()).cloned().collect();
+        // If there is nothing else, the client says so.
+        if named.is_empty() { given.clone() } else { named }
     }
 
     /// A client for some endpoints.
@@ -291,8 +299,7 @@ pub fn ask_secret(prompt: &str) -> Result<String, Failure> {
     let shown = tcgetattr(&stdin).map_err(|error| failed(error.into()))?;
     let mut hidden = shown.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
-    eprint!("{prompt}");
-    io::stderr().flush().map_err(failed)?;
+    write!(io::stderr(), "{prompt}").map_err(failed)?;
     tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(|error| failed(error.into()))?;
     let read = stdin.read_line(&mut password);
     tcsetattr(&stdin, OptionalActions::Flush, &shown).map_err(|error| failed(error.into()))?;

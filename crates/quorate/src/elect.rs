@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::context::{Context, bytes};
 use crate::failure::{Exit, Failure};
 use crate::print::Reply;
-use crate::signals::Signals;
+use crate::signals::{Signals, give_back};
 
 /// Seconds after which a leader is gone whose process or connection died: that of etcd's sessions.
 const SESSION_TTL: i64 = 60;
@@ -90,7 +90,7 @@ async fn lead(
     let answer = client.kv().range(request).await.map_err(|error| Failure::call(&error))?;
     context.show(Reply::Get(&answer))?;
     tokio::select! {
-        () = signals.next() => leadership.resign().await.map_err(|error| Failure::call(&error)),
+        () = signals.next() => give_back(context, leadership.resign()).await,
         _ = session.lost() => Err(Failure::new(Exit::Error, "elect: session expired")),
     }
 }

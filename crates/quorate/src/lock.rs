@@ -14,7 +14,7 @@ use crate::context::{Context, bytes};
 use crate::failure::{Exit, Failure};
 use crate::golang::quote;
 use crate::print::Reply;
-use crate::signals::Signals;
+use crate::signals::{Signals, give_back};
 
 /// Arguments of `lock`.
 #[derive(Debug, Clone, Default, Args)]
@@ -78,20 +78,28 @@ impl LockArgs {
                 }
             }
         };
-        let unlocked = lock.unlock().await.map_err(|error| Failure::call(&error));
+        let unlocked = give_back(context, lock.unlock()).await;
         outcome.and(unlocked)
     }
 }
 
 /// Runs the command, which has no standard input, and passes its exit code on.
 async fn run(program: &OsString, arguments: &[OsString], lock: &LockGuard) -> Result<(), Failure> {
-    let outcome = Command::new(program)
+    let command = Command::new(program)
         .args(arguments)
         .env("ETCD_LOCK_KEY", std::ffi::OsStr::from_bytes(lock.key()))
         .env("ETCD_LOCK_REV", lock.token().to_string())
         .stdin(Stdio::null())
-        .status()
-        .await;
+        .status();
+    tokio::pin!(command);
+    let outcome = tokio::select! {
+        outcome = &mut command => outcome,
+        error = lock.lost() => {
+            // As with etcdctl, the command goes on: it may do harm to end it midway.
+            eprintln!("Warning: the lock is lost, and others may take it while the command runs ({error})");
+            command.await
+        }
+    };
     match outcome {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(Failure::new(Exit::Command(exit_code(status)), describe(status))),

@@ -3,6 +3,16 @@
 //! `quorate server` hands its arguments on untouched; every other command is parsed here and talks to a cluster through
 //! `quorate-client`.
 
+/// Says something on standard error. Unlike std's macro it does not panic if nobody hears it any more, which would abort: a watch
+/// goes on without.
+macro_rules! eprintln {
+    ($($words:tt)*) => {{
+        use std::io::{Write as _, stderr};
+        // There is nowhere to report that reporting failed.
+        let _ = writeln!(stderr(), $($words)*);
+    }};
+}
+
 mod auth;
 mod check;
 mod cli;

@@ -1,7 +1,10 @@
 //! SIGINT and SIGTERM, for commands that have something to give back before they end.
 
+use quorate_client::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::timeout;
 
+use crate::context::Context;
 use crate::failure::{Exit, Failure};
 
 /// Waits for signals. While it exists, they do not end the process by themselves.
@@ -25,5 +28,14 @@ impl Signals {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
         }
+    }
+}
+
+/// Gives back what a command holds, in the time that a command may take. While nobody answers, the library would go on for as long
+/// as the session lives, and no signal ends the process meanwhile. What is not given back ends in its time.
+pub async fn give_back(context: &Context, work: impl Future<Output = Result<(), Error>>) -> Result<(), Failure> {
+    match timeout(context.options.command_timeout, work).await {
+        Ok(outcome) => outcome.map_err(|error| Failure::call(&error)),
+        Err(_) => Err(Failure::new(Exit::Error, "context deadline exceeded")),
     }
 }

@@ -13,7 +13,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use quorate_core::{AlarmKind, KeyRange, RangeRequest};
-use quorate_node::{Error, Node};
+use quorate_node::{Error, Node, version_json};
 use std::collections::HashSet;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -181,10 +181,6 @@ pub fn metrics_answer(text: String) -> Response<Body> {
 /// The answer of `/version`.
 pub fn version_answer(cluster: &str) -> Response<Body> {
     success(JSON, version_json(cluster))
-}
-
-fn version_json(cluster: &str) -> String {
-    format!(r#"{{"etcdserver":"{}","etcdcluster":"{cluster}","storage":"{cluster}"}}"#, version::ETCD_SERVER)
 }
 
 /// The parameters that matter here.

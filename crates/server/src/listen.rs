@@ -6,7 +6,7 @@
 
 use crate::StartError;
 use crate::config::{Endpoint, Limits, ServerConfig};
-use crate::connection::{Connection, Remote};
+use crate::connection::{Connection, Place, Remote};
 use crate::gateway;
 use crate::grpc::{self, Body};
 use crate::http as plain_http;
@@ -282,23 +282,26 @@ impl Acceptor {
         self.connection(stream, peer, serves, permit).await;
     }
 
-    async fn connection<I>(self, stream: I, peer: Connection, serves: Serves, _permit: OwnedSemaphorePermit)
+    async fn connection<I>(self, stream: I, peer: Connection, serves: Serves, permit: OwnedSemaphorePermit)
     where
         I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        self.front.metrics.connections_accepted.increment();
+        let place = Arc::new(Place::new(Arc::clone(&self.front.metrics), permit));
         let active = Arc::new(AtomicBool::new(false));
         let peer = Arc::new(peer);
         let unsent = Arc::new(Unsent::default());
         let executor = InlineExecutor::default();
         let service = {
             let (front, active, peer) = (Arc::clone(&self.front), Arc::clone(&active), Arc::clone(&peer));
-            let unsent = Arc::clone(&unsent);
+            let (unsent, place) = (Arc::clone(&unsent), Arc::clone(&place));
             let executor = executor.clone();
             service_fn(move |mut request: Request<Incoming>| {
                 active.store(true, Relaxed);
                 request.extensions_mut().insert(Arc::clone(&peer));
                 request.extensions_mut().insert(executor.clone());
+                if request.version() == Version::HTTP_11 {
+                    request.extensions_mut().insert(Arc::clone(&place));
+                }
                 answer(Arc::clone(&front), Arc::clone(&unsent), serves, request)
             })
         };
@@ -326,7 +329,6 @@ impl Acceptor {
             }
             () = self.cut.cancelled() => Ok(()),
         };
-        self.front.metrics.connections_closed.increment();
         if let Err(error) = result {
             let common_name = peer.common_name.as_deref();
             tracing::debug!(remote = %peer.remote, common_name, error, "a connection ended with an error");

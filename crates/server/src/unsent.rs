@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::Notify;
 
 /// Bytes that a connection gets at a time.
-const PIECE_BYTES: usize = 64 << 10;
+pub const PIECE_BYTES: usize = 64 << 10;
 
 /// How often a client is looked at before it counts as stuck. A pause of this process takes the place of one look, and no more.
 const LOOKS: u32 = 3;
@@ -29,6 +29,17 @@ pub struct Unsent {
 }
 
 impl Unsent {
+    /// The same bytes. If they are many, they are a part that is sent without [`Pieces`]: whoever does so tells each
+    /// [step](Self::step).
+    pub fn follow(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        if bytes.len() > PIECE_BYTES { Bytes::from_owner(Part::new(bytes, Arc::clone(self))) } else { bytes }
+    }
+
+    /// The client has taken something.
+    pub fn step(&self) {
+        self.steps.fetch_add(1, Relaxed);
+    }
+
     /// Resolves when the client has taken nothing of a large answer for [`READ_TIMEOUT`], in which others wanted its place.
     pub async fn stuck(&self, is_wanted: impl Fn() -> bool) {
         let mut looks = 0;

@@ -2,10 +2,7 @@
 
 use quorate_core::{ClusterVersion, ClusterVersions};
 use quorate_node::API_VERSION;
-
-/// The etcd version whose API this server speaks. Clients parse it: kube-apiserver turns consistent reads off below 3.5.13,
-/// Patroni picks its API prefix from it, and both want plain numbers.
-pub const ETCD_SERVER: &str = "3.6.10";
+pub use quorate_node::ETCD_SERVER;
 
 /// The storage version in etcd's sense.
 pub const ETCD_STORAGE: &str = "3.6.0";

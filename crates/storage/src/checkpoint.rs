@@ -130,7 +130,8 @@ impl Store {
         let portion = side.portion.insert(portion);
         let (through, mut left) = (portion.through, portion.keys.len());
         let mut state = side.state.clone();
-        let mut batch = Batch::default();
+        // Compaction waits for it.
+        let mut batch = Batch::that_makes_way();
         let mut written = Vec::new();
         for keys in portion.keys[left.saturating_sub(keys_max)..].rchunks(KEYS_PER_LOCK) {
             let index = body.index.read();

@@ -64,11 +64,15 @@ pub(crate) struct EngineSide {
     pub installing: BTreeSet<u32>,
     /// Generations that were in force, for as long as views may still read them.
     retired: Vec<(u32, Weak<Body>)>,
+    /// Whether the engine has rows of no generation but the one in force.
+    pub is_clean: bool,
 }
 
 impl EngineSide {
     pub fn new(state: GroupState, system_rows: BTreeSet<SystemKey>, lag: Lag) -> Self {
-        Self { state, system_rows, portion: None, lag, installing: BTreeSet::new(), retired: Vec::new() }
+        let (installing, retired) = (BTreeSet::new(), Vec::new());
+        // An install may have been cut short.
+        Self { state, system_rows, portion: None, lag, installing, retired, is_clean: false }
     }
 
     /// After a switch from `old` to the generation that the state says.
@@ -102,8 +106,10 @@ impl Store {
 
     /// Where there is too little space for `bytes_max`, the oldest entry goes alone.
     fn drain_locked(&self, side: &mut EngineSide, body: &Body, bytes_max: usize) -> Result<DrainReport> {
+        let before = side.state.applied;
         match self.drain_front(side, body, bytes_max) {
-            Err(error) if error.is_disk_full() => self.drain_front(side, body, 0),
+            // If something was drained, it is the checkpoint that has no space: that must not be passed over.
+            Err(error) if error.is_disk_full() && side.state.applied == before => self.drain_front(side, body, 0),
             outcome => outcome,
         }
     }
@@ -113,7 +119,10 @@ impl Store {
         let Some(newest) = front.entries.last() else {
             return Ok(DrainReport { empty: true, ..DrainReport::default() });
         };
-        let mut batch = Batch::default();
+        let puts = front.records.iter().filter(|entry| entry.record.change != Change::Delete).count();
+        // Deletes, and a compaction, free nothing before they are in the engine.
+        let makes_way = puts * 2 < front.records.len().max(1);
+        let mut batch = if makes_way { Batch::that_makes_way() } else { Batch::default() };
         for entry in &front.records {
             let key = body.keys.record(entry.record.rev);
             let row = rows::seal(&key, &rows::encode_record(&entry.record, entry.last));
@@ -227,7 +236,8 @@ impl Store {
             state.compaction.target = target;
             state.compaction.next = Rev::new(state.compaction.done, 0);
         }
-        let mut batch = Batch::default();
+        // There may be nothing to remove yet: it has to come to where there is.
+        let mut batch = Batch::that_makes_way();
         let mut keys = BTreeSet::new();
         let (mut seen, mut removed) = (0, 0);
         let mut through = false;
@@ -302,6 +312,7 @@ impl Store {
             self.engine.write(&batch)?;
             return Ok(Progress::Working);
         }
+        side.is_clean = side.retired.is_empty() && side.installing.is_empty();
         Ok(if side.retired.is_empty() { Progress::Idle } else { Progress::Blocked })
     }
 

@@ -293,6 +293,7 @@ impl Store {
         // Without this an install after a restart could meet rows of this one.
         self.write(&mut side, Batch::default(), state)?;
         side.installing.insert(generation);
+        side.is_clean = false;
         drop(side);
         Ok(Installer {
             store: self.clone(),
@@ -479,7 +480,8 @@ impl Installer {
         let mut side = store.engine_side.lock();
         let mut newest = store.newest.lock();
         let state = GroupState { generation_next: side.state.generation_next, ..ready.state.clone() };
-        if let Err(error) = store.write(&mut side, Batch::default(), state) {
+        // What was in force goes only afterwards: whoever waits for its space here would wait for good.
+        if let Err(error) = store.write(&mut side, Batch::that_makes_way(), state) {
             self.ready = Some(ready);
             return Err(error);
         }

@@ -379,8 +379,14 @@ impl Store {
         Ok(self.engine.disk()?)
     }
 
-    /// From here on the engine uses what is free in its files before more of the disk. Reads and writes wait for a moment. Refused
-    /// without harm if there is too little space to write at all. Blocks on the disk.
+    /// Whether the engine holds a state that is not in force: a snapshot comes in, or [`Store::cleanup_step`] has yet to remove what
+    /// one has left.
+    pub fn holds_two_states(&self) -> bool {
+        !self.engine_side.lock().is_clean
+    }
+
+    /// For a disk that is short of space: the engine gives back what its files need not have, as far as it can at once. Reads and
+    /// writes wait for a moment. Refused without harm if there is too little space to write at all. Blocks on the disk.
     pub fn trim(&self) -> Result<()> {
         Ok(self.engine.trim()?)
     }

@@ -121,10 +121,12 @@ fn a_trimmed_file_has_no_free_space_that_the_disk_has_yet_to_give() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     let mut model = sparse(&engine);
+    let before = engine.usage().unwrap();
     engine.trim().unwrap();
     let file_len = std::fs::metadata(dir.path().join("engine.redb")).unwrap().len();
     let usage = engine.usage().unwrap();
     assert!(file_len < usage.file_bytes + (8 << 20), "{file_len} bytes, {usage:?}");
+    assert!(usage.file_bytes < before.file_bytes / 2, "{before:?} became {usage:?}");
     write(&engine, &mut model, (0..100).map(|i| (i, Some(vec![1; 300]))));
     assert!(rows(&engine) == model, "the rows are as they were written");
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use common::Model;
 use quorate_core::GroupId;
 use quorate_storage::engine::{Batch, Engine, EngineConfig, EngineKind, EngineUsage, MemoryEngine, Tell, Visit};
-use quorate_storage::{EngineError, Store, StoreConfig, open_engine};
+use quorate_storage::{EngineError, Progress, Store, StoreConfig, open_engine};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
@@ -81,6 +81,20 @@ fn sled_comes_back_from_a_full_disk() {
     fill_disk(EngineKind::Sled);
 }
 
+/// Puts every `nth` of 15,000 rows of 4 kB, or deletes it.
+fn change(engine: &dyn Engine, nth: usize, value: Option<[u8; 4000]>) {
+    for start in (0..15_000_u32).step_by(1000) {
+        let mut batch = Batch::default();
+        for key in (start..start + 1000).step_by(nth).map(|i| i.to_be_bytes().to_vec()) {
+            match value {
+                Some(value) => batch.put(key, value.to_vec()),
+                None => batch.delete(key),
+            }
+        }
+        engine.write(&batch).unwrap();
+    }
+}
+
 /// What was not flushed counts twice against the space that is free, and must not keep out what comes next for good.
 #[test]
 fn redb_fills_a_disk_though_nobody_flushes() {
@@ -89,12 +103,61 @@ fn redb_fills_a_disk_though_nobody_flushes() {
         eprintln!("skipped: needs the right to mount a tmpfs");
         return;
     };
+    change(&*open(EngineKind::Redb, dir.path()), 1, Some([7; 4000]));
+}
+
+/// There is no space for a second file.
+#[test]
+fn rows_take_the_place_of_those_that_were_deleted_on_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(_disk) = SmallDisk::mount(dir.path(), "size=100m") else {
+        eprintln!("skipped: needs the right to mount a tmpfs");
+        return;
+    };
     let engine = open(EngineKind::Redb, dir.path());
-    for start in (0..15_000_u32).step_by(1000) {
-        let mut batch = Batch::default();
-        (start..start + 1000).for_each(|i| batch.put(i.to_be_bytes().to_vec(), vec![7; 4000]));
-        engine.write(&batch).unwrap();
+    change(&*engine, 1, Some([7; 4000]));
+    change(&*engine, 2, None);
+    engine.trim().unwrap();
+    let trimmed = engine.usage().unwrap();
+    change(&*engine, 2, Some([8; 4000]));
+    engine.flush().unwrap();
+    let usage = engine.usage().unwrap();
+    assert!(usage.file_bytes < trimmed.file_bytes + (16 << 20), "{trimmed:?} became {usage:?}");
+    for (key, value) in [(0_u32, 8), (1, 7)] {
+        assert_eq!(engine.get(&key.to_be_bytes()).unwrap().as_deref(), Some(&[value; 4000][..]));
     }
+}
+
+/// Otherwise there would never be any again.
+#[test]
+fn what_makes_way_takes_the_last_of_the_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(_disk) = SmallDisk::mount(dir.path(), "size=64m") else {
+        eprintln!("skipped: needs the right to mount a tmpfs");
+        return;
+    };
+    let store = Arc::new(store_on(open(EngineKind::Redb, dir.path())));
+    let mut model = Model::default();
+    let key = Bytes::from_static(b"key");
+    model.run(&store, model.write(&[(key.clone(), 1000, 0)], &[]));
+    store.flush().unwrap();
+    let mut export = store.export();
+    let mut installer = store.begin_install().unwrap();
+    for record in export.next(usize::MAX).unwrap() {
+        installer.push(record).unwrap();
+    }
+    installer.prepare(export.meta()).unwrap();
+
+    let free = store.engine_disk().unwrap().unwrap().free_bytes;
+    std::fs::write(dir.path().join("filler"), vec![7; free as usize - (10 << 20)]).unwrap();
+    assert!(store.begin_install().err().unwrap().is_disk_full(), "another snapshot has to wait");
+    assert_eq!(installer.finish(export.meta()).unwrap().index, 1);
+    model.run(&store, model.write(&[], &[key]));
+    assert_eq!(store.drain(usize::MAX).unwrap().entries, 1);
+    model.check_view(&store.view(), 0);
+    model.run(&store, model.compact(model.revision()));
+    while store.compaction_step(1).unwrap() == Progress::Working {}
+    assert!(store.compaction_done(store.compacted()));
 }
 
 /// An engine that has space for batches of so many bytes.
@@ -130,9 +193,33 @@ impl Engine for Cramped {
     }
 }
 
+impl Cramped {
+    fn new() -> Arc<Self> {
+        Arc::new(Self { rows: MemoryEngine::default(), batch_bytes_max: AtomicUsize::new(usize::MAX) })
+    }
+}
+
+#[test]
+fn a_checkpoint_that_has_no_space_is_not_passed_over() {
+    let engine = Cramped::new();
+    let config = StoreConfig { lag_records_max: 2, ..StoreConfig::default() };
+    let store = Store::open(engine.clone(), GroupId::DEFAULT, config).unwrap();
+    let mut model = Model::default();
+    // The key's row in the checkpoint has all its versions.
+    for i in 0..102 {
+        model.run(&store, model.write(&[(Bytes::from_static(b"key"), 10, 0)], &[]));
+        if i < 100 {
+            store.drain(usize::MAX).unwrap();
+        }
+    }
+    engine.batch_bytes_max.store(2000, Ordering::Relaxed);
+    assert!(store.drain(usize::MAX).unwrap_err().is_disk_full());
+    assert_eq!(store.metrics().tail_bytes, 0, "the records had space");
+}
+
 #[test]
 fn what_little_space_there_is_is_used_and_an_install_waits_for_its_last_row() {
-    let engine = Arc::new(Cramped { rows: MemoryEngine::default(), batch_bytes_max: AtomicUsize::new(usize::MAX) });
+    let engine = Cramped::new();
     let store = Arc::new(store_on(engine.clone()));
     let mut model = Model::default();
     for i in 0..3 {
@@ -143,6 +230,8 @@ fn what_little_space_there_is_is_used_and_an_install_waits_for_its_last_row() {
     assert_eq!(store.flush().unwrap().index, 3);
 
     engine.batch_bytes_max.store(usize::MAX, Ordering::Relaxed);
+    assert_eq!(store.cleanup_step(100).unwrap(), Progress::Idle);
+    assert!(!store.holds_two_states());
     let mut export = store.export();
     let mut installer = store.begin_install().unwrap();
     for record in export.next(usize::MAX).unwrap() {
@@ -152,6 +241,12 @@ fn what_little_space_there_is_is_used_and_an_install_waits_for_its_last_row() {
     engine.batch_bytes_max.store(0, Ordering::Relaxed);
     assert!(installer.finish(export.meta()).unwrap_err().is_disk_full());
     engine.batch_bytes_max.store(usize::MAX, Ordering::Relaxed);
+    assert_eq!(store.cleanup_step(100).unwrap(), Progress::Idle);
+    assert!(store.holds_two_states(), "one of them is to come into force");
     assert_eq!(installer.finish(export.meta()).unwrap().index, 3);
     model.check_view(&store.view(), 0);
+    drop((export, installer));
+    assert!(store.holds_two_states());
+    while store.cleanup_step(100).unwrap() == Progress::Working {}
+    assert!(!store.holds_two_states());
 }

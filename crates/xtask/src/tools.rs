@@ -26,6 +26,9 @@ const PYTHON_AETCD: &[(&str, &str)] = &[("aetcd==1.0.0", "aetcd")];
 /// The npm package that the tests drive.
 const NODE: (&str, &str) = ("etcd3@1.1.2", "etcd3");
 
+/// Programs of conda-forge, which Debian does not have. The tests look in `tools/conda`.
+const CONDA: &[(&str, &str)] = &[("coredns=1.8.4", "coredns"), ("kubernetes-server=1.34.3", "kube-apiserver")];
+
 /// Program -> the Debian package that has it.
 const DEBIAN: &[(&str, &str)] = &[
     ("etcd", "etcd-server"),
@@ -71,6 +74,9 @@ pub fn run() -> Result<()> {
     let node = target_dir().join("tools").join("node");
     install_node(&node, &mut missing);
     println!("{:9} {}", "node", node.display());
+    let conda = target_dir().join("tools").join("conda");
+    install_conda(&conda, &mut missing);
+    println!("{:9} {}", "conda", conda.display());
     for tool in &missing {
         println!("missing: {tool}");
     }
@@ -108,6 +114,18 @@ fn install_node(target: &Path, missing: &mut Vec<String>) {
     npm.args(["install", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error", "--prefix"]);
     if let Err(error) = exec(npm.arg(target).arg(package).stdin(Stdio::null())) {
         missing.push(format!("{package} (npm): {error:#}"));
+    }
+}
+
+fn install_conda(target: &Path, missing: &mut Vec<String>) {
+    if CONDA.iter().all(|(_, program)| target.join("bin").join(program).is_file()) {
+        return;
+    }
+    let packages: Vec<&str> = CONDA.iter().map(|(package, _)| *package).collect();
+    let mut micromamba = Command::new("micromamba");
+    micromamba.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]).arg(target);
+    if let Err(error) = exec(micromamba.args(&packages).stdin(Stdio::null())) {
+        missing.push(format!("{} (conda-forge, by micromamba): {error:#}", packages.join(", ")));
     }
 }
 

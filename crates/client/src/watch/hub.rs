@@ -39,6 +39,9 @@ const REQUESTS_MAX: usize = 32;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
+/// What is in the reason of a refusal, in grpc-go's words, if the member cannot tell now whether the watch is allowed.
+const UNAVAILABLE: &str = "code = Unavailable";
+
 /// Id in answers that are about all watches of a stream.
 const ALL_WATCHES: i64 = -1;
 
@@ -192,17 +195,9 @@ impl Hub {
                 }
             }
             Input::Opened(Err(status)) => self.lost(&status),
-            Input::Response(response) => {
-                self.backoff = Duration::ZERO;
-                self.on_response(response);
-            }
+            Input::Response(response) => self.on_response(response),
             Input::Writable => self.write(),
-            Input::Lost(status) => {
-                if let Link::Open(endpoint, ..) = &self.link {
-                    endpoint.failed();
-                }
-                self.lost(&status);
-            }
+            Input::Lost(status) => self.leave(&status),
         }
     }
 
@@ -264,7 +259,8 @@ impl Hub {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let transport = self.transport.clone();
         let requests = ReceiverStream::new(requests);
-        let timeout = transport.options.timeout;
+        // A member that hangs must not use up the time of those who wait for a new watch.
+        let timeout = transport.options.timeout / if transport.endpoints.len() > 1 { 2 } else { 1 };
         let opened = async move { transport.bidirectional(Watches::WATCH, requests, timeout).await };
         self.link = Link::Opening(Box::pin(opened), sender);
         let mut wanted: Vec<Key> =
@@ -282,6 +278,14 @@ impl Hub {
                 return;
             }
         }
+    }
+
+    /// The member has ended the stream, or cannot carry all of its watches: they go on at another one.
+    fn leave(&mut self, status: &Status) {
+        if let Link::Open(endpoint, ..) = &self.link {
+            endpoint.failed();
+        }
+        self.lost(status);
     }
 
     /// The stream is gone: begin another, unless the reason would meet us there too.
@@ -337,10 +341,16 @@ impl Hub {
             return self.lost(&Status::internal("confirmation of a watch that was not asked for"));
         };
         if response.canceled {
-            if !self.try_with_new_token(key, &response) {
+            if response.cancel_reason.contains(UNAVAILABLE) {
+                self.leave(&Status::unavailable(response.cancel_reason));
+            } else if !self.try_with_new_token(key, &response) {
                 self.end(key, end_of(response));
             }
             return;
+        }
+        if self.creating.is_empty() {
+            // Not before: a member that takes some watches and refuses others would be asked again without a pause.
+            self.backoff = Duration::ZERO;
         }
         let Some(watch) = self.watches.get_mut(&key) else {
             // Dropped while the request was on its way.

@@ -54,7 +54,8 @@ pub trait Env: Send + Sync + 'static {
     /// The file system.
     fn disk(&self) -> Arc<dyn Disk>;
 
-    /// Takes the data directory for this process. Released when the guard is dropped, or with the process.
+    /// Takes a directory for this process: that of the data, or of a log that is elsewhere. Released when the guard is dropped, or with
+    /// the process.
     ///
     /// # Errors
     /// `WouldBlock` if another process has it.

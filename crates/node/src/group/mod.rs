@@ -395,6 +395,10 @@ fn txn_bytes(txn: &quorate_core::Txn) -> usize {
 struct StoreHistory(Arc<Store>);
 
 impl History for StoreHistory {
+    fn revision(&self) -> Revision {
+        self.0.revision()
+    }
+
     fn compacted(&self) -> Revision {
         self.0.compacted()
     }

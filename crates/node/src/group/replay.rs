@@ -28,7 +28,7 @@ async fn run(state: Arc<GroupState>, mut dropped: oneshot::Receiver<Infallible>)
         let mut disk_full = false;
         while state.store.tail_is_full() {
             match state.store.drain(DRAIN_BYTES) {
-                Ok(_) => state.room.notify_waiters(),
+                Ok(_) => {}
                 // To end would not help: the next start would come to the same place.
                 Err(error) if error.is_disk_full() => {
                     tracing::error!(%error, "the disk is full: the start waits until there is room");
@@ -42,6 +42,10 @@ async fn run(state: Arc<GroupState>, mut dropped: oneshot::Receiver<Infallible>)
                 }
             }
         }
+        // Also after a drain that had no space for its end: it has taken something all the same.
+        if !state.store.tail_is_full() {
+            state.room.notify_waiters();
+        }
         // Whoever waits for room says so first, and the word is kept until it is heard here.
         tokio::select! {
             _ = &mut dropped => break,
@@ -51,4 +55,102 @@ async fn run(state: Arc<GroupState>, mut dropped: oneshot::Receiver<Infallible>)
     }
     // What it was told last is for the upkeep.
     state.drain_news.notify_one();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::OsEnv;
+    use crate::group::StoreHistory;
+    use crate::group::state::Position;
+    use crate::group::tokens::Tokens;
+    use crate::raft::ApplyHooks;
+    use crate::watch::{WatchHub, WatchOptions};
+    use bytes::Bytes;
+    use quorate_core::{Change, Delta, GroupId, LeaseId, MemberId, Record, Rev, Revision};
+    use quorate_storage::engine::{MemoryEngine, Tell, Visit};
+    use quorate_storage::{Applied, Batch, Engine, EngineError, EngineUsage, Store, StoreConfig};
+    use std::ops::ControlFlow;
+    use std::time::Duration;
+    use tokio::sync::mpsc;
+
+    /// An engine that has space for small batches only.
+    struct Cramped(MemoryEngine);
+
+    impl Engine for Cramped {
+        fn name(&self) -> &'static str {
+            "cramped"
+        }
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+            self.0.get(key)
+        }
+        fn scan(&self, from: &[u8], until: &[u8], visit: Visit<'_, ControlFlow<()>>) -> Result<(), EngineError> {
+            self.0.scan(from, until, visit)
+        }
+        fn write(&self, batch: &Batch) -> Result<(), EngineError> {
+            if batch.bytes() > 2000 {
+                return Err(EngineError::NoSpace { path: "cramped".into() });
+            }
+            self.0.write(batch)
+        }
+        fn flush(&self) -> Result<(), EngineError> {
+            self.0.flush()
+        }
+        fn usage(&self) -> Result<EngineUsage, EngineError> {
+            self.0.usage()
+        }
+        fn compact(&self, progress: Tell<'_>) -> Result<(), EngineError> {
+            self.0.compact(progress)
+        }
+    }
+
+    fn put(store: &Store) {
+        let (before, index) = (store.revision(), store.applied().index + 1);
+        let change = Change::Put {
+            create_revision: Revision::INITIAL.next(),
+            version: index as i64,
+            lease: LeaseId::new(0),
+            value: Bytes::new(),
+        };
+        let replaces = (index > 1).then(|| Rev::new(before, 0));
+        let record = Record { rev: Rev::new(before.next(), 0), key: Bytes::from_static(b"key"), change, replaces };
+        let mut writer = store.writer();
+        writer.commit(Delta { records: vec![record], ..Delta::default() }, Applied { term: 1, index });
+        writer.publish();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_goes_on_when_there_was_space_for_the_records_but_not_for_the_checkpoint() {
+        let config = StoreConfig { tail_bytes_max: 1000, lag_records_max: 2, ..StoreConfig::default() };
+        let engine = Arc::new(Cramped(MemoryEngine::default()));
+        let store = Arc::new(Store::open(engine, GroupId::DEFAULT, config).unwrap());
+        // The key's row in the checkpoint has all its versions: one day it is too large.
+        put(&store);
+        while store.drain(usize::MAX).is_ok() {
+            put(&store);
+        }
+        while !store.tail_is_full() {
+            put(&store);
+        }
+        let history = Arc::new(StoreHistory(store.clone()));
+        let hub = WatchHub::new(store.revision(), history, WatchOptions::default(), Arc::new(|interval| interval / 10));
+        let state = GroupState::new(
+            GroupId::DEFAULT,
+            MemberId::new(1),
+            Arc::new(OsEnv::new()),
+            store,
+            hub,
+            Tokens::new(Duration::from_secs(1), 1),
+            Position::default(),
+            mpsc::unbounded_channel().0,
+            Duration::from_secs(1),
+        );
+        let (_running, dropped) = oneshot::channel();
+        tokio::select! {
+            biased;
+            () = state.wait_for_room() => {}
+            () = run(state.clone(), dropped) => panic!("it has ended"),
+            () = tokio::time::sleep(Duration::from_secs(60)) => panic!("nobody says that there is room"),
+        }
+    }
 }

@@ -3,11 +3,14 @@
 //!
 //! What they free does not always come back to the disk: redb keeps it in its file, and uses it again. Then the disk stays as
 //! full as it was, and there is room all the same, for as many rows as the engine held when the disk ran short. That is a guess,
-//! for pages are never quite full. Where it is wrong, the disk loses free space, and counts as short again while there is some
-//! left.
+//! for pages are never quite full, and some of a file may have no space on the disk yet. Where it is wrong, the files grow, and the
+//! disk counts as short again while half of the reserve is left. Whoever deletes enough has room again, however often that happened.
 
 /// A file of which less than so many percent are rows has free pages.
 const FULL_FILE_PERCENT: u64 = 70;
+
+/// Free on the disk before an alarm goes because of room in the files: half as much again as the engine needs to write at all.
+const FREE_BYTES_MIN: u64 = 24 << 20;
 
 /// What is seen of the engine and its disk, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +30,9 @@ pub(super) struct Sight {
 pub(super) enum Room {
     /// The disk has its reserve.
     OnDisk,
-    /// It has not, but the engine's files have free pages: until they hold `rows_max`, or the disk has less than `free_min` left.
-    InFiles { rows_max: u64, free_min: u64 },
+    /// It has not, but the engine's files have free pages: until they hold `rows_max`, or take more than `files_max` and have brought
+    /// the disk below half of its reserve. (What else is on the disk, as the log, comes and goes.)
+    InFiles { rows_max: u64, files_max: u64 },
     /// Nowhere, until the engine holds clearly less than `rows_max`.
     Nowhere { rows_max: u64 },
 }
@@ -39,25 +43,46 @@ impl Room {
         if is_raised || sight.free >= sight.reserve {
             return Self::OnDisk.next(sight);
         }
-        Self::InFiles { rows_max: u64::MAX, free_min: sight.free / 2 }
+        Self::in_files(sight, u64::MAX)
     }
 
     /// At the next look.
     pub fn next(self, sight: Sight) -> Self {
         let Sight { free, reserve, files, rows } = sight;
+        let full_file = files / 100 * FULL_FILE_PERCENT;
         let rows_max = match self {
             Self::OnDisk if free >= reserve => return self,
             // Somewhat more than the reserve, so that the alarm does not come and go.
-            Self::InFiles { .. } | Self::Nowhere { .. } if free >= reserve + reserve / 8 => return Self::OnDisk,
-            Self::InFiles { rows_max, free_min } if rows < rows_max && free >= free_min => return self,
-            Self::OnDisk => rows.max(files / 100 * FULL_FILE_PERCENT),
-            Self::InFiles { .. } => rows,
-            Self::Nowhere { rows_max } => rows_max,
+            Self::Nowhere { .. } if free >= reserve + reserve / 8 => return Self::OnDisk,
+            // Much more: the log alone comes and goes, and each time that this begins the files are trimmed, for which all wait.
+            Self::InFiles { .. } if free >= reserve * 2 => return Self::OnDisk,
+            Self::InFiles { .. } if free >= reserve => return Self::in_files(sight, rows.max(full_file)),
+            Self::InFiles { rows_max, files_max } if rows < rows_max && (files <= files_max || free >= reserve / 2) => {
+                return self;
+            }
+            Self::OnDisk => rows.max(full_file),
+            // If it is less, there were fewer free pages than it seemed.
+            Self::InFiles { rows_max, .. } => rows_max.min(rows),
+            // Half of the rows are gone: that is worth another try, or it would never come to one where there were few.
+            Self::Nowhere { rows_max } if rows <= rows_max / 2 => rows_max.max(full_file),
+            // The files hold as much as they ever did.
+            Self::Nowhere { rows_max } => rows_max.max(rows),
         };
-        if rows + reserve / 2 <= rows_max {
-            Self::InFiles { rows_max, free_min: free / 2 }
-        } else {
-            Self::Nowhere { rows_max }
+        if rows + reserve / 2 <= rows_max { Self::in_files(sight, rows_max) } else { Self::Nowhere { rows_max } }
+    }
+
+    fn in_files(sight: Sight, rows_max: u64) -> Self {
+        let Sight { free, reserve, files, .. } = sight;
+        Self::InFiles { rows_max, files_max: files + free.saturating_sub(reserve / 2) }
+    }
+
+    /// Whether puts are taken, with so many bytes `free` on the disk. An alarm that stands does not go before the engine can take
+    /// them: it asks for free space wherever it is going to write.
+    pub fn takes_puts(self, free: u64, is_raised: bool) -> bool {
+        match self {
+            Self::OnDisk => true,
+            Self::InFiles { .. } => !is_raised || free >= FREE_BYTES_MIN,
+            Self::Nowhere { .. } => false,
         }
     }
 }
@@ -66,37 +91,76 @@ impl Room {
 mod tests {
     use super::*;
 
-    fn sight(free: u64, rows: u64) -> Sight {
-        Sight { free, reserve: 100, files: 1000, rows }
+    fn sight(free: u64, files: u64, rows: u64) -> Sight {
+        Sight { free, reserve: 100, files, rows }
     }
 
     #[test]
     fn what_was_freed_in_the_files_is_room_though_the_disk_stays_full() {
         let full = Room::Nowhere { rows_max: 900 };
-        let freed = Room::InFiles { rows_max: 900, free_min: 45 };
-        for (before, free, rows, after) in [
-            (Room::OnDisk, 100, 900, Room::OnDisk),
-            (Room::OnDisk, 99, 900, full),
-            (Room::OnDisk, 99, 500, Room::InFiles { rows_max: 700, free_min: 49 }),
-            (full, 90, 851, full),
-            (full, 90, 850, freed),
-            (freed, 45, 899, freed),
-            (freed, 90, 900, full),
-            // There were fewer free pages than it seemed.
-            (freed, 44, 860, Room::Nowhere { rows_max: 860 }),
-            (full, 111, 900, full),
-            (full, 112, 900, Room::OnDisk),
-            (freed, 112, 900, Room::OnDisk),
+        let freed = Room::InFiles { rows_max: 900, files_max: 1040 };
+        for (before, sight, after) in [
+            (Room::OnDisk, sight(100, 1000, 900), Room::OnDisk),
+            (Room::OnDisk, sight(99, 1000, 900), full),
+            (Room::OnDisk, sight(99, 1000, 500), Room::InFiles { rows_max: 700, files_max: 1049 }),
+            (full, sight(90, 1000, 851), full),
+            (full, sight(90, 1000, 850), freed),
+            (freed, sight(90, 1040, 899), freed),
+            (freed, sight(90, 1000, 900), full),
+            (full, sight(111, 1000, 900), full),
+            (full, sight(112, 1000, 900), Room::OnDisk),
+            (freed, sight(199, 1000, 950), Room::InFiles { rows_max: 950, files_max: 1149 }),
+            (freed, sight(200, 1000, 950), Room::OnDisk),
         ] {
-            assert_eq!(before.next(sight(free, rows)), after, "{before:?} with {free} free and {rows} of rows");
+            assert_eq!(before.next(sight), after, "{before:?}, {sight:?}");
         }
     }
 
     #[test]
-    fn a_restart_neither_raises_the_alarm_nor_forgets_it() {
-        assert_eq!(Room::at_start(sight(100, 900), false), Room::OnDisk);
-        assert_eq!(Room::at_start(sight(90, 900), false), Room::InFiles { rows_max: u64::MAX, free_min: 45 });
-        assert_eq!(Room::at_start(sight(90, 900), true), Room::Nowhere { rows_max: 900 });
-        assert_eq!(Room::at_start(sight(90, 10), true), Room::InFiles { rows_max: 700, free_min: 45 });
+    fn files_that_grow_all_the_same_have_no_room_and_what_others_take_for_a_while_does_not_count() {
+        let freed = Room::InFiles { rows_max: 900, files_max: 1040 };
+        let grown = Room::Nowhere { rows_max: 860 };
+        for (free, files, after) in [(10, 1040, freed), (50, 1041, freed), (49, 1041, grown)] {
+            assert_eq!(freed.next(sight(free, files, 860)), after, "{free} free, {files} in files");
+        }
+        // The disk was short for a moment: that must not let the files take the rest of it.
+        let short = Room::OnDisk.next(sight(2, 1000, 500));
+        assert_eq!(short, Room::InFiles { rows_max: 700, files_max: 1000 });
+        assert_eq!(short.next(sight(60, 1001, 500)), short);
+        assert_eq!(short.next(sight(49, 1001, 500)), Room::Nowhere { rows_max: 500 });
+    }
+
+    #[test]
+    fn few_rows_in_large_files_are_room_whatever_was_learned() {
+        let full = Room::Nowhere { rows_max: 80 };
+        assert_eq!(full.next(sight(40, 1000, 41)), full);
+        assert_eq!(full.next(sight(40, 1000, 40)), Room::InFiles { rows_max: 700, files_max: 1000 });
+        assert_eq!(full.next(sight(40, 100, 40)), full, "something else has taken the disk");
+    }
+
+    #[test]
+    fn what_a_second_state_has_taken_is_room_when_it_is_gone() {
+        let full = Room::OnDisk.next(sight(99, 1000, 900)).next(sight(30, 1800, 1700));
+        assert_eq!(full, Room::Nowhere { rows_max: 1700 });
+        assert_eq!(full.next(sight(30, 1800, 900)), Room::InFiles { rows_max: 1700, files_max: 1800 });
+    }
+
+    #[test]
+    fn a_restart_neither_raises_the_alarm_nor_forgets_it_nor_takes_more_of_the_reserve() {
+        assert_eq!(Room::at_start(sight(100, 1000, 900), false), Room::OnDisk);
+        for (free, files_max) in [(90, 1040), (60, 1010), (40, 1000)] {
+            let room = Room::at_start(sight(free, 1000, 900), false);
+            assert_eq!(room, Room::InFiles { rows_max: u64::MAX, files_max });
+        }
+        assert_eq!(Room::at_start(sight(90, 1000, 900), true), Room::Nowhere { rows_max: 900 });
+        assert_eq!(Room::at_start(sight(90, 1000, 10), true), Room::InFiles { rows_max: 700, files_max: 1040 });
+    }
+
+    #[test]
+    fn an_alarm_stands_until_the_engine_can_take_puts() {
+        let freed = Room::InFiles { rows_max: 900, files_max: 1040 };
+        assert!(freed.takes_puts(FREE_BYTES_MIN - 1, false), "no alarm is raised for what the engine may do");
+        assert!(!freed.takes_puts(FREE_BYTES_MIN - 1, true));
+        assert!(freed.takes_puts(FREE_BYTES_MIN, true));
     }
 }

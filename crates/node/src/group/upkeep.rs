@@ -79,6 +79,8 @@ pub(crate) struct Upkeep {
     engine_full: bool,
     /// As of the last look; none before the first.
     room: Option<Room>,
+    /// What the engine held when its files were trimmed last.
+    trimmed_at: u64,
     /// Whether the engine's disk has little more than its reserve, or less.
     is_tight: bool,
     /// Log entries up to here were there when the member started.
@@ -110,6 +112,7 @@ impl Upkeep {
             handle: tokio::runtime::Handle::current(),
             engine_full: false,
             room: None,
+            trimmed_at: 0,
             is_tight: false,
             recovery_index,
             is_settling: group.state.applied().index < recovery_index,
@@ -209,6 +212,10 @@ impl Upkeep {
 
     /// Brings the tail to the engine if there is enough in it.
     fn drain(&mut self) -> Result<(), StorageError> {
+        if !self.store.tail_is_full() {
+            // A drain that had no space for its end, and a compaction, make room as well.
+            self.state.room.notify_waiters();
+        }
         let tail_bytes = self.store.tail_bytes();
         if tail_bytes < self.options.drain_bytes_min && !self.store.tail_is_full() && !self.flush_is_due() {
             if tail_bytes > 0 {
@@ -236,10 +243,12 @@ impl Upkeep {
         }
     }
 
-    /// Tells the quota how much the engine holds.
+    /// Tells the quota how much the engine holds, but for a second state: that does not stay.
     fn note_engine(&self, group: &Group) -> Result<EngineUsage, StorageError> {
         let usage = self.store.engine_usage()?;
-        group.space.note_engine(usage.used_bytes);
+        if !self.store.holds_two_states() {
+            group.space.note_engine(usage.used_bytes);
+        }
         Ok(usage)
     }
 
@@ -251,15 +260,17 @@ impl Upkeep {
         self.is_tight = free < 2 * sight.reserve;
         let room = self.room.map_or_else(|| Room::at_start(sight, is_raised), |room| room.next(sight));
         let in_files = |room: Option<Room>| matches!(room, Some(Room::InFiles { .. }));
-        if in_files(Some(room)) && !in_files(self.room) {
+        // Again when half of the rows are gone: the fewer there are, the more can be given back.
+        if in_files(Some(room)) && (!in_files(self.room) || used <= self.trimmed_at / 2) {
             match self.store.trim() {
                 Err(error) if error.is_disk_full() => return Ok(false),
                 outcome => outcome?,
             }
+            self.trimmed_at = used;
             tracing::info!(free, "little of the disk is free: what is free in the engine's files is used again");
         }
         self.room = Some(room);
-        Ok(!matches!(room, Room::Nowhere { .. }))
+        Ok(room.takes_puts(free, is_raised))
     }
 
     /// Whether there is memory for more keys.
@@ -287,6 +298,10 @@ impl Upkeep {
         let has_room = if self.is_settling { !raised } else { self.has_room(usage.file_bytes, used, raised)? };
         let has_memory = self.is_settling || self.has_memory(raised);
         self.is_settling &= self.state.applied().index < self.recovery_index;
+        // That a member has no room for two states is no reason to stop the whole cluster: soon it has one again.
+        if !raised && self.store.holds_two_states() {
+            return Ok(());
+        }
         let look = Look { disk_full: log_full || self.engine_full || !has_room || !has_memory, used, raised };
         let Some(raise) = group.space.decide(look) else { return Ok(()) };
         let command = if raise { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
@@ -329,7 +344,7 @@ impl Upkeep {
         since >= self.options.flush_interval
             || self.unflushed_bytes >= self.options.flush_bytes
             // The log goes behind it, and what it takes is missed.
-            || self.is_tight && self.dirty
+            || self.is_tight && self.unflushed_bytes >= self.options.flush_bytes / 4
             || is_quiet && since >= self.options.quiet
     }
 
@@ -351,7 +366,8 @@ impl Upkeep {
         let Some(group) = self.group.upgrade() else { return };
         let keep_bytes = self.options.wal_keep_bytes;
         if let Some(upto) = group.purgeable(durable_index, keep_bytes) {
-            group.raft.purge(upto, self.is_tight || group.log_must_go(keep_bytes)).await;
+            let has_no_room = matches!(self.room, Some(Room::Nowhere { .. }));
+            group.raft.purge(upto, has_no_room || group.log_must_go(keep_bytes)).await;
         }
     }
 

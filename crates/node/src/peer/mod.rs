@@ -19,7 +19,7 @@ use pb::request::Kind as Ask;
 use pb::response::Kind as Answer;
 use quorate_core::GroupId;
 use quorate_proto::peer_v1 as pb;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -157,6 +157,11 @@ impl Peers {
     pub(crate) fn remove(&self, member: u64) {
         self.members.lock().remove(&member);
         self.traffic.lock().remove(&member);
+    }
+
+    /// The members that there are links to.
+    pub(crate) fn linked(&self) -> BTreeSet<u64> {
+        self.members.lock().keys().copied().collect()
     }
 
     /// Counters of what goes to and comes from a member.

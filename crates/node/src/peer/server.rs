@@ -42,6 +42,9 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     /// The members, in etcd's JSON.
     fn members(&self) -> io::Result<String>;
 
+    /// The versions of this member and its cluster, in etcd's JSON.
+    fn version(&self) -> String;
+
     /// Where to count what goes to and comes from a member.
     fn traffic(&self, member: u64) -> Arc<Traffic>;
 
@@ -102,8 +105,8 @@ pub(crate) async fn serve<S: PeerService>(mut listener: Box<dyn Listener>, servi
     }
 }
 
-/// Requests that are being handled. One that has begun goes on when its connection breaks, since half of it may be done; all
-/// of them end with the listener.
+/// Requests that are being handled. One that has begun goes on when its connection breaks, since half of it may be done (but a hash
+/// does not); all of them end with the listener.
 #[derive(Default)]
 struct Requests {
     running: Mutex<JoinSet<()>>,
@@ -132,7 +135,12 @@ struct Handling<S> {
 
 impl<S: PeerService> Handling<S> {
     async fn run(self) {
-        let kind = self.service.handle(self.group, self.ask).await;
+        // It changes nothing, and has one of the few places for what reads everything.
+        let is_hash = matches!(self.ask, Ask::Hash(_));
+        let kind = tokio::select! {
+            kind = self.service.handle(self.group, self.ask) => kind,
+            () = self.responses.closed(), if is_hash => return,
+        };
         // The connection may be gone.
         let _ = self.responses.send(pb::Response { id: self.id, kind: Some(kind) }).await;
     }
@@ -233,15 +241,18 @@ async fn serve_connection<S: PeerService>(
     result
 }
 
-/// Tells who is in the cluster, as etcd does on this port: where SRV records name no other port, Patroni asks here.
+/// Tells the version and who is in the cluster, as etcd does on this port: where SRV records name no other port, Patroni asks here.
 async fn answer_http<S: PeerService, W: AsyncWrite + Unpin>(
     request: &[u8],
     service: &S,
     write: &mut W,
 ) -> io::Result<()> {
-    let (status, body) = match request.starts_with(b"GET /members ") {
-        true => ("200 OK", service.members()?),
-        false => ("404 Not Found", String::new()),
+    let (status, body) = if request.starts_with(b"GET /members ") {
+        ("200 OK", service.members()?)
+    } else if request.starts_with(b"GET /version ") {
+        ("200 OK", service.version())
+    } else {
+        ("404 Not Found", String::new())
     };
     let length = body.len();
     let head = format!(

@@ -186,6 +186,13 @@ impl<H: ApplyHooks> RaftGroup<H> {
         (metrics.id, metrics.membership_config.membership().get_joint_config().clone())
     }
 
+    /// Everybody in the newest membership in the log, whether that is committed or not.
+    pub(crate) fn members_in_log(&self) -> BTreeSet<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
+    }
+
     /// Opens a stream of appends from a leader: replies come in the order of the requests.
     pub(crate) fn append_stream(
         &self,

@@ -27,6 +27,7 @@ use quorate_storage::Store;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -72,6 +73,7 @@ impl NetworkFactory {
             purging: self.purging.clone(),
             followers: self.followers.clone(),
             is_heartbeat,
+            given_up_bytes: AtomicUsize::default(),
         }
     }
 }
@@ -98,14 +100,15 @@ pub(super) struct Network {
     followers: Arc<Followers>,
     /// Whether only heartbeats go this way.
     is_heartbeat: bool,
+    /// Bytes of appends that came too late: the line may still have to carry them, before what is sent now.
+    given_up_bytes: AtomicUsize,
 }
 
 /// An append under way.
 struct Sent {
     term: u64,
     at: Instant,
-    /// How long it may take until it is answered, once all before it are.
-    patience: Duration,
+    bytes: usize,
     answer: AnswerReceiver,
 }
 
@@ -123,14 +126,20 @@ impl Network {
     fn send_append(&self, request: &AppendEntriesRequest<Types>) -> Sent {
         let (term, at) = (request.vote.leader_id().term, Instant::now());
         let append = codec::append_to_pb(request);
-        let patience = self.timeout + transfer_time(append.encoded_len());
+        let bytes = append.encoded_len();
         let ask = Ask::Append(append);
         let answer = if self.is_heartbeat {
             self.peers.send_heartbeat(self.target, self.group, ask)
         } else {
             self.peers.send(self.target, self.group, ask)
         };
-        Sent { term, at, patience, answer }
+        Sent { term, at, bytes, answer }
+    }
+
+    /// How long an append of so many bytes may take until it is answered, once all before it are. Without what was given up, a line that
+    /// was slow for a while would carry the same entries again and again, each time too late.
+    fn patience(&self, bytes: usize) -> Duration {
+        self.timeout + transfer_time(bytes + self.given_up_bytes.load(Relaxed))
     }
 
     /// Whether the log may not wait any more until these entries have been sent.
@@ -211,7 +220,7 @@ impl RaftNetworkV2<Types> for Network {
                     biased;
                     answer = async {
                         match state.inflight.front_mut() {
-                            Some(first) => tokio::time::timeout(first.patience, &mut first.answer).await,
+                            Some(first) => tokio::time::timeout(this.patience(first.bytes), &mut first.answer).await,
                             None => std::future::pending().await,
                         }
                     } => Some(answer),
@@ -231,6 +240,13 @@ impl RaftNetworkV2<Types> for Network {
                 };
                 let Some(answer) = answered else { continue };
                 let sent = state.inflight.pop_front();
+                if answer.is_err() {
+                    let given_up: usize = sent.iter().chain(&state.inflight).map(|sent| sent.bytes).sum();
+                    this.given_up_bytes.fetch_add(given_up, Relaxed);
+                } else {
+                    // What was sent before it has arrived too, or was lost with the connection.
+                    this.given_up_bytes.store(0, Relaxed);
+                }
                 let result = match answer {
                     Err(_elapsed) => Err(rpc_error(PeerError::Timeout)),
                     Ok(Err(_dropped)) => Err(rpc_error(PeerError::Lost)),
@@ -358,8 +374,116 @@ async fn wait(answer: AnswerReceiver) -> Result<(), RPCError<Types>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::OsEnv;
-    use crate::peer::Identity;
+    use crate::env::{Env, OsEnv};
+    use crate::peer::{Identity, PeerService, Traffic, serve};
+    use std::io;
+    use tokio::sync::mpsc;
+
+    /// A member whose line stands still when the first append is on it, for longer than an append is waited for.
+    struct Far;
+
+    impl PeerService for Far {
+        type Incoming = ();
+        type Outgoing = ();
+
+        fn hello(&self, _: &pb::Hello) -> pb::HelloReply {
+            pb::HelloReply::default()
+        }
+
+        fn members(&self) -> io::Result<String> {
+            Ok(String::new())
+        }
+
+        fn version(&self) -> String {
+            String::new()
+        }
+
+        fn traffic(&self, _: u64) -> Arc<Traffic> {
+            Arc::default()
+        }
+
+        fn appends(
+            &self,
+            _: GroupId,
+            reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
+        ) -> Option<mpsc::Sender<(u64, pb::Append)>> {
+            let (sender, mut appends) = mpsc::channel(16);
+            tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_millis(1200)).await;
+                while let Some((id, _)) = appends.recv().await {
+                    let matching = pb::append_reply::Result::Matching(pb::Matching::default());
+                    reply(id, Ok(pb::AppendReply { result: Some(matching) }));
+                }
+            });
+            Some(sender)
+        }
+
+        async fn handle(&self, _: GroupId, ask: Ask) -> Answer {
+            if let Ask::Hash(_) = ask {
+                std::future::pending::<()>().await;
+            }
+            Answer::Failure(pb::Failure::default())
+        }
+
+        async fn snapshot(
+            &self,
+            _: GroupId,
+            _: Option<()>,
+            _: Ask,
+        ) -> Result<(Option<()>, pb::SnapshotReply), pb::Failure> {
+            Err(pb::Failure::default())
+        }
+
+        fn pull(&self, _: GroupId, _: Option<()>, _: Ask) -> Result<(Option<()>, Answer), pb::Failure> {
+            Err(pb::Failure::default())
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_sent_again_may_wait_for_what_was_given_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let (env, url) = (Arc::new(OsEnv::new()), format!("unix://{}", dir.path().join("peer").display()));
+        tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), Arc::new(Far)));
+        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
+        let refused = Arc::new(|_: pb::Refusal, _: &str| {});
+        let peers = Peers::new(env, identity, Duration::from_secs(60), refused, Arc::new(|_| None));
+        let timeout = Duration::from_millis(100);
+        let mut factory = NetworkFactory::new(peers, GroupId::DEFAULT, timeout, Arc::default(), Arc::default());
+        let mut network = factory.new_client(2, &MemberNode { peer_urls: vec![url], promote: false }).await;
+        // The slowest line takes 400 ms for it.
+        let body = bytes::Bytes::from(vec![codec::NORMAL; 50_000]);
+        let request = AppendEntriesRequest::<Types> {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            entries: vec![codec::entry_from_body(1, 0, body).unwrap()],
+            leader_commit: None,
+        };
+        for (appends, is_answered) in [(3, false), (1, true)] {
+            let requests = futures::stream::iter(vec![request.clone(); appends]);
+            let mut answers = network.stream_append(requests, RPCOption::new(timeout)).await.unwrap();
+            let answer = answers.next().await.unwrap();
+            assert_eq!(answer.is_ok(), is_answered, "{answer:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_hash_ends_with_the_connection_of_whoever_asked() {
+        let dir = tempfile::tempdir().unwrap();
+        let (env, url) = (OsEnv::new(), format!("unix://{}", dir.path().join("peer").display()));
+        let far = Arc::new(Far);
+        tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), far.clone()));
+        let (identity, timeout) = (Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 }, Duration::from_secs(10));
+        let connection = Peers::connect_once(&env, &identity, &[url], timeout, timeout).await.unwrap();
+        let _answer = connection.send(GroupId::DEFAULT, Ask::Hash(pb::HashRequest::default()));
+        let used_by = async |count: usize| {
+            while Arc::strong_count(&far) != count {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(timeout, used_by(4)).await.expect("this test, the listener, the connection, the hash");
+        drop(connection);
+        tokio::time::timeout(timeout, used_by(2)).await.expect("this test and the listener");
+    }
 
     #[tokio::test]
     async fn a_follower_for_which_the_log_may_not_wait_is_sent_no_more_of_it() {

@@ -221,10 +221,15 @@ impl<H: ApplyHooks> StateMachine<H> {
     /// All but one row is written already (see [`Installer::prepare`]). If the disk is full by now, it waits: an error would end
     /// the member, which would have to receive all of it again.
     async fn finish_install(&self, installer: &mut Installer, meta: &StoredSnapshotMeta) -> io::Result<Applied> {
+        let mut said = String::new();
         loop {
             match blocking(|| installer.finish(meta)) {
                 Err(error) if error.is_disk_full() && !self.hooks.has_ended() => {
-                    tracing::error!(%error, "a snapshot waits for its last row");
+                    let error = error.to_string();
+                    if error != said {
+                        tracing::error!(error, "a snapshot waits for its last row");
+                        said = error;
+                    }
                 }
                 outcome => return outcome.map_err(|e| self.fail(e)),
             }

@@ -174,6 +174,8 @@ impl Shared {
         watch_id: i64,
         create: &Arc<WatchCreate>,
     ) -> Result<Admission, HubFull> {
+        // Readers see a change before it is published: whoever watches "from now" may have read it.
+        let visible = self.history.revision();
         let mut state = self.state.lock();
         let (watchers_max, key_bytes) = (self.options.hub_watchers_max as u64, create.range.bytes() as u64);
         if self.figures.watchers() >= watchers_max
@@ -182,10 +184,18 @@ impl Shared {
             return Err(HubFull);
         }
         let published = state.published;
-        let from_now = create.start_revision == Revision::ZERO || create.start_revision > published;
-        let live = from_now.then(|| state.go_live(inbox, watch_id, create));
+        let from_now = create.start_revision == Revision::ZERO;
+        let revision = if from_now { published.max(visible) } else { published };
+        let live = (from_now || create.start_revision > published).then(|| {
+            if revision == published {
+                state.go_live(inbox, watch_id, create)
+            } else {
+                let create = WatchCreate { start_revision: revision.next(), ..WatchCreate::clone(create) };
+                state.go_live(inbox, watch_id, &Arc::new(create))
+            }
+        });
         Ok(Admission {
-            published,
+            revision,
             live,
             counted: [Counted::watcher(&self.figures), Counted::watched_keys(&self.figures, key_bytes)],
         })
@@ -226,7 +236,8 @@ impl Shared {
 
 /// A watcher that was let in.
 pub(super) struct Admission {
-    pub(super) published: Revision,
+    /// The current one, for the answer.
+    pub(super) revision: Revision,
     /// Its place in the index; `None` if it starts in the past.
     pub(super) live: Option<Token>,
     pub(super) counted: [Counted; 2],

@@ -69,6 +69,9 @@ use std::time::Duration;
 /// Where watchers that lag read what they missed. The store implements it. Reads block, and are quick: callers stop a
 /// scan after about a thousand revisions.
 pub trait History: Send + Sync + 'static {
+    /// The newest revision that readers see.
+    fn revision(&self) -> Revision;
+
     /// The oldest revision that may be read (0 if nothing was compacted yet). It moves before anything is deleted, so
     /// that whoever asks after a scan learns whether the scan was complete.
     fn compacted(&self) -> Revision;

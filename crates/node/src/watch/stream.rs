@@ -127,6 +127,19 @@ impl WatchStream {
         }
     }
 
+    /// The next message, if it is there without waiting and without a look into history: for whoever sends several together.
+    /// `None` is not the end: [`next`](Self::next) tells.
+    pub fn next_ready(&mut self) -> Option<WatchMessage> {
+        while !self.outbox.is_empty() || self.behind.is_empty() {
+            match self.step() {
+                Step::Message(message) => return Some(message),
+                Step::More => {}
+                Step::Yield | Step::Wait | Step::End => break,
+            }
+        }
+        None
+    }
+
     /// Waits until there may be something to do.
     async fn changed(&self) {
         match self.notify_at {
@@ -159,11 +172,13 @@ impl WatchStream {
             self.progress_due = 0;
             if self.place.may_read(&self.hub.turns, &self.inbox) {
                 self.history_turn = false;
-                return match self.catch_up() {
-                    Ok(()) if self.outbox.is_empty() => Step::Yield,
-                    Ok(()) => Step::More,
-                    Err(error) => self.fail(&error),
-                };
+                let outcome = self.catch_up();
+                if !self.outbox.is_empty() {
+                    // What was found goes out first. Others may read meanwhile.
+                    self.place.leave(&self.hub.turns);
+                }
+                // Also with something to send: it may be so little that a client would take all of history in one go.
+                return outcome.map_or_else(|error| self.fail(&error), |()| Step::Yield);
             }
         }
         self.history_turn = true;
@@ -248,7 +263,7 @@ impl WatchStream {
         }
         self.compacted.remove(&watch_id);
         self.watchers.insert(watch_id, Watcher { create, state, quiet: true, _counted: admission.counted });
-        self.say(WatchMessage::Created { watch_id, revision: admission.published });
+        self.say(WatchMessage::Created { watch_id, revision: admission.revision });
         Ok(())
     }
 

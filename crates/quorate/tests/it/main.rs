@@ -1,6 +1,7 @@
 //! Tests of the built binary.
 
 mod demo;
+mod ending;
 mod process_options;
 mod programs;
 mod service_manager;

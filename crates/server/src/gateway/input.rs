@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -24,9 +24,13 @@ const END_TIMEOUT: Duration = Duration::from_millis(50);
 /// Reads values. Cancel-safe.
 pub struct Input {
     source: BoxStream<'static, Result<Bytes, Status>>,
+    /// Whether it is the body of a request, whose end is waited for. What comes over a WebSocket has none.
+    is_body: bool,
     buffer: BytesMut,
     end: End,
     bytes_max: usize,
+    /// What can come at most: a large value counts for so much until it is there.
+    expected_bytes: usize,
     message_bytes_max: usize,
     inflight: Arc<Gauge>,
     /// For a large value that is being read or carried out.
@@ -45,8 +49,11 @@ pub fn bytes_max(shared: &Shared) -> usize {
 impl Input {
     /// The values in the body of a request.
     pub fn of_body(shared: &Shared, body: Incoming) -> Self {
+        let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
         let data = body.into_data_stream();
-        Self::new(shared, data.map_err(|error| Status::new(Code::Cancelled, error.to_string())))
+        let input = Self::new(shared, data.map_err(|error| Status::new(Code::Cancelled, error.to_string())));
+        let expected_bytes = length.map_or(input.bytes_max, |length| length.min(input.bytes_max));
+        Self { is_body: true, expected_bytes, ..input }
     }
 
     /// The values in a stream of bytes.
@@ -54,9 +61,11 @@ impl Input {
         Self {
             // It may be asked again after its end.
             source: source.fuse().boxed(),
+            is_body: false,
             buffer: BytesMut::new(),
             end: End::default(),
             bytes_max: bytes_max(shared),
+            expected_bytes: bytes_max(shared),
             message_bytes_max: shared.request_bytes_max + OVERHEAD_BYTES,
             inflight: Arc::clone(&shared.inflight),
             taken: None,
@@ -125,16 +134,20 @@ impl Input {
         if let Some(taken) = &mut self.taken {
             taken.shrink_to(message_bytes);
         }
-        let rest = async { while let Some(Ok(_)) = self.source.next().await {} };
-        let _ = tokio::time::timeout(END_TIMEOUT, rest).await;
+        if self.is_body {
+            let rest = async { while let Some(Ok(_)) = self.source.next().await {} };
+            let _ = tokio::time::timeout(END_TIMEOUT, rest).await;
+        }
         self.taken
     }
 
     /// Reads the rest of a request that is refused.
     pub async fn drain(self) {
-        let Self { source, buffer, taken, .. } = self;
+        let Self { source, is_body, buffer, taken, .. } = self;
         drop((buffer, taken));
-        plain_http::drain(source).await;
+        if is_body {
+            plain_http::drain(source).await;
+        }
     }
 
     fn push(&mut self, data: &[u8]) -> Result<(), Status> {
@@ -145,7 +158,7 @@ impl Input {
             return Err(Limit::RequestBytes.named_in(Status::new(Code::ResourceExhausted, text)));
         }
         if length > SMALL_BYTES && self.taken.is_none() {
-            let taken = Gauge::take(Arc::clone(&self.inflight), self.bytes_max);
+            let taken = Gauge::take(Arc::clone(&self.inflight), self.expected_bytes);
             self.taken = Some(taken.ok_or_else(|| Limit::InflightBytes.refusal())?);
         }
         self.buffer.extend_from_slice(data);

@@ -3,21 +3,24 @@
 use super::schema::MessageId;
 use super::{encode, reply};
 use crate::grpc::{self, Body, Out};
+use crate::shared::Shared;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use std::future::ready;
 use std::pin::Pin;
+use std::sync::Arc;
 
 type Messages = Pin<Box<dyn Stream<Item = Out> + Send>>;
 
-/// The lines for `first`, and then for whatever comes.
-pub fn body(answer: MessageId, first: Bytes, rest: Messages) -> Body {
+/// The lines for `first`, and then for whatever comes. Like the messages, they count until they are sent.
+pub fn body(shared: Arc<Shared>, answer: MessageId, first: Bytes, rest: Messages) -> Body {
     let out = futures::stream::iter([Out::Messages(first)]).chain(rest);
-    let lines = out.filter_map(move |out| async move {
-        match out {
-            Out::Messages(messages) => Some(lines(answer, &messages)),
+    let lines = out.filter_map(move |out| {
+        ready(match out {
+            Out::Messages(messages) => Some(grpc::counted(&shared, lines(answer, &messages))),
             Out::End(Err(failure)) => Some(reply::error_line(&failure).into()),
             Out::End(Ok(())) => None,
-        }
+        })
     });
     Body::Plain(Box::pin(lines))
 }

@@ -164,6 +164,7 @@ impl Call {
 
     async fn stream(self, mut input: Input) -> Response<Body> {
         let answer = self.method.answer;
+        let shared = Arc::clone(&self.shared);
         let source = if self.method.client_streams {
             match self.requests(input).await {
                 Ok(source) => source,
@@ -181,7 +182,7 @@ impl Call {
         match self.call(source).await {
             // The status of the answer is that of the first message.
             Ok(Body::Stream(mut messages)) => match messages.next().await {
-                Some(Out::Messages(first)) => reply::success(lines::body(answer, first, messages)),
+                Some(Out::Messages(first)) => reply::success(lines::body(shared, answer, first, messages)),
                 Some(Out::End(Ok(()))) | None => reply::no_messages(),
                 Some(Out::End(Err(failure))) => reply::stream_failure(&failure),
             },

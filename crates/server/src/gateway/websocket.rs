@@ -3,9 +3,11 @@
 
 use super::input::{self, Input};
 use super::{Call, reply, schema};
+use crate::connection::Place;
 use crate::grpc::Body;
 use crate::limits::{Gauge, Limit, Taken};
 use crate::shared::Shared;
+use crate::unsent::{PIECE_BYTES, Unsent};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{SinkExt, Stream, StreamExt};
@@ -13,14 +15,20 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version, header
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
-use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
+use tokio_tungstenite::tungstenite::{Error, Message};
 
 /// What a browser, which cannot set the header `Authorization`, names as its protocol: this, a comma and the token.
 const BEARER: &str = "Bearer";
+
+/// What each socket has in memory to read into, also while nothing comes.
+const READ_BUFFER_BYTES: usize = 8 << 10;
 
 /// Whether a request asks for a WebSocket.
 pub fn is_asked_for(head: &request::Parts) -> bool {
@@ -57,17 +65,18 @@ pub fn upgrade(
     {
         head.headers.insert(header::AUTHORIZATION, value);
     }
+    let place = head.extensions.remove::<Arc<Place>>();
     let call = match Call::new(shared, method, head) {
         Ok(call) => call,
         Err(failure) => return reply::failure(&failure),
     };
-    // The connection is not counted any more, so the socket is.
+    // It counts as a request before it has asked for anything.
     let Some(permit) = Gauge::take(Arc::clone(&shared.requests), 1) else {
         let failure = Limit::Requests.refusal();
         shared.metrics.count_refusal(&failure);
         return reply::failure(&failure);
     };
-    let socket = Socket { shared: Arc::clone(shared), call, _permit: permit };
+    let socket = Socket { shared: Arc::clone(shared), call, _permit: permit, _place: place };
     shared.detached.spawn(socket.run(upgrade));
 
     let mut response = Response::new(Body::Empty);
@@ -87,34 +96,38 @@ fn token(protocols: &str) -> Option<&str> {
     protocols.strip_prefix(BEARER)?.trim_start().strip_prefix(',').map(str::trim)
 }
 
-/// One WebSocket. Ends when the answer does, when the client closes, or with the server.
+/// One WebSocket. Ends when the answer does, when the client closes or is [stuck](Unsent::stuck), or with the server.
 struct Socket {
     shared: Arc<Shared>,
     call: Call,
     _permit: Taken<Arc<Gauge>>,
+    /// The connection is open still.
+    _place: Option<Arc<Place>>,
 }
 
 type Connection = WebSocketStream<TokioIo<Upgraded>>;
 
 impl Socket {
     async fn run(self, upgrade: OnUpgrade) {
-        let Self { shared, call, _permit } = self;
-        let stopping = shared.stopping.clone();
+        let Self { shared, call, _permit, _place } = self;
+        let unsent = Arc::new(Unsent::default());
         let serve = async {
             let Ok(upgraded) = upgrade.await else { return };
             let bytes_max = Some(input::bytes_max(&shared));
-            let config = WebSocketConfig::default().max_message_size(bytes_max).max_frame_size(bytes_max);
+            let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
+            let config = config.max_message_size(bytes_max).max_frame_size(bytes_max);
             let connection = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
-            converse(&shared, call, connection).await;
+            converse(&shared, &unsent, call, connection).await;
         };
         tokio::select! {
             () = serve => {}
-            () = stopping.cancelled() => {}
+            () = unsent.stuck(|| shared.answers.is_half_full()) => {}
+            () = shared.stopping.cancelled() => {}
         }
     }
 }
 
-async fn converse(shared: &Shared, call: Call, mut connection: Connection) {
+async fn converse(shared: &Shared, unsent: &Arc<Unsent>, call: Call, mut connection: Connection) {
     let (pieces, body) = mpsc::channel(1);
     let mut answer = answer(call, Input::new(shared, pieces_of(body)));
     // What the client has said and the method has not asked for yet; until then nothing more is read.
@@ -125,7 +138,12 @@ async fn converse(shared: &Shared, call: Call, mut connection: Connection) {
                 Some(Ok(Message::Text(text))) => waiting = Some(line(text.as_bytes())),
                 Some(Ok(Message::Binary(data))) => waiting = Some(line(&data)),
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
-                Some(Ok(Message::Close(_)) | Err(_)) | None => return,
+                Some(Ok(Message::Close(_))) => {
+                    // The answer to it waits to be sent. Without it, browsers say that the connection was lost.
+                    let _ = connection.flush().await;
+                    return;
+                }
+                Some(Err(_)) | None => return,
             },
             place = pieces.reserve(), if waiting.is_some() => {
                 let piece = waiting.take();
@@ -136,7 +154,7 @@ async fn converse(shared: &Shared, call: Call, mut connection: Connection) {
             }
             chunk = answer.next() => match chunk {
                 Some(chunk) => {
-                    if send(&mut connection, &chunk).await.is_err() {
+                    if send(&mut connection, &unsent.follow(chunk), unsent).await.is_err() {
                         return;
                     }
                 }
@@ -172,10 +190,19 @@ fn answer(call: Call, input: Input) -> BoxStream<'static, Bytes> {
         .boxed()
 }
 
-async fn send(connection: &mut Connection, chunk: &Bytes) -> Result<(), tokio_tungstenite::tungstenite::Error> {
-    for line in chunk.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-        if let Ok(text) = Utf8Bytes::try_from(chunk.slice_ref(line)) {
-            connection.feed(Message::Text(text)).await?;
+/// Sends each line as a message. A long one goes in several frames, so that it is seen whether the client takes any.
+async fn send<I>(connection: &mut WebSocketStream<I>, chunk: &Bytes, unsent: &Unsent) -> Result<(), Error>
+where
+    I: AsyncRead + AsyncWrite + Unpin,
+{
+    for line in chunk.split(|byte| *byte == b'\n') {
+        let mut kind = Data::Text;
+        let mut pieces = line.chunks(PIECE_BYTES).peekable();
+        while let Some(piece) = pieces.next() {
+            let frame = Frame::message(chunk.slice_ref(piece), OpCode::Data(kind), pieces.peek().is_none());
+            connection.feed(Message::Frame(frame)).await?;
+            unsent.step();
+            kind = Data::Continue;
         }
     }
     connection.flush().await
@@ -191,5 +218,23 @@ mod tests {
         assert_eq!(token("Bearer,abc"), Some("abc"));
         assert_eq!(token("Bearer"), None);
         assert_eq!(token("other, abc"), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_lines_come_whole_and_a_client_that_takes_nothing_of_them_is_stuck() {
+        let (server, client) = tokio::io::duplex(PIECE_BYTES);
+        let mut server = WebSocketStream::from_raw_socket(server, Role::Server, None).await;
+        let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+        let unsent = Arc::new(Unsent::default());
+        let lines = ["x".repeat(10 * PIECE_BYTES + 1), "short".to_owned()];
+        let chunk = unsent.follow(format!("{}\n\n{}\n", lines[0], lines[1]).into());
+        let hear = async { [client.next().await, client.next().await].map(|line| line.unwrap().unwrap().to_string()) };
+        let (sent, heard) = tokio::join!(send(&mut server, &chunk, &unsent), hear);
+        sent.unwrap();
+        assert!(heard == lines, "{:?}", heard.map(|line| line.len()));
+        tokio::select! {
+            outcome = send(&mut server, &chunk, &unsent) => panic!("{outcome:?}"),
+            () = unsent.stuck(|| true) => {}
+        }
     }
 }

@@ -5,14 +5,14 @@ use super::{Answers, Outbox, body};
 use crate::convert;
 use crate::grpc::{Body, Method, OVERHEAD_BYTES, Session, decode};
 use crate::limits::Limit;
-use crate::status::{rejected, status};
+use crate::status::status;
 use bytes::Bytes;
-use futures::FutureExt;
 use prost::Message;
 use quorate_core::Revision;
 use quorate_node::{Error, WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
 use quorate_proto::etcdserverpb as pb;
 use std::collections::{HashSet, VecDeque};
+use std::future::ready;
 use tonic::{Code, Status};
 
 /// Messages that are ready are sent together up to this size.
@@ -88,12 +88,10 @@ impl Answers for WatchAnswers {
                 Event::Request(None) => self.requests_end = true,
             }
         }
-        while out.bytes() < BATCH_BYTES {
-            match self.stream.next().now_or_never() {
-                Some(Some(message)) => self.send(message, out),
-                // The end is found again by the next call.
-                Some(None) | None => break,
-            }
+        while out.bytes() < BATCH_BYTES
+            && let Some(message) = self.stream.next_ready()
+        {
+            self.send(message, out);
         }
         Ok(true)
     }
@@ -149,9 +147,12 @@ impl WatchAnswers {
     }
 
     /// Whether the client may have the watcher, if that can be told. Asked for at its creation, and not again, as in etcd.
+    ///
+    /// Nobody waits for this but the first watcher of a stream: once a token has held here, this member has all of the log that
+    /// it takes to look it up.
     async fn permit(&self, create: &WatchCreate) -> Result<(), Status> {
         let client = self.session.client.proven().await?;
-        client.node.check_read(&create.range).map_err(rejected)
+        client.ask(create.range.clone(), |node, range| ready(node.check_read(&range).map_err(Error::Rejected))).await
     }
 
     /// Answers the denied creates that no earlier one holds up.

@@ -189,7 +189,18 @@ async fn other_peoples_changes_disturb_no_call_by_a_token() {
             assert_eq!(outcome(kv.range(with(Some(&ann), range)).await), "ok");
         }
     };
-    tokio::join!(changes, calls(), calls(), calls());
+    let watches = async {
+        let (requests, receiver) = mpsc::channel(1);
+        let stream = with(Some(&ann), ReceiverStream::new(receiver));
+        let mut answers = server.watch().await.watch(stream).await.unwrap().into_inner();
+        for _ in 0..500 {
+            let create = pb::WatchCreateRequest { key: "a/2".into(), ..Default::default() };
+            let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            requests.send(create).await.unwrap();
+            assert_eq!(next(&mut answers).await.cancel_reason, "");
+        }
+    };
+    tokio::join!(changes, calls(), calls(), calls(), watches);
     server.server.shutdown().await;
 }
 

@@ -111,6 +111,18 @@ async fn large_requests_are_refused_by_the_size_of_their_message() {
     server.server.shutdown().await;
 }
 
+/// While it is read, a request counts for what it says that it has, and not for the largest that there could be.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_counts_for_its_length() {
+    let server = start(&["--max-inflight-bytes=100000"]).await;
+    let put = |bytes: usize| format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "A".repeat(bytes / 3 * 4));
+    let (status, body) = post(&server.address, "/v3/kv/put", &put(60_000)).await;
+    assert_eq!(status, 200, "{body}");
+    let (status, body) = post(&server.address, "/v3/kv/put", &put(90_000)).await;
+    assert!(status == 429 && body.contains("too many requests"), "{status} {body}");
+    server.server.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_are_lines_both_ways() {
     let server = start(&[]).await;
@@ -208,6 +220,30 @@ async fn a_browser_watches_over_a_websocket() {
     let began = std::time::Instant::now();
     server.server.shutdown().await;
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_websocket_is_refused_at_once_and_closed_in_good_order() {
+    let server = start(&[]).await;
+    let open = async |path: &str| {
+        let stream = TcpStream::connect(&server.address).await.unwrap();
+        let request = format!("ws://{}{path}", server.address);
+        tokio_tungstenite::client_async(request, stream).await.unwrap().0
+    };
+    for path in ["/v3/kv/range", "/v3/watch"] {
+        let mut socket = open(path).await;
+        let began = std::time::Instant::now();
+        socket.send(Message::text("[]")).await.unwrap();
+        let answer = timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap();
+        assert!(answer.to_string().contains("json: cannot unmarshal array"), "{answer}");
+        // It has no rest that would have to be read before.
+        assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    }
+    let mut socket = open("/v3/watch").await;
+    socket.close(None).await.unwrap();
+    let end = timeout(PATIENCE, socket.next()).await.unwrap();
+    assert!(matches!(end, Some(Ok(Message::Close(_)))), "{end:?}");
+    server.server.shutdown().await;
 }
 
 /// Each of them is nothing, and a message of a megabyte holds half a million.

@@ -198,7 +198,7 @@ async fn until_read(kv: &mut KvClient<Channel>, read: impl Fn() -> pb::RangeRequ
     timeout(PATIENCE, tries).await.expect("what was not read has gone with its connection");
 }
 
-/// The text of an answer counts until the connection has taken it.
+/// The text of an answer counts until the connection has taken it. Base64 is a third longer than what it stands for.
 #[tokio::test]
 async fn json_answers_that_nobody_reads() {
     use tokio::io::AsyncWriteExt;
@@ -209,29 +209,31 @@ async fn json_answers_that_nobody_reads() {
         kv.put(pb::PutRequest { key: format!("j{number}").into(), ..put(1_000_000) }).await.unwrap();
     }
     let read = || pb::RangeRequest { key: "j".into(), range_end: "k".into(), ..Default::default() };
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.set_recv_buffer_size(4096).unwrap();
-    let mut slow = socket.connect(server.address.parse().unwrap()).await.unwrap();
-    let body = r#"{"key":"ag==","range_end":"aw=="}"#;
-    let length = body.len();
-    let request = format!("POST /v3/kv/range HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
-    slow.write_all(request.as_bytes()).await.unwrap();
-    let counted = async {
-        loop {
-            let metrics = server.http("GET", "/metrics").await;
-            let value =
-                metrics.lines().find_map(|line| line.strip_prefix("quorate_answers_bytes ")).expect("the metric");
-            // Base64 is a third longer.
-            if value.parse::<f64>().unwrap() > 10_600_000.0 {
-                break;
+    // Of a stream, two keys are in a message.
+    for (path, bytes) in [("/v3/kv/range", 10_600_000.0), ("/v3/kv/rangestream", 2_600_000.0)] {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(4096).unwrap();
+        let mut slow = socket.connect(server.address.parse().unwrap()).await.unwrap();
+        let body = r#"{"key":"ag==","range_end":"aw=="}"#;
+        let length = body.len();
+        let request = format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
+        slow.write_all(request.as_bytes()).await.unwrap();
+        let counted = async {
+            loop {
+                let metrics = server.http("GET", "/metrics").await;
+                let value =
+                    metrics.lines().find_map(|line| line.strip_prefix("quorate_answers_bytes ")).expect("the metric");
+                if value.parse::<f64>().unwrap() > bytes {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, counted).await.expect("it counts");
-    check(&server, kv.range(read()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
-    drop(slow);
-    until_read(&mut kv, read).await;
+        };
+        timeout(PATIENCE, counted).await.expect("it counts");
+        check(&server, kv.range(read()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
+        drop(slow);
+        until_read(&mut kv, read).await;
+    }
     server.server.shutdown().await;
 }
 
@@ -425,6 +427,22 @@ async fn connections() {
     assert_eq!(outcome(timeout(PATIENCE, third).await.expect("its turn").unwrap()), "ok");
     let metrics = server.http("GET", "/metrics").await;
     assert!(metrics.lines().any(|line| line.starts_with("quorate_connections_open ")), "{metrics}");
+    server.server.shutdown().await;
+}
+
+/// Its socket is open for as long as that of any other connection.
+#[tokio::test]
+async fn a_websocket_is_a_connection() {
+    let server = start(&["--max-connections=1"]).await;
+    let stream = tokio::net::TcpStream::connect(&server.address).await.unwrap();
+    let request = format!("ws://{}/v3/watch", server.address);
+    let (socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
+    let address = server.address.clone();
+    let mut second = tokio::spawn(async move { http(&address, "GET", "/version").await });
+    let still = timeout(Duration::from_millis(300), &mut second).await;
+    assert!(still.is_err(), "{still:?}: there is a connection");
+    drop(socket);
+    timeout(PATIENCE, second).await.expect("its turn").unwrap();
     server.server.shutdown().await;
 }
 

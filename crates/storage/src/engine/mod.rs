@@ -26,6 +26,9 @@ use std::sync::Arc;
 /// Where an engine is made that is to replace another.
 const REPLACEMENT_DIR: &str = "rebuild";
 
+/// Least that is kept free on a disk: half as much again as engines leave free.
+const RESERVE_BYTES_MIN: u64 = space::MARGIN_BYTES / 2 * 3;
+
 /// Is shown one row after the other: key and value.
 pub type Visit<'a, T> = &'a mut dyn FnMut(&[u8], &[u8]) -> T;
 
@@ -65,8 +68,9 @@ pub trait Engine: Send + Sync {
     /// tells it in bytes of rows.
     fn compact(&self, progress: Tell<'_>) -> Result<(), EngineError>;
 
-    /// From here on what is free in the files is used before more of the disk, if that is not so anyway. Everything else waits for
-    /// a moment. Refused with [`EngineError::NoSpace`], and without harm, if there is too little space to write at all.
+    /// For a disk that is short of space: gives back what the files need not have, as far as the engine can at once. Writes wait for
+    /// a moment, and so may reads. Refused with [`EngineError::NoSpace`], and without harm, if there is too little space to write
+    /// at all.
     fn trim(&self) -> Result<(), EngineError> {
         Ok(())
     }
@@ -99,9 +103,10 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// What is to be kept free: deletes, compaction and a restart need room themselves, and so does the log, if it is there.
+    /// What is to be kept free: deletes, compaction and a restart need room themselves, and so does the log, if it is there. On the
+    /// smallest disks it is still more than what an engine leaves free, or that would refuse writes before anybody knows why.
     pub fn reserve_bytes(self) -> u64 {
-        (self.total_bytes / 8).clamp(64 << 20, 256 << 20).min(self.total_bytes / 4)
+        (self.total_bytes / 8).clamp(64 << 20, 256 << 20).min(self.total_bytes / 4).max(RESERVE_BYTES_MIN)
     }
 }
 
@@ -111,9 +116,16 @@ pub struct Batch {
     operations: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     bytes: usize,
     deletes: usize,
+    /// Whether space can be freed once it is written.
+    makes_way: bool,
 }
 
 impl Batch {
+    /// An empty batch that may take the last of the space, as one that mostly deletes: space can be freed once it is written.
+    pub(crate) fn that_makes_way() -> Self {
+        Self { makes_way: true, ..Self::default() }
+    }
+
     /// Sets `key` to `value`.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.bytes += key.len() + value.len();
@@ -143,8 +155,8 @@ impl Batch {
     }
 
     /// Whether it is there to free space.
-    fn mostly_deletes(&self) -> bool {
-        self.deletes * 2 > self.operations.len()
+    fn frees_space(&self) -> bool {
+        self.makes_way || self.deletes * 2 > self.operations.len()
     }
 
     /// The operations, in the order in which they were added; `None` deletes.

@@ -230,6 +230,31 @@ async fn new_tokens_are_tried_for_a_time_before_it_is_believed_that_none_will_do
     assert!(round > 6 && begin.elapsed() <= crate::auth::PAUSES_MAX, "{round} in {:?}", begin.elapsed());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_member_that_cannot_tell_whether_a_watch_is_allowed_is_left_with_longer_and_longer_pauses() {
+    let mut hub = hub();
+    let (mut other, mut refused_one) = (watch(&mut hub, 8), watch(&mut hub, 8));
+    created(&mut hub, 1, 5);
+    created(&mut hub, 2, 5);
+    events(&mut hub, 2, &[6, 7]);
+    sent(&mut hub);
+    reconnect(&mut hub);
+    let begin = Instant::now();
+    for id in (3..19).step_by(2) {
+        assert_eq!(sent(&mut hub), format!("create {id} from 6, create {} from 8", id + 1));
+        created(&mut hub, id, 9);
+        refused(&mut hub, id + 1, "rpc error: code = Unavailable desc = etcdserver: no leader");
+        let Link::Waiting(until) = hub.link else { panic!("it is not tried again") };
+        sleep_until(until).await;
+        hub.handle(Input::Retry);
+    }
+    assert!(begin.elapsed() > Duration::from_secs(1), "{:?}", begin.elapsed());
+    created(&mut hub, 19, 9);
+    created(&mut hub, 20, 9);
+    events(&mut hub, 20, &[8]);
+    assert_eq!((other.read(), refused_one.read()), ("".into(), "6, 7, 8".into()));
+}
+
 #[tokio::test]
 async fn a_refusal_is_believed_the_second_time_if_there_is_a_user() {
     let mut hub = hub_with(ConnectOptions::new().user("app", "secret"));

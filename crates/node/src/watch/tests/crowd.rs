@@ -4,6 +4,7 @@ use super::super::turns::READERS;
 use super::model::Checker;
 use super::*;
 use futures::poll;
+use std::task::Poll;
 
 #[tokio::test(start_paused = true)]
 async fn a_revision_with_too_many_events_is_left_to_history() {
@@ -88,4 +89,20 @@ async fn a_stream_that_is_not_asked_any_more_gives_its_turn_back() {
     drop(calls.pop());
     assert_eq!(try_next(&mut last).await, None);
     assert_eq!(hub.figures().slow_watchers() as usize, READERS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn others_run_between_two_chunks_of_history_also_if_each_has_something() {
+    let mut bed = bed(WatchOptions { message_revisions_max: 1, ..WatchOptions::default() });
+    for _ in 0..3 {
+        bed.txn("a=1");
+    }
+    bed.control.create(create("a", 2));
+    assert!(matches!(bed.stream.next_ready(), Some(WatchMessage::Created { .. })));
+    for _ in 0..3 {
+        assert_eq!(bed.stream.next_ready(), None, "it reads no history");
+        let mut call = Box::pin(bed.stream.next());
+        assert!(poll!(&mut call).is_pending());
+        assert!(matches!(poll!(&mut call), Poll::Ready(Some(WatchMessage::Events { .. }))));
+    }
 }

@@ -127,6 +127,23 @@ async fn from_now_sees_what_comes_after_the_answer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn from_now_does_not_see_what_could_be_read_before() {
+    let mut bed = bed(WatchOptions::default());
+    bed.store.txn("a=1");
+    bed.control.create(create("a", 0));
+    bed.check(expect![[r#"
+        0 created @2
+    "#]])
+        .await;
+    bed.store.publish();
+    bed.txn("a=2");
+    bed.check(expect![[r#"
+        0 events @3: a=2#3.0
+    "#]])
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn from_the_past_goes_on_without_seam() {
     let mut bed = bed(WatchOptions { message_revisions_max: 2, ..WatchOptions::default() });
     for value in 1..=5 {

@@ -268,7 +268,10 @@ impl Stream {
 
     async fn read(&mut self, count: usize) -> usize {
         for heard in 0..count {
-            let Some(message) = try_next(&mut self.stream).await else { return heard };
+            // As the server does: what is there, and then what comes.
+            let ready = self.stream.next_ready();
+            let message = if ready.is_some() { ready } else { try_next(&mut self.stream).await };
+            let Some(message) = message else { return heard };
             self.checker.hear(message);
         }
         count

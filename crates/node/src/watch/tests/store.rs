@@ -177,6 +177,10 @@ impl Store {
 }
 
 impl History for Store {
+    fn revision(&self) -> Revision {
+        self.state.lock().revision
+    }
+
     fn compacted(&self) -> Revision {
         self.state.lock().compacted
     }

@@ -334,18 +334,49 @@ impl Engine for RedbEngine {
     }
 
     fn compact(&self, progress: Tell<'_>) -> Result<(), EngineError> {
-        let usage = self.usage()?;
-        if usage.used_bytes as f64 > usage.file_bytes as f64 * COMPACT_USED_SHARE_MAX {
+        if !self.is_sparse()? {
             return Ok(());
         }
         let _one = self.compacting.lock();
-        let Some(space) = &self.space else { return self.compact_in_place() };
-        if space.disk()?.free_bytes < usage.used_bytes * 2 {
+        match &self.space {
+            Some(space) => self.replace_file(space, progress),
+            None => self.compact_in_place(),
+        }
+    }
+
+    /// The file is twice as long after it grew, and new pages may lie anywhere in it, also where it has no space on the disk yet. A
+    /// new file has no such places. If there is no space for one, at least what is free behind the last page in use goes.
+    fn trim(&self) -> Result<(), EngineError> {
+        let Some(space) = &self.space else { return Ok(()) };
+        // Whoever holds it makes a new file already.
+        let Some(_one) = self.compacting.try_lock() else { return Ok(()) };
+        if self.is_sparse()? {
+            match self.replace_file(space, &mut |_, _| ()) {
+                // The copy is gone again, and nothing else has changed.
+                Err(EngineError::NoSpace { .. } | EngineError::Io { .. }) => {}
+                outcome => return outcome,
+            }
+        }
+        self.cut_end(space)
+    }
+}
+
+impl RedbEngine {
+    /// Whether a new file would be much smaller.
+    fn is_sparse(&self) -> Result<bool, EngineError> {
+        let usage = self.usage()?;
+        Ok(usage.used_bytes as f64 <= usage.file_bytes as f64 * COMPACT_USED_SHARE_MAX)
+    }
+
+    /// Brings all rows to a new file, which takes the place of this one. One at a time.
+    fn replace_file(&self, space: &Space, progress: Tell<'_>) -> Result<(), EngineError> {
+        let used_bytes = self.usage()?.used_bytes;
+        if space.disk()?.free_bytes < used_bytes * 2 {
             return Err(EngineError::NoSpace { path: self.path.clone() });
         }
         let copy_path = self.path.with_file_name(COPY_NAME);
         *self.copy.lock() = Some(Copy::create(copy_path.clone())?);
-        let outcome = self.copy_rows(space, usage.used_bytes, progress).and_then(|()| self.switch());
+        let outcome = self.copy_rows(space, used_bytes, progress).and_then(|()| self.switch());
         if outcome.is_err() {
             self.copy.lock().take();
             copy::remove(&copy_path)?;
@@ -353,11 +384,9 @@ impl Engine for RedbEngine {
         outcome
     }
 
-    /// The file is twice as long after it grew, and new pages may lie anywhere in it, also where it has no space on the disk yet.
-    /// redb cuts off what is free at its end when it closes it.
-    fn trim(&self) -> Result<(), EngineError> {
-        let Some(space) = &self.space else { return Ok(()) };
-        space.admit(&Batch::default(), || Ok(()))?;
+    /// redb cuts off what is free at the end of its file when it closes it. Everything waits meanwhile.
+    fn cut_end(&self, space: &Space) -> Result<(), EngineError> {
+        space.admit(&Batch::that_makes_way(), || self.flush())?;
         self.flush()?;
         let _no_writes = self.copy.lock();
         let mut database = self.database.write();
@@ -365,9 +394,7 @@ impl Engine for RedbEngine {
         *database = Some(builder(self.config).open(&self.path).map_err(|error| open_error(&self.path, error))?);
         Ok(())
     }
-}
 
-impl RedbEngine {
     /// Gives free space at the end of the file back. Everything else waits. For a backend that is not a file.
     fn compact_in_place(&self) -> Result<(), EngineError> {
         match self.database.write().as_mut().map_or(Ok(false), Database::compact) {
@@ -407,7 +434,7 @@ impl RedbEngine {
     fn rows_after(&self, copied: Option<&[u8]>) -> Result<Batch, EngineError> {
         let from = copied.map_or(Bound::Unbounded, Bound::Excluded);
         self.read(|table| {
-            let mut rows = Batch::default();
+            let mut rows = Batch::that_makes_way();
             for row in table.range::<&[u8]>((from, Bound::Unbounded))? {
                 let (key, value) = row?;
                 rows.put(key.value().to_vec(), value.value().to_vec());

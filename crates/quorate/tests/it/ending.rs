@@ -1,0 +1,57 @@
+//! How commands end when nobody hears them, when the cluster is gone, and when they lose what they hold.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::programs::{Etcd, QUORATE, quorate_server};
+
+fn start(endpoints: &str, args: &[&str]) -> Child {
+    Command::new(QUORATE)
+        .args(["--command-timeout=1s", "--endpoints", endpoints])
+        .args(args)
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap()
+}
+
+#[test]
+fn a_message_that_nobody_hears_aborts_nothing() {
+    let mut get = start("127.0.0.1:1", &["get", "a"]);
+    // It has a second to find out that nobody answers.
+    drop(get.stderr.take());
+    assert_eq!(get.wait().unwrap().code(), Some(1));
+}
+
+#[test]
+fn whoever_stops_a_leader_does_not_wait_for_a_cluster_that_is_gone() {
+    let server = Etcd::start(&quorate_server());
+    // As with etcdctl, a comma too many does no harm.
+    let mut leader = start(&format!("{},", server.endpoint()), &["elect", "e", "me"]);
+    let (mut said, mut key) = (BufReader::new(leader.stdout.take().unwrap()), String::new());
+    said.read_line(&mut key).unwrap();
+    assert!(key.starts_with("e/"), "it leads: {key:?}");
+    drop(server);
+    let since = Instant::now();
+    assert!(Command::new("kill").args(["-TERM", &leader.id().to_string()]).status().unwrap().success());
+    assert_eq!(leader.wait().unwrap().code(), Some(1));
+    // Its session would last for a minute.
+    assert!(since.elapsed() < Duration::from_secs(20), "{:?}", since.elapsed());
+}
+
+#[test]
+fn a_lock_that_is_lost_while_its_command_runs_is_told_of() {
+    let server = Etcd::start(&quorate_server());
+    let script = "echo $ETCD_LOCK_KEY; sleep 5";
+    let mut holder = start(&server.endpoint(), &["lock", "--ttl=3", "l", "--", "sh", "-c", script]);
+    let (mut said, mut key) = (BufReader::new(holder.stdout.take().unwrap()), String::new());
+    said.read_line(&mut key).unwrap();
+    let lease = key.trim().strip_prefix("l/").expect("it holds the lock");
+    assert!(start(&server.endpoint(), &["lease", "revoke", lease]).wait().unwrap().success());
+    let output = holder.wait_with_output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && errors.contains("the lock is lost"), "{output:?}");
+}
