@@ -39,9 +39,15 @@ class Api:
         return connection, connection.getresponse()
 
     def call(self, method, path, body=None, kind="application/json"):
-        connection, response = self.open(method, path, body, kind)
-        text = response.read().decode()
-        connection.close()
+        end = time.monotonic() + PATIENCE
+        while True:
+            connection, response = self.open(method, path, body, kind)
+            text = response.read().decode()
+            connection.close()
+            # "Storage is (re)initializing": a client of Kubernetes waits then.
+            if response.status != 429 or time.monotonic() > end:
+                break
+            time.sleep(0.2)
         if response.status >= 300:
             raise Refused(response.status, text)
         return json.loads(text) if text.startswith("{") else text
@@ -86,7 +92,7 @@ class Watch(threading.Thread):
     def follow(self):
         query = f"?watch=1&allowWatchBookmarks=true&timeoutSeconds=5&resourceVersion={self.version}"
         connection, response = self.api.open("GET", self.path + query)
-        if response.status >= 500:
+        if response.status == 429 or response.status >= 500:
             connection.close()
             time.sleep(0.1)
             return
@@ -192,6 +198,23 @@ def lists_in_pages(one, other):
     exact = one.get(WIDGETS, resourceVersion=version, resourceVersionMatch="Exact", limit=100)
     assert len(exact["items"]) == 25 and exact["metadata"]["resourceVersion"] == version
     return version
+
+
+def streams_a_list(one, other):
+    """A list as a watch whose beginning is what is there: each server has to know that its cache is as new as the store."""
+    one.call("POST", WIDGETS, widget("streamed", 0))
+    query = "?watch=1&allowWatchBookmarks=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&timeoutSeconds=30"
+    connection, response = other.open("GET", WIDGETS + query)
+    assert response.status == 200, (response.status, response.read())
+    names = []
+    for event in map(json.loads, response):
+        if event["type"] == "BOOKMARK" and "k8s.io/initial-events-end" in event["object"]["metadata"].get("annotations", {}):
+            break
+        names.append(event["object"]["metadata"]["name"])
+    connection.close()
+    assert sorted(names) == [item["metadata"]["name"] for item in one.get(WIDGETS)["items"]], names
+    assert "streamed" in names
+    one.call("DELETE", f"{WIDGETS}/streamed")
 
 
 def changes(one, other, version):
@@ -343,6 +366,7 @@ def main():
     define(one, other)
     version = lists_in_pages(one, other)
     token = one.get(WIDGETS, limit=10)["metadata"]["continue"]
+    streams_a_list(one, other)
     watch = changes(one, other, version)
     leases(one, other)
     event_ends(one, other)

@@ -11,7 +11,7 @@
 //! - [`chaos`] is `cargo xtask chaos`: all of this together, by seed, for as long as one likes.
 //! - [`manual`] has the recipes of the operations guide.
 //! - [`quorate`] runs the command line of the binary under test, where that is not etcd.
-//! - [`tools`] finds the programs of others that the tests drive, and [`programs`] speaks with scripts of theirs.
+//! - [`tools`] finds the programs of others that the tests drive, and [`programs`] speaks with scripts and runs servers.
 //!
 //! The harness knows etcd's command line and wire API and nothing of how a server works, so the same tests run on etcd
 //! itself: `QUORATE_BIN=/usr/bin/etcd cargo nextest run -p quorate-tests`. A test that etcd fails is a wrong test.

@@ -1,6 +1,8 @@
-//! Scripts that drive the clients of others, and how a test speaks with them: a line each way.
+//! Scripts that drive the clients of others, and how a test speaks with them: a line each way. And servers of others.
 
+use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Lines, Write};
+use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use crate::secure::SecureCluster;
@@ -81,5 +83,42 @@ impl Drop for Program {
         // It may have ended by itself.
         let _ = self.process.kill();
         let _ = self.process.wait();
+    }
+}
+
+/// A server of others. Dropping it ends it as a crash would; after a failure the end of its log is printed.
+#[derive(Debug)]
+pub struct Daemon {
+    process: Child,
+    log: PathBuf,
+}
+
+impl Daemon {
+    /// Starts it; what it prints is added to the file `log`.
+    ///
+    /// # Panics
+    /// When it cannot be started.
+    pub fn start(command: &mut Command, log: PathBuf) -> Daemon {
+        let file = OpenOptions::new().create(true).append(true).open(&log).expect("a log");
+        command.stdin(Stdio::null()).stdout(file.try_clone().expect("a log")).stderr(file);
+        Daemon { process: command.spawn().expect("a program"), log }
+    }
+
+    /// Ends it as a crash would.
+    pub fn kill9(&mut self) {
+        // It may have ended by itself.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        self.kill9();
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(&self.log).unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            eprintln!("--- the end of {}\n{}", self.log.display(), lines[lines.len().saturating_sub(30)..].join("\n"));
+        }
     }
 }

@@ -2,10 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_tests::network::free_port;
+use quorate_tests::programs::Daemon;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::of_conda;
 
@@ -14,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A running CoreDNS. Dropped, it ends.
 struct CoreDns {
-    process: Child,
+    _process: Daemon,
     address: SocketAddr,
 }
 
@@ -30,8 +31,9 @@ impl CoreDns {
             cluster.file("ca.pem"),
         );
         std::fs::write(&corefile, text).expect("a file");
-        let process = Command::new(binary).arg("-conf").arg(corefile).stdin(Stdio::null()).spawn().expect("a CoreDNS");
-        CoreDns { process, address: ([127, 0, 0, 1], port).into() }
+        let log = cluster.dir().join("coredns.log");
+        let process = Daemon::start(Command::new(binary).arg("-conf").arg(corefile), log);
+        CoreDns { _process: process, address: ([127, 0, 0, 1], port).into() }
     }
 
     /// Asks for the addresses of a name until they are what is expected.
@@ -67,21 +69,28 @@ impl CoreDns {
         if code != 0 && code != 3 {
             return None;
         }
-        // The records after the question: a name in two bytes, type, class, time to live and length in ten, an address in four.
-        let count = usize::from(answer[7]);
-        let records = answer[question.len()..length].chunks_exact(16).take(count);
-        let mut found: Vec<_> =
-            records.map(|record| Ipv4Addr::new(record[12], record[13], record[14], record[15])).collect();
+        // The records after the question: a name, type, class, time to live and length in ten bytes, an address in four.
+        let mut rest = &answer[question.len()..length];
+        let mut found = Vec::new();
+        for _ in 0..answer[7] {
+            let record = &rest[name_length(rest)..];
+            found.push(Ipv4Addr::new(record[10], record[11], record[12], record[13]));
+            rest = &record[14..];
+        }
         found.sort();
         Some(found)
     }
 }
 
-impl Drop for CoreDns {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+/// The bytes of the name that a record begins with: labels up to an empty one, or up to a pointer to the rest.
+fn name_length(record: &[u8]) -> usize {
+    let mut at = 0;
+    loop {
+        match record[at] {
+            0 => return at + 1,
+            0xc0.. => return at + 2,
+            label => at += 1 + usize::from(label),
+        }
     }
 }
 

@@ -2,15 +2,14 @@
 //!
 //! `programs/kube_apiserver_tour.py` goes through what Kubernetes does with its store: custom resources, lists in pages, watches
 //! with bookmarks, conflicts, server-side apply, leader election by Lease, events that end, the death of the store's leader,
-//! a restart of a kube-apiserver, compaction, the end of a namespace. It takes two minutes and a kube-apiserver, in the path or where `KUBE_APISERVER` says,
+//! a restart of a kube-apiserver, compaction, the end of a namespace. It takes a minute and a kube-apiserver (1.32 or later), in the path or where `KUBE_APISERVER` says,
 //! so it runs when it is asked for: `cargo nextest run -p quorate-tests --test kube_apiserver --run-ignored all`.
 
-use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use quorate_tests::network::free_port;
-use quorate_tests::programs::Program;
+use quorate_tests::programs::{Daemon, Program};
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{of_conda, script};
 
@@ -19,7 +18,7 @@ struct ApiServer {
     binary: PathBuf,
     dir: PathBuf,
     arguments: Vec<String>,
-    process: Child,
+    process: Daemon,
 }
 
 impl ApiServer {
@@ -49,30 +48,13 @@ impl ApiServer {
     }
 
     fn restart(&mut self) {
-        self.process.kill().expect("SIGKILL");
-        self.process.wait().expect("its end");
+        self.process.kill9();
         self.process = spawn(&self.binary, &self.dir, &self.arguments);
     }
 }
 
-impl Drop for ApiServer {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.dir.join("log")).unwrap_or_default();
-            let lines: Vec<_> = log.lines().collect();
-            eprintln!("--- the end of {}\n{}", self.dir.display(), lines[lines.len().saturating_sub(30)..].join("\n"));
-        }
-    }
-}
-
-fn spawn(binary: &Path, dir: &Path, arguments: &[String]) -> Child {
-    let log: File = OpenOptions::new().create(true).append(true).open(dir.join("log")).expect("a log");
-    let mut command = Command::new(binary);
-    command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
-    command.spawn().expect("kube-apiserver")
+fn spawn(binary: &Path, dir: &Path, arguments: &[String]) -> Daemon {
+    Daemon::start(Command::new(binary).args(arguments), dir.join("log"))
 }
 
 fn kube_apiserver() -> Option<PathBuf> {
@@ -80,7 +62,7 @@ fn kube_apiserver() -> Option<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes two minutes, and needs kube-apiserver"]
+#[ignore = "takes a minute, and needs kube-apiserver"]
 async fn two_kube_apiservers_keep_what_they_promise() {
     let Some(binary) = kube_apiserver() else { return };
     let mut cluster = SecureCluster::with_users().await;

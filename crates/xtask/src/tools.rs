@@ -27,7 +27,13 @@ const PYTHON_AETCD: &[(&str, &str)] = &[("aetcd==1.0.0", "aetcd")];
 const NODE: (&str, &str) = ("etcd3@1.1.2", "etcd3");
 
 /// Programs of conda-forge, which Debian does not have. The tests look in `tools/conda`.
-const CONDA: &[(&str, &str)] = &[("coredns=1.8.4", "coredns"), ("kubernetes-server=1.34.3", "kube-apiserver")];
+const CONDA: &[(&str, &str)] = &[
+    ("coredns=1.8.4", "coredns"),
+    ("kubernetes-server=1.34.3", "kube-apiserver"),
+    ("seaweedfs=4.18", "weed"),
+    ("traefik=3.7.1", "traefik"),
+    ("vault=2.0.1", "vault"),
+];
 
 /// Program -> the Debian package that has it.
 const DEBIAN: &[(&str, &str)] = &[

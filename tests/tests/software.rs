@@ -1,0 +1,233 @@
+//! Software that keeps its state in etcd: Vault, Traefik and SeaweedFS on a cluster of three with TLS and users, which
+//! loses its leader meanwhile.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_client::GetOptions;
+use quorate_tests::http::ask;
+use quorate_tests::network::free_port;
+use quorate_tests::programs::Daemon;
+use quorate_tests::secure::SecureCluster;
+use quorate_tests::tools::of_conda;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+
+/// How long a good answer may take: a program starts, the store gets a new leader, or a dead Vault's lease of 15 s ends.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Starts a program in the cluster's directory, without what whoever runs the tests has in variables, such as a proxy.
+fn start(binary: &Path, cluster: &SecureCluster, name: &str, arguments: &[String]) -> Daemon {
+    let dir = cluster.dir();
+    let mut command = Command::new(binary);
+    command.env_clear().env("HOME", dir).env("TMPDIR", dir).current_dir(dir).args(arguments);
+    Daemon::start(&mut command, dir.join(format!("{name}.log")))
+}
+
+fn free_address() -> String {
+    format!("127.0.0.1:{}", free_port().expect("a port"))
+}
+
+/// Repeats a request, written as for [`ask`], until it succeeds with `expected` in the body. Gives the body.
+async fn expect(address: &str, request: &str, expected: &str) -> String {
+    let start = Instant::now();
+    loop {
+        let answer = match ask(address, request).await {
+            Ok(answer) if answer.status.starts_with("HTTP/1.1 2") && answer.body.contains(expected) => {
+                return answer.body;
+            }
+            answer => answer,
+        };
+        assert!(start.elapsed() < PATIENCE, "{request}: {answer:?}, not {expected:?}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+async fn kill_leader(cluster: &mut SecureCluster) {
+    let leader = cluster.wait_leader().await;
+    cluster.kill9(leader);
+}
+
+/// Starts a Vault; gives also its address.
+fn start_vault(binary: &Path, cluster: &SecureCluster, name: &str) -> (String, Daemon) {
+    let [address, peer_address] = [(); 2].map(|()| free_address());
+    let text = format!(
+        r#"
+storage "etcd" {{
+  etcd_api = "v3"
+  ha_enabled = "true"
+  address = "{endpoints}"
+  username = "root"
+  password = "secret"
+  tls_ca_file = "{ca}"
+  tls_cert_file = "{cert}"
+  tls_key_file = "{key}"
+}}
+listener "tcp" {{
+  address = "{address}"
+  cluster_address = "{peer_address}"
+  tls_disable = true
+}}
+api_addr = "http://{address}"
+cluster_addr = "https://{peer_address}"
+disable_mlock = true
+"#,
+        endpoints = cluster.endpoints().join(","),
+        ca = cluster.file("ca.pem"),
+        cert = cluster.file("client.pem"),
+        key = cluster.file("client.key"),
+    );
+    let config = cluster.file(&format!("{name}.hcl"));
+    std::fs::write(&config, text).expect("a file");
+    let process = start(binary, cluster, name, &["server".to_owned(), format!("-config={config}")]);
+    (address, process)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vaults_standby_takes_over_with_all_secrets() {
+    let Some(binary) = of_conda("vault") else { return };
+    let mut cluster = SecureCluster::with_users().await;
+    let [one, two] = ["one", "two"].map(|name| start_vault(&binary, &cluster, name));
+
+    // As `vault operator init` and `vault operator unseal` do.
+    let init = r#"PUT /v1/sys/init {"secret_shares":1,"secret_threshold":1}"#;
+    let init: serde_json::Value = serde_json::from_str(&expect(&one.0, init, "root_token").await).expect("JSON");
+    let [key, token] = [&init["keys"][0], &init["root_token"]].map(|value| value.as_str().expect("a text"));
+    for (address, _) in [&one, &two] {
+        expect(address, &format!(r#"PUT /v1/sys/unseal {{"key":"{key}"}}"#), r#""sealed":false"#).await;
+    }
+
+    let request = |method: &str, path: &str, body: &str| format!("{method} /v1/{path} @X-Vault-Token={token} {body}");
+    let engine = r#"{"type":"kv","options":{"version":"2"}}"#;
+    expect(&one.0, &request("POST", "sys/mounts/secret", engine), "").await;
+    for number in 0..20 {
+        if number == 10 {
+            kill_leader(&mut cluster).await;
+        }
+        let body = format!(r#"{{"data":{{"value":"secret {number}"}}}}"#);
+        expect(&one.0, &request("POST", &format!("secret/data/{number}"), &body), "").await;
+    }
+
+    let health = ask(&one.0, "GET /v1/sys/health").await.expect("an answer");
+    let is_active = health.status.contains("200");
+    let (active, (standby, _process)) = if is_active { (one, two) } else { (two, one) };
+    drop(active);
+    for number in 0..20 {
+        let read = request("GET", &format!("secret/data/{number}"), "");
+        expect(&standby, &read, &format!(r#""secret {number}""#)).await;
+    }
+}
+
+/// An HTTP server that answers `backend` to everything.
+async fn start_backend() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 7\r\nConnection: close\r\n\r\nbackend";
+            // Whoever does not wait for the answer asks again.
+            if stream.read_buf(&mut Vec::<u8>::with_capacity(4096)).await.is_ok() {
+                let _ = stream.write_all(answer).await;
+            }
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn traefik_routes_as_the_store_says() {
+    let Some(binary) = of_conda("traefik") else { return };
+    let mut cluster = SecureCluster::with_users().await;
+    let client = cluster.connect(cluster.endpoints(), Some(("root", "secret"))).await.with_timeout(PATIENCE);
+    let rule = "traefik/http/routers/r/rule";
+    let backend = format!("http://{}", start_backend().await);
+    for (key, value) in [
+        (rule, "Path(`/one`)"),
+        ("traefik/http/routers/r/entryPoints/0", "web"),
+        ("traefik/http/routers/r/service", "s"),
+        ("traefik/http/services/s/loadBalancer/servers/0/url", backend.as_str()),
+    ] {
+        client.put(key, value, None).await.expect("a setting");
+    }
+
+    let address = free_address();
+    let endpoints: Vec<_> = (0..cluster.len()).map(|member| cluster.client_address(member)).collect();
+    let arguments = [
+        "--global.checknewversion=false".to_owned(),
+        format!("--entrypoints.web.address={address}"),
+        format!("--providers.etcd.endpoints={}", endpoints.join(",")),
+        "--providers.etcd.username=root".to_owned(),
+        "--providers.etcd.password=secret".to_owned(),
+        format!("--providers.etcd.tls.ca={}", cluster.file("ca.pem")),
+        format!("--providers.etcd.tls.cert={}", cluster.file("client.pem")),
+        format!("--providers.etcd.tls.key={}", cluster.file("client.key")),
+    ];
+    let _process = start(&binary, &cluster, "traefik", &arguments);
+    expect(&address, "GET /one", "backend").await;
+
+    client.put(rule, "Path(`/two`)", None).await.expect("a rule");
+    expect(&address, "GET /two", "backend").await;
+    let old = ask(&address, "GET /one").await.expect("an answer");
+    assert!(old.status.contains("404"), "{old:?}");
+
+    kill_leader(&mut cluster).await;
+    client.put(rule, "Path(`/three`)", None).await.expect("a rule");
+    expect(&address, "GET /three", "backend").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seaweedfs_keeps_its_directories_in_the_store() {
+    let Some(binary) = of_conda("weed") else { return };
+    let mut cluster = SecureCluster::with_users().await;
+    let client = cluster.connect(cluster.endpoints(), Some(("root", "secret"))).await.with_timeout(PATIENCE);
+    let endpoints: Vec<_> = (0..cluster.len()).map(|member| cluster.client_address(member)).collect();
+    let text = format!(
+        r#"
+[etcd]
+enabled = true
+servers = "{servers}"
+key_prefix = "seaweedfs."
+timeout = "3s"
+username = "root"
+password = "secret"
+tls_ca_file = "{ca}"
+tls_client_crt_file = "{cert}"
+tls_client_key_file = "{key}"
+"#,
+        servers = endpoints.join(","),
+        ca = cluster.file("ca.pem"),
+        cert = cluster.file("client.pem"),
+        key = cluster.file("client.key"),
+    );
+    std::fs::write(cluster.dir().join("filer.toml"), text).expect("a file");
+
+    let port = free_port().expect("a port");
+    let mut arguments = vec![
+        "server".to_owned(),
+        "-filer".to_owned(),
+        "-ip=127.0.0.1".to_owned(),
+        format!("-dir={}", cluster.dir().display()),
+        format!("-filer.port={port}"),
+        // Else it stays behind in /tmp.
+        "-filer.localSocket=filer.sock".to_owned(),
+    ];
+    for option in ["filer.port.grpc", "master.port", "master.port.grpc", "volume.port", "volume.port.grpc"] {
+        arguments.push(format!("-{option}={}", free_port().expect("a port")));
+    }
+    let _process = start(&binary, &cluster, "weed", &arguments);
+    let filer = format!("127.0.0.1:{port}");
+    for number in 0..20 {
+        expect(&filer, &format!("PUT /files/{number} file {number}"), "").await;
+    }
+    let list = expect(&filer, "GET /files/ @Accept=application/json", "").await;
+    assert_eq!(list.matches(r#""FullPath""#).count(), 20, "{list}");
+    let stored = async || client.get("seaweedfs./files", GetOptions::new().prefix()).await.expect("a read").count;
+    assert_eq!(stored().await, 20);
+
+    kill_leader(&mut cluster).await;
+    expect(&filer, "GET /files/7", "file 7").await;
+    expect(&filer, "DELETE /files?recursive=true", "").await;
+    assert_eq!(stored().await, 0);
+}
