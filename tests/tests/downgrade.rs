@@ -61,7 +61,7 @@ async fn a_downgrade_is_begun_and_cancelled() {
             "{version}"
         );
     }
-    assert_eq!(downgrade(&client, Cancel, "").await, not_now("no inflight downgrade job"));
+    assert_eq!(downgrade(&client, Cancel, "").await, Ok("3.6".into()), "there is none");
     eventually(&cluster, ("3.6.0", false, "")).await;
 
     assert_eq!(downgrade(&client, Enable, "3.5").await, Ok("3.6".into()));

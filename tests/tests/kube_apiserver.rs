@@ -2,8 +2,8 @@
 //!
 //! `programs/kube_apiserver_tour.py` goes through what Kubernetes does with its store: custom resources, lists in pages, watches
 //! with bookmarks, conflicts, server-side apply, leader election by Lease, events that end, the death of the store's leader,
-//! a restart of a kube-apiserver, compaction, the end of a namespace. It takes a minute and a kube-apiserver (1.32 or later), in the path or where `KUBE_APISERVER` says,
-//! so it runs when it is asked for: `cargo nextest run -p quorate-tests --test kube_apiserver --run-ignored all`.
+//! a restart of a kube-apiserver, compaction, the end of a namespace. It takes a minute, and a kube-apiserver (1.32 or later) in the
+//! path or where `KUBE_APISERVER` says, so it runs when it is asked for: `cargo nextest run -p quorate-tests --test kube_apiserver --run-ignored all`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -18,6 +18,7 @@ engine_tests! {
     a_lease_that_is_renewed_stays: sled;
     a_lease_survives_its_leader_and_still_ends: redb sled mixed;
     leases_and_their_keys_survive_a_crash_of_all: redb sled mixed;
+    a_lease_grows_no_older_while_its_only_member_stands_still: sled;
 }
 
 /// What expiry may take beyond the time to live: an election, and a second.
@@ -133,4 +134,18 @@ async fn leases_and_their_keys_survive_a_crash_of_all(engines: Engines) {
     }
     client.within(client.lease().lease_revoke(LeaseRevokeRequest { id })).await.expect("a revoke");
     assert_eq!(client.get("lease/key", false).await.expect("a read").1, None);
+}
+
+async fn a_lease_grows_no_older_while_its_only_member_stands_still(engines: Engines) {
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(1).on(engines)).await else { return };
+    if !cluster.is_quorate() {
+        // etcd ends what nobody could renew.
+        return;
+    }
+    let id = grant(&cluster.client(0), 5).await;
+    cluster.stop(0);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    cluster.cont(0);
+    cluster.wait_serving().await;
+    assert_eq!(keep_alive(&cluster.client(0), id).await, 5);
 }

@@ -146,7 +146,6 @@ async fn saved_under_load_and_restored_to_clusters_of_one_three_and_five() {
     cluster.assert_replicas_equal().await;
 }
 
-/// Users, passwords and roles are in the snapshot like everything else, and authentication is as it was.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_has_the_hash_of_its_member() {
     let Some(quorate) = Quorate::find() else { return };
@@ -168,6 +167,7 @@ async fn a_file_has_the_hash_of_its_member() {
     assert!(quorate.run(&["hashkv", path_text(&file), "--rev=5"]).is_err(), "it is compacted");
 }
 
+/// Users, passwords and roles are in the snapshot like everything else, and authentication is as it was.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_passwords_come_back_in_a_cluster_of_another_size() {
     let Some(quorate) = Quorate::find() else { return };

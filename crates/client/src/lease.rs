@@ -88,7 +88,9 @@ impl Client {
         let (state, watched) = watch::channel(None);
         let (alive, handle) = oneshot::channel();
         let patience = self.timeout / 2;
-        let mut renewer = Renewer { id, transport: self.transport.clone(), state, patience, stream: None };
+        let safe_until = Arc::new(Mutex::new(Instant::now()));
+        let transport = self.transport.clone();
+        let mut renewer = Renewer { id, transport, state, safe_until: safe_until.clone(), patience, stream: None };
         let (expires, interval) = loop {
             match timeout_at(deadline, renewer.renew()).await {
                 Ok(Ok(renewed)) => break renewed,
@@ -101,7 +103,7 @@ impl Client {
             }
         };
         tokio::spawn(renewer.run(expires, interval, handle));
-        Ok(KeepAlive { id, state: watched, alive: Mutex::new(Some(alive)) })
+        Ok(KeepAlive { id, state: watched, safe_until, alive: Mutex::new(Some(alive)) })
     }
 }
 
@@ -131,6 +133,7 @@ pub struct LeaseInfo {
 pub struct KeepAlive {
     id: i64,
     state: watch::Receiver<Option<Error>>,
+    safe_until: Arc<Mutex<Instant>>,
     /// Tells the task by its end to stop.
     alive: Mutex<Option<oneshot::Sender<()>>>,
 }
@@ -143,7 +146,13 @@ impl KeepAlive {
 
     /// The lease has been renewed in time so far.
     pub fn is_alive(&self) -> bool {
-        self.state.borrow().is_none()
+        // The task may have been held up together with who asks, and not know yet.
+        !self.is_over() && Instant::now() < *self.safe_until.lock()
+    }
+
+    /// The task has ended: nobody will renew the lease any more.
+    pub(crate) fn is_over(&self) -> bool {
+        self.state.borrow().is_some()
     }
 
     /// Ends the renewals, whoever still has this: the lease counts as lost.
@@ -171,6 +180,8 @@ struct Renewer {
     id: i64,
     transport: Arc<Transport>,
     state: watch::Sender<Option<Error>>,
+    /// Until when the lease lives if it is not renewed again.
+    safe_until: Arc<Mutex<Instant>>,
     /// Time to wait for an answer. Several attempts must fit into what is left when a renewal is due.
     patience: Duration,
     /// Open stream, if any.
@@ -237,6 +248,7 @@ impl Renewer {
             Ok(seconds) => {
                 let ttl = Duration::from_secs(seconds);
                 self.patience = PATIENCE_MIN.max(ttl / 6);
+                *self.safe_until.lock() = sent + ttl;
                 Ok((sent + ttl, ttl / 3))
             }
         }

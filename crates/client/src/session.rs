@@ -54,8 +54,14 @@ impl Client {
         let lease = self.lease_grant(ttl_seconds).await?.id;
         let alive = self.lease_keep_alive(lease).await?;
         let state = alive.state();
-        let shared =
-            Shared { client: self.clone(), alive, state, keys: AtomicU64::new(0), closed: AtomicBool::new(false) };
+        let shared = Shared {
+            client: self.clone(),
+            runtime: Handle::current(),
+            alive,
+            state,
+            keys: AtomicU64::new(0),
+            closed: AtomicBool::new(false),
+        };
         Ok(Session { shared: Arc::new(shared) })
     }
 }
@@ -69,6 +75,8 @@ pub struct Session {
 
 pub(crate) struct Shared {
     pub(crate) client: Client,
+    /// Gives up what is dropped, also on threads that are not the runtime's.
+    runtime: Handle,
     alive: KeepAlive,
     state: watch::Receiver<Option<Error>>,
     /// Keys that were named so far.
@@ -130,18 +138,15 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        if self.closed.load(Ordering::Relaxed) || !self.alive.is_alive() {
+        if self.closed.load(Ordering::Relaxed) || self.alive.is_over() {
             return;
         }
-        // Without a runtime the lease ends in its time.
-        if let Ok(runtime) = Handle::try_current() {
-            let (client, lease) = (self.client.clone(), self.lease());
-            runtime.spawn(async move {
-                if let Err(error) = client.lease_revoke(lease).await {
-                    tracing::debug!(lease, %error, "the lease of a session ends in its time");
-                }
-            });
-        }
+        let (client, lease) = (self.client.clone(), self.lease());
+        self.runtime.spawn(async move {
+            if let Err(error) = client.lease_revoke(lease).await {
+                tracing::debug!(lease, %error, "the lease of a session ends in its time");
+            }
+        });
     }
 }
 
@@ -152,6 +157,8 @@ pub(crate) struct Place {
     key: Vec<u8>,
     /// Revision that created the key; `None` until an answer told.
     revision: Option<i64>,
+    /// Puts of the key without an answer: they may yet arrive, and bring back what was deleted.
+    strays: i64,
     given_up: bool,
 }
 
@@ -165,7 +172,7 @@ impl Place {
         if number > 0 {
             key.extend_from_slice(format!("-{number}").as_bytes());
         }
-        let mut place = Place { session: session.clone(), key, revision: None, given_up: false };
+        let mut place = Place { session: session.clone(), key, revision: None, strays: 0, given_up: false };
         let outcome = tokio::select! {
             biased;
             error = session.lost() => Err(error),
@@ -182,7 +189,18 @@ impl Place {
             .when([Compare::missing(&self.key[..])])
             .then([Op::put(&self.key[..], value, put)])
             .or_else([Op::get(&self.key[..], None)]);
-        let answer = persist(|| client.txn(txn.clone())).await.map_err(|error| self.explain(error))?;
+        let answer = loop {
+            // Before the call, which may be dropped midway.
+            self.strays += 1;
+            let outcome = client.txn(txn.clone()).await;
+            if !matches!(outcome, Err(Error::UnknownOutcome { .. })) {
+                self.strays -= 1;
+            }
+            match outcome {
+                Err(Error::Unavailable { .. } | Error::UnknownOutcome { .. }) => sleep(RETRY_PAUSE).await,
+                outcome => break outcome.map_err(|error| self.explain(error))?,
+            }
+        };
         let revision = created(&answer);
         self.revision = Some(revision);
         while let Some((before, seen)) = self.before(&prefix, revision).await? {
@@ -247,22 +265,20 @@ impl Place {
             // The key is gone with its lease, or will be.
             _ = self.session.lost() => Ok(()),
         };
-        self.given_up = outcome.is_ok();
+        self.given_up = outcome.is_ok() && self.strays == 0;
         outcome
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // Without a runtime the key goes with the session.
-        if self.given_up || !self.session.alive.is_alive() {
+        let (known, strays) = (self.revision.is_some(), self.strays);
+        // If the put was refused there is no key, and the delete would be refused for ever.
+        if self.given_up || (!known && strays == 0) || self.session.alive.is_over() {
             return;
         }
-        if let Ok(runtime) = Handle::try_current() {
-            let (client, state) = (self.session.client.clone(), self.session.state.clone());
-            let withdrawal = Withdrawal { client, state, key: self.key.clone(), known: self.revision.is_some() };
-            runtime.spawn(withdrawal.run());
-        }
+        let (client, state) = (self.session.client.clone(), self.session.state.clone());
+        self.session.runtime.spawn(Withdrawal { client, state, key: self.key.clone(), known, strays }.run());
     }
 }
 
@@ -272,19 +288,25 @@ struct Withdrawal {
     /// That of the session.
     state: watch::Receiver<Option<Error>>,
     key: Vec<u8>,
-    /// The key is known to have been there. If it is not, its put may be on its way still.
+    /// The key is known to have been there.
     known: bool,
+    strays: i64,
 }
 
 impl Withdrawal {
     async fn run(self) {
-        let Self { client, mut state, key, known } = self;
+        let Self { client, mut state, key, known, strays } = self;
         let since = Instant::now();
         let delete = async {
             loop {
                 match persist(|| client.delete(&key[..], None)).await.map(|answer| answer.deleted) {
-                    Ok(0) if !known && since.elapsed() < STRAY_PUT => sleep(RETRY_PAUSE).await,
-                    Ok(_) => return,
+                    Ok(deleted) => {
+                        let arrived = if known { 0 } else { deleted };
+                        if arrived >= strays || since.elapsed() >= STRAY_PUT {
+                            return;
+                        }
+                        sleep(RETRY_PAUSE).await;
+                    }
                     // It may pass, as "too many requests" does, and others wait for the key to go.
                     Err(error) => {
                         tracing::debug!(%error, "a key of a session is not deleted yet");

@@ -30,7 +30,17 @@ impl Client {
     /// As for [`put`](Client::put); a transaction that only reads is retried like [`get`](Client::get) and is never of
     /// unknown outcome.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        self.kv().txn(txn.request).await.map(TxnResponse::from)
+        let mut request = txn.request;
+        let only_conditions = request.success.is_empty() && request.failure.is_empty();
+        if only_conditions && let Some(condition) = request.compare.first() {
+            // Servers check conditions alone against what the member has, which may be old; with a read, against the newest.
+            request.success.push(Op::get(condition.key.to_vec(), GetOptions::new().keys_only()).request);
+        }
+        let mut answer = TxnResponse::from(self.kv().txn(request).await?);
+        if only_conditions {
+            answer.responses.clear();
+        }
+        Ok(answer)
     }
 }
 

@@ -96,6 +96,19 @@ async fn a_watch_that_is_not_allowed_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_that_is_not_allowed_leaves_no_task_behind() {
+    let Some((cluster, _root)) = guarded(1).await else { return };
+    let app = cluster.client_with(ConnectOptions::new().user("app", "secret")).await;
+    let session = app.session(20).await.unwrap();
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    let before = tasks();
+    for _ in 0..20 {
+        assert!(session.lock("other").await.unwrap_err().is_permission_denied());
+    }
+    assert!(tasks() < before + 10, "{before} tasks became {}", tasks());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_password_ends_the_sessions_of_the_old_one() {
     let Some((cluster, root)) = guarded(1).await else { return };
     let app = cluster.client_with(ConnectOptions::new().user("app", "secret")).await;

@@ -5,7 +5,7 @@ mod common;
 use std::time::{Duration, Instant};
 
 use common::Cluster;
-use quorate_client::{Client, Code, ConnectOptions, Error};
+use quorate_client::{Client, Code, Compare, ConnectOptions, Error, Txn};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
 
 fn put(key: &str, value: &str) -> PutRequest {
@@ -96,6 +96,8 @@ async fn a_cluster_without_a_leader_takes_no_writes_and_says_so() {
     assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
     let stale = client.kv().range(RangeRequest { serializable: true, ..range("a") }).await.unwrap();
     assert_eq!(stale.kvs[0].value, "1");
+    // Whoever asks whether a lock is still held wants no old answer.
+    client.txn(Txn::new().when([Compare::exists("a")])).await.unwrap_err();
     cluster.restart(0).await;
     client.with_timeout(Duration::from_secs(10)).kv().put(put("a", "3")).await.unwrap();
 }

@@ -70,6 +70,18 @@ async fn a_lease_that_nobody_can_renew_counts_as_lost_after_its_time_to_live() {
     assert!(renewed.elapsed() < Duration::from_millis(3500), "{:?}", renewed.elapsed());
 }
 
+/// All on one thread: what holds it up holds up the renewals, too.
+#[tokio::test]
+async fn a_process_that_was_held_up_does_not_take_its_lease_for_alive() {
+    let Some(cluster) = Cluster::start(1).await else { return };
+    let client = cluster.client().await;
+    let lease = client.lease_grant(3).await.unwrap();
+    let alive = client.lease_keep_alive(lease.id).await.unwrap();
+    assert!(alive.is_alive());
+    std::thread::sleep(Duration::from_secs(4));
+    assert!(!alive.is_alive());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_survives_the_loss_of_any_server() {
     let Some(mut cluster) = Cluster::start(3).await else { return };

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use common::Cluster;
-use quorate_client::{Client, Op, Session, Txn};
+use quorate_client::{Client, ConnectOptions, Op, PutOptions, Session, Txn};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use tokio::time::timeout;
@@ -89,6 +89,10 @@ async fn what_is_dropped_is_given_up() {
     drop(held);
     timeout(PATIENCE, two.lock("l")).await.unwrap().unwrap().unlock().await.unwrap();
     assert!(!client.txn(fence).await.unwrap().succeeded, "whoever lost the lock does not write");
+    // Nor does one that is dropped on a thread without a runtime.
+    let held = one.lock("l").await.unwrap();
+    std::thread::spawn(move || drop(held)).join().unwrap();
+    wait_keys(&client, "l/", 0).await;
     // Nor does a session, whose lease goes.
     let leadership = two.campaign("e", "me").await.unwrap();
     drop((one, two));
@@ -115,6 +119,25 @@ async fn a_refusal_that_passes_leaves_no_lock_behind() {
     alarm(&client, AlarmAction::Deactivate).await;
     wait_keys(&client, "l/", 0).await;
     assert!(session.is_alive());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_put_that_arrives_after_the_unlock_does_not_bring_the_lock_back() {
+    let Some(cluster) = Cluster::start(1).await else { return };
+    let client = cluster.client().await;
+    let hasty = cluster.client_with(ConnectOptions::new().timeout(Duration::from_secs(1))).await;
+    let session = session(&hasty).await;
+    cluster.freeze(0, true);
+    let waiting = session.clone();
+    let waits = tokio::spawn(async move { waiting.lock("l").await });
+    // By then the first put has no answer, and another one follows.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    cluster.freeze(0, false);
+    let held = timeout(PATIENCE, waits).await.unwrap().unwrap().unwrap();
+    let key = held.key().to_vec();
+    held.unlock().await.unwrap();
+    client.put(key, "late", PutOptions::new().lease(session.lease())).await.unwrap();
+    wait_keys(&client, "l/", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

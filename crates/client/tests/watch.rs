@@ -272,3 +272,21 @@ async fn a_new_watch_is_confirmed_in_time_though_a_server_hangs() {
     }
     cluster.freeze(follower, false);
 }
+
+/// Its stream was open before, so nothing but the missing confirmation tells before pings do.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_watch_leaves_a_server_that_began_to_hang() {
+    let Some(cluster) = Cluster::start(3).await else { return };
+    let follower = (cluster.leader().await + 1) % 3;
+    let mut clients = Vec::new();
+    for _ in 0..20 {
+        let client = cluster.client().await;
+        clients.push((client.watch("a", None).await.unwrap(), client));
+    }
+    cluster.freeze(follower, true);
+    let more = clients.iter().map(|(_, client)| client.watch("b", None));
+    for watch in futures::future::join_all(more).await {
+        watch.unwrap();
+    }
+    cluster.freeze(follower, false);
+}

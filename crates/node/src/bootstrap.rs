@@ -132,8 +132,8 @@ pub(crate) fn keep(config: &Config, env: &dyn Env, identity: &DataIdentity) -> R
 /// acknowledged.
 pub(crate) fn refuse_lost_log(env: &dyn Env, wal_dir: &Path) -> Result<(), Error> {
     match env.disk().list(wal_dir) {
-        // Its own files count: beside them there may be a lock, or a note of the operator.
-        Ok(names) if names.iter().any(|name| name.ends_with(".wal")) => Ok(()),
+        // Its segments count: beside them there may be spare files, a lock, or a note of the operator.
+        Ok(names) if names.iter().any(|name| name.ends_with(".wal") && !name.starts_with("spare-")) => Ok(()),
         Ok(_) | Err(_) => Err(Error::Fatal(format!(
             "{}: the write-ahead log is gone, and what it held that no other file holds is lost: bring the directory back, or \
              remove the member (`quorate member remove`), add it again (`quorate member add`), and start it with an empty \
@@ -439,6 +439,16 @@ mod tests {
         let config = Config { initial_cluster: initial_cluster.into(), ..Config::default() };
         let refused = configured_members(&config).unwrap_err().to_string();
         assert!(refused.contains("initial cluster a=http://h:1,b=http://h:1 has duplicate url"), "{refused}");
+    }
+
+    #[test]
+    fn a_log_of_which_only_spare_files_are_left_is_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let env = crate::env::OsEnv::new();
+        std::fs::write(dir.path().join("spare-0000000000000002.wal"), [0; 8]).unwrap();
+        assert!(refuse_lost_log(&env, dir.path()).is_err());
+        std::fs::write(dir.path().join("0000000000000001.wal"), [0; 8]).unwrap();
+        assert!(refuse_lost_log(&env, dir.path()).is_ok());
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@
 //! checkpoint stores are rounded up. Once a lease is past its deadline it stays expired: it can not be renewed, because
 //! its revocation may be under way.
 //!
-//! `now` is the time since any fixed moment, and never goes back within a leadership.
+//! `now` is the time since any fixed moment, and never goes back within a leadership. Best taken from [`AwakeTime`].
 
 use quorate_core::{Lease, LeaseId};
 use quorate_sabotage::sabotage;
@@ -44,6 +44,33 @@ struct Entry {
     checkpoint: i64,
     /// The last remaining seconds that were to be proposed, until they are applied.
     checkpoint_proposed: Option<i64>,
+}
+
+/// Time that does not pass while the process stands still, for nobody can renew a lease meanwhile.
+#[derive(Debug)]
+pub struct AwakeTime {
+    gap_max: Duration,
+    /// When it was asked last.
+    asked: Duration,
+    /// What did not count so far.
+    missed: Duration,
+}
+
+impl AwakeTime {
+    /// It is to be asked at least once in `gap_max`: if it is not, the process stood still.
+    pub fn new(gap_max: Duration) -> Self {
+        Self { gap_max, asked: Duration::ZERO, missed: Duration::ZERO }
+    }
+
+    /// The time at `now`, which is that of a clock that goes on. Never goes back.
+    pub fn at(&mut self, now: Duration) -> Duration {
+        let gap = now.saturating_sub(self.asked);
+        if gap > self.gap_max {
+            self.missed += gap;
+        }
+        self.asked = self.asked.max(now);
+        self.asked.saturating_sub(self.missed)
+    }
 }
 
 /// A lease was renewed.
@@ -200,6 +227,12 @@ impl LeaseClock {
             leading.update(id, entry);
         }
         checkpoints
+    }
+
+    /// Whether [`checkpoints`](Self::checkpoints) has more to look at.
+    pub fn owes_checkpoints(&self, now: Duration, every: Duration) -> bool {
+        let first = self.leading.as_ref().and_then(|leading| leading.unchecked.first());
+        first.is_some_and(|(since, _)| *since + every <= now)
     }
 }
 

@@ -108,7 +108,7 @@ impl Turn {
                 return;
             }
             match self.attempt().await {
-                // Somebody is being promoted, perhaps.
+                // What an earlier leader has begun is not committed yet.
                 Ok(None) => tokio::time::sleep(BUSY_PAUSE).await,
                 Ok(Some(done)) => break Ok(done),
                 Err(error) => break Err(error),
@@ -175,8 +175,8 @@ fn best_prepared(
     voters.max_by_key(|id| (is_active(*id), matching.get(id).copied(), Reverse(id.wrapping_sub(me))))
 }
 
-/// Hands leadership to a member that has a vote, or gets it in time; whether it has it then. Raft would hand over to anybody, and
-/// write nothing until another leads: with one that has no vote, for ever.
+/// Hands leadership to a member that has a vote, or gets one in time. Returns whether it leads then. Raft would hand over to
+/// anybody, and write nothing until another leads: with a member that has no vote, that is never.
 pub(crate) async fn move_leader(group: &Group, target: u64, timeout: Duration) -> bool {
     let moved = async {
         loop {
@@ -361,11 +361,8 @@ pub(crate) async fn run_promoter(group: Weak<Group>) {
         if !group.role().is_leader {
             continue;
         }
-        if let Err(error) = end_joint(&group).await {
-            tracing::debug!(%error, "cannot end a membership change yet");
-        }
-        if let Err(error) = promote_ready(&group).await {
-            tracing::debug!(%error, "cannot promote a member yet");
+        if let Err(error) = see_through(&group).await {
+            tracing::debug!(%error, "cannot end a membership change, or promote a member, yet");
         }
         if let Err(error) = forget_gone(&group).await {
             tracing::debug!(%error, "cannot forget a member yet");
@@ -373,11 +370,16 @@ pub(crate) async fn run_promoter(group: Weak<Group>) {
     }
 }
 
-/// A change of voters has two steps: old and new voters decide together first, then the new ones alone. Of a leader that ends between
-/// the two, the first is left, in which the cluster bears less: it needs a quorum of both.
-async fn end_joint(group: &Group) -> Result<(), Error> {
-    // A change of our own is between its steps, perhaps, or will be behind this.
+async fn see_through(group: &Group) -> Result<(), Error> {
+    // Whoever has the turn may be between the two steps of a change, which a promotion there would break off.
     let Ok(_turn) = group.changing.try_lock() else { return Ok(()) };
+    end_joint(group).await?;
+    promote_ready(group).await
+}
+
+/// A change of voters has two steps: old and new voters decide together first, then the new ones alone. Of a leader that ends between
+/// the two, the first is left, in which the cluster bears less: it needs a quorum of both. For whoever has the turn.
+async fn end_joint(group: &Group) -> Result<(), Error> {
     let is_joint = crate::raft::is_joint(&group.state.store.membership()).map_err(|e| Error::Fatal(e.to_string()))?;
     if is_joint && proposed(group.raft.end_joint().await)?.is_some() {
         tracing::info!("a membership change that an earlier leader began is through");
@@ -385,7 +387,7 @@ async fn end_joint(group: &Group) -> Result<(), Error> {
     Ok(())
 }
 
-async fn promote_ready(group: &Arc<Group>) -> Result<(), Error> {
+async fn promote_ready(group: &Group) -> Result<(), Error> {
     let waiting = raft_members(group)?.into_iter().filter(|m| !m.voter && m.node.promote);
     for member in waiting.filter(|m| caught_up(group, m.id)) {
         tracing::info!(member = format!("{:x}", member.id), "the new member has caught up: it becomes a voter");
@@ -421,7 +423,8 @@ async fn forget_gone(group: &Arc<Group>) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Node;
+    use crate::{InitialClusterState, Node};
+    use futures::FutureExt;
     use quorate_core::{Alarm, AlarmKind};
     use std::net::TcpListener;
 
@@ -430,6 +433,36 @@ mod tests {
         let node = Node::start(config).await.unwrap();
         node.wait_ready().await.unwrap();
         node
+    }
+
+    fn free_urls() -> [String; 2] {
+        let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        ports.map(|port| format!("http://{}", port.local_addr().unwrap()))
+    }
+
+    fn config(dir: &tempfile::TempDir, url: &str, cluster: &[String]) -> Config {
+        Config {
+            name: url.to_owned(),
+            data_dir: dir.path().to_owned(),
+            listen_peer_urls: vec![url.to_owned()],
+            initial_advertise_peer_urls: vec![url.to_owned()],
+            initial_cluster: cluster.iter().map(|url| (url.clone(), url.clone())).collect(),
+            ..Config::default()
+        }
+    }
+
+    /// The second one leads.
+    async fn start_two(dirs: &[tempfile::TempDir; 2]) -> Vec<Node> {
+        let urls = free_urls();
+        let mut nodes = Vec::new();
+        for (dir, url) in dirs.iter().zip(&urls) {
+            nodes.push(Node::start(config(dir, url, &urls)).await.unwrap());
+        }
+        for node in &nodes {
+            node.wait_ready().await.unwrap();
+        }
+        nodes.sort_by_key(Node::leads);
+        nodes
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -487,24 +520,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_change_through_a_follower_may_take_longer_than_an_election() {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let urls = ports.map(|port| format!("http://{}", port.local_addr().unwrap()));
-        let mut nodes = Vec::new();
-        for (dir, url) in dirs.iter().zip(&urls) {
-            let config = Config {
-                name: url.clone(),
-                data_dir: dir.path().to_owned(),
-                listen_peer_urls: vec![url.clone()],
-                initial_advertise_peer_urls: vec![url.clone()],
-                initial_cluster: urls.iter().map(|url| (url.clone(), url.clone())).collect(),
-                ..Config::default()
-            };
-            nodes.push(Node::start(config).await.unwrap());
-        }
-        for node in &nodes {
-            node.wait_ready().await.unwrap();
-        }
-        nodes.sort_by_key(Node::leads);
+        let nodes = start_two(&dirs).await;
         // Another change has its turn.
         let turn = nodes[1].group().changing.lock().await;
         let later = async {
@@ -514,6 +530,67 @@ mod tests {
         let (added, ()) = tokio::join!(nodes[0].member_add(vec!["http://127.0.0.1:1".into()], true), later);
         added.expect("it is waited for");
         for node in &nodes {
+            node.shutdown().await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_member_that_was_half_removed_is_gone_after_the_next_change() {
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let nodes = start_two(&dirs).await;
+        let (group, other) = (nodes[1].group(), nodes[0].member_id().get());
+        let turn = group.changing.lock().await;
+        {
+            // What a leader does that ends between the two steps.
+            let mut removal = std::pin::pin!(group.raft.remove(other, true));
+            assert!(removal.as_mut().now_or_never().is_none());
+            let first_step = async {
+                while !crate::raft::is_joint(&group.state.store.membership()).unwrap() {
+                    tokio::time::sleep(BUSY_PAUSE).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(10), first_step).await.expect("both decide");
+        }
+        // The next change is the first in the queue.
+        let later = async {
+            tokio::time::sleep(BUSY_PAUSE * 5).await;
+            drop(turn);
+        };
+        let (added, ()) = tokio::join!(nodes[1].member_add(vec!["http://127.0.0.1:1".into()], true), later);
+        added.unwrap();
+        assert_eq!(find(group, other).unwrap_err(), Error::MemberNotFound);
+        for node in &nodes {
+            node.shutdown().await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nobody_is_promoted_while_another_change_has_its_turn() {
+        let (dirs, urls) = ([tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()], free_urls());
+        let first = Node::start(config(&dirs[0], &urls[0], &urls[..1])).await.unwrap();
+        first.wait_ready().await.unwrap();
+        let added = first.member_add(vec![urls[1].clone()], false).await.unwrap().body.0.id.get();
+        let group = first.group();
+        let turn = group.changing.lock().await;
+        let second =
+            Config { initial_cluster_state: InitialClusterState::Existing, ..config(&dirs[1], &urls[1], &urls) };
+        let second = Node::start(second).await.unwrap();
+        let is_ready = async {
+            while !caught_up(group, added) {
+                tokio::time::sleep(BUSY_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), is_ready).await.expect("it catches up");
+        tokio::time::sleep(PROMOTE_INTERVAL * 5).await;
+        assert!(!find(group, added).unwrap().voter, "the change may be between its two steps");
+        drop(turn);
+        let promoted = async {
+            while !find(group, added).unwrap().voter {
+                tokio::time::sleep(BUSY_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), promoted).await.expect("now it is its turn");
+        for node in [second, first] {
             node.shutdown().await;
         }
     }

@@ -228,7 +228,8 @@ impl Node {
         self.header_at(self.running.group.state.store.revision())
     }
 
-    pub(crate) fn header_at(&self, revision: Revision) -> Header {
+    /// The header of an answer about the store as it was at `revision`.
+    pub fn header_at(&self, revision: Revision) -> Header {
         Header {
             cluster_id: self.cluster_id(),
             member_id: self.member_id(),

@@ -54,8 +54,17 @@ pub struct Restored {
     pub alarms: usize,
 }
 
-/// Makes the data directory. `progress` is told how many bytes of the file are done, and how many it has. Yields between
-/// blocks; dropped before its end, or failed, it leaves files without an identity behind, which the caller should remove.
+/// Takes the data directory for a [`restore`], and makes it if it is not there. No member starts on it while the lock is held.
+///
+/// # Errors
+/// [`Error::Fatal`]: somebody else has it, or the disk fails.
+pub fn claim(config: &Config, env: &dyn Env) -> Result<Box<dyn Send + Sync>, Error> {
+    take_directory(config, env)
+}
+
+/// Fills the data directory, which the caller has [claimed](claim). `progress` is told how many bytes of the file are done, and how
+/// many it has. Yields between blocks; dropped before its end, or failed, it leaves files without an identity behind, which the
+/// caller should remove.
 ///
 /// # Errors
 /// [`Error::Fatal`]: the file is damaged (with the place), the configuration makes no sense, or the disk fails.
@@ -70,14 +79,12 @@ pub async fn restore(
     let members_id = bootstrap::cluster_id(members.keys().copied());
     let nodes: BTreeMap<u64, MemberNode> =
         members.into_iter().map(|(id, (_, peer_urls))| (id, MemberNode { peer_urls, promote: false })).collect();
-    // Looked at before anything is made.
+    // Looked at before anything is written.
     let hash = if restore.check_hash { HashCheck::Required } else { HashCheck::Skipped };
     let file = check(env.as_ref(), &restore.snapshot, hash, &mut progress).await?;
-    let _lock = take_directory(config, env.as_ref())?;
-
     let store = open_store(config, env.as_ref())?;
-    let (installer, meta) = install(file, &store, &mut progress).await?;
-    let cluster_id = bootstrap::restored_cluster_id(members_id, &end_of(restore, env.as_ref())?, restore.revision_bump);
+    let (installer, meta, sha256) = install(file, &store, &mut progress).await?;
+    let cluster_id = bootstrap::restored_cluster_id(members_id, &sha256, restore.revision_bump);
     let identity = new_identity(config, env.as_ref(), cluster_id, me, BTreeMap::new());
     let (term, index) = RESTORED;
     let new = NewCluster {
@@ -114,12 +121,13 @@ async fn check(
     opened.checked()
 }
 
-/// Brings all records of a file into an empty store. What is left is to finish with what else the file says.
+/// Brings all records of a file into an empty store. What is left is to finish with what else the file says. Also returns the
+/// SHA-256 that was found, which tells the file from others.
 async fn install(
     mut file: SnapshotFile,
     store: &Arc<Store>,
     progress: &mut (impl FnMut(u64, u64) + Send),
-) -> Result<(Installer, SnapshotMeta), Error> {
+) -> Result<(Installer, SnapshotMeta, [u8; 32]), Error> {
     let mut installer = store.begin_install().map_err(storage_error)?;
     loop {
         let block = file.next_records()?;
@@ -133,7 +141,8 @@ async fn install(
     }
     let (_, total) = file.progress();
     progress(total, total);
-    Ok((installer, file.finish()?))
+    let (meta, sha256) = file.finish()?;
+    Ok((installer, meta, sha256))
 }
 
 /// The hash that members would tell of what a snapshot file holds, up to `revision` (0: the newest). For that the records go into an
@@ -152,7 +161,7 @@ pub async fn snapshot_hash(
 ) -> Result<HashKv, Error> {
     let file = check(env, path, HashCheck::Skipped, &mut progress).await?;
     let store = open_store(&Config { data_dir: scratch.to_owned(), ..Config::default() }, env)?;
-    let (installer, meta) = install(file, &store, &mut progress).await?;
+    let (installer, meta, _) = install(file, &store, &mut progress).await?;
     let (term, index) = RESTORED;
     let new = NewCluster { applied: raft::applied_of(term, index), membership: Bytes::new(), revision_bump: 0 };
     installer.finish_as_new(&meta, new).map_err(storage_error)?;
@@ -164,17 +173,6 @@ pub async fn snapshot_hash(
         // Whoever waits may give up.
         tokio::task::yield_now().await;
     }
-}
-
-/// The end of the snapshot file, which tells it from others: the SHA-256 of all before it, but where that was cut off.
-fn end_of(restore: &Restore, env: &dyn Env) -> Result<[u8; 32], Error> {
-    let path = &restore.snapshot;
-    let read = || {
-        let (file, mut end) = (env.disk().open_read(path)?, [0; 32]);
-        file.read_at(file.len()?.saturating_sub(end.len() as u64), &mut end)?;
-        Ok(end)
-    };
-    read().map_err(|error: std::io::Error| Error::Fatal(format!("{}: {error}", path.display())))
 }
 
 /// A log that is empty and begins behind [`RESTORED`], and a vote of that term, so that the next leader's term is a new one.

@@ -161,12 +161,12 @@ async fn open(config: &Config, env: &Arc<dyn Env>, log: &mut Option<Log>) -> Res
         refuse_old_log(&wal, &wal_dir)?;
         bootstrap::keep(config, env.as_ref(), &identity)?;
     }
-    // It goes on alone then, with what is here: the others that it knows are gone for good, perhaps.
+    // Then the member goes on alone, with what is here: the others may be gone for good.
     let forced = disaster::is_due(config, env.as_ref())?;
     let rebuilds = if forced { 0 } else { rebuild_if_due(config, env, &identity, &wal).await? };
     let store = open_or_rebuild(config, env.as_ref(), &identity, forced).await?;
-    // Engines do not see to it that the name of a new file stays; nor did a process that ended before it could. Without it a power
-    // cut takes the state, and the log may begin behind that by then.
+    // Engines do not make the name of a new file durable, and a process that ended too early did not either. Without this a power
+    // cut could take the state, and by then the log may begin behind it.
     env.disk().sync_dir(&config.data_dir).map_err(|error| in_use(&config.data_dir, &error))?;
     fit_log(&wal, &store).await?;
     // Behind it: what it appends must be the end of the log.
@@ -193,10 +193,9 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
         config.start_progress.enter(StartStage::Comparing);
         check_data(&config, env.as_ref(), member, &hashing, &peers).await?;
     }
-    let group =
-        Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, &wal, peers.clone())
-            .await
-            .map_err(Error::Fatal)?;
+    let group = Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, &wal, peers)
+        .await
+        .map_err(Error::Fatal)?;
     let (upkeep_stop, upkeep_done) = start_upkeep(&config, env.as_ref(), &group, &wal);
     let config = Arc::new(config);
     let service = Arc::new(Service {
@@ -207,7 +206,7 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
         leave: Leave::default(),
         pulls: Pulls::new(),
     });
-    let mut tasks = listen(&config, env.as_ref(), &service).await?;
+    let listening = listen(&config, env.as_ref(), &service).await?;
     // Not only at the first start: a member that ended between keeping its identity and this point would never begin. Where there
     // is a log or a vote, it changes nothing.
     if !identity.initial_members.is_empty() {
@@ -215,24 +214,8 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
         let nodes = members.map(|(id, urls)| (*id, MemberNode { peer_urls: urls.clone(), promote: false })).collect();
         group.raft.initialize(nodes).await.map_err(Error::Fatal)?;
     }
-    let monitor = VersionMonitor::new(Arc::downgrade(&group), config.version_check_interval);
-    tasks.push(tokio::spawn(monitor.run()));
-    let schedule =
-        Schedule { interval: config.corrupt_check_interval, compaction_interval: config.compact_hash_check_interval };
-    let checks = CorruptionChecks::new(Arc::downgrade(&group), hashing.clone(), schedule);
-    tasks.push(tokio::spawn(checks.run()));
-    let keeper = Keeper::new(&group, hashing.clone(), config.clone(), env.clone(), stopped.clone(), rebuilds);
-    tasks.push(tokio::spawn(keeper.run()));
-    let scrub = Scrub::new(&group, wal.clone(), env.clone(), config.scrub_bytes_per_second, config.scrub_interval);
-    env.spawn_dedicated("quorate-scrub", Box::pin(scrub.run()));
-    tasks.push(tokio::spawn(membership::run_promoter(Arc::downgrade(&group))));
-    tasks.push(tokio::spawn(publish(Arc::downgrade(&group), config.clone(), identity.clone())));
-    tasks.push(tokio::spawn(Inquiry::new(&group, peers.clone(), config.clone()).run()));
-    tasks.push(tokio::spawn(end_stray_links(Arc::downgrade(&group), peers.clone())));
-    tasks.push(tokio::spawn(watch_membership(Arc::downgrade(&group), peers, identity.member_id, stopped.clone())));
-    tasks.push(tokio::spawn(watch_failure(Arc::downgrade(&group), config.clone(), env.clone(), stopped.clone())));
     let long_reads = LongReads::new(config.answer_bytes_max);
-    Ok(Arc::new(Running {
+    let running = Running {
         config,
         env,
         identity,
@@ -247,12 +230,37 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
         upkeep_stop,
         upkeep_done,
         log_ended,
-        tasks: Mutex::new(tasks),
+        tasks: Mutex::new(listening),
         _lock: lock,
-    }))
+    };
+    running.start_tasks(rebuilds);
+    Ok(Arc::new(running))
 }
 
 impl Running {
+    /// Starts what goes on beside the requests.
+    fn start_tasks(&self, rebuilds: u32) {
+        let Self { config, env, identity, group, wal, stopped, hashing, .. } = self;
+        let (weak, peers) = (|| Arc::downgrade(group), || group.peers().clone());
+        let schedule = Schedule {
+            interval: config.corrupt_check_interval,
+            compaction_interval: config.compact_hash_check_interval,
+        };
+        let keeper = Keeper::new(group, hashing.clone(), config.clone(), env.clone(), stopped.clone(), rebuilds);
+        let scrub = Scrub::new(group, wal.clone(), env.clone(), config.scrub_bytes_per_second, config.scrub_interval);
+        let mut tasks = self.tasks.lock();
+        tasks.push(tokio::spawn(VersionMonitor::new(weak(), config.version_check_interval).run()));
+        tasks.push(tokio::spawn(CorruptionChecks::new(weak(), hashing.clone(), schedule).run()));
+        tasks.push(tokio::spawn(keeper.run()));
+        env.spawn_dedicated("quorate-scrub", Box::pin(scrub.run()));
+        tasks.push(tokio::spawn(membership::run_promoter(weak())));
+        tasks.push(tokio::spawn(publish(weak(), config.clone(), identity.clone())));
+        tasks.push(tokio::spawn(Inquiry::new(group, peers(), config.clone()).run()));
+        tasks.push(tokio::spawn(end_stray_links(weak(), peers())));
+        tasks.push(tokio::spawn(watch_membership(weak(), peers(), identity.member_id, stopped.clone())));
+        tasks.push(tokio::spawn(watch_failure(weak(), config.clone(), env.clone(), stopped.clone())));
+    }
+
     /// Hands leadership over if it can, stops Raft, makes everything durable, closes the log.
     pub(crate) async fn shutdown(&self) {
         if self.stopped.borrow().is_none() {

@@ -130,8 +130,8 @@ impl Node {
     /// Asks about a downgrade, begins or ends it. Answers with the version that the cluster has.
     ///
     /// # Errors
-    /// [`Rejection::DowngradeTarget`], [`Rejection::DowngradeInProcess`], [`Rejection::NoDowngrade`];
-    /// [`Rejection::VersionUnknown`] if the members have not agreed on a version; as [`Node::txn`].
+    /// [`Rejection::DowngradeTarget`], [`Rejection::DowngradeInProcess`]; [`Rejection::VersionUnknown`] if the members have not
+    /// agreed on a version; as [`Node::txn`].
     pub async fn downgrade(&self, request: Downgrade) -> Result<Answer<ClusterVersion>, Error> {
         self.refuse_on_learner()?;
         self.check_root()?;
@@ -147,7 +147,11 @@ impl Node {
             Downgrade::Cancel => Some(Command::DowngradeCancel),
         };
         if let Some(command) = command {
-            self.write(command).await?;
+            match self.write(command).await {
+                // As in etcd, to cancel what is not under way succeeds.
+                Ok(_) | Err(Error::Rejected(Rejection::NoDowngrade)) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(Answer { header: self.header(), body: version })
     }

@@ -345,6 +345,26 @@ async fn leases_expire_in_time_and_take_their_keys_along() {
     }
 }
 
+/// Whoever hears that a lease is gone puts its keys again, if they are not there.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_is_said_to_be_gone_when_its_keys_are() {
+    // More than are revoked within a second: the last one has to wait.
+    const LEASES: i64 = 1200;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&configs(dir.path(), &[EngineKind::Redb])).await.remove(0);
+    let grants = (1..=LEASES).map(|id| node.lease_grant(LeaseId::new(id), 2));
+    for granted in futures::future::join_all(grants).await {
+        assert_eq!(granted.unwrap().body.1, 2);
+    }
+    let due = tokio::time::Instant::now() + Duration::from_secs(2);
+    let last = LeaseId::new(LEASES);
+    node.put(Put { lease: last, ..put("held", "x") }).await.unwrap();
+    tokio::time::sleep_until(due + Duration::from_millis(300)).await;
+    assert_eq!(node.lease_keep_alive(last).await.unwrap().body, 0);
+    assert_eq!(value(&node, "held").await, None);
+    node.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn users_can_be_managed_while_a_member_has_not_started_yet() {
     let dir = tempfile::tempdir().unwrap();

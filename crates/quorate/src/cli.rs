@@ -472,6 +472,8 @@ mod tests {
             "keepalive-time",
             "keepalive-timeout",
             "key",
+            "max-recv-bytes",
+            "max-request-bytes",
             "password",
             "user",
             "write-out",
@@ -481,6 +483,31 @@ mod tests {
         ours.sort_unstable();
         ours.retain(|name| *name != "version" && *name != "discovery-srv-server");
         assert_eq!(ours, etcdctl);
+    }
+
+    /// What `get` and the options of every command make of a line.
+    fn get(line: &str) -> (GetArgs, GlobalOptions) {
+        let matches = with_go_switches(Cli::command()).try_get_matches_from(line.split(' ')).unwrap();
+        match Cli::from_arg_matches(&matches).unwrap() {
+            Cli { command: Commands::Get(args), options } => (args, options),
+            Cli { command, .. } => panic!("{command:?}"),
+        }
+    }
+
+    #[test]
+    fn the_last_of_several_options_counts() {
+        let (args, options) = get("quorate -w json -w table get a --limit 1 --prefix --limit 2 --prefix");
+        assert_eq!((args.request().unwrap().limit, options.write_out), (2, crate::print::Format::Table));
+        let (_, options) = get("quorate --endpoints a:1 --endpoints b:2,c:3 get a");
+        assert_eq!(options.endpoints, ["a:1", "b:2", "c:3"]);
+    }
+
+    #[test]
+    fn values_of_options_may_begin_with_a_dash() {
+        let (args, options) = get("quorate --user ann --password -pw get a --limit 3");
+        assert_eq!((args.request().unwrap().limit, options.password.as_deref()), (3, Some("-pw")));
+        let (_, options) = get("quorate get a --password --hex --user ann");
+        assert_eq!((options.password.as_deref(), options.hex), (Some("--hex"), false));
     }
 
     #[test]

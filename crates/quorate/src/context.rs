@@ -57,6 +57,14 @@ pub struct GlobalOptions {
     #[arg(long, global = true, default_value = "6s", value_parser = golang::parse_duration, value_name = "DURATION")]
     pub keepalive_timeout: Duration,
 
+    /// Accepted for etcdctl's sake: requests of any size are sent
+    #[arg(long, global = true, value_name = "BYTES", hide_short_help = true)]
+    pub max_request_bytes: Option<i64>,
+
+    /// Accepted for etcdctl's sake: answers of any size are read
+    #[arg(long, global = true, value_name = "BYTES", hide_short_help = true)]
+    pub max_recv_bytes: Option<i64>,
+
     /// Log in as this user; the password is asked for when it is not given
     #[arg(long, global = true, value_name = "NAME[:PASSWORD]", hide_default_value = true)]
     pub user: Option<String>,
@@ -323,9 +331,10 @@ pub fn with_environment(command: Command, variable: impl Fn(&str) -> Option<OsSt
     })
 }
 
-/// Lets every switch also take a value, as Go's flags do: `--prefix=true`, `--prefix=false`.
+/// Takes options as Go's flags are taken. A switch may have a value: `--prefix=true`, `--prefix=false`. Any other option takes the
+/// next word, whatever that begins with: passwords may begin with a dash. Of an option that is given twice, the last one counts.
 pub fn with_go_switches(command: Command) -> Command {
-    let command = command.mut_args(|arg| match arg.get_action() {
+    let command = command.args_override_self(true).mut_args(|arg| match arg.get_action() {
         ArgAction::SetTrue => arg
             .action(ArgAction::Set)
             .num_args(0..=1)
@@ -336,6 +345,7 @@ pub fn with_go_switches(command: Command) -> Command {
             .hide_default_value(true)
             .hide_possible_values(true)
             .value_name("BOOL"),
+        ArgAction::Set | ArgAction::Append if !arg.is_positional() => arg.allow_hyphen_values(true),
         _ => arg,
     });
     command.mut_subcommands(with_go_switches)

@@ -116,8 +116,8 @@ fn exit_code(status: ExitStatus) -> u8 {
     status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
 
-/// In Go's words.
-fn describe(status: ExitStatus) -> String {
+/// How a command ended, in Go's words.
+pub fn describe(status: ExitStatus) -> String {
     let Some(signal) = status.signal() else { return format!("exit status {}", status.code().unwrap_or_default()) };
     // Those that ends of processes have; numbers are Linux's.
     let name = match signal {

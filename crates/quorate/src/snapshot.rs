@@ -3,9 +3,9 @@
 //! `save` speaks to a member; the other two read the file alone, as etcdutl does, and take its arguments.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -17,6 +17,7 @@ use crate::failure::{Exit, Failure, describe};
 use crate::golang;
 use crate::print::{Reply, SnapshotStatus, line};
 use crate::progress::Progress;
+use crate::signals::Signals;
 
 /// How far `restore` sets the revision ahead unless it is told otherwise: a week of 1,500 writes a second.
 const REVISION_BUMP: u64 = 1_000_000_000;
@@ -143,13 +144,14 @@ impl HashKvArgs {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let path = self.file.path("hashkv requires exactly one argument")?;
         check_file(&path)?;
+        let mut signals = Signals::new()?;
         let mut progress = Progress::new("hashing");
         let hash = tokio::select! {
             hash = offline::snapshot_hash(&path, self.rev, |done, total| progress.show(done, total)) => {
                 hash.map_err(|error| Failure::new(Exit::Error, error.to_string()))
             }
             // What was made is removed when the work is dropped.
-            _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Interrupted, "interrupted")),
+            () = signals.next() => Err(Failure::new(Exit::Interrupted, "interrupted")),
         };
         drop(progress);
         let hash = hash?;
@@ -177,11 +179,14 @@ async fn save(path: PathBuf, context: &Context) -> Result<(), Failure> {
     let client = context.client_of(std::slice::from_ref(endpoint)).await?;
     let client = context.patient(&client).await.map_err(|error| Failure::new(Exit::Interrupted, describe(&error)))?;
     let (timeout, part) = (context.long_timeout(), part_of(&path));
+    // Held until it has its name.
+    let mut file = open_part(&part).map_err(|message| Failure::new(Exit::Interrupted, message))?;
+    let mut signals = Signals::new()?;
     let saved = tokio::select! {
-        saved = tokio::time::timeout(timeout, download(&client, &part)) => {
+        saved = tokio::time::timeout(timeout, download(&client, &mut file, &part)) => {
             saved.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
         }
-        _ = tokio::signal::ctrl_c() => Err("interrupted".to_owned()),
+        () = signals.next() => Err("interrupted".to_owned()),
     };
     match saved.and_then(|version| publish(&part, &path).map(|()| version)) {
         Ok(version) => {
@@ -189,7 +194,7 @@ async fn save(path: PathBuf, context: &Context) -> Result<(), Failure> {
             if version.is_empty() { Ok(()) } else { line(format_args!("Server version {version}")) }
         }
         Err(message) => {
-            // Nothing to clean up if the file could not even be made.
+            // What went wrong is told; the next one writes over what is left.
             let _ = fs::remove_file(&part);
             Err(Failure::new(Exit::Interrupted, message))
         }
@@ -203,10 +208,8 @@ fn part_of(path: &Path) -> PathBuf {
 }
 
 /// Writes the stream to a file and makes it durable. Returns the version of the storage that it is of.
-async fn download(client: &quorate_client::Client, path: &Path) -> Result<String, String> {
+async fn download(client: &quorate_client::Client, file: &mut File, path: &Path) -> Result<String, String> {
     let shown = path.display();
-    let mut file = private_file(path)
-        .map_err(|error| format!("could not open {shown} (open {shown}: {})", golang::os_error(&error)))?;
     let failed = |error: std::io::Error| format!("could not write {shown} ({error})");
     let stream = client.maintenance().snapshot(SnapshotRequest {}).await;
     let mut stream = stream.map_err(|error| describe(&error))?;
@@ -230,9 +233,22 @@ async fn download(client: &quorate_client::Client, path: &Path) -> Result<String
     Ok(version)
 }
 
-/// A file for its owner alone, as etcdctl makes it: it has everybody's keys and hashes of passwords.
-fn private_file(path: &Path) -> std::io::Result<File> {
-    OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)
+/// A file for its owner alone, as etcdctl makes it: it has everybody's keys and hashes of passwords. Two that wrote to it, such as
+/// a backup that hangs and the next one, would leave a mixture of both.
+fn open_part(path: &Path) -> Result<File, String> {
+    let shown = path.display();
+    let failed = |error: std::io::Error| format!("could not open {shown} (open {shown}: {})", golang::os_error(&error));
+    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path).map_err(failed)?;
+    // There are file systems without locks.
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        return Err(format!("could not open {shown}: another `snapshot save` writes to it"));
+    }
+    // The other one may have ended since the file was opened: then this is its snapshot, under the final name, or nothing.
+    if fs::metadata(path).map_err(failed)?.ino() != file.metadata().map_err(failed)?.ino() {
+        return Err(format!("could not open {shown}: another `snapshot save` wrote to it"));
+    }
+    file.set_len(0).map_err(failed)?;
+    Ok(file)
 }
 
 /// Gives the file its name, durably. As with etcdctl, an older file of that name is replaced.
@@ -272,13 +288,14 @@ impl RestoreArgs {
         let snapshot = self.file.path("snapshot restore requires exactly one argument")?;
         check_file(&snapshot)?;
         let request = RestoreRequest { check_hash: !self.skip_hash_check, revision_bump, flags, snapshot };
+        let mut signals = Signals::new()?;
         let mut progress = Progress::new("restoring");
         let restored = tokio::select! {
             restored = offline::restore(request, |done, total| progress.show(done, total)) => {
                 restored.map_err(|error| Failure::new(Exit::Error, error.to_string()))
             }
             // What was made is removed when the restore is dropped.
-            _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Interrupted, "interrupted: nothing was restored")),
+            () = signals.next() => Err(Failure::new(Exit::Interrupted, "interrupted: nothing was restored")),
         };
         drop(progress);
         let (restored, data_dir) = restored?;
@@ -351,5 +368,18 @@ mod tests {
             let args = RestoreArgs { bump_revision, mark_compacted, ..RestoreArgs::default() };
             assert_eq!(args.revision_bump().ok(), expected, "{bump_revision:?} {mark_compacted:?}");
         }
+    }
+
+    #[test]
+    fn one_at_a_time_writes_to_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let part = part_of(&dir.path().join("backup.db"));
+        let mut file = open_part(&part).unwrap();
+        file.write_all(b"half").unwrap();
+        assert!(open_part(&part).unwrap_err().contains("another `snapshot save`"));
+        assert_eq!(fs::read(&part).unwrap(), b"half");
+        drop(file);
+        open_part(&part).unwrap();
+        assert_eq!(fs::read(&part).unwrap(), b"");
     }
 }

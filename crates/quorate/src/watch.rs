@@ -22,6 +22,7 @@ use crate::context::{Context, bytes, with_go_switches};
 use crate::failure::{Exit, Failure};
 use crate::golang::quote;
 use crate::kv::prefix_range;
+use crate::lock::describe;
 use crate::print::{Reply, event_type_name, line};
 use crate::words;
 
@@ -98,9 +99,9 @@ impl EnvironmentRange {
 }
 
 impl WatchArgs {
-    /// Checks how many arguments there are. `ends_with_separator` says that nothing follows a `--`.
+    /// Checks how many arguments there are. `ends_with_separator` says that the last one is `--`.
     fn check(&self, environment: &EnvironmentRange, ends_with_separator: bool) -> Result<(), Failure> {
-        if ends_with_separator {
+        if ends_with_separator && self.command.is_empty() {
             return Err(Failure::arguments(format!("{BAD_NUMBER} (found separator --, but no commands)")));
         }
         match (&self.key, &environment.key) {
@@ -374,7 +375,7 @@ impl Follower {
             .await;
         let why = match outcome {
             Ok(status) if status.success() => return Ok(()),
-            Ok(status) => status.to_string(),
+            Ok(status) => describe(status),
             Err(error) => error.to_string(),
         };
         let words: Vec<String> = self.command.iter().map(|word| quote(&bytes(word))).collect();
@@ -443,6 +444,7 @@ mod tests {
             "watch",
             "watch --rev 1",
             "watch foo --",
+            "watch foo -- echo --",
             "progress",
             "foo",
             "",
@@ -471,6 +473,8 @@ mod tests {
                 exit 128: bad number of arguments
             watch foo --
                 exit 128: bad number of arguments (found separator --, but no commands)
+            watch foo -- echo --
+                b"foo"..b"" rev=0 prev_kv=false progress_notify=false -- ["echo", "--"]
             progress
                 Progress
             foo

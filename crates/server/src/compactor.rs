@@ -49,13 +49,16 @@ impl Compactor {
     }
 
     async fn look(&mut self) {
-        let status = self.node.status();
-        let Some(target) = self.schedule.target(Instant::now(), status.revision) else { return };
+        let (now, status) = (Instant::now(), self.node.status());
+        let Some(target) = self.schedule.target(now, status.revision) else { return };
         if status.leader != Some(self.node.header().member_id) || target <= status.compacted {
             return;
         }
         match self.node.compact(target, false).await {
-            Ok(_) => tracing::info!(revision = target.get(), "compacted automatically"),
+            Ok(_) => {
+                self.schedule.compacted(now);
+                tracing::info!(revision = target.get(), "compacted automatically");
+            }
             Err(error) => tracing::warn!(revision = target.get(), %error, "could not compact automatically"),
         }
     }
@@ -87,7 +90,8 @@ impl Schedule {
         }
     }
 
-    /// The revision to compact to now, if it is time.
+    /// The revision to compact to now, if it is time. It stays so until [`Self::compacted`]: a compaction that has failed, or that
+    /// was due while another member led, is made up for at the next look, as in etcd.
     fn target(&mut self, now: Instant, revision: Revision) -> Option<Revision> {
         match self.mode {
             AutoCompaction::Revision(keep) => {
@@ -98,11 +102,17 @@ impl Schedule {
                 if now < self.next {
                     return None;
                 }
-                self.next = now + retention.min(PERIOD_MAX);
                 let old = self.seen.iter().take_while(|(at, _)| now.duration_since(*at) >= retention).count();
                 self.seen.drain(..old.saturating_sub(1));
-                if old == 0 { None } else { self.seen.pop_front().map(|(_, revision)| revision) }
+                self.seen.front().filter(|_| old > 0).map(|(_, revision)| *revision)
             }
+        }
+    }
+
+    /// This member has compacted, at a look at `now`.
+    fn compacted(&mut self, now: Instant) {
+        if let AutoCompaction::Periodic(retention) = self.mode {
+            self.next = now + retention.min(PERIOD_MAX);
         }
     }
 }
@@ -121,11 +131,32 @@ mod tests {
         let mut compacted = Vec::new();
         // One revision per look: revision n is from n tenths of an hour after the start.
         for look in 1..=45 {
-            if let Some(target) = schedule.target(start + interval * look, Revision::new(look.into())) {
+            let now = start + interval * look;
+            if let Some(target) = schedule.target(now, Revision::new(look.into())) {
                 compacted.push((look, target.get()));
+                schedule.compacted(now);
             }
         }
-        assert_eq!(compacted, [(30, 10), (40, 20)]);
+        assert_eq!(compacted, [(21, 1), (31, 11), (41, 21)]);
+    }
+
+    #[test]
+    fn a_compaction_that_did_not_come_about_is_due_at_the_next_look() {
+        let start = Instant::now();
+        let mut schedule = Schedule::new(AutoCompaction::Periodic(Duration::from_secs(3600)), start);
+        let interval = schedule.look_interval();
+        let mut due = Vec::new();
+        for look in 1..=22 {
+            let now = start + interval * look;
+            if let Some(target) = schedule.target(now, Revision::new(look.into())) {
+                due.push((look, target.get()));
+                // Until then another member led.
+                if look == 12 {
+                    schedule.compacted(now);
+                }
+            }
+        }
+        assert_eq!(due, [(11, 1), (12, 2), (22, 12)]);
     }
 
     #[test]

@@ -95,8 +95,7 @@ pub async fn serve(shared: &Arc<Shared>, request: Request<Incoming>, gateway: bo
         return gateway::serve(shared, request).await;
     }
     let (head, body) = request.into_parts();
-    let data = body.into_data_stream();
-    drain(data).await;
+    drain(body.into_data_stream()).await;
     if head.method == Method::OPTIONS {
         Response::new(Body::Empty)
     } else {

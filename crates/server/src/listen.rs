@@ -11,7 +11,7 @@ use crate::gateway;
 use crate::grpc::{self, Body};
 use crate::http as plain_http;
 use crate::inherited::Inherited;
-use crate::inline::{InlineExecutor, Requests};
+use crate::inline::{InlineExecutor, Requests, seldom};
 use crate::shared::Shared;
 use crate::starting::Front;
 use crate::unsent::{Pieces, Unsent};
@@ -27,6 +27,7 @@ use rustix::net::sockopt;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -216,6 +217,8 @@ impl Acceptor {
             Socket::Tcp(socket) => {
                 let (stream, address) = socket.accept().await?;
                 prepare(&stream)?;
+                // A socket for both takes IPv4 addresses for IPv6 ones.
+                let address = SocketAddr::new(address.ip().to_canonical(), address.port());
                 self.begin(stream, Remote::Tcp(address), tls, serves, permit);
             }
             Socket::Unix(socket) => {
@@ -307,14 +310,15 @@ impl Acceptor {
         };
         let builder = builder(&self.limits, executor.clone());
         // A client of gRPC connects to all endpoints, and may leave one idle until it needs it: its greeting is enough.
-        let stream = Wire::new(stream, self.limits.keepalive_min_time, Arc::clone(&active));
+        let stream = Wire::new(stream, self.limits.keepalive_min_time, Arc::clone(&active), Arc::clone(&unsent));
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let mut requests = Requests::new(executor);
         let first_request = tokio::time::sleep(self.limits.header_read_timeout);
         let served = async {
             tokio::select! {
                 result = poll_fn(|context| requests.poll_with(connection.as_mut(), context)) => return result,
-                () = self.over(serves) => {}
+                // All connections wait for the same two tokens, and would stand in line for their locks with each request.
+                () = seldom(self.over(serves)) => {}
             }
             connection.as_mut().graceful_shutdown();
             poll_fn(|context| requests.poll_with(connection.as_mut(), context)).await
@@ -327,7 +331,7 @@ impl Acceptor {
             () = unsent.stuck(is_wanted) => {
                 Err("the client takes nothing of a large answer, and others need its place (--max-answer-bytes)".into())
             }
-            () = self.cut.cancelled() => Ok(()),
+            () = seldom(self.cut.cancelled()) => Ok(()),
         };
         if let Err(error) = result {
             let common_name = peer.common_name.as_deref();
@@ -351,7 +355,7 @@ impl Acceptor {
     }
 }
 
-/// A client that loses its power says no goodbye, and what it watches here may be quiet for days.
+/// Has the system probe quiet connections: a client that loses its power says no goodbye, and what it watches may be quiet for days.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     // Small answers must not wait for more to come.
     stream.set_nodelay(true)?;
@@ -406,8 +410,9 @@ async fn answer(
     serves: Serves,
     request: Request<Incoming>,
 ) -> Result<Response<Pieces>, Infallible> {
+    let is_http2 = request.version() == Version::HTTP_2;
     // To `HEAD` there is an answer without a body. Over HTTP/1.1 hyper sees to that.
-    let wants_head = request.method() == Method::HEAD && request.version() == Version::HTTP_2;
+    let wants_head = request.method() == Method::HEAD && is_http2;
     let mut response = match front.shared() {
         Some(shared) => serve(Arc::clone(shared), serves, request).await?,
         None => {
@@ -420,7 +425,7 @@ async fn answer(
     if wants_head {
         *response.body_mut() = Body::Empty;
     }
-    Ok(response.map(|body| Pieces::new(body, unsent)))
+    Ok(response.map(|body| Pieces::new(body, unsent, is_http2)))
 }
 
 async fn serve(shared: Arc<Shared>, serves: Serves, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::pin::pin;
 use std::time::Duration;
 
-/// How long the service manager is asked for while something goes on, and how often.
+/// How much more time the service manager is asked for while something goes on, and how often.
 const EXTENSION: Duration = Duration::from_secs(30);
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -40,17 +40,17 @@ pub async fn restore(
     config.check_bootstrap()?;
     let node = config.node;
     let data_dir = node.data_dir.clone();
-    if std::fs::read_dir(&data_dir)
-        .map_or_else(|error| error.kind() != std::io::ErrorKind::NotFound, |mut entries| entries.next().is_some())
-    {
-        return Err(StartError::config(format!("data-dir {:?} not empty or could not be read", data_dir.display())));
-    }
+    check_empty(&data_dir)?;
     if let Some(dir) = node.wal_dir.as_ref().filter(|dir| dir.exists()) {
         return Err(StartError::config(format!("wal-dir {:?} exists", dir.display())));
     }
-    let mut made = Made { dirs: vec![Dir::new(data_dir.clone())] };
-    made.dirs.extend(node.wal_dir.clone().map(Dir::new));
+    let dirs = [Some(data_dir.clone()), node.wal_dir.clone()].into_iter().flatten().map(Dir::new).collect();
     let env: Arc<dyn Env> = Arc::new(OsEnv::new());
+    // Before the file is read, which may take minutes: a service manager could start the member meanwhile, and its data would be
+    // taken for what this has made. Held until that is removed.
+    let _lock = quorate_node::claim(&node, env.as_ref()).map_err(StartError::Node)?;
+    check_empty(&data_dir)?;
+    let mut made = Made { dirs };
     let restore = quorate_node::Restore {
         snapshot: request.snapshot,
         check_hash: request.check_hash,
@@ -60,6 +60,18 @@ pub async fn restore(
     let restored = quorate_node::restore(&restore, &env, progress).await.map_err(StartError::Node)?;
     made.dirs.clear();
     Ok((restored, data_dir))
+}
+
+/// A lock alone may be there: a start or a restore that was killed leaves it.
+fn check_empty(data_dir: &Path) -> Result<(), StartError> {
+    let is_empty = match std::fs::read_dir(data_dir) {
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name().to_str() == Some("LOCK"))),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    if is_empty {
+        return Ok(());
+    }
+    Err(StartError::config(format!("data-dir {:?} not empty or could not be read", data_dir.display())))
 }
 
 /// Directories that are filled, and emptied again unless all ends well.
@@ -82,7 +94,14 @@ impl Dir {
     /// Removes what was made; the directory itself only if it was not there before, for it may be a mount point.
     fn clear(&self) -> std::io::Result<()> {
         if let Some(new) = &self.new {
-            return std::fs::remove_dir_all(new);
+            let removed = std::fs::remove_dir_all(&self.path);
+            // Those above it go if they are empty: others may have put something there since.
+            for dir in self.path.ancestors().skip(1).take_while(|dir| dir.starts_with(new)) {
+                if std::fs::remove_dir(dir).is_err() {
+                    break;
+                }
+            }
+            return removed;
         }
         for entry in std::fs::read_dir(&self.path)? {
             let entry = entry?;
@@ -153,4 +172,30 @@ pub fn verify(
 /// [`Error::Fatal`]: a member runs on the directory, it is none, or the disk fails.
 pub fn defragment(data_dir: &Path, progress: &mut dyn FnMut(u64, u64)) -> Result<Defragmented, Error> {
     quorate_node::defragment(data_dir, &OsEnv::new(), progress)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_restore_has_its_directory_to_itself_and_removes_no_other() {
+        let root = tempfile::tempdir().unwrap();
+        let snapshot = root.path().join("s");
+        // It looks like a snapshot until all of it was read.
+        let mut bytes = vec![0; 4096 + 32];
+        bytes[16..20].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
+        std::fs::write(&snapshot, bytes).unwrap();
+        let (data_dir, other) = (root.path().join("new/n1"), root.path().join("new/n2"));
+        let flags = vec![format!("--data-dir={}", data_dir.display()).into()];
+        let request = RestoreRequest { snapshot, check_hash: false, revision_bump: 0, flags };
+        let mut starts = Vec::new();
+        let restored = restore(request, |_, _| {
+            std::fs::create_dir_all(&other).unwrap();
+            starts.push(OsEnv::new().lock_dir(&data_dir).err().map(|error| error.kind()));
+        });
+        assert!(restored.await.is_err());
+        assert_eq!(starts.first(), Some(&Some(std::io::ErrorKind::WouldBlock)));
+        assert!(other.exists() && !data_dir.exists());
+    }
 }

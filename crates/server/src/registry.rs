@@ -3,7 +3,7 @@
 //! Below `/_etcd/registry/<token>` of the other cluster, `_config/size` says how many members there will be, and each writes
 //! its name and its peer URLs below `members`. The first ones to do so are the members; the others are refused.
 
-use quorate_client::{Client, ConnectOptions, Error, GetOptions};
+use quorate_client::{Client, ConnectOptions, Error, GetOptions, SortBy};
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_secs(1);
@@ -42,7 +42,6 @@ struct Entry {
     key: String,
     /// `name=url`, for each of its URLs.
     urls: String,
-    create_revision: i64,
 }
 
 impl Registry {
@@ -54,7 +53,7 @@ impl Registry {
     pub async fn join(&self, name: &str, peer_urls: &[String]) -> Result<Vec<(String, String)>, String> {
         let id = quorate_node::member_id(peer_urls, &self.token, None);
         let urls: Vec<_> = peer_urls.iter().map(|url| format!("{name}={url}")).collect();
-        let me = Entry { key: format!("{}/{id:x}", self.below("members")), urls: urls.join(","), create_revision: 0 };
+        let me = Entry { key: format!("{}/{id:x}", self.below("members")), urls: urls.join(",") };
         loop {
             match self.try_to_join(&me).await {
                 Ok(members) => return Ok(members),
@@ -107,14 +106,10 @@ impl Registry {
 
     /// Those that are written down, the first one first.
     async fn members(&self, client: &Client) -> Result<Vec<Entry>, Failure> {
-        let answer = client.get(self.below("members/"), GetOptions::new().prefix()).await?;
+        let options = GetOptions::new().prefix().sort_ascending(SortBy::CreateRevision);
+        let answer = client.get(self.below("members/"), options).await?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let entries = answer.kvs.iter();
-        let mut entries: Vec<_> = entries
-            .map(|kv| Entry { key: text(&kv.key), urls: text(&kv.value), create_revision: kv.create_revision })
-            .collect();
-        entries.sort_by_key(|entry| entry.create_revision);
-        Ok(entries)
+        Ok(answer.kvs.iter().map(|kv| Entry { key: text(&kv.key), urls: text(&kv.value) }).collect())
     }
 
     fn below(&self, path: &str) -> String {
@@ -138,7 +133,7 @@ mod tests {
     use super::*;
 
     fn entry(urls: &str) -> Entry {
-        Entry { key: "k".into(), urls: urls.into(), create_revision: 1 }
+        Entry { key: "k".into(), urls: urls.into() }
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl RotatingFile {
 
     fn put_aside(&mut self, rotation: Rotation) -> io::Result<()> {
         if let Some(before) = self.compressing.take() {
-            // It has no result. Who writes faster than that waits.
+            // It has no result. Whoever fills files faster than they are compressed waits.
             let _ = before.join();
         }
         let now = SystemTime::now();

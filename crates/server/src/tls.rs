@@ -102,6 +102,12 @@ fn for_peers(config: &TlsConfig) -> Result<Option<PeerTls>, StartError> {
         if key_pair.is_none() && config.trusted_ca.is_none() && config.dialling.is_none() {
             return Ok(None);
         }
+        if config.client_cert_auth && config.trusted_ca.is_none() {
+            tracing::warn!(
+                "--peer-client-cert-auth without --peer-trusted-ca-file: whoever has a certificate of any authority that this \
+                 machine trusts can speak as a member"
+            );
+        }
         let is_self_signed = matches!(config.certificate, CertificateSource::SelfSigned { .. });
         let server = key_pair.clone().map(|key_pair| {
             let options = ServerOptions {
@@ -138,7 +144,12 @@ fn key_pair(config: &TlsConfig) -> Result<Option<KeyPair>, quorate_tls::Error> {
     match &config.certificate {
         CertificateSource::None => Ok(None),
         CertificateSource::Files(pair) => Ok(Some(pair.clone())),
-        CertificateSource::SelfSigned { dir, hosts, years } => self_signed(dir, hosts, *years).map(Some),
+        CertificateSource::SelfSigned { dir, hosts, years } => {
+            // On a first start the data directory begins here: it must be its owner's alone, and outlive a power cut.
+            let made = OsEnv::new().disk().create_dir_all(dir);
+            made.map_err(|error| quorate_tls::Error::File { path: dir.clone(), reason: error.to_string() })?;
+            self_signed(dir, hosts, *years).map(Some)
+        }
     }
 }
 

@@ -20,17 +20,17 @@ const LOOKS: u32 = 3;
 /// What one connection has not sent yet.
 #[derive(Default)]
 pub struct Unsent {
-    /// Large parts of answers of which the connection has anything.
+    /// Large parts of answers that the connection has not sent to their end.
     parts: AtomicUsize,
-    /// Pieces that it has taken, and parts that it has sent.
+    /// Pieces that it has taken, parts that it has sent, and writes over HTTP/1.1.
     steps: AtomicU64,
     /// There is a part.
     begun: Notify,
 }
 
 impl Unsent {
-    /// The same bytes. If they are many, they are a part that is sent without [`Pieces`]: whoever does so tells each
-    /// [step](Self::step).
+    /// Returns the same bytes, and counts them as a part if they are many. For what [`Pieces`] does not cut: whoever cuts it
+    /// tells each [step](Self::step).
     pub fn follow(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         if bytes.len() > PIECE_BYTES { Bytes::from_owner(Part::new(bytes, Arc::clone(self))) } else { bytes }
     }
@@ -78,22 +78,25 @@ impl AsRef<[u8]> for Part {
 impl Drop for Part {
     fn drop(&mut self) {
         self.unsent.parts.fetch_sub(1, Relaxed);
-        self.unsent.steps.fetch_add(1, Relaxed);
+        self.unsent.step();
     }
 }
 
-/// A response body of which the connection gets large parts in pieces.
+/// A response body of which the connection gets large parts in pieces. Over HTTP/1.1, lines of the gateway stay whole: there are
+/// clients that read each chunk as one JSON text.
 pub struct Pieces {
     body: Body,
     /// Of the last part.
     rest: Bytes,
+    is_cut: bool,
     unsent: Arc<Unsent>,
 }
 
 impl Pieces {
     /// The same body.
-    pub fn new(body: Body, unsent: Arc<Unsent>) -> Self {
-        Self { body, rest: Bytes::new(), unsent }
+    pub fn new(body: Body, unsent: Arc<Unsent>, is_http2: bool) -> Self {
+        let is_cut = is_http2 || !matches!(body, Body::Plain(_));
+        Self { body, rest: Bytes::new(), is_cut, unsent }
     }
 }
 
@@ -111,6 +114,7 @@ impl http_body::Body for Pieces {
                 return Poll::Ready(None);
             };
             match frame.into_data() {
+                Ok(data) if !this.is_cut => return Poll::Ready(Some(Ok(Frame::data(this.unsent.follow(data))))),
                 Ok(data) if data.len() > PIECE_BYTES => {
                     this.rest = Bytes::from_owner(Part::new(data, Arc::clone(&this.unsent)));
                 }
@@ -119,7 +123,7 @@ impl http_body::Body for Pieces {
             }
         }
         // Asked for when the connection has room for it.
-        this.unsent.steps.fetch_add(1, Relaxed);
+        this.unsent.step();
         let length = this.rest.len().min(PIECE_BYTES);
         Poll::Ready(Some(Ok(Frame::data(this.rest.split_to(length)))))
     }
@@ -150,7 +154,7 @@ mod tests {
         let unsent = Arc::new(Unsent::default());
         let is_stuck = async |is_wanted: bool| timeout(READ_TIMEOUT * 2, unsent.stuck(|| is_wanted)).await.is_ok();
         let message: Bytes = (0..4 * PIECE_BYTES).map(|place| place as u8).collect();
-        let mut body = Pieces::new(Body::Full(message.clone()), Arc::clone(&unsent));
+        let mut body = Pieces::new(Body::Full(message.clone()), Arc::clone(&unsent), true);
         assert!(!is_stuck(true).await, "it has nothing yet");
         let mut taken = vec![piece(&mut body).await];
         assert!(!is_stuck(false).await);

@@ -7,6 +7,7 @@
 
 use crate::authority::{Frames, HEAD_BYTES, Head};
 use crate::pings::{Farewell, Pings};
+use crate::unsent::Unsent;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,12 +25,13 @@ pub struct Wire<I> {
     /// What the client is told last, and how much of it has been.
     farewell: Option<(Farewell, usize)>,
     greeted: Arc<AtomicBool>,
+    unsent: Arc<Unsent>,
 }
 
 impl<I> Wire<I> {
     /// Around a connection from which nothing has been read. A client may ping once in `ping_min_time` ([`Pings`]). `greeted`
-    /// becomes true when it has [greeted](Frames::has_greeted).
-    pub fn new(inner: I, ping_min_time: Duration, greeted: Arc<AtomicBool>) -> Self {
+    /// becomes true when it has [greeted](Frames::has_greeted). `unsent` hears of what is written over HTTP/1.1.
+    pub fn new(inner: I, ping_min_time: Duration, greeted: Arc<AtomicBool>, unsent: Arc<Unsent>) -> Self {
         Self {
             inner,
             from_client: Frames::default(),
@@ -37,6 +39,7 @@ impl<I> Wire<I> {
             pings: Pings::new(ping_min_time),
             farewell: None,
             greeted,
+            unsent,
         }
     }
 
@@ -56,6 +59,10 @@ impl<I> Wire<I> {
 
     /// Follows what the client has been sent.
     fn sent(&mut self, bytes: &[u8]) {
+        // One answer at a time: the client has taken some of it. Over HTTP/2 it may have been another one.
+        if !self.from_client.has_greeted() {
+            self.unsent.step();
+        }
         let pings = &mut self.pings;
         self.to_client.pass(bytes, |head| pings.sent(head));
     }
@@ -182,6 +189,8 @@ impl Heads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::grpc::READ_TIMEOUT;
+    use crate::unsent::PIECE_BYTES;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
@@ -194,7 +203,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     fn wire<I>(inner: I) -> Wire<I> {
-        Wire::new(inner, MINUTE, Arc::default())
+        Wire::new(inner, MINUTE, Arc::default(), Arc::default())
     }
 
     #[test]
@@ -248,5 +257,26 @@ mod tests {
         server.read_exact(&mut read).await.unwrap();
         assert_eq!(read, sent);
         server.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+    }
+
+    /// So goes a long line of the gateway, which is not cut into pieces.
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_takes_a_large_answer_slowly_is_not_stuck() {
+        const PIECES: usize = 6;
+        let (mut client, server) = tokio::io::duplex(PIECE_BYTES);
+        let unsent = Arc::new(Unsent::default());
+        let mut server = Wire::new(server, MINUTE, Arc::default(), Arc::clone(&unsent));
+        let line = unsent.follow(vec![0_u8; PIECES * PIECE_BYTES].into());
+        let reads = async {
+            let mut piece = vec![0; PIECE_BYTES];
+            for _ in 0..PIECES {
+                tokio::time::sleep(READ_TIMEOUT / 2).await;
+                client.read_exact(&mut piece).await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = unsent.stuck(|| true) => panic!("it reads"),
+            (sent, ()) = async { tokio::join!(server.write_all(&line), reads) } => sent.unwrap(),
+        }
     }
 }

@@ -485,9 +485,8 @@ impl Installer {
             self.ready = Some(ready);
             return Err(error);
         }
-        if !sabotage!(SnapshotNotFlushed) {
-            store.engine.flush()?;
-        }
+        // Memory follows even if this fails: the engine has the new state, and must not be given what belongs to the old.
+        let flushed = if sabotage!(SnapshotNotFlushed) { Ok(()) } else { store.engine.flush() };
         let Ready { body, state, system_rows } = ready;
         let old = std::mem::replace(&mut *store.body.write(), body);
         side.switched(system_rows, &old);
@@ -498,6 +497,7 @@ impl Installer {
             applied: state.applied,
             membership: state.membership,
         };
+        flushed?;
         Ok(state.applied)
     }
 }

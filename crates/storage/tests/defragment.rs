@@ -5,6 +5,7 @@ use quorate_storage::{EngineKind, open_engine};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -114,6 +115,31 @@ fn reads_and_writes_go_on_and_none_is_lost() {
     engine.flush().unwrap();
     drop(engine);
     assert!(rows(&open(dir.path())) == model, "the rows are still there");
+}
+
+#[test]
+fn a_second_defragmentation_does_not_copy_what_the_first_one_has() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = &open(dir.path());
+    let mut model = sparse(engine);
+    // Enough rows that the rest of a new file is little beside them.
+    write(engine, &mut model, (20_000..23_000).map(|i| (i, Some(vec![1; 4000]))));
+    engine.flush().unwrap();
+    std::thread::scope(|threads| {
+        let mut second = None;
+        let progress = &mut |_: u64, _: u64| {
+            if second.is_none() {
+                second = Some(threads.spawn(move || {
+                    let mut portions = 0;
+                    engine.compact(&mut |_, _| portions += 1).unwrap();
+                    portions
+                }));
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        };
+        engine.compact(progress).unwrap();
+        assert_eq!(second.unwrap().join().unwrap(), 0);
+    });
 }
 
 #[test]

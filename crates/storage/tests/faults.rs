@@ -160,6 +160,15 @@ fn sled_survives_kills() {
     kill_and_reopen(EngineKind::Sled);
 }
 
+#[test]
+fn an_engine_on_a_disk_that_is_not_there_is_not_replaced_by_an_empty_one() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let link = dir.path().join("engine.redb");
+    std::os::unix::fs::symlink(disk.path().join("not-mounted/engine.redb"), &link).unwrap();
+    assert!(open_engine(EngineKind::Redb, dir.path(), EngineConfig::default()).is_err());
+    assert!(link.is_symlink());
+}
+
 /// What a look at everything found.
 #[derive(Debug, PartialEq)]
 enum Verdict {

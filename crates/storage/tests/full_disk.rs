@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 fn store_on(engine: Arc<dyn Engine>) -> Store {
     Store::open(engine, GroupId::DEFAULT, StoreConfig { cache_bytes_max: 4000, ..StoreConfig::default() }).unwrap()
@@ -164,6 +164,7 @@ fn what_makes_way_takes_the_last_of_the_space() {
 struct Cramped {
     rows: MemoryEngine,
     batch_bytes_max: AtomicUsize,
+    flush_fails: AtomicBool,
 }
 
 impl Engine for Cramped {
@@ -183,6 +184,10 @@ impl Engine for Cramped {
         self.rows.write(batch)
     }
     fn flush(&self) -> Result<(), EngineError> {
+        if self.flush_fails.load(Ordering::Relaxed) {
+            let source = std::io::Error::other("the directory cannot be opened");
+            return Err(EngineError::Io { path: "cramped".into(), source });
+        }
         self.rows.flush()
     }
     fn usage(&self) -> Result<EngineUsage, EngineError> {
@@ -195,7 +200,8 @@ impl Engine for Cramped {
 
 impl Cramped {
     fn new() -> Arc<Self> {
-        Arc::new(Self { rows: MemoryEngine::default(), batch_bytes_max: AtomicUsize::new(usize::MAX) })
+        let (batch_bytes_max, flush_fails) = (AtomicUsize::new(usize::MAX), AtomicBool::new(false));
+        Arc::new(Self { rows: MemoryEngine::default(), batch_bytes_max, flush_fails })
     }
 }
 
@@ -249,4 +255,24 @@ fn what_little_space_there_is_is_used_and_an_install_waits_for_its_last_row() {
     assert!(store.holds_two_states());
     while store.cleanup_step(100).unwrap() == Progress::Working {}
     assert!(!store.holds_two_states());
+}
+
+#[test]
+fn a_store_can_be_opened_after_the_flush_of_an_install_failed() {
+    let engine = Cramped::new();
+    let store = Arc::new(store_on(engine.clone()));
+    let mut model = Model::default();
+    model.run(&store, model.write(&[(Bytes::from_static(b"key"), 10, 0)], &[]));
+    let mut export = store.export();
+    let mut installer = store.begin_install().unwrap();
+    for record in export.next(usize::MAX).unwrap() {
+        installer.push(record).unwrap();
+    }
+    model.run(&store, model.write(&[(Bytes::from_static(b"not in the snapshot"), 10, 0)], &[]));
+    engine.flush_fails.store(true, Ordering::Relaxed);
+    assert!(installer.finish(export.meta()).is_err());
+    engine.flush_fails.store(false, Ordering::Relaxed);
+    // The last that a member does when it stops.
+    store.flush().unwrap();
+    model.at(1).check(&store_on(engine));
 }

@@ -100,6 +100,11 @@ impl Wal {
         self.handle.0.queue.nudge();
     }
 
+    /// Whether the disk has little space left, as the node sees it: then no more than one file is kept for the next segments.
+    pub fn set_tight(&self, is_tight: bool) {
+        self.handle.0.yard.set_tight(is_tight);
+    }
+
     pub(crate) fn shared(&self) -> &Shared {
         &self.handle.0
     }

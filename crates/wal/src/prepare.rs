@@ -53,7 +53,8 @@ impl Preparer {
         let Shared { options, disk, yard, .. } = &*self.shared;
         let allocated_to =
             segment.file.len().map_err(|error| WalError::io("read the length of", &segment.path, error))?;
-        let wanted = yard.spares() < options.recycled_segments_max && allocated_to <= options.segment_bytes;
+        let spares_max = yard.spares_max(options.recycled_segments_max);
+        let wanted = yard.spares() < spares_max && allocated_to <= options.segment_bytes;
         // A reader that holds the segment still reads from it, so its file must not get new content.
         match Arc::try_unwrap(segment) {
             Ok(segment) if wanted => {

@@ -83,6 +83,8 @@ struct YardState {
     freeing_failed: bool,
     /// A spare will soon be needed.
     spare_wanted: bool,
+    /// The disk has little space left: one spare is enough.
+    is_tight: bool,
     next_spare: u64,
     closed: bool,
 }
@@ -119,6 +121,24 @@ impl Yard {
 
     pub fn spares(&self) -> usize {
         self.state.lock().spares.len()
+    }
+
+    /// How many spares are kept, where `usual` are.
+    pub fn spares_max(&self, usual: usize) -> usize {
+        if self.state.lock().is_tight { usual.min(1) } else { usual }
+    }
+
+    /// On a disk that is tight, all spares but one go the way of freed segments.
+    pub fn set_tight(&self, is_tight: bool) {
+        let mut state = self.state.lock();
+        state.is_tight = is_tight;
+        let surplus = if is_tight { state.spares.len().saturating_sub(1) } else { 0 };
+        if surplus > 0 {
+            let surplus: Vec<Spare> = state.spares.drain(..surplus).collect();
+            let as_freed = |Spare { path, file, .. }| Arc::new(Segment { path, file, sequence: 0, nonce: 0 });
+            state.freed.extend(surplus.into_iter().map(as_freed));
+            self.wake.notify_one();
+        }
     }
 
     pub fn next_spare_path(&self, dir: &Path) -> PathBuf {

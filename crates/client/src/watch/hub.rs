@@ -135,6 +135,8 @@ struct Hub {
     outbox: VecDeque<WatchRequest>,
     link: Link,
     backoff: Duration,
+    /// When the member last said something, or began to owe a confirmation.
+    heard: Instant,
     /// Last key and last id on the stream that were given out. Ids are never used twice, so that a late event of a
     /// watch that was taken off is not mistaken for one of its successor.
     last_key: Key,
@@ -155,6 +157,7 @@ impl Hub {
             outbox: VecDeque::new(),
             link: Link::Idle,
             backoff: Duration::ZERO,
+            heard: Instant::now(),
             last_key: 0,
             last_id: 0,
             dropped: FuturesUnordered::new(),
@@ -170,6 +173,8 @@ impl Hub {
     }
 
     async fn next_input(&mut self) -> Input {
+        let owes = matches!(self.link, Link::Open(..)) && !self.creating.is_empty();
+        let silent_at = self.heard + self.patience();
         tokio::select! {
             command = self.commands.recv(), if !self.commands_ended => match command {
                 Some(command) => Input::Command(command),
@@ -178,10 +183,22 @@ impl Hub {
             Some(key) = self.dropped.next() => Input::Dropped(key),
             Some(key) = self.drained.next() => Input::Drained(key),
             input = self.link.next_input(!self.outbox.is_empty()) => input,
+            // With one endpoint there is nowhere else to go.
+            () = sleep_until(silent_at), if owes && self.transport.endpoints.len() > 1 => {
+                Input::Lost(Status::deadline_exceeded("no confirmation of a watch in time"))
+            }
         }
     }
 
+    /// A member that hangs must not use up the time of those who wait for a new watch.
+    fn patience(&self) -> Duration {
+        self.transport.options.timeout / if self.transport.endpoints.len() > 1 { 2 } else { 1 }
+    }
+
     fn handle(&mut self, input: Input) {
+        if matches!(input, Input::Opened(_) | Input::Response(_)) {
+            self.heard = Instant::now();
+        }
         match input {
             Input::Command(Command::Create(create)) => self.add(create),
             Input::Command(Command::Progress) => self.request_progress(),
@@ -239,6 +256,9 @@ impl Hub {
         watch.place = Place::Wanted;
         let start_revision = watch.cursor.start_revision();
         let request = WatchCreateRequest { watch_id: self.last_id, start_revision, ..watch.create.clone() };
+        if self.creating.is_empty() {
+            self.heard = Instant::now();
+        }
         self.creating.push_back((self.last_id, key));
         self.outbox.push_back(request_of(RequestUnion::CreateRequest(request)));
     }
@@ -257,10 +277,8 @@ impl Hub {
 
     fn open(&mut self) {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-        let transport = self.transport.clone();
+        let (transport, timeout) = (self.transport.clone(), self.patience());
         let requests = ReceiverStream::new(requests);
-        // A member that hangs must not use up the time of those who wait for a new watch.
-        let timeout = transport.options.timeout / if transport.endpoints.len() > 1 { 2 } else { 1 };
         let opened = async move { transport.bidirectional(Watches::WATCH, requests, timeout).await };
         self.link = Link::Opening(Box::pin(opened), sender);
         let mut wanted: Vec<Key> =

@@ -34,7 +34,7 @@ use verdict::judge;
 /// How long the others may take to hash what they have: enough for 100 GB at 30 MB/s.
 const HASH_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// After a comparison, compactions have none for so many times as long as it took. With much data there would be one all the time.
+/// After a comparison, compactions cause no other for this many times as long as it took: with much data it would never end.
 const REST: u32 = 20;
 
 /// How often the leader looks whether a check is due, at most.
@@ -58,7 +58,7 @@ pub(crate) struct CorruptionChecks {
     last_compaction: Instant,
     /// The compaction that was compared last.
     compared: Revision,
-    /// Until then no compaction is.
+    /// Before this, compactions cause no comparison.
     rests_until: Instant,
 }
 

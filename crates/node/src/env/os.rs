@@ -9,7 +9,7 @@ use rustix::net::sockopt;
 use std::fs::OpenOptions;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -103,12 +103,15 @@ impl Drop for OwnRuntime {
 /// # Errors
 /// Why the last address could not be had, or that a name has none.
 pub async fn bind(address: impl ToSocketAddrs, reuse_port: bool) -> io::Result<TcpListener> {
-    if !reuse_port {
-        return TcpListener::bind(address).await;
-    }
     let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
     for address in lookup_host(address).await? {
-        match bind_shared(address) {
+        // As in Go: `0.0.0.0` is every address of the machine, also those of IPv6, if it has any.
+        if address.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+            && let Ok(listener) = bind_one(SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())), reuse_port)
+        {
+            return Ok(listener);
+        }
+        match bind_one(address, reuse_port) {
             Ok(listener) => return Ok(listener),
             Err(error) => failure = error,
         }
@@ -116,11 +119,17 @@ pub async fn bind(address: impl ToSocketAddrs, reuse_port: bool) -> io::Result<T
     Err(failure)
 }
 
-fn bind_shared(address: SocketAddr) -> io::Result<TcpListener> {
+fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // As `TcpListener::bind` does, with the same backlog.
+    if address.is_ipv6() {
+        // Some systems have it otherwise by default (net.ipv6.bindv6only).
+        sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    // As `TcpListener::bind` does: what a process before this one has left there is in nobody's way.
     socket.set_reuseaddr(true)?;
-    socket.set_reuseport(true)?;
+    if reuse_port {
+        socket.set_reuseport(true)?;
+    }
     socket.bind(address)?;
     socket.listen(1024)
 }
@@ -293,6 +302,8 @@ impl Listener for Tcp {
         Box::pin(async move {
             let (stream, from) = self.listener.accept().await?;
             prepare(&stream)?;
+            // A socket for both takes IPv4 addresses for IPv6 ones.
+            let from = SocketAddr::new(from.ip().to_canonical(), from.port());
             Ok(Accepted { opening: opening(stream, self.tls.clone(), Some(from)), from: from.to_string() })
         })
     }
@@ -340,6 +351,21 @@ mod tests {
         let second = bind(address, true).await.unwrap();
         assert_eq!(second.local_addr().unwrap(), address);
         assert_eq!(bind(address, false).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[tokio::test]
+    async fn all_addresses_are_also_those_of_ipv6() {
+        if TcpListener::bind("[::1]:0").await.is_err() {
+            // This machine has none.
+            return;
+        }
+        for reuse_port in [false, true] {
+            let listener = bind("0.0.0.0:0", reuse_port).await.unwrap();
+            let port = listener.local_addr().unwrap().port();
+            for host in ["127.0.0.1", "::1"] {
+                TcpStream::connect((host, port)).await.unwrap_or_else(|error| panic!("{host}: {error}"));
+            }
+        }
     }
 
     #[tokio::test]

@@ -2,10 +2,12 @@
 //!
 //! INVARIANT(lease-early): a lease never expires early. The leader renews only after a quorum has confirmed that it leads;
 //! an expiry is proposed for the leader's own term and for no other; a new leader gives every lease its full time again. So does
-//! one that had no quorum for longer than an election takes, for nobody could renew meanwhile.
+//! one that had no quorum for longer than an election takes, for nobody could renew meanwhile; and while the process stands
+//! still, no lease grows older.
 
 use super::{Group, GroupState};
 use crate::Error;
+use crate::lease_clock::AwakeTime;
 use crate::raft::Role;
 use pb::request::Kind as Ask;
 use pb::response::Kind as Answer;
@@ -24,8 +26,14 @@ const REVOKE_PAUSE: Duration = Duration::from_millis(500);
 /// How often the remaining time of long leases is replicated, so that a new leader does not start them afresh.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Leases in one checkpoint command.
+/// Leases in one checkpoint command, and the pause until the next one if there are more.
 const CHECKPOINTS_MAX: usize = 1000;
+const CHECKPOINT_PAUSE: Duration = Duration::from_millis(500);
+
+/// The time of a lease clock. Its driver asks for it more often than this, whatever it waits for.
+pub(super) fn time(election: Duration) -> AwakeTime {
+    AwakeTime::new(election * 2 + REVOKE_PAUSE)
+}
 
 impl Group {
     /// Renews a lease at the leader. Returns its TTL in seconds, 0 if there is no such lease.
@@ -54,7 +62,7 @@ impl Group {
         Ok(reply.ids.into_iter().map(LeaseId::new).collect())
     }
 
-    /// Answers a lease request as leader; `None`: this member does not lead, or its clock does not run yet.
+    /// Answers a lease request as leader; `None`: this member does not lead, or cannot tell yet.
     pub(crate) async fn lease_as_leader(&self, ask: &Ask) -> Option<Answer> {
         let role = self.role();
         if !role.is_leader {
@@ -70,7 +78,7 @@ impl Group {
         }
         let mut renewed_checkpoint = None;
         let answer = {
-            let now = self.state.now();
+            let now = self.state.lease_now();
             let mut clock = self.state.leases.lock();
             if !clock.is_leading() {
                 return None;
@@ -79,6 +87,11 @@ impl Group {
                 Ask::LeaseRenew(renew) => {
                     let id = LeaseId::new(renew.id);
                     let renewal = clock.renew(now, id);
+                    // Its time is up, but it is not revoked yet. As in etcd, it is gone when its keys are, and not before:
+                    // the next leader may still renew it.
+                    if renewal.is_none() && clock.remaining(now, id).is_some() {
+                        return None;
+                    }
                     self.state.figures.lease_renewed.fetch_add(1, Ordering::Relaxed);
                     renewed_checkpoint = renewal.filter(|r| r.clear_checkpoint).map(|_| id);
                     let ttl_seconds = renewal.map_or(0, |r| r.ttl_seconds);
@@ -171,7 +184,7 @@ impl Driver {
     /// Runs until the group is gone.
     pub(super) async fn run(mut self) {
         let mut leader_seen = None;
-        let mut next_checkpoint = self.state.now() + CHECKPOINT_INTERVAL;
+        let mut next_checkpoint = self.state.lease_now() + CHECKPOINT_INTERVAL;
         while self.group.strong_count() > 0 {
             let role = self.role.borrow_and_update().clone();
             if role.stopped {
@@ -184,9 +197,9 @@ impl Driver {
             self.follow(&role).await;
             if let Some(term) = self.running {
                 self.revoke_expired(term).await;
-                if self.state.now() >= next_checkpoint {
-                    next_checkpoint = self.state.now() + CHECKPOINT_INTERVAL;
-                    self.checkpoint(term).await;
+                if self.state.lease_now() >= next_checkpoint {
+                    let pause = if self.checkpoint(term).await { CHECKPOINT_PAUSE } else { CHECKPOINT_INTERVAL };
+                    next_checkpoint = self.state.lease_now() + pause;
                 }
             }
             self.sleep(&role).await;
@@ -204,7 +217,7 @@ impl Driver {
             if self.ran == Some(role.term) && !group.propose_as_leader(role.term, &[nothing]).await {
                 return;
             }
-            let now = self.state.now();
+            let now = self.state.lease_now();
             let mut clock = self.state.leases.lock();
             clock.become_leader(now, self.state.store.leases());
             self.running = Some(role.term);
@@ -216,7 +229,7 @@ impl Driver {
     }
 
     async fn revoke_expired(&self, term: u64) {
-        let expired = self.state.leases.lock().expired(self.state.now(), REVOKES_MAX);
+        let expired = self.state.leases.lock().expired(self.state.lease_now(), REVOKES_MAX);
         if expired.is_empty() {
             return;
         }
@@ -238,19 +251,25 @@ impl Driver {
         }
     }
 
-    async fn checkpoint(&self, term: u64) {
-        let remaining = self.state.leases.lock().checkpoints(self.state.now(), CHECKPOINT_INTERVAL, CHECKPOINTS_MAX);
-        if remaining.is_empty() {
-            return;
-        }
-        if let Some(group) = self.group.upgrade() {
+    /// Replicates what is left of some leases. Returns whether there are more whose turn it is.
+    async fn checkpoint(&self, term: u64) -> bool {
+        let now = self.state.lease_now();
+        let (remaining, more) = {
+            let mut clock = self.state.leases.lock();
+            let remaining = clock.checkpoints(now, CHECKPOINT_INTERVAL, CHECKPOINTS_MAX);
+            (remaining, clock.owes_checkpoints(now, CHECKPOINT_INTERVAL))
+        };
+        if !remaining.is_empty()
+            && let Some(group) = self.group.upgrade()
+        {
             let command = [Command::LeaseCheckpoint { remaining }];
             let _ = tokio::time::timeout(self.tick, group.propose_as_leader(term, &command)).await;
         }
+        more
     }
 
     async fn sleep(&mut self, role: &Role) {
-        let now = self.state.now();
+        let now = self.state.lease_now();
         let mut pause = self.tick;
         if self.running.is_some() {
             if let Some(deadline) = self.state.leases.lock().next_deadline() {

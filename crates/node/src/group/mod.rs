@@ -112,8 +112,18 @@ impl Group {
         let replay = env.clone();
         let tokens = Tokens::new(options.token_ttl, options.tokens_max);
         let slow_apply = options.slow_apply;
-        let state =
-            GroupState::new(group, member, env, store.clone(), hub, tokens, applied, again_sender.clone(), slow_apply);
+        let state = GroupState::new(
+            group,
+            member,
+            env,
+            store.clone(),
+            hub,
+            tokens,
+            applied,
+            again_sender.clone(),
+            slow_apply,
+            leases::time(options.raft.election),
+        );
         let log = wal.group(group.get());
         let replay = ReplayDrain::start(replay.as_ref(), state.clone());
         let raft =

@@ -64,6 +64,7 @@ mod tests {
     use crate::group::StoreHistory;
     use crate::group::state::Position;
     use crate::group::tokens::Tokens;
+    use crate::lease_clock::AwakeTime;
     use crate::raft::ApplyHooks;
     use crate::watch::{WatchHub, WatchOptions};
     use bytes::Bytes;
@@ -144,6 +145,7 @@ mod tests {
             Position::default(),
             mpsc::unbounded_channel().0,
             Duration::from_secs(1),
+            AwakeTime::new(Duration::from_secs(1)),
         );
         let (_running, dropped) = oneshot::channel();
         tokio::select! {

@@ -24,9 +24,9 @@ const PUT_BYTES: usize = 256;
 /// What a lease costs, as in etcd.
 pub(crate) const LEASE_BYTES: usize = 64;
 
-/// Part of the quota that must be free again before the alarm goes, in percent; and that much less must be in use than when it
-/// was raised, so that it does not come and go with every large write.
-const HYSTERESIS_PERCENT: u64 = 5;
+/// Part of the quota, or of the memory for keys, that must be free again before the alarm goes, in percent. Of the quota, that much
+/// less must be in use than when it was raised, so that it does not come and go with every large write.
+pub(super) const HYSTERESIS_PERCENT: u64 = 5;
 
 /// How long a write that a full disk refuses waits for the alarm to be raised.
 const FULL_DISK_ALARM_WAIT: Duration = Duration::from_millis(500);
@@ -58,7 +58,7 @@ pub(crate) struct Space {
     engine_bytes: AtomicU64,
     /// Whether the engine had no room when it was written to last.
     engine_full: AtomicBool,
-    /// In use, when a write went beyond the quota the last time.
+    /// In use, when a write went beyond the quota the last time. 0: the quota is not why the alarm was raised; `MAX`: nobody knows.
     exceeded_at: AtomicU64,
     /// Whether this member raised its alarm, in this life or before: it does not clear one that somebody asked for.
     ours: AtomicBool,
@@ -123,7 +123,7 @@ impl Space {
     /// This member is about to raise the alarm; because of the quota, if it says what is in use.
     pub(super) fn claim_alarm(&self, exceeded_at: Option<u64>) {
         self.ours.store(true, Ordering::Relaxed);
-        self.exceeded_at.store(exceeded_at.unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.exceeded_at.store(exceeded_at.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// The right to raise or clear the alarm, if nobody has it.
@@ -144,7 +144,10 @@ impl Space {
     fn clear_below(&self) -> u64 {
         let Some(quota) = self.quota_bytes else { return u64::MAX };
         let part = quota / 100 * HYSTERESIS_PERCENT;
-        (quota - part).min(self.exceeded_at.load(Ordering::Relaxed).saturating_sub(part))
+        match self.exceeded_at.load(Ordering::Relaxed) {
+            0 => quota,
+            exceeded_at => (quota - part).min(exceeded_at.saturating_sub(part)),
+        }
     }
 
     /// Whether `cost` more goes beyond the quota, as etcd computes it. `tail_bytes` wait for the engine; without a quota nobody
@@ -330,6 +333,16 @@ mod tests {
         space.note_alarm(false, false);
         space.note_alarm(true, false);
         assert_eq!(space.decide(look(0)), None);
+    }
+
+    #[test]
+    fn the_alarm_of_a_full_disk_goes_though_the_quota_is_nearly_used_up() {
+        let space = Space::new(Some(1000), false);
+        space.claim_alarm(None);
+        space.note_alarm(true, false);
+        assert_eq!(space.decide(Look { disk_full: true, ..look(970) }), None);
+        assert_eq!(space.decide(look(1000)), None);
+        assert_eq!(space.decide(look(970)), Some(false), "puts were taken before");
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use super::tokens::Tokens;
 use super::waiters::{Ready, Waiters};
 use crate::Error;
 use crate::env::Env;
-use crate::lease_clock::LeaseClock;
+use crate::lease_clock::{AwakeTime, LeaseClock};
 use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, StoredMembership};
 use crate::watch::WatchHub;
 use parking_lot::Mutex;
@@ -40,6 +40,7 @@ pub(crate) struct GroupState {
     pub(super) waiters: Waiters,
     pub(super) leader_room: LeaderRoom,
     pub(super) leases: Mutex<LeaseClock>,
+    lease_time: Mutex<AwakeTime>,
     /// The lease clock has something new to wait for.
     pub(super) lease_news: Notify,
     /// Rises with every applied entry.
@@ -123,6 +124,7 @@ impl GroupState {
         applied: Position,
         again: mpsc::UnboundedSender<Ready>,
         slow_apply: Duration,
+        lease_time: AwakeTime,
     ) -> Arc<Self> {
         Arc::new(Self {
             group,
@@ -134,6 +136,7 @@ impl GroupState {
             hub,
             tokens,
             leases: Mutex::new(LeaseClock::new(LEASE_RETRY)),
+            lease_time: Mutex::new(lease_time),
             lease_news: Notify::new(),
             applied: watch::Sender::new(applied),
             applied_index: AtomicU64::new(applied.index),
@@ -150,9 +153,14 @@ impl GroupState {
         })
     }
 
-    /// Monotonic time for the lease clock.
+    /// Monotonic time.
     pub(crate) fn now(&self) -> Duration {
         self.start.elapsed()
+    }
+
+    /// Monotonic time for the lease clock.
+    pub(super) fn lease_now(&self) -> Duration {
+        self.lease_time.lock().at(self.now())
     }
 
     /// How far the log is applied.
@@ -270,7 +278,7 @@ impl GroupState {
         if system.is_empty() {
             return;
         }
-        let now = self.now();
+        let now = self.lease_now();
         let mut clock = self.leases.lock();
         for change in system {
             match change {
@@ -329,14 +337,16 @@ impl GroupState {
     }
 
     fn count(&self, records: &[Record]) {
-        let deletes = records.iter().filter(|r| r.meta().is_none()).count() as u64;
-        self.figures.puts.fetch_add(records.len() as u64 - deletes, Ordering::Relaxed);
-        let put_bytes = |record: &Record| match &record.change {
-            Change::Put { value, .. } => record.key.len() + value.len(),
-            Change::Delete => 0,
-        };
-        self.figures.put_bytes.fetch_add(records.iter().map(put_bytes).sum::<usize>() as u64, Ordering::Relaxed);
-        self.figures.deletes.fetch_add(deletes, Ordering::Relaxed);
+        let (mut puts, mut put_bytes) = (0, 0);
+        for record in records {
+            if let Change::Put { value, .. } = &record.change {
+                puts += 1;
+                put_bytes += (record.key.len() + value.len()) as u64;
+            }
+        }
+        self.figures.puts.fetch_add(puts, Ordering::Relaxed);
+        self.figures.put_bytes.fetch_add(put_bytes, Ordering::Relaxed);
+        self.figures.deletes.fetch_add(records.len() as u64 - puts, Ordering::Relaxed);
     }
 }
 

@@ -2,7 +2,7 @@
 //! the log behind it, checkpoint the index, compact.
 
 use super::room::{Room, Sight};
-use super::space::Look;
+use super::space::{HYSTERESIS_PERCENT, Look};
 use super::{Group, GroupState};
 use crate::Error;
 use crate::config::FsyncObserver;
@@ -35,9 +35,6 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long compaction may make drains and flushes wait at a time, but for one step.
 const COMPACTION_TIME_MAX: Duration = Duration::from_millis(50);
-
-/// Part of the memory for keys that must be free again before the alarm goes, in percent.
-const HYSTERESIS_PERCENT: u64 = 5;
 
 /// Bounds of the upkeep.
 #[derive(Clone, Debug)]
@@ -252,12 +249,14 @@ impl Upkeep {
         Ok(usage)
     }
 
-    /// Looks at the engine's disk; whether there is room for more. `used`: what the engine holds, and what waits for it.
-    fn has_room(&mut self, files: u64, used: u64, is_raised: bool) -> Result<bool, StorageError> {
+    /// Looks at the engine's disk, and trims the engine's files when that gives space back. Returns whether there is room for more.
+    /// `used`: what the engine holds, and what waits for it.
+    fn find_room(&mut self, files: u64, used: u64, is_raised: bool) -> Result<bool, StorageError> {
         let Some(disk) = self.store.engine_disk()? else { return Ok(true) };
         let free = disk.free_bytes.saturating_sub(self.store.tail_bytes() as u64);
         let sight = Sight { free, reserve: disk.reserve_bytes(), files, rows: used };
         self.is_tight = free < 2 * sight.reserve;
+        self.wal.set_tight(self.is_tight);
         let room = self.room.map_or_else(|| Room::at_start(sight, is_raised), |room| room.next(sight));
         let in_files = |room: Option<Room>| matches!(room, Some(Room::InFiles { .. }));
         // Again when half of the rows are gone: the fewer there are, the more can be given back.
@@ -295,7 +294,7 @@ impl Upkeep {
         group.space.note_alarm(raised, self.is_settling);
         let used = usage.used_bytes + self.store.tail_bytes() as u64;
         // Until the log is applied again nobody knows whether the alarm stands: it stays as it is.
-        let has_room = if self.is_settling { !raised } else { self.has_room(usage.file_bytes, used, raised)? };
+        let has_room = if self.is_settling { !raised } else { self.find_room(usage.file_bytes, used, raised)? };
         let has_memory = self.is_settling || self.has_memory(raised);
         self.is_settling &= self.state.applied().index < self.recovery_index;
         // That a member has no room for two states is no reason to stop the whole cluster: soon it has one again.

@@ -107,6 +107,23 @@ fn checkpoints_are_taken_of_what_lives_long_and_rounded_up() {
 }
 
 #[test]
+fn checkpoints_that_one_command_has_no_room_for_are_owed_still() {
+    let mut clock = leader((0..5).map(|number| lease(number, 100)));
+    assert!(!clock.owes_checkpoints(ms(19_999), EVERY));
+    assert_eq!(clock.checkpoints(s(20), EVERY, 3).len(), 3);
+    assert!(clock.owes_checkpoints(s(20), EVERY));
+    assert_eq!(clock.checkpoints(s(20), EVERY, 3), [(id(3), 80), (id(4), 80)]);
+    assert!(!clock.owes_checkpoints(s(20), EVERY));
+}
+
+#[test]
+fn time_in_which_nobody_asks_does_not_pass() {
+    let mut time = AwakeTime::new(s(2));
+    assert_eq!([1, 3, 2, 4].map(|now| time.at(s(now))), [1, 3, 3, 4].map(s));
+    assert_eq!([64, 65, 67].map(|now| time.at(s(now))), [4, 5, 7].map(s));
+}
+
+#[test]
 fn a_renewal_after_a_checkpoint_asks_to_clear_it_until_that_is_applied() {
     let clear = Some(Renewal { ttl_seconds: 100, clear_checkpoint: true });
     let mut clock = leader([lease(1, 100)]);

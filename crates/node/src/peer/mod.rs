@@ -324,16 +324,24 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 }
 
 #[cfg(test)]
+impl Peers {
+    /// The peers of a member whom nobody refuses.
+    pub(crate) fn for_test(idle_timeout: Duration) -> Arc<Self> {
+        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
+        let env = Arc::new(crate::env::OsEnv::new());
+        Self::new(env, identity, idle_timeout, Arc::new(|_: pb::Refusal, _: &str| {}), Arc::new(|_| None))
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::OsEnv;
 
     #[tokio::test]
     async fn neither_connection_to_a_member_waits_for_the_other() {
         let member = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
-        let (patience, refused) = (Duration::from_secs(60), Arc::new(|_: pb::Refusal, _: &str| {}));
-        let peers = Peers::new(Arc::new(OsEnv::new()), identity, patience, refused, Arc::new(|_| None));
+        let patience = Duration::from_secs(60);
+        let peers = Peers::for_test(patience);
         peers.set_urls(2, vec![format!("http://{}", member.local_addr().unwrap())]);
         let (_silent, _) = member.accept().await.unwrap();
         let second = tokio::time::timeout(patience / 2, member.accept()).await;

@@ -267,30 +267,31 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Adds or updates learners.
     pub(crate) async fn set_nodes(&self, nodes: BTreeMap<u64, MemberNode>, new: bool) -> Result<u64, ProposeError> {
-        self.change(if new { ChangeMembers::AddNodes(nodes) } else { ChangeMembers::SetNodes(nodes) }, true).await
+        self.change(if new { ChangeMembers::AddNodes(nodes) } else { ChangeMembers::SetNodes(nodes) }).await
     }
 
     /// Makes learners voters.
     pub(crate) async fn add_voters(&self, ids: BTreeSet<u64>) -> Result<u64, ProposeError> {
-        self.change(ChangeMembers::AddVoterIds(ids), true).await
+        self.change(ChangeMembers::AddVoterIds(ids)).await
     }
 
     /// Removes a member, voter or learner.
     pub(crate) async fn remove(&self, id: u64, voter: bool) -> Result<u64, ProposeError> {
         if voter {
-            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), false).await
+            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
         } else {
-            self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false).await
+            self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
         }
     }
 
     /// Takes the second step of a change of voters whose first was taken: only the new voters are left.
     pub(crate) async fn end_joint(&self) -> Result<u64, ProposeError> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await
     }
 
-    async fn change(&self, change: ChangeMembers<u64, MemberNode>, retain: bool) -> Result<u64, ProposeError> {
-        match self.raft.change_membership(change, retain).await {
+    async fn change(&self, change: ChangeMembers<u64, MemberNode>) -> Result<u64, ProposeError> {
+        // Who loses the vote is gone. That may be one whose removal an earlier leader began: any change takes its second step, too.
+        match self.raft.change_membership(change, false).await {
             Ok(response) => Ok(response.log_id.index()),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),

@@ -442,11 +442,9 @@ mod tests {
     #[tokio::test]
     async fn what_is_sent_again_may_wait_for_what_was_given_up() {
         let dir = tempfile::tempdir().unwrap();
-        let (env, url) = (Arc::new(OsEnv::new()), format!("unix://{}", dir.path().join("peer").display()));
+        let (env, url) = (OsEnv::new(), format!("unix://{}", dir.path().join("peer").display()));
         tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), Arc::new(Far)));
-        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
-        let refused = Arc::new(|_: pb::Refusal, _: &str| {});
-        let peers = Peers::new(env, identity, Duration::from_secs(60), refused, Arc::new(|_| None));
+        let peers = Peers::for_test(Duration::from_secs(60));
         let timeout = Duration::from_millis(100);
         let mut factory = NetworkFactory::new(peers, GroupId::DEFAULT, timeout, Arc::default(), Arc::default());
         let mut network = factory.new_client(2, &MemberNode { peer_urls: vec![url], promote: false }).await;
@@ -487,10 +485,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_follower_for_which_the_log_may_not_wait_is_sent_no_more_of_it() {
-        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
         let (timeout, purging) = (Duration::from_secs(1), Arc::<PurgeTarget>::default());
-        let refused = Arc::new(|_: pb::Refusal, _: &str| {});
-        let peers = Peers::new(Arc::new(OsEnv::new()), identity, timeout, refused, Arc::new(|_| None));
+        let peers = Peers::for_test(timeout);
         let mut factory = NetworkFactory::new(peers, GroupId::DEFAULT, timeout, purging.clone(), Arc::default());
         // It has no URL: whatever is sent fails at once, for another reason.
         let mut network = factory.new_client(2, &MemberNode::default()).await;

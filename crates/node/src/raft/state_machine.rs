@@ -335,7 +335,7 @@ impl<H: ApplyHooks> RaftStateMachine<Types> for StateMachine<H> {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> Result<(), io::Error> {
-        // An error here leaves the old generation in place; openraft stops, which is right: never `Ok` after a failure.
+        // After an error openraft stops, which is right: never `Ok` after a failure.
         match snapshot {
             SnapshotHandle::Received { mut installer, meta } => self.finish_install(&mut installer, &meta).await?,
             // From a store of this process, as a network without sockets hands it over.

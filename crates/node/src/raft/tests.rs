@@ -6,8 +6,7 @@ use super::handle::{RaftGroup, RaftOptions, entry_body};
 use super::log_store::LogStore;
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::{StoredMembership, Types};
-use crate::env::OsEnv;
-use crate::peer::{Identity, Peers};
+use crate::peer::Peers;
 use openraft::StorageError;
 use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -122,13 +121,11 @@ async fn a_leader_is_heard_while_the_disk_stands_still() {
         }
     });
     let election = Duration::from_secs(1);
-    let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
-    let refused = Arc::new(|_: pb::Refusal, _: &str| {});
-    let peers = Peers::new(Arc::new(OsEnv::new()), identity, election, refused, Arc::new(|_| None));
     let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true };
     let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
     let (log, hooks) = (wal.group(0), Arc::new(Deaf::default()));
-    let group = RaftGroup::start(1, GroupId::DEFAULT, &options, log, Arc::new(store), hooks, peers).await.unwrap();
+    let (store, peers) = (Arc::new(store), Peers::for_test(election));
+    let group = RaftGroup::start(1, GroupId::DEFAULT, &options, log, store, hooks, peers).await.unwrap();
     let (replies, mut replied) = tokio::sync::mpsc::unbounded_channel();
     let appends = group.append_stream(move |id, _| {
         let _ = replies.send(id);

@@ -218,7 +218,7 @@ pub(crate) async fn fit_log(
 async fn begin_behind(log: &GroupLog, term: u64, index: u64) -> Result<(), WalError> {
     let state = log.state();
     let purged = state.purged.map_or(0, |(_, purged)| purged);
-    log.truncate_after(Some((index - 1).max(purged)))?;
+    log.truncate_after(index.checked_sub(1).map(|before| before.max(purged)))?;
     log.purge(term, index)?;
     // What is queued before it is on the disk when it is.
     let Some(vote) = state.vote else { return Ok(()) };
@@ -268,6 +268,14 @@ mod tests {
         log.log.append((5..=10).map(entry).collect(), completion).await.unwrap();
         durable.await.unwrap().unwrap();
         log
+    }
+
+    #[tokio::test]
+    async fn a_log_goes_on_behind_a_state_that_has_only_the_first_entry() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(dir.path()).log;
+        fit_log(&log, raft::applied_of(1, 0), || Ok(())).await.unwrap();
+        assert_eq!(log.state().purged, Some((1, 0)));
     }
 
     #[tokio::test]

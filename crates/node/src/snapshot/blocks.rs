@@ -73,7 +73,7 @@ impl BlockFile {
         }
         let total = self.place.length;
         let total_bytes = self.place.body_end;
-        let (meta, hash) = self.finish()?;
+        let (meta, hash, _) = self.finish()?;
         progress(total, total);
         Ok(SnapshotStatus {
             hash,
@@ -104,9 +104,9 @@ impl BlockFile {
         Ok(records)
     }
 
-    /// Checks what comes after the records: their number, the padding and the hash. Returns the header, and the CRC-32C of all
-    /// but the hash.
-    pub(super) fn finish(mut self) -> Result<(SnapshotMeta, u32), Error> {
+    /// Checks what comes after the records: their number, the padding and the hash. Returns the header, and CRC-32C and
+    /// SHA-256 of all but the hash.
+    pub(super) fn finish(mut self) -> Result<(SnapshotMeta, u32, [u8; 32]), Error> {
         if self.records != self.meta.records {
             let what = format!("the snapshot has {} records, its header says {}", self.records, self.meta.records);
             return Err(self.place.refuse(self.offset, &what));
@@ -123,8 +123,9 @@ impl BlockFile {
         if self.place.hash != HashCheck::Skipped && padding_end != body_end {
             return Err(self.place.refuse(body_end, &format!("the padding should end at {padding_end}")));
         }
-        self.place.check_hash(self.sha.finalize().into())?;
-        Ok((self.meta, self.crc))
+        let sha256: [u8; 32] = self.sha.finalize().into();
+        self.place.check_hash(sha256)?;
+        Ok((self.meta, self.crc, sha256))
     }
 
     /// A block whose checksum holds.

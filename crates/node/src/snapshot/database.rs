@@ -83,6 +83,7 @@ impl Scan {
     /// Checks the hashes and opens the database.
     pub(super) fn finish(self) -> Result<DatabaseFile, Error> {
         let Self { place, sha, sums, .. } = self;
+        let sha256: [u8; 32] = sha.finalize().into();
         let refused = |error| refused(&place, error);
         let database = Database::open(File(place.file.clone())).map_err(refused)?;
         let buckets = database.buckets().map_err(refused)?;
@@ -91,18 +92,18 @@ impl Scan {
             if database.is_as_written() && !buckets.is_empty() {
                 return Err(place.refuse(0, "the bucket with the checksums is missing"));
             }
-            place.check_hash(sha.finalize().into())?;
-            return DatabaseFile::foreign(place, database, buckets);
+            place.check_hash(sha256)?;
+            return DatabaseFile::foreign(place, database, buckets, sha256);
         };
         if !place.has_hash() && place.hash != HashCheck::Skipped {
             return Err(place.missing_hash());
         }
         let meta = check_own(&place, &database, own, &sums)?;
-        place.check_hash(sha.finalize().into())?;
+        place.check_hash(sha256)?;
         if place.hash != HashCheck::Skipped && place.body_end != database.size() {
             return Err(place.refuse(database.size(), "there is something behind the end"));
         }
-        Ok(DatabaseFile::new(place, database, buckets, Content::Own(Box::new(meta))))
+        Ok(DatabaseFile::new(place, database, buckets, sha256, Content::Own(Box::new(meta))))
     }
 }
 
@@ -162,6 +163,8 @@ pub(crate) struct DatabaseFile {
     place: Place,
     database: Database<File>,
     buckets: Vec<Bucket>,
+    /// Of all but the hash at the end.
+    pub(super) sha256: [u8; 32],
     content: Content,
     keys: Option<Cursor>,
     /// Of the page that was read last.
@@ -179,12 +182,13 @@ enum Content {
 }
 
 impl DatabaseFile {
-    fn new(place: Place, database: Database<File>, buckets: Vec<Bucket>, content: Content) -> Self {
+    fn new(place: Place, database: Database<File>, buckets: Vec<Bucket>, sha256: [u8; 32], content: Content) -> Self {
         let keys = buckets.iter().find(|bucket| bucket.name() == etcd::KEY).map(Bucket::cursor);
         Self {
             place,
             database,
             buckets,
+            sha256,
             content,
             keys,
             offset: 0,
@@ -196,7 +200,7 @@ impl DatabaseFile {
     }
 
     /// Reads the small buckets of an etcd.
-    fn foreign(place: Place, database: Database<File>, buckets: Vec<Bucket>) -> Result<Self, Error> {
+    fn foreign(place: Place, database: Database<File>, buckets: Vec<Bucket>, sha256: [u8; 32]) -> Result<Self, Error> {
         if !buckets.iter().any(|bucket| bucket.name() == etcd::KEY) {
             return Err(place.refuse(0, "this bbolt file is not one of etcd: it has no bucket `key`"));
         }
@@ -211,7 +215,7 @@ impl DatabaseFile {
             }
         }
         imported.finish();
-        Ok(Self::new(place, database, buckets, Content::Etcd(Box::new(imported))))
+        Ok(Self::new(place, database, buckets, sha256, Content::Etcd(Box::new(imported))))
     }
 
     /// Where it was read last.

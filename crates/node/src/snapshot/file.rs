@@ -226,11 +226,14 @@ impl SnapshotFile {
         }
     }
 
-    /// Everything but the records, when all of these were read.
-    pub(crate) fn finish(self) -> Result<SnapshotMeta, Error> {
+    /// Everything but the records, when all of these were read, and the SHA-256 of what was read: that at the end may be missing.
+    pub(crate) fn finish(self) -> Result<(SnapshotMeta, [u8; 32]), Error> {
         match self {
-            Self::Blocks(file) => file.finish().map(|(meta, _)| meta),
-            Self::Database(file) => file.finish(),
+            Self::Blocks(file) => file.finish().map(|(meta, _, sha256)| (meta, sha256)),
+            Self::Database(file) => {
+                let sha256 = file.sha256;
+                Ok((file.finish()?, sha256))
+            }
         }
     }
 }

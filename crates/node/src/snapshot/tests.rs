@@ -1,7 +1,8 @@
 use super::etcd::{self, Elements, Imported};
 use super::{HashCheck, Opened, SnapshotReader, SnapshotStatus, snapshot_status};
-use crate::Error;
+use crate::env::{Env, OsEnv};
 use crate::raft::{self, MemberNode};
+use crate::{Config, Error, Restore};
 use bytes::Bytes;
 use expect_test::{expect, expect_file};
 use quorate_bolt::{BucketPlan, Plan, Writer};
@@ -195,7 +196,7 @@ fn restored(bytes: &[u8]) -> Result<(Arc<Store>, SnapshotMeta), String> {
             }
             file.install(records, &mut installer)?;
         }
-        let meta = file.finish()?;
+        let (meta, _) = file.finish()?;
         let new = NewCluster { applied: Applied { term: 1, index: 2 }, membership: Bytes::new(), revision_bump: 0 };
         installer.finish_as_new(&meta, new).map_err(crate::error::storage_error)?;
         Ok((store, meta))
@@ -262,7 +263,7 @@ async fn revisions_without_records_are_not_given_again() {
             file.install(records, &mut installer)?;
         }
         let new = NewCluster { applied: Applied { term: 1, index: 2 }, membership: Bytes::new(), revision_bump: 1000 };
-        installer.finish_as_new(&file.finish()?, new).map_err(crate::error::storage_error)?;
+        installer.finish_as_new(&file.finish()?.0, new).map_err(crate::error::storage_error)?;
         Ok((store, ()))
     })
     .unwrap();
@@ -414,6 +415,24 @@ async fn what_is_refused_is_said_in_words() {
     let opened =
         in_a_file(&of_etcd(database)[..end], |path| Opened::open(&OsDisk, path, HashCheck::Required).map(drop));
     assert_eq!(opened.unwrap_err(), format!("at offset {end}: {missing}"));
+}
+
+/// Members that were restored from different files have to refuse each other, also where there is no hash to tell these apart.
+#[tokio::test]
+async fn other_data_make_another_cluster() {
+    let env: Arc<dyn Env> = Arc::new(OsEnv::new());
+    let mut clusters = Vec::new();
+    for value in ["one", "two"] {
+        let file = etcd_file(&[(b"key", key_elements(&[put(2, "a", value)]))]);
+        let dir = tempfile::tempdir().unwrap();
+        let snapshot = dir.path().join("s");
+        std::fs::write(&snapshot, &file[..file.len() - 32]).unwrap();
+        let config = Config { data_dir: dir.path().join("n"), ..Config::default() };
+        let _lock = crate::claim(&config, env.as_ref()).unwrap();
+        let restore = Restore { snapshot, check_hash: false, revision_bump: 0, config };
+        clusters.push(crate::restore(&restore, &env, |_, _| ()).await.unwrap().cluster_id);
+    }
+    assert_ne!(clusters[0], clusters[1]);
 }
 
 /// Whatever is in the file: an answer, and no panic. With all checksums set right, as somebody with bad intentions does.

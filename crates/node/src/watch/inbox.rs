@@ -215,18 +215,21 @@ impl Inbox {
         self.figures.overflowed();
     }
 
-    /// What is next, from one watcher after the other.
-    pub(super) fn take_mail(&self) -> Option<Mail> {
+    /// What is next, from one watcher after the other. Events after `until` stay.
+    pub(super) fn take_mail(&self, until: Option<Revision>) -> Option<Mail> {
         let mut state = self.state.lock();
         let State { mailboxes, pending, .. } = &mut *state;
-        while let Some(watch_id) = pending.pop_front() {
+        for _ in 0..pending.len() {
+            let watch_id = pending.pop_front()?;
             match mailboxes.get_mut(&watch_id) {
                 Some(Mailbox::Open(queue)) => {
-                    let records = queue.take(&self.options);
+                    let records = queue.take(&self.options, until);
                     if !queue.is_empty() {
                         pending.push_back(watch_id);
                     }
-                    return Some(Mail::Events { watch_id, records });
+                    if !records.is_empty() {
+                        return Some(Mail::Events { watch_id, records });
+                    }
                 }
                 Some(Mailbox::Overflowed { next_revision, .. }) => {
                     let next_revision = *next_revision;

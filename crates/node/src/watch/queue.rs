@@ -56,10 +56,11 @@ impl Queue {
         self.events.front().map(|record| record.rev.main)
     }
 
-    /// Takes what one message may carry: whole revisions, at least one if there is one.
-    pub(super) fn take(&mut self, options: &WatchOptions) -> Vec<Arc<Record>> {
+    /// Takes what one message may carry: whole revisions, none after `until`, at least one if there is one.
+    pub(super) fn take(&mut self, options: &WatchOptions, until: Option<Revision>) -> Vec<Arc<Record>> {
         let mut size = MessageSize::new(options);
-        let count = self.events.iter().take_while(|record| size.add(record)).count();
+        let is_due = |record: &Record| until.is_none_or(|until| record.rev.main <= until);
+        let count = self.events.iter().take_while(|record| is_due(record) && size.add(record)).count();
         let taken: Vec<_> = self.events.drain(..count).collect();
         if self.events.is_empty() {
             self.events.shrink_to(IDLE_EVENTS_ROOM);

@@ -30,8 +30,9 @@ pub struct WatchStream {
     /// nothing new is begun while something is in it.
     outbox: VecDeque<Outgoing>,
     next_watch_id: i64,
-    /// Progress requests that are answered as soon as nothing waits.
-    progress_due: usize,
+    /// For each progress request that is to be answered, the revision that was published when it came. Events after the first
+    /// of them wait for the answer: on a busy stream there are always some.
+    progress_due: VecDeque<Revision>,
     /// When to tell of progress next; `None` while no watcher asked for it.
     notify_at: Option<Instant>,
     /// Whose turn it is when both live events and history are there.
@@ -102,7 +103,7 @@ impl WatchStream {
             compacted: BTreeSet::new(),
             outbox: VecDeque::new(),
             next_watch_id: 0,
-            progress_due: 0,
+            progress_due: VecDeque::new(),
             notify_at: None,
             history_turn: false,
             place: Place::default(),
@@ -161,16 +162,18 @@ impl WatchStream {
             self.serve(request);
             return Step::More;
         }
-        if self.notify_at.is_some_and(|at| at <= Instant::now()) {
+        // What is told at intervals is newer than what is due.
+        if self.progress_due.is_empty() && self.notify_at.is_some_and(|at| at <= Instant::now()) {
             self.notify_progress();
             return Step::More;
         }
         if self.behind.is_empty() {
             self.place.leave(&self.hub.turns);
-        } else if self.history_turn || !self.inbox.has_mail() {
+        } else {
             // A stream with a watcher that is not synced leaves progress requests unanswered.
-            self.progress_due = 0;
-            if self.place.may_read(&self.hub.turns, &self.inbox) {
+            self.progress_due.clear();
+            let is_turn = self.history_turn || !self.inbox.has_mail();
+            if is_turn && self.place.may_read(&self.hub.turns, &self.inbox) {
                 self.history_turn = false;
                 let outcome = self.catch_up();
                 if !self.outbox.is_empty() {
@@ -182,11 +185,14 @@ impl WatchStream {
             }
         }
         self.history_turn = true;
-        if sabotage!(WatchProgressAhead) && self.progress_due > 0 {
-            self.answer_progress();
+        let due = self.progress_due.front().copied();
+        if let Some(revision) = due
+            && sabotage!(WatchProgressAhead)
+        {
+            self.answer_progress(revision);
             return Step::More;
         }
-        match self.inbox.take_mail() {
+        match self.inbox.take_mail(due) {
             Some(Mail::Events { watch_id, records }) => {
                 if let Some(revision) = records.last().map(|record| record.rev.main) {
                     self.outbox.push_back(Outgoing::Events { watch_id, revision, records });
@@ -197,11 +203,13 @@ impl WatchStream {
                 self.fall_behind(watch_id, next_revision);
                 Step::More
             }
-            None if self.progress_due > 0 => {
-                self.answer_progress();
-                Step::More
-            }
-            None => Step::Wait,
+            None => match due {
+                Some(revision) => {
+                    self.answer_progress(revision);
+                    Step::More
+                }
+                None => Step::Wait,
+            },
         }
     }
 
@@ -225,7 +233,10 @@ impl WatchStream {
                     self.say(WatchMessage::Canceled { watch_id, revision, compact_revision: Revision::ZERO });
                 }
             }
-            Request::Progress => self.progress_due += 1,
+            Request::Progress => {
+                self.progress_due.push_back(self.hub.published());
+                self.progress_due.truncate(self.hub.options.stream_requests_max);
+            }
         }
     }
 
@@ -419,22 +430,18 @@ impl WatchStream {
         }
     }
 
-    /// Answers the progress requests that are due, if it is true that nothing of the published revision waits.
+    /// Answers the progress requests that came at `revision`, of which nothing waits any more.
     ///
     /// INVARIANT(watch-bookmark): progress is said only of a revision of which nothing waits, in the queues or before them.
-    fn answer_progress(&mut self) {
+    fn answer_progress(&mut self, revision: Revision) {
         debug_assert!(self.behind.is_empty(), "history comes before answers");
-        let (revision, pending) = self.hub.published_and_pending(&self.inbox);
-        if !pending.is_empty() && !sabotage!(WatchProgressAhead) {
-            return;
-        }
-        let due = std::mem::take(&mut self.progress_due);
         let starts_later = |watcher: &Watcher| watcher.create.start_revision > revision;
-        if self.watchers.is_empty() || self.watchers.values().any(starts_later) {
-            return;
-        }
-        for _ in 0..due {
-            self.say(WatchMessage::Progress { watch_id: -1, revision });
+        let is_silent = self.watchers.is_empty() || self.watchers.values().any(starts_later);
+        while self.progress_due.front() == Some(&revision) {
+            self.progress_due.pop_front();
+            if !is_silent {
+                self.say(WatchMessage::Progress { watch_id: -1, revision });
+            }
         }
     }
 

@@ -55,3 +55,21 @@ fn a_lock_that_is_lost_while_its_command_runs_is_told_of() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && errors.contains("the lock is lost"), "{output:?}");
 }
+
+#[test]
+fn a_restore_that_is_stopped_leaves_nothing() {
+    let root = tempfile::tempdir().unwrap();
+    let (file, dir) = (root.path().join("s.db"), root.path().join("n1"));
+    // It looks like a snapshot, and to read all of it takes a while.
+    std::fs::write(&file, [&[0_u8; 16][..], &0xED0C_DAED_u32.to_le_bytes()].concat()).unwrap();
+    std::fs::OpenOptions::new().write(true).open(&file).unwrap().set_len((16 << 30) + 32).unwrap();
+    let paths = [&file, &dir].map(|path| path.to_str().unwrap());
+    let mut restore = start("127.0.0.1:1", &["snapshot", "restore", paths[0], "--data-dir", paths[1]]);
+    while !dir.exists() {
+        assert!(restore.try_wait().unwrap().is_none(), "it has ended");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    assert!(Command::new("kill").args(["-TERM", &restore.id().to_string()]).status().unwrap().success());
+    assert_eq!(restore.wait().unwrap().code(), Some(5));
+    assert!(!dir.exists());
+}

@@ -133,6 +133,16 @@ fn clients_reach_a_socket_on_this_machine() {
     assert_eq!(run(&["get", "a"]), (Some(0), "a\n1\n".to_owned()));
 }
 
+#[test]
+fn a_data_directory_that_begins_with_a_certificate_is_its_users_alone() {
+    let mut server = Server::start(free_ports(), &["--auto-tls"]);
+    assert_eq!(server.failure(), None);
+    let data = server.dir.path().join("data");
+    assert!(data.join("fixtures/client/cert.pem").exists());
+    let mode = std::os::unix::fs::PermissionsExt::mode(&data.metadata().unwrap().permissions());
+    assert_eq!(mode & 0o777, 0o700);
+}
+
 /// A start that fails leaves nothing behind that the next one, with better options, would hold to.
 #[test]
 fn a_taken_port_is_named_and_nothing_is_written() {

@@ -60,6 +60,7 @@ pub const KEYS: &[Step] = &[
     step("get --prefix a --order DESCEND --sort-by MODIFY"),
     step("get --prefix a --order ascend --sort-by version --consistency s -w fields"),
     step("get --prefix --hex b"),
+    step("get a --limit 2 --prefix --limit 1 --prefix -w simple -w json"),
     since_3_5("get --prefix=true a --count-only -w fields", ""),
     since_3_5("get a --count-only", ""),
     step("get a --print-value-only -w json"),
@@ -96,6 +97,7 @@ pub const KEYS: &[Step] = &[
     step("watch --rev 5 --prefix a --prev-kv -w json"),
     step("watch --rev 5 a -w fields"),
     step("watch --rev 6 a -- printenv ETCD_WATCH_REVISION ETCD_WATCH_EVENT_TYPE ETCD_WATCH_KEY ETCD_WATCH_VALUE"),
+    step("watch --rev 6 a -- false"),
     since_3_5("watch -i", "foo\nwatch\n\n"),
 ];
 

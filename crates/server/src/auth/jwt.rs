@@ -171,8 +171,14 @@ fn now() -> Duration {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, StartError> {
-    std::fs::read(path)
-        .map_err(|error| StartError::config(format!("--auth-token: cannot read {}: {error}", path.display())))
+    let shown = path.display();
+    let key = std::fs::read(path)
+        .map_err(|error| StartError::config(format!("--auth-token: cannot read {shown}: {error}")))?;
+    // As a secret it would be everybody's, and with it the tokens of every user.
+    if key.trim_ascii().is_empty() {
+        return Err(StartError::config(format!("--auth-token: {shown} is empty")));
+    }
+    Ok(key)
 }
 
 #[cfg(test)]
@@ -274,11 +280,13 @@ mod tests {
         };
         let (one, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let (one, other) = (key("one", one.serialize_pem()), key("other", other.public_key_pem()));
+        let blank = key("blank", "\n".to_owned());
         for (text, expected) in [
             (format!("sign-method=ES256,priv-key={one},pub-key={other}"), "do not belong together"),
             (format!("sign-method=ES512,priv-key={one}"), "does not hold a private key for ES512"),
             (format!("sign-method=EdDSA,pub-key={other}"), "does not hold a public key for EdDSA"),
             (format!("sign-method=ES256,pub-key={one}"), "does not hold a public key for ES256"),
+            (format!("sign-method=HS256,priv-key={blank}"), "blank is empty"),
         ] {
             let error = Jwt::load(&parse(&text).unwrap()).err().unwrap().to_string();
             assert!(error.contains(expected), "{text}: {error}");

@@ -77,7 +77,7 @@ async fn request(bytes: &[u8]) -> Option<Request<()>> {
     let (mut client, server) = tokio::io::duplex(1 << 16);
     client.write_all(bytes).await.expect("room for it");
     let mut connection =
-        h2::server::handshake(Wire::new(server, Duration::ZERO, Arc::default())).await.expect("HTTP/2");
+        h2::server::handshake(Wire::new(server, Duration::ZERO, Arc::default(), Arc::default())).await.expect("HTTP/2");
     let accepted = tokio::time::timeout(Duration::from_secs(5), connection.accept()).await.expect("an answer");
     let (request, _) = accepted?.ok()?;
     Some(request.map(|_| ()))
@@ -176,7 +176,7 @@ async fn a_later_request_refers_to_what_the_first_one_sent() {
     let (mut client, server) = tokio::io::duplex(1 << 16);
     client.write_all(&sent).await.expect("room for it");
     let mut connection =
-        h2::server::handshake(Wire::new(server, Duration::ZERO, Arc::default())).await.expect("HTTP/2");
+        h2::server::handshake(Wire::new(server, Duration::ZERO, Arc::default(), Arc::default())).await.expect("HTTP/2");
     for _ in 0..2 {
         let accepted = tokio::time::timeout(Duration::from_secs(5), connection.accept()).await.expect("an answer");
         let (request, _) = accepted.expect("a request").expect("a request");

@@ -55,7 +55,7 @@ fn read_registry(settings: &Settings) -> Result<Registry, StartError> {
     })
 }
 
-/// What is wanted beyond the scheme of the endpoints.
+/// `None`: the scheme of each endpoint says whether TLS is spoken, and nothing else is wanted.
 fn read_tls(settings: &Settings) -> Result<Option<TlsOptions>, StartError> {
     let [authority, cert, key] =
         ["discovery-cacert", "discovery-cert", "discovery-key"].map(|name| settings.text(name));

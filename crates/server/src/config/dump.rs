@@ -130,6 +130,8 @@ pub fn masked_arguments(arguments: impl IntoIterator<Item = String>) -> Vec<Stri
     let mut option = String::new();
     let mask = |argument: String| {
         let shown = match argument.split_once('=').filter(|_| argument.starts_with('-')) {
+            // A password may look like an option.
+            _ if option.trim_start_matches('-') == "discovery-password" => masked(&option, &argument),
             Some((name, value)) => format!("{name}={}", masked(name, value)),
             None => masked(&option, &argument),
         };
@@ -220,8 +222,7 @@ mod tests {
 
     #[test]
     fn secrets_among_arguments_are_masked() {
-        let text =
-            "server --discovery-user a:b --discovery-password c --discovery-password=d --name n1 --initial-cluster=a=b";
+        let text = "server --discovery-user a:b --discovery-password -c= --discovery-password=d --name n1 --initial-cluster=a=b";
         let masked = masked_arguments(text.split(' ').map(str::to_owned)).join(" ");
         let expected = format!(
             "server --discovery-user a:{MASK} --discovery-password {MASK} --discovery-password={MASK} --name n1 --initial-cluster=a=b"

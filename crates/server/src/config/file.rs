@@ -111,10 +111,14 @@ pub const NESTED: &[(&str, &[(&str, &str)])] = &[
 ];
 
 /// Keys of etcd's files that are no flags and change nothing, with the keys above them; the log says why.
-const INERT: &[(&str, &str)] = &[(
-    "client-transport-security.skip-client-san-verification",
-    "a client's certificate need not stand for the address it comes from",
-)];
+const INERT: &[(&str, &str)] = &[
+    (
+        "client-transport-security.skip-client-san-verification",
+        "a client's certificate need not stand for the address it comes from",
+    ),
+    // The flag is `--experimental-snapshot-catchup-entries`.
+    ("experimental-snapshot-catch-up-entries", "the log is kept by size; see wal-keep-bytes"),
+];
 
 /// Reads a file.
 ///
@@ -303,6 +307,10 @@ impl Reader {
                 self.field(&path, flag, node);
             } else if let Some((_, why)) = INERT.iter().find(|(inert, _)| *inert == path) {
                 let text = format!("{path} changes nothing here: {why}");
+                self.contents.warnings.push(Problem { line: node.line, text });
+            } else if matches!(&node.value, Value::Scalar { text, plain: true } if is_null(text)) {
+                // Files made from etcd's old sample have `ca-file:` and the like.
+                let text = format!("unknown key {path} has no value and is ignored");
                 self.contents.warnings.push(Problem { line: node.line, text });
             } else {
                 let hint = nearest(&key, keys_of(section)).map(|key| format!("; did you mean {key}?"));
@@ -521,6 +529,20 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn an_unknown_key_without_a_value_asks_for_nothing() {
+        check(
+            "name: a\nclient-transport-security:\n  ca-file:\n  cert-file:\nexperimental-snapshot-catch-up-entries: 5\n",
+            &[
+                "name=a@1",
+                "! 3: unknown key client-transport-security.ca-file has no value and is ignored",
+                "! 5: experimental-snapshot-catch-up-entries changes nothing here: the log is kept by size; see \
+                 wal-keep-bytes",
+            ],
+        );
+        assert!(read("client-transport-security: {ca-file: x}").is_err());
     }
 
     #[test]

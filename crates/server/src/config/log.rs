@@ -52,6 +52,7 @@ pub fn rotation(settings: &mut Settings, outputs: &[LogOutput]) -> Result<Option
     let mut rotation = Rotation { bytes_max: 100 * MIB, files_max: None, age_max: None, compress: false };
     for (name, value) in fields {
         let number = value.as_u64().ok_or_else(|| bad(&format!("{name} must be a number that is not negative")));
+        let wanted = value.as_bool().ok_or_else(|| bad(&format!("{name} must be true or false")));
         match name.as_str() {
             "maxsize" => rotation.bytes_max = Some(number?).filter(|mib| *mib > 0).unwrap_or(100).saturating_mul(MIB),
             "maxage" => {
@@ -62,14 +63,10 @@ pub fn rotation(settings: &mut Settings, outputs: &[LogOutput]) -> Result<Option
                 let files = usize::try_from(number?).unwrap_or(usize::MAX);
                 rotation.files_max = (files > 0).then_some(files);
             }
-            "localtime" | "compress" => {
-                let wanted = value.as_bool().ok_or_else(|| bad(&format!("{name} must be true or false")))?;
-                if name == "compress" {
-                    rotation.compress = wanted;
-                } else if wanted {
-                    let why = "localtime changes nothing here: names have UTC";
-                    settings.warnings.push(format!("--log-rotation-config-json: {why}"));
-                }
+            "compress" => rotation.compress = wanted?,
+            "localtime" => {
+                let warning = "--log-rotation-config-json: localtime changes nothing here: names have UTC";
+                settings.warnings.extend(wanted?.then(|| warning.to_owned()));
             }
             _ => return Err(bad(&format!("unknown field {name}"))),
         }

@@ -184,9 +184,14 @@ impl ServerConfig {
         check_fixed_choices(settings)?;
         read_feature_gates(settings)?;
         if settings.is_set("listen-client-urls") && !settings.is_set("advertise-client-urls") {
-            return Err(StartError::config(
-                "--advertise-client-urls is required when --listen-client-urls is set explicitly",
-            ));
+            // Of a file etcd does not ask it.
+            if !settings.is_of_file() {
+                return Err(StartError::config(
+                    "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+                ));
+            }
+            let told = settings.text("advertise-client-urls").to_owned();
+            settings.warnings.push(format!("advertise-client-urls is not set: clients are told to dial {told}"));
         }
         let limits = read_limits(settings)?;
         let mut node = read_node(settings)?;
@@ -280,7 +285,7 @@ impl ServerConfig {
         Ok(())
     }
 
-    /// The node's own answer: were it another one, a member could found a cluster of which nobody has told it.
+    /// As the node sees it: if the two disagreed, a member could begin a cluster that nobody has asked for.
     fn is_first_start(&self) -> bool {
         quorate_node::is_unclaimed(&self.node.data_dir, &OsEnv::new())
     }
@@ -347,7 +352,8 @@ impl ServerConfig {
 
 fn choice<T: Copy>(settings: &Settings, name: &str, choices: &[(&str, T)]) -> Result<T, StartError> {
     let text = settings.text(name);
-    choices.iter().find(|(choice, _)| *choice == text).map(|(_, value)| *value).ok_or_else(|| {
+    // etcd takes `--log-level=INFO`, and nobody means anything else by capitals.
+    choices.iter().find(|(choice, _)| choice.eq_ignore_ascii_case(text)).map(|(_, value)| *value).ok_or_else(|| {
         let names: Vec<_> = choices.iter().map(|(choice, _)| *choice).collect();
         StartError::config(format!("--{name}: {text:?} is not one of {}", names.join(", ")))
     })
@@ -360,7 +366,8 @@ fn check_fixed_choices(settings: &Settings) -> Result<(), StartError> {
 fn read_feature_gates(settings: &mut Settings) -> Result<(), StartError> {
     for gate in settings.list("feature-gates") {
         let (name, on) = gate.split_once('=').unwrap_or((&gate, ""));
-        if !matches!(on, "true" | "false") {
+        let (name, on) = (name.trim(), on.trim());
+        if settings::parse_boolean(on).is_none() {
             return Err(StartError::config(format!("--feature-gates: {gate:?} is not Name=true or Name=false")));
         }
         match flags::FEATURE_GATES.iter().find(|(known, _)| *known == name) {
@@ -437,7 +444,7 @@ impl Share {
     }
 }
 
-/// The value of a bound, or its share. Of that, requests of the largest size must have room.
+/// The value of a bound. 0 stands for its share of the memory, but for enough that some requests of the largest size have room.
 fn bytes_or_share(settings: &Settings, name: &str, share: Share) -> Result<usize, StartError> {
     match settings.bytes(name)? {
         0 => Ok(share.bytes().max(REQUESTS_MIN * settings.bytes("max-request-bytes")?)),

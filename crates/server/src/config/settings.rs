@@ -175,6 +175,11 @@ impl Settings {
         Ok(())
     }
 
+    /// Whether a configuration file is all that counts.
+    pub fn is_of_file(&self) -> bool {
+        self.file.is_some()
+    }
+
     /// Whether the flag was set at all.
     pub fn is_set(&self, name: &str) -> bool {
         self.values.contains_key(name)
@@ -190,11 +195,8 @@ impl Settings {
 
     /// The value of a `Bool` flag. Takes what Go's flag package takes.
     pub fn boolean(&self, name: &str) -> Result<bool, StartError> {
-        match self.text(name) {
-            "true" | "1" | "t" | "T" | "TRUE" | "True" => Ok(true),
-            "false" | "0" | "f" | "F" | "FALSE" | "False" => Ok(false),
-            other => Err(StartError::config(format!("--{name}: {other:?} is neither true nor false"))),
-        }
+        let text = self.text(name);
+        parse_boolean(text).ok_or_else(|| StartError::config(format!("--{name}: {text:?} is neither true nor false")))
     }
 
     /// The value of an `Integer` flag, if it fits `T`.
@@ -289,6 +291,15 @@ fn double_dash(arg: OsString) -> OsString {
             }
         }
         _ => arg,
+    }
+}
+
+/// Parses what Go takes for true or false.
+pub fn parse_boolean(text: &str) -> Option<bool> {
+    match text {
+        "true" | "1" | "t" | "T" | "TRUE" | "True" => Some(true),
+        "false" | "0" | "f" | "F" | "FALSE" | "False" => Some(false),
+        _ => None,
     }
 }
 
@@ -410,6 +421,17 @@ mod tests {
                 [format!("{path} is all that counts, as in etcd: --name, ETCD_DATA_DIR are ignored")]
             );
         }
+    }
+
+    #[test]
+    fn a_file_need_not_say_what_clients_are_told() {
+        let (_dir, path) = write("listen-client-urls: http://127.0.0.1:1\n");
+        let config = crate::ServerConfig::parse([format!("--config-file={path}").into()], []).unwrap();
+        assert_eq!(config.node.advertise_client_urls, ["http://localhost:2379"]);
+        assert_eq!(
+            config.warnings,
+            ["advertise-client-urls is not set: clients are told to dial http://localhost:2379"]
+        );
     }
 
     #[test]

@@ -81,11 +81,25 @@ fn what_kubeadm_passes_without_tls_is_accepted() {
 }
 
 #[test]
+fn an_address_that_is_named_twice_is_listened_at_once() {
+    let twice = "--listen-client-urls=http://127.0.0.1:2379,http://127.0.0.1:2379";
+    let config = parse(&[twice, "--advertise-client-urls=http://127.0.0.1:2379"]).unwrap();
+    config.check_listeners().unwrap();
+    assert_eq!(config.listen_client.len(), 1);
+}
+
+#[test]
+fn the_level_of_the_log_may_be_in_capitals() {
+    assert_eq!(parse(&["--log-level=WARN"]).unwrap().log_level, tracing::Level::WARN);
+}
+
+#[test]
 fn the_corruption_checks_can_be_turned_off_by_flag_and_by_gate() {
     let node = |args: &[&str]| parse(args).unwrap().node;
     let off = node(&["--experimental-initial-corrupt-check=false", "--corrupt-check-time=0s"]);
     assert_eq!((off.initial_corrupt_check_bytes_max, off.corrupt_check_interval), (0, Duration::ZERO));
-    let off = node(&["--feature-gates=InitialCorruptCheck=false,CompactHashCheck=false"]);
+    // What else Go takes for false, and templates write.
+    let off = node(&["--feature-gates=InitialCorruptCheck=False, CompactHashCheck = 0"]);
     assert_eq!((off.initial_corrupt_check_bytes_max, off.compact_hash_check_interval), (0, Duration::ZERO));
     let often = node(&["--experimental-corrupt-check-time=5m", "--compact-hash-check-time=2s"]);
     let minutes = Duration::from_secs(300);

@@ -67,7 +67,15 @@ impl fmt::Display for Endpoint {
 
 /// Reads a list of addresses to listen on.
 pub fn listen(settings: &Settings, name: &'static str) -> Result<Vec<Endpoint>, StartError> {
-    settings.list(name).iter().map(|url| parse_listen(name, url)).collect()
+    let mut endpoints = Vec::new();
+    for url in settings.list(name) {
+        let endpoint = parse_listen(name, &url)?;
+        // As in etcd: what fills in a template may name one address twice.
+        if !endpoints.contains(&endpoint) {
+            endpoints.push(endpoint);
+        }
+    }
+    Ok(endpoints)
 }
 
 fn parse_listen(name: &str, url: &str) -> Result<Endpoint, StartError> {

@@ -138,11 +138,19 @@ fn integer<T: std::str::FromStr>(json: &[u8], wanted: &str) -> Result<Option<T>,
         Json::Null => Ok(None),
         Json::Number => {
             let digits = String::from_utf8_lossy(json);
-            let number = digits.parse().map(Some);
-            number.map_err(|_| format!("json: cannot unmarshal number {digits} into Go value of type {wanted}"))
+            let number = digits.parse::<T>().ok().or_else(|| without_point(&digits)?.parse::<T>().ok());
+            let refusal = || format!("json: cannot unmarshal number {digits} into Go value of type {wanted}");
+            number.map(Some).ok_or_else(refusal)
         }
         other => Err(wrong_type(other, wanted)),
     }
+}
+
+/// The digits of a whole number that is written as `30.0` or `3e1`, as some languages do. etcd 3.6 takes it, 3.5 does not.
+fn without_point(number: &str) -> Option<String> {
+    let number: f64 = number.parse().ok()?;
+    // From 2^53 on, it may have become another number.
+    (number.fract() == 0.0 && number.abs() < 9_007_199_254_740_992.0).then(|| number.to_string())
 }
 
 fn enumerated(names: &Enum, json: &[u8]) -> Result<i32, String> {

@@ -316,6 +316,9 @@ mod tests {
         ] {
             assert_eq!(range(json).unwrap(), expected, "{json}");
         }
+        for json in [r#"{"limit":30.0}"#, r#"{"limit":3e1}"#, r#"{"limit":"30.00"}"#, r#"{"limit":300E-1}"#] {
+            assert_eq!(range(json).unwrap().limit, 30, "{json}");
+        }
         assert_eq!(range("null").unwrap(), pb::RangeRequest::default());
         assert_eq!(range(r#"{"key":"_-8="}"#).unwrap().key, &b"\xff\xef"[..]);
         assert_eq!(range(r#"{"key":[ 255,239 ]}"#).unwrap().key, &b"\xff\xef"[..]);
@@ -353,6 +356,7 @@ mod tests {
             (r#"{"limit":""}"#, "unexpected end of JSON input"),
             (r#"{"limit":"12x"}"#, "invalid character 'x' after top-level value"),
             (r#"{"limit":1.5}"#, "json: cannot unmarshal number 1.5 into Go value of type int64"),
+            (r#"{"limit":1e18}"#, "json: cannot unmarshal number 1e18 into Go value of type int64"),
             (
                 r#"{"limit":9223372036854775808}"#,
                 "json: cannot unmarshal number 9223372036854775808 into Go value of type int64",

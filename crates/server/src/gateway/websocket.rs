@@ -139,6 +139,8 @@ async fn converse(shared: &Shared, unsent: &Arc<Unsent>, call: Call, mut connect
                 Some(Ok(Message::Binary(data))) => waiting = Some(line(&data)),
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
                 Some(Ok(Message::Close(_))) => {
+                    // First: the client may take nothing any more, and a watch that reads history holds up others.
+                    drop(answer);
                     // The answer to it waits to be sent. Without it, browsers say that the connection was lost.
                     let _ = connection.flush().await;
                     return;

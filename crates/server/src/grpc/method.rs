@@ -167,7 +167,7 @@ impl Method {
         )
     }
 
-    /// Whether it may matter that it is done twice. A recipe looks itself what was done already.
+    /// Whether it may do harm to repeat it. A recipe may be repeated: it finds out what was done already.
     pub const fn is_unsafe_to_repeat(self) -> bool {
         let is_write = self.is_proposed() && !self.is_recipe();
         is_write

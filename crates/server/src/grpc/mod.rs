@@ -448,11 +448,12 @@ impl<'a> Call<'a> {
         if let Some(witness) = witness.filter(|_| !has_too_many_ops) {
             witness.request = Some(message.clone());
         }
-        if self.method.is_proposed() && message.len() > self.client.request_bytes_max {
-            return Err(rejected(Rejection::RequestTooLarge));
-        }
+        // In etcd's order: what is too large is noticed last.
         if has_too_many_ops {
             return Err(rejected(Rejection::TooManyOps));
+        }
+        if self.method.is_proposed() && message.len() > self.client.request_bytes_max {
+            return Err(rejected(Rejection::RequestTooLarge));
         }
         let reply = handler(self.client, decode(message)?).await?;
         let has_changed = has_changed(&reply);

@@ -32,9 +32,9 @@ pub async fn range_stream(session: Session, request: pb::RangeRequest) -> Result
         Ok(request) => request,
         Err(failure) => return Err((session, failure)),
     };
-    match session.client.node.range_chunks(request).await {
+    match session.client.ask(request, |node, request| async move { node.range_chunks(request).await }).await {
         Ok(reader) => Ok(super::body(RangeAnswers::new(session, reader))),
-        Err(error) => Err((session, status(&error))),
+        Err(failure) => Err((session, failure)),
     }
 }
 

@@ -22,12 +22,12 @@ use std::pin::Pin;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// How much later a stream ends for whose next message there is no room. Its client asks for the same again at once.
+/// How long a stream stays open that has no room for its next message: when it ends, its client asks for the same again at once.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(1);
 
 /// A stream of answers that makes the next one when it is asked: nothing runs ahead of a slow client.
 trait Answers: Send + 'static {
-    /// Whether clients go on where such a stream has ended. No other one ends for want of room.
+    /// Whether clients resume such a stream where it has ended. Only these end for want of room.
     const RESUMES: bool = false;
 
     /// Counters of the call.

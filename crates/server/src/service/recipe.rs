@@ -40,8 +40,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a key is tried to be taken back. By then a cluster without a leader is somebody's task.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long whatever outlives its request goes on when the server stops.
-const WITHDRAWAL_TIMEOUT_STOPPING: Duration = Duration::from_secs(1);
+/// How long what outlives its request may go on when the server stops.
+const STOPPING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The keys below a name: the prefix and its end.
 pub fn range_of(name: &[u8]) -> (Bytes, Bytes) {
@@ -386,7 +386,7 @@ impl Withdrawal {
 /// Resolves when whatever outlives its request has to end, because the server stops.
 async fn stopped(stopping: &CancellationToken) {
     stopping.cancelled().await;
-    tokio::time::sleep(WITHDRAWAL_TIMEOUT_STOPPING).await;
+    tokio::time::sleep(STOPPING_TIMEOUT).await;
 }
 
 impl Drop for Withdrawal {

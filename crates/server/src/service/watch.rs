@@ -81,10 +81,7 @@ impl Answers for WatchAnswers {
             match event {
                 Event::Message(Some(message)) => self.send(message, out),
                 Event::Message(None) => return Err(status(&Error::Stopped)),
-                Event::Request(Some(request)) => {
-                    self.audit(&request).await;
-                    self.request(request, out).await?;
-                }
+                Event::Request(Some(request)) => self.request(request, out).await?,
                 Event::Request(None) => self.requests_end = true,
             }
         }
@@ -98,28 +95,29 @@ impl Answers for WatchAnswers {
 }
 
 impl WatchAnswers {
-    /// Each watcher is written down; the stream itself was.
-    async fn audit(&self, message: &Bytes) {
+    /// Each watcher is written down, also one that is refused; the stream itself was.
+    async fn audit(&self, create: Bytes, permitted: &Result<(), Status>) {
         let Session { client, who, .. } = &self.session;
         if let Some(audit) = client.audit.as_ref().filter(|audit| audit.wants(Method::Watch)) {
-            let creates = pb::WatchRequest::decode(message.clone()).is_ok_and(|request| {
-                matches!(request.request_union, Some(pb::watch_request::RequestUnion::CreateRequest(_)))
-            });
-            if creates {
-                audit.ended(who, Method::Watch, Some(message.clone()), None, (Code::Ok, "")).await;
-            }
+            let outcome = match permitted {
+                Ok(()) => (Code::Ok, ""),
+                Err(failure) => (failure.code(), failure.message()),
+            };
+            audit.ended(who, Method::Watch, Some(create), None, outcome).await;
         }
     }
 
     async fn request(&mut self, message: Bytes, out: &mut Outbox) -> Result<(), Status> {
         use pb::watch_request::RequestUnion;
         self.session.track.received(message.len());
-        let request: pb::WatchRequest = decode(message)?;
+        let request: pb::WatchRequest = decode(message.clone())?;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let fragment = create.fragment;
                 let create = convert::watch_create(create);
-                match self.permit(&create).await {
+                let permitted = self.permit(&create).await;
+                self.audit(message, &permitted).await;
+                match permitted {
                     Ok(()) => {
                         self.creates.push_back(Pending::Asked { fragment });
                         self.control.create(create);
@@ -150,8 +148,11 @@ impl WatchAnswers {
     ///
     /// Nobody waits for this but the first watcher of a stream: once a token has held here, this member has all of the log that
     /// it takes to look it up.
-    async fn permit(&self, create: &WatchCreate) -> Result<(), Status> {
+    async fn permit(&mut self, create: &WatchCreate) -> Result<(), Status> {
+        // The stream was open to anybody: only now it is known who asks.
+        self.session.who.user = None;
         let client = self.session.client.proven().await?;
+        self.session.who.user = client.user().map(str::to_owned);
         client.ask(create.range.clone(), |node, range| ready(node.check_read(&range).map_err(Error::Rejected))).await
     }
 
@@ -170,7 +171,7 @@ impl WatchAnswers {
     }
 
     fn response(&self, watch_id: i64, revision: Revision) -> pb::WatchResponse {
-        let header = quorate_node::Header { revision, ..self.session.client.node.header() };
+        let header = self.session.client.node.header_at(revision);
         pb::WatchResponse { header: Some(convert::header(header)), watch_id, ..Default::default() }
     }
 

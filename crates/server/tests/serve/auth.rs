@@ -186,7 +186,8 @@ async fn other_peoples_changes_disturb_no_call_by_a_token() {
             let put = pb::PutRequest { key: "a/1".into(), ..Default::default() };
             assert_eq!(outcome(kv.put(with(Some(&ann), put)).await), "ok");
             let range = pb::RangeRequest { key: "a/1".into(), ..Default::default() };
-            assert_eq!(outcome(kv.range(with(Some(&ann), range)).await), "ok");
+            assert_eq!(outcome(kv.range(with(Some(&ann), range.clone())).await), "ok");
+            assert_eq!(outcome(kv.range_stream(with(Some(&ann), range)).await), "ok");
         }
     };
     let watches = async {
@@ -232,6 +233,25 @@ async fn watchers_are_refused_one_by_one_and_in_order() {
     let answer = nameless.next().await.unwrap().unwrap();
     assert_eq!(answer.cancel_reason, "rpc error: code = InvalidArgument desc = etcdserver: user name is empty");
     server.server.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_audit_log_tells_who_watches_and_who_may_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.log");
+    let server = TestServer::with_users(&[&format!("--audit-log-path={}", path.display())]).await;
+    for name in ["ann", "bob"] {
+        let create = pb::WatchCreateRequest { key: "a/1".into(), ..Default::default() };
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = with(Some(&server.token(name).await), tokio_stream::iter([create]));
+        next(&mut server.watch().await.watch(requests).await.unwrap().into_inner()).await;
+    }
+    server.server.shutdown().await;
+    let text = std::fs::read_to_string(&path).unwrap();
+    let lines = text.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let watchers = lines.filter(|line| line["ranges"][0]["op"] == "watch");
+    let seen: Vec<_> = watchers.map(|line| format!("{} {}", line["user"], line["code"])).collect();
+    assert_eq!(seen, [r#""ann" "OK""#, r#""bob" "PermissionDenied""#]);
 }
 
 /// A stream looks at its token when a watcher is asked for. What it has goes on; what comes then is refused.

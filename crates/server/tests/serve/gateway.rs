@@ -64,6 +64,30 @@ impl Stream {
         };
         timeout(PATIENCE, found).await.expect("a line in time")
     }
+
+    /// Reads the head of the answer.
+    async fn head(&mut self) {
+        let mut line = String::new();
+        while line != "\r\n" {
+            line.clear();
+            let read = timeout(PATIENCE, self.reader.read_line(&mut line)).await.expect("a head in time");
+            assert_ne!(read.unwrap(), 0, "the answer ended");
+        }
+    }
+
+    /// The next chunk of the answer's body.
+    async fn chunk(&mut self) -> String {
+        let found = async {
+            let mut length = String::new();
+            self.reader.read_line(&mut length).await.unwrap();
+            let length = usize::from_str_radix(length.trim_end(), 16).unwrap();
+            let mut chunk = vec![0; length + "\r\n".len()];
+            self.reader.read_exact(&mut chunk).await.unwrap();
+            chunk.truncate(length);
+            String::from_utf8(chunk).unwrap()
+        };
+        timeout(PATIENCE, found).await.expect("a chunk in time")
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,6 +177,31 @@ async fn streams_are_lines_both_ways() {
     let text =
         r#""message":"RangeStream does not support custom sort orders","http_status":"Not Implemented","code":12}}"#;
     assert!(status == 501 && body.trim_end().ends_with(text), "{status} {body}");
+    server.server.shutdown().await;
+}
+
+/// As in etcd. The Python package etcd3gw reads each chunk as one JSON text, and its watch ends without a word where it is none.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_message_of_a_stream_is_one_chunk() {
+    const WATCHERS: usize = 20;
+    let server = start(&[]).await;
+    let mut watch = Stream::open(&server, "/v3/watch").await;
+    watch.say(&r#"{"create_request":{"key":"YQ=="}}"#.repeat(WATCHERS)).await;
+    watch.head().await;
+    let large = "A".repeat(200_000);
+    for value in [None, Some("eA=="), Some(large.as_str())] {
+        if let Some(value) = value {
+            let put = format!(r#"{{"key":"YQ==","value":"{value}"}}"#);
+            assert_eq!(post(&server.address, "/v3/kv/put", &put).await.0, 200);
+        }
+        // They are told of a write at the same time.
+        for _ in 0..WATCHERS {
+            let chunk = watch.chunk().await;
+            let is_one = chunk.starts_with(r#"{"result":{"#) && chunk.find('\n') == Some(chunk.len() - 1);
+            assert!(is_one, "{} bytes: {chunk:.300}", chunk.len());
+            assert!(chunk.contains(value.unwrap_or(r#""created":true"#)), "{chunk:.300}");
+        }
+    }
     server.server.shutdown().await;
 }
 

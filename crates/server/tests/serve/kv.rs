@@ -47,6 +47,9 @@ async fn failures_have_etcds_codes_and_texts() {
     let ignoring = pb::PutRequest { ignore_value: true, ..put("b", "") };
     assert_eq!(outcome(kv.put(ignoring).await), "3 etcdserver: key not found");
     assert_eq!(outcome(kv.put(put("a", vec![0; 1001])).await), "3 etcdserver: request is too large");
+    let op = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put("a", vec![0; 200]))) };
+    let long_and_large = pb::TxnRequest { success: vec![op; 129], ..Default::default() };
+    assert_eq!(outcome(kv.txn(long_and_large).await), "3 etcdserver: too many operations in txn request");
     assert_eq!(
         outcome(kv.put(put("a", vec![0; 600_000])).await),
         "8 grpc: received message larger than max (600007 vs. 525288)"
@@ -90,6 +93,8 @@ async fn cluster_answers_have_no_revision_and_status_is_for_parsers() {
     assert_eq!(outcome(maintenance.downgrade(unknown).await), "2 etcdserver: unknown method");
     let validate = pb::DowngradeRequest { action: 0, version: "3.5".into() };
     assert_eq!(maintenance.downgrade(validate).await.unwrap().into_inner().version, "3.6");
+    let cancel = pb::DowngradeRequest { action: 2, version: String::new() };
+    assert_eq!(maintenance.downgrade(cancel).await.unwrap().into_inner().version, "3.6", "none is under way");
     server.server.shutdown().await;
 }
 

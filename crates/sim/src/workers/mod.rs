@@ -26,6 +26,7 @@ pub use watch::Gaze;
 use crate::client::Rpc;
 use crate::history::{Op, Outcome, Span, Watched};
 use crate::library::{Habits, Library};
+use crate::oracle::Rule;
 use crate::plan::Load;
 use crate::random::Random;
 use parking_lot::Mutex;
@@ -227,7 +228,10 @@ impl Worker {
                 let deadline = if stubborn { patience } else { self.rpc.deadline };
                 match (Rpc { deadline, ..self.rpc.clone() }).renew(home, lease, ttl).await {
                     Some(true) => {}
-                    Some(false) => break,
+                    Some(false) => {
+                        self.must_have_no_keys(home, lease).await;
+                        break;
+                    }
                     None if stubborn => {}
                     None => home = self.any_member(),
                 }
@@ -239,6 +243,16 @@ impl Worker {
                 let member = self.any_member();
                 self.rpc.run(self.number, member, Op::Revoke { lease }).await;
             }
+        }
+    }
+
+    /// Whoever hears that a lease is gone relies on it that its keys are.
+    async fn must_have_no_keys(&mut self, member: usize, lease: i64) {
+        let span = Span::prefix(&format!("l{}.", self.number));
+        let get = Op::Get { span, serializable: false, revision: 0 };
+        let Outcome::Read { kvs, .. } = self.rpc.run(self.number, member, get).await else { return };
+        if let Some(left) = kvs.iter().find(|seen| seen.lease == lease) {
+            self.rpc.wrong(Rule::Lease, format!("lease {lease:x} was said to be gone, but {} was there", left.key));
         }
     }
 

@@ -152,13 +152,10 @@ impl World {
             }
         }
     }
-}
 
-impl World {
     /// The first revision at which a member's hash is not the ledger's, in words.
     fn first_difference(&mut self, member: usize, ledger: &Ledger, compacted: i64) -> String {
-        let revisions = compacted.max(1)..=ledger.newest;
-        for revision in revisions {
+        for revision in compacted.max(1)..=ledger.newest {
             let before = Ledger {
                 newest: revision,
                 revisions: ledger.revisions.range(..=revision).map(|(at, events)| (*at, events.clone())).collect(),

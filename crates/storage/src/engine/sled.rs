@@ -43,6 +43,8 @@ const COPY_CACHE_BYTES: usize = 64 << 20;
 /// little longer.
 const REOPEN_TRIES: u32 = 200;
 const REOPEN_PAUSE: Duration = Duration::from_millis(10);
+/// How often whoever waits for the flush of another looks whether the database has failed.
+const FLUSH_LOOK: Duration = Duration::from_millis(50);
 
 type Tree = sled::Tree<LEAF_FANOUT>;
 type Db = sled::Db<LEAF_FANOUT>;
@@ -55,8 +57,10 @@ pub struct SledEngine {
     handle: RwLock<Option<Handle>>,
     /// Bytes written through the present handle, and what deletes count for.
     written_bytes: AtomicUsize,
-    /// Whether a write or flush has failed.
+    /// Whether a write or flush has failed. Set before the call lets go of the handle.
     failed: AtomicBool,
+    /// One flush at a time: a second one would wait for the first in sled, and for ever if that fails.
+    flushing: Mutex<()>,
     space: Space,
     /// Bytes of all rows. Held while a batch is written, so that the row beside them is right.
     used_bytes: Mutex<u64>,
@@ -98,6 +102,20 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Notes a failure when it ends, also by a panic: others may be waiting who are past [`super::shield`].
+struct Attempt<'a> {
+    failed: &'a AtomicBool,
+    succeeded: bool,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if !self.succeeded {
+            self.failed.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
 struct Handle {
     db: Mutex<Db>,
     /// Clones that are not in use. At most as many as there ever were calls at once.
@@ -115,6 +133,7 @@ impl SledEngine {
             handle: RwLock::new(Some(handle)),
             written_bytes: AtomicUsize::new(0),
             failed: AtomicBool::new(false),
+            flushing: Mutex::new(()),
             space: Space::new(dir),
             used_bytes: Mutex::new(used_bytes),
             path,
@@ -133,18 +152,23 @@ impl SledEngine {
 
     /// A call that changes the database or its files.
     fn change(&self, call: impl FnOnce(&Tree) -> io::Result<()>) -> Result<(), EngineError> {
-        let outcome = self.with(call);
-        if outcome.is_err() {
-            self.failed.store(true, Ordering::Relaxed);
-        }
-        outcome
+        self.with(|tree| {
+            let mut attempt = Attempt { failed: &self.failed, succeeded: false };
+            let outcome = call(tree);
+            attempt.succeeded = outcome.is_ok();
+            outcome
+        })
+    }
+
+    fn failed_before(&self) -> EngineError {
+        let source = io::Error::other("an earlier write failed, and the database must be opened again");
+        EngineError::Io { path: self.path.clone(), source }
     }
 
     fn with<T>(&self, call: impl FnOnce(&Tree) -> io::Result<T>) -> Result<T, EngineError> {
         let guard = self.handle.read();
         let Some(handle) = guard.as_ref().filter(|_| !self.failed.load(Ordering::Relaxed)) else {
-            let source = io::Error::other("an earlier write failed, and the database must be opened again");
-            return Err(EngineError::Io { path: self.path.clone(), source });
+            return Err(self.failed_before());
         };
         let idle = handle.idle.lock().pop();
         let tree = idle.unwrap_or_else(|| Tree::clone(&handle.db.lock()));
@@ -156,7 +180,15 @@ impl SledEngine {
     /// Gives the memory back that sled holds on to.
     fn recycle(&self) -> Result<(), EngineError> {
         self.flush()?;
+        self.reopen()
+    }
+
+    fn reopen(&self) -> Result<(), EngineError> {
         let mut guard = self.handle.write();
+        // Another call may have failed since the flush: closing would never end, and everybody would wait for it.
+        if self.failed.load(Ordering::Relaxed) {
+            return Err(self.failed_before());
+        }
         *guard = None;
         let mut tries = 0;
         let handle = loop {
@@ -299,6 +331,15 @@ impl Engine for SledEngine {
     }
 
     fn flush(&self) -> Result<(), EngineError> {
+        // The other one may never end: after a write that has failed beside it.
+        let _one = loop {
+            if let Some(one) = self.flushing.try_lock_for(FLUSH_LOOK) {
+                break one;
+            }
+            if self.failed.load(Ordering::Relaxed) {
+                return Err(self.failed_before());
+            }
+        };
         self.change(|tree| tree.flush().map(drop))?;
         self.space.flushed();
         Ok(())
@@ -330,6 +371,31 @@ impl Engine for SledEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nobody_waits_for_good_when_the_call_of_another_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = SledEngine::open(dir.path(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
+        std::thread::scope(|threads| {
+            let first = engine.flushing.lock();
+            let second = threads.spawn(|| engine.flush());
+            std::thread::sleep(Duration::from_millis(100));
+            assert!(engine.change(|_| Err(io::Error::other("the disk is gone"))).is_err());
+            assert!(second.join().unwrap().is_err(), "it does not wait for a flush that may never end");
+            drop(first);
+        });
+        assert!(engine.reopen().is_err());
+        assert!(engine.handle.read().is_some(), "a handle that failed is not closed");
+    }
+
+    #[test]
+    fn a_handle_that_panicked_is_not_closed_either() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = SledEngine::open(dir.path(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
+        let flush = || engine.change(|_| panic!("half done"));
+        assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(flush)).is_err());
+        assert!(engine.reopen().is_err());
+    }
 
     #[test]
     fn leaves_without_rows_go() {

@@ -200,6 +200,32 @@ fn segments_go_when_every_group_has_purged_past_them_and_not_before() {
 }
 
 #[test]
+fn on_a_disk_with_little_space_left_one_spare_is_kept() {
+    run(async {
+        let disk = FaultDisk::new();
+        let log = open(&disk, &options(2 << 10)).unwrap();
+        let group = log.wal.group(1);
+        let grow_and_purge = async || {
+            fill(&group, 60).await;
+            let (term, index) = group.state().last.unwrap();
+            group.purge(term, index).unwrap();
+            settle().await;
+            log.wal.metrics().spares
+        };
+        assert_eq!(grow_and_purge().await, 2);
+        log.wal.set_tight(true);
+        settle().await;
+        let metrics = log.wal.metrics();
+        assert_eq!(metrics.spares, 1);
+        assert_eq!(disk.list(Path::new(DIR)).unwrap().len() as u64, metrics.segments + metrics.spares);
+        assert_eq!(grow_and_purge().await, 1);
+        log.wal.set_tight(false);
+        assert_eq!(grow_and_purge().await, 2);
+        log.close().await;
+    });
+}
+
+#[test]
 fn stale_records_of_a_recycled_segment_stay_dead() {
     run(async {
         let disk = FaultDisk::new();

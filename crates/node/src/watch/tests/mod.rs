@@ -451,6 +451,48 @@ async fn progress_is_answered_behind_the_events() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn progress_is_answered_while_events_never_end() {
+    let mut bed = bed(WatchOptions::default());
+    bed.control.create(create("a", 0));
+    bed.control.create(create("..", 0));
+    assert_eq!(drain(&mut bed.stream).await.lines().count(), 2);
+    bed.txn("a=1");
+    bed.control.request_progress();
+    let mut told = Vec::new();
+    for _ in 0..3 {
+        told.extend(try_next(&mut bed.stream).await.as_ref().map(line));
+        bed.txn("a=2");
+    }
+    assert_eq!(told, ["0 events @2: a=1#2.0", "1 events @2: a=1#2.0", "-1 progress @2"]);
+    bed.check(expect![[r#"
+        0 events @5: a=2#3.0, a=2#4.0, a=2#5.0
+        1 events @5: a=2#3.0, a=2#4.0, a=2#5.0
+    "#]])
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_requests_that_wait_for_events_are_bounded() {
+    let options = WatchOptions { stream_requests_max: 2, message_revisions_max: 1, ..WatchOptions::default() };
+    let mut bed = bed(options);
+    bed.control.create(create("a", 0));
+    assert!(bed.stream.next().await.is_some());
+    for _ in 0..3 {
+        bed.txn("a=1");
+    }
+    for _ in 0..3 {
+        bed.control.request_progress();
+        bed.control.request_progress();
+        assert!(matches!(try_next(&mut bed.stream).await, Some(WatchMessage::Events { .. })));
+    }
+    bed.check(expect![[r#"
+        -1 progress @4
+        -1 progress @4
+    "#]])
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn progress_comes_at_intervals_and_skips_one_after_events() {
     let interval = Duration::from_secs(10);
     let options = WatchOptions { progress_interval: interval, ..WatchOptions::default() };

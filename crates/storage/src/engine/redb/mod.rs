@@ -23,7 +23,6 @@ use std::iter::Peekable;
 use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) const FILE_NAME: &str = "engine.redb";
 /// A new file, or a copy without the free space, until it is whole.
@@ -58,7 +57,7 @@ pub struct RedbEngine {
     /// One compaction at a time.
     compacting: Mutex<()>,
     /// Whether the file's name is yet to be made durable.
-    name_is_new: AtomicBool,
+    name_is_new: Mutex<bool>,
     /// `None` if the backend is not a file.
     space: Option<Space>,
 }
@@ -68,14 +67,17 @@ impl RedbEngine {
     pub fn open(dir: &Path, config: EngineConfig) -> Result<Self, EngineError> {
         let path = dir.join(FILE_NAME);
         copy::remove(&dir.join(COPY_NAME))?;
-        let database = if path.exists() {
-            builder(config).open(&path).map_err(|error| open_error(&path, error))?
-        } else {
-            // It gets its name when it is whole: a power cut while redb creates a file leaves one that it cannot open.
-            let (new, database) = Copy::create(dir.join(COPY_NAME))?.finish(config)?;
-            fs::rename(&new, &path).map_err(|source| EngineError::Io { path: new, source })?;
-            sync_dir(dir)?;
-            database
+        let database = match fs::symlink_metadata(&path) {
+            Ok(_) => builder(config).open(&path).map_err(|error| open_error(&path, error))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                // It gets its name when it is whole: a power cut while redb creates a file leaves one that it cannot open.
+                let (new, database) = Copy::create(dir.join(COPY_NAME))?.finish(config)?;
+                fs::rename(&new, &path).map_err(|source| EngineError::Io { path: new, source })?;
+                sync_dir(dir)?;
+                database
+            }
+            // Not a new file in the place of one that the disk does not show.
+            Err(source) => return Err(EngineError::Io { path, source }),
         };
         Self::start(path, config, database, Some(Space::new(dir)))
     }
@@ -114,7 +116,7 @@ impl RedbEngine {
             database: RwLock::new(Some(database)),
             copy: Mutex::default(),
             compacting: Mutex::default(),
-            name_is_new: AtomicBool::new(false),
+            name_is_new: Mutex::default(),
             space,
         }
     }
@@ -307,11 +309,13 @@ impl Engine for RedbEngine {
 
     fn flush(&self) -> Result<(), EngineError> {
         self.commit(Durability::Immediate, &Batch::default())?;
-        // What is durable in a file whose name is not, is not durable.
-        if self.name_is_new.load(Ordering::Acquire) {
+        // What is durable in a file whose name is not, is not durable. Locked: the name may be new again after the sync.
+        let mut name_is_new = self.name_is_new.lock();
+        if *name_is_new {
             sync_dir(self.path.parent().unwrap_or(Path::new(".")))?;
-            self.name_is_new.store(false, Ordering::Release);
+            *name_is_new = false;
         }
+        drop(name_is_new);
         self.space.iter().for_each(Space::flushed);
         Ok(())
     }
@@ -334,10 +338,11 @@ impl Engine for RedbEngine {
     }
 
     fn compact(&self, progress: Tell<'_>) -> Result<(), EngineError> {
+        // First: whoever has waited for another one finds nothing left to do.
+        let _one = self.compacting.lock();
         if !self.is_sparse()? {
             return Ok(());
         }
-        let _one = self.compacting.lock();
         match &self.space {
             Some(space) => self.replace_file(space, progress),
             None => self.compact_in_place(),
@@ -389,6 +394,12 @@ impl RedbEngine {
         space.admit(&Batch::that_makes_way(), || self.flush())?;
         self.flush()?;
         let _no_writes = self.copy.lock();
+        // Once more, for what came meanwhile: if redb fails to close the file, it loses that without a word.
+        {
+            let database = self.database()?;
+            apply(&database, Durability::Immediate, Batch::default().operations())
+                .map_err(|error| self.error(error))?;
+        }
         let mut database = self.database.write();
         drop(database.take());
         *database = Some(builder(self.config).open(&self.path).map_err(|error| open_error(&self.path, error))?);
@@ -449,14 +460,46 @@ impl RedbEngine {
     /// Puts the copy, which has all rows, in the file's place.
     fn switch(&self) -> Result<(), EngineError> {
         let mut guard = self.copy.lock();
-        let Some(copy) = guard.take() else { return Ok(()) };
+        let Some(mut copy) = guard.take() else { return Ok(()) };
+        // The lock was free for a moment, and what is written behind the last copied row is not followed.
+        loop {
+            let rows = self.rows_after(copy.copied())?;
+            if rows.is_empty() {
+                break;
+            }
+            copy.take(&rows, Durability::None)?;
+        }
         let (path, database) = copy.finish(self.config)?;
         fs::rename(&path, &self.path).map_err(|source| EngineError::Io { path, source })?;
-        self.name_is_new.store(true, Ordering::Release);
+        *self.name_is_new.lock() = true;
         let old = self.database.write().replace(database);
         drop(guard);
         // Its file has no name any more; to close it takes a while.
         drop(old);
         self.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_that_comes_between_the_last_portion_and_the_switch_is_there_afterwards() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = RedbEngine::open(dir.path(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
+        let put = |key: &[u8]| {
+            let mut batch = Batch::default();
+            batch.put(key.to_vec(), b"value".to_vec());
+            engine.write(&batch).unwrap();
+        };
+        put(b"a");
+        *engine.copy.lock() = Some(Copy::create(dir.path().join(COPY_NAME)).unwrap());
+        engine.copy_rows(engine.space.as_ref().unwrap(), 0, &mut |_, _| ()).unwrap();
+        put(b"b");
+        engine.switch().unwrap();
+        for key in [b"a", b"b"] {
+            assert_eq!(engine.get(key).unwrap().as_deref(), Some(b"value".as_slice()));
+        }
     }
 }
