@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_proto::etcdserverpb::{MemberListRequest, MemberRemoveRequest};
+use quorate_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
 use quorate_tests::client::Client;
 use quorate_tests::cluster::{Cluster, ClusterSpec, PATIENCE};
 use quorate_tests::quorate::Quorate;
@@ -20,6 +20,16 @@ async fn wait_members(client: &Client, expected: usize) {
         assert!(Instant::now() < deadline, "not {expected} members after {PATIENCE:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+}
+
+/// Adds a member to one that is alone, and waits until it serves.
+async fn join(cluster: &mut Cluster, survivor: usize) -> usize {
+    let (new, client) = (cluster.prepare_alone(survivor), cluster.client(survivor));
+    let added = MemberAddRequest { peer_urls: vec![cluster.peer_url(new)], is_learner: false };
+    client.within(client.cluster().member_add(added)).await.expect("a member is added");
+    cluster.restart(new);
+    cluster.wait_member_serving(new).await;
+    new
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,12 +161,7 @@ async fn the_last_of_three_goes_on_alone_and_others_join_anew() {
     client.put("alone", "x").await.expect("a put");
 
     // The flag stays in the unit file: the next start must not throw out who has joined.
-    let new = cluster.prepare_alone(survivor);
-    let added =
-        quorate_proto::etcdserverpb::MemberAddRequest { peer_urls: vec![cluster.peer_url(new)], is_learner: false };
-    client.within(client.cluster().member_add(added)).await.expect("a member is added");
-    cluster.restart(new);
-    cluster.wait_member_serving(new).await;
+    let new = join(&mut cluster, survivor).await;
     wait_members(&client, 2).await;
     cluster.kill9(survivor);
     cluster.restart_with(survivor, &["--force-new-cluster"]);
@@ -203,4 +208,47 @@ async fn a_member_that_was_away_when_it_was_removed_stops_and_says_so() {
         assert!(!status.success());
         assert!(cluster.log(removed).contains("the member has been permanently removed from the cluster"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_member_sets_the_revision_ahead_of_what_the_lost_ones_gave_out() {
+    const FLAGS: &[&str] = &["--force-new-cluster", "--force-new-cluster-bump-amount=1000"];
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+    let leader = cluster.wait_leader().await;
+    let survivor = (leader + 1) % 3;
+    let client = cluster.client(survivor);
+    // Each depends on the revision of the one before, and the last of them are in the log alone when the member ends.
+    let mut known = 0;
+    for number in 0..40 {
+        known = client.cas("chain", known, &number.to_string()).await.expect("a transaction").revision;
+    }
+    // What it has applied may be a moment ahead of its own disk.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    cluster.kill9(survivor);
+    let lost = cluster.client(leader).put("lost", "x").await.expect("a put");
+    cluster.running().into_iter().for_each(|member| cluster.kill9(member));
+
+    // The second time the flags are ignored.
+    for _ in 0..2 {
+        cluster.restart_with(survivor, FLAGS);
+        cluster.wait_member_serving(survivor).await;
+        let (revision, chain) = client.get("chain", false).await.expect("a read");
+        let chain = chain.expect("the key");
+        assert_eq!((revision, chain.mod_revision, &chain.value[..]), (known + 1000, known, &b"39"[..]));
+        let (_, said) =
+            quorate.refused(&["--endpoints", &cluster.endpoint(survivor), "get", "lost", &format!("--rev={lost}")]);
+        assert!(said.contains("required revision has been compacted"), "{said}");
+        cluster.kill9(survivor);
+    }
+    quorate
+        .run(&["debug", "verify", "--data-dir", &cluster.data_dir(survivor).display().to_string()])
+        .expect("sound data");
+
+    cluster.restart(survivor);
+    cluster.wait_member_serving(survivor).await;
+    assert_eq!(client.put("after", "x").await.expect("a put"), known + 1001);
+    let new = join(&mut cluster, survivor).await;
+    assert_eq!(cluster.client(new).put("joined", "x").await.expect("a put"), known + 1002);
+    cluster.assert_replicas_equal().await;
 }

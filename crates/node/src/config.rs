@@ -58,6 +58,8 @@ pub struct Config {
     /// Make this member, which has data, a cluster of one. Carried out once; then ignored until the member was started
     /// without it.
     pub force_new_cluster: bool,
+    /// By how many revisions `force_new_cluster` sets the store ahead. Unless it is 0, all before counts as compacted.
+    pub force_new_cluster_bump: u64,
     /// Most learners at a time.
     pub learners_max: usize,
     /// The storage engine.
@@ -160,6 +162,7 @@ impl Default for Config {
             pre_vote: true,
             strict_reconfig_check: true,
             force_new_cluster: false,
+            force_new_cluster_bump: 0,
             learners_max: 1,
             engine: EngineKind::Redb,
             engine_cache_bytes: 32 << 20,

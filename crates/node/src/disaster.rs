@@ -9,14 +9,16 @@
 
 use crate::bootstrap::DataIdentity;
 use crate::env::Env;
+use crate::error::storage_error;
 use crate::raft::{self, MemberNode};
-use crate::rebuild::Record;
+use crate::rebuild::{Record, begin_behind};
 use crate::{Config, Error};
 use quorate_core::GroupId;
 use quorate_storage::Store;
-use quorate_wal::{Completion, LogEntry, Wal};
+use quorate_wal::{Completion, GroupLog, LogEntry, Wal};
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Says that it was carried out, and that the member has not been started without the flag since.
 const MARK: &str = "FORCED-NEW-CLUSTER";
@@ -30,7 +32,7 @@ pub(crate) async fn apply_flag(
     env: &dyn Env,
     identity: &DataIdentity,
     wal: &Wal,
-    store: &Store,
+    store: &Arc<Store>,
 ) -> Result<(), Error> {
     let disk = env.disk();
     let mark = config.data_dir.join(MARK);
@@ -75,7 +77,7 @@ fn is_marked(config: &Config, env: &dyn Env) -> Result<bool, Error> {
     }
 }
 
-async fn force(config: &Config, identity: &DataIdentity, wal: &Wal, store: &Store) -> Result<(), Error> {
+async fn force(config: &Config, identity: &DataIdentity, wal: &Wal, store: &Arc<Store>) -> Result<(), Error> {
     let log = wal.group(GroupId::DEFAULT.get());
     let state = log.state();
     let Some((term, index)) = state.last.or(state.purged) else {
@@ -104,10 +106,26 @@ async fn force(config: &Config, identity: &DataIdentity, wal: &Wal, store: &Stor
     });
     let fatal = |error: quorate_wal::WalError| Error::Fatal(error.to_string());
     log.append(vec![LogEntry { term, index: index + 1, body }], completion).await.map_err(fatal)?;
-    durable.await.map_err(|_| Error::Stopped)?.map_err(fatal)
+    durable.await.map_err(|_| Error::Stopped)?.map_err(fatal)?;
+    if config.force_new_cluster_bump > 0 {
+        bump_revision(&log, (term, index + 1), store, config.force_new_cluster_bump).await?;
+    }
+    Ok(())
 }
 
-/// Behind the log: whoever ends between the two does it again, and that changes nothing.
+/// The lost members may have been ahead of this one. Clients that have seen their revisions must not see the same numbers again, with
+/// other content.
+async fn bump_revision(log: &GroupLog, last: (u64, u64), store: &Arc<Store>, amount: u64) -> Result<(), Error> {
+    // First: what a transaction does depends on the revisions that it finds.
+    raft::apply_whole_log(log, store).map_err(|error| Error::Fatal(error.to_string()))?;
+    // No entry tells of the jump, so members that join must get a snapshot. Before the jump, in case the process ends in between.
+    begin_behind(log, last.0, last.1).await.map_err(|error| Error::Fatal(error.to_string()))?;
+    let revision = store.bump_revision(amount).map_err(storage_error)?;
+    tracing::warn!(revision = revision.get(), "--force-new-cluster-bump-amount: all before this revision is compacted");
+    Ok(())
+}
+
+/// Behind the log: whoever ends between the two does it again, and that does no harm.
 fn write_mark(env: &dyn Env, dir: &Path, mark: &Path) -> std::io::Result<()> {
     let disk = env.disk();
     disk.create(mark)?.sync_data()?;

@@ -8,6 +8,7 @@ use crate::checkpoint::{Lag, Portion};
 use crate::engine::Batch;
 use crate::keys::{self, Keys};
 use crate::rows::{self, GroupState};
+use crate::snapshot::bumped;
 use crate::store::Body;
 use crate::system::{self, SystemKey};
 use crate::tail::Front;
@@ -25,6 +26,9 @@ const CHECKPOINT_KEYS_PER_RECORD: usize = 4;
 
 /// Bytes of records that a flush or a compaction drains at once. The engine must have twice the space for them.
 const DRAIN_BYTES: usize = 4 << 20;
+
+/// Keys that go into the checkpoint at once before the revision is set ahead.
+const BUMP_KEYS_PER_STEP: usize = 4096;
 
 /// What a step found to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,6 +188,29 @@ impl Store {
                 return Ok(side.state.applied);
             }
         }
+    }
+
+    /// Sets the revision ahead by `amount`, durably, and returns it. All before it counts as compacted. For a store that nobody writes
+    /// to yet. Blocks on the disk.
+    ///
+    /// # Panics
+    /// If somebody does write.
+    pub fn bump_revision(&self, amount: u64) -> Result<Revision> {
+        self.flush()?;
+        let mut side = self.engine_side.lock();
+        let body = self.body();
+        // Above the checkpoint a revision without a record counts as lost: the gap must come to lie below it.
+        while self.checkpoint_locked(&mut side, &body, BUMP_KEYS_PER_STEP)? == Progress::Working {}
+        let mut newest = self.newest.lock();
+        assert_eq!(newest.applied, side.state.applied, "nobody writes while the revision is set ahead");
+        let revision = bumped(newest.revision, amount)?;
+        let state = GroupState { revision, compacted: revision, checkpoint: revision, ..side.state.clone() };
+        self.write(&mut side, Batch::default(), state)?;
+        (newest.revision, newest.compacted) = (revision, revision);
+        drop(newest);
+        self.writer().publish();
+        self.engine.flush()?;
+        Ok(revision)
     }
 
     /// Removes what the compacted revision has made unreadable: looks at up to `records_max` records. Brings drain and

@@ -173,16 +173,17 @@ impl SnapshotMeta {
         after.tables.members.clear();
         after.tables.forgotten.clear();
         if new.revision_bump > 0 {
-            let bumped = i64::try_from(new.revision_bump).ok().and_then(|bump| self.revision.get().checked_add(bump));
-            let revision = bumped.ok_or_else(|| {
-                let what = format!("revision {} plus {} is beyond what there is", self.revision, new.revision_bump);
-                rows::corrupt(b"snapshot", &what)
-            })?;
-            after.revision = Revision::new(revision);
+            after.revision = bumped(self.revision, new.revision_bump)?;
             after.compacted = after.revision;
         }
         Ok(after)
     }
+}
+
+/// The revision that is `amount` ahead.
+pub(crate) fn bumped(revision: Revision, amount: u64) -> Result<Revision> {
+    let sum = revision.get().checked_add_unsigned(amount).map(Revision::new);
+    sum.ok_or_else(|| rows::corrupt(b"revision", &format!("revision {revision} plus {amount} is beyond what there is")))
 }
 
 /// A snapshot in the making: the header, and the records in portions. Keeps compaction from removing what it still needs.

@@ -17,7 +17,7 @@ use std::ops::{Bound, RangeBounds};
 use tokio::sync::oneshot;
 
 /// Most bytes of log in one message to a follower, if it is more than one entry. It is sent again as a whole if its connection breaks.
-const READ_BYTES_MAX: u64 = 512 << 10;
+pub(super) const READ_BYTES_MAX: u64 = 512 << 10;
 
 /// The log of one group. Clones share it.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl LogStore {
         Self { log, durable }
     }
 
-    fn read(&self, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
+    pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let entries = self.log.read(from..to, bytes_max).map_err(io::Error::other)?;
         entries.into_iter().map(|e| codec::entry_from_body(e.term, e.index, e.body)).collect()
     }

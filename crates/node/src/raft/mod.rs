@@ -8,6 +8,7 @@ mod followers;
 mod handle;
 mod log_store;
 mod network;
+mod offline;
 mod purge;
 mod runtime;
 mod state_machine;
@@ -19,5 +20,6 @@ pub(crate) use codec::{
     RaftMember, applied_of, check_entry, first_membership, is_joint, last_of, members_of, membership_body, vote_of,
 };
 pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions, Role, entry_body};
+pub(crate) use offline::apply_whole_log;
 pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes};
 pub(crate) use types::{MemberNode, StoredMembership};

@@ -128,7 +128,7 @@ impl<H: ApplyHooks> StateMachine<H> {
     }
 
     /// Applies one entry and makes it visible.
-    fn apply_entry(&self, entry: &Entry, began: Instant) -> io::Result<()> {
+    pub(super) fn apply_entry(&self, entry: &Entry, began: Instant) -> io::Result<()> {
         let log_id = (entry.log_id.committed_leader_id().term, entry.log_id.index());
         let applied = codec::applied_of(log_id.0, log_id.1);
         let times = ApplyTimes { durable: self.durable.take(log_id.1), began, had_room: Instant::now() };

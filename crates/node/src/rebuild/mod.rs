@@ -18,7 +18,7 @@ mod record;
 
 pub(crate) use leave::Leave;
 pub(crate) use peers_file::{PeersFile, others};
-pub(crate) use pull::{Outgoing, Pulls, fit_log, pull};
+pub(crate) use pull::{Outgoing, Pulls, begin_behind, fit_log, pull};
 pub(crate) use record::Record;
 
 use crate::corruption::{self, Hashing, Verdict};

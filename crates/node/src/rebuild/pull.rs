@@ -215,7 +215,7 @@ pub(crate) async fn fit_log(
 }
 
 /// Gives up what the log has from `index` on, and what it has before it.
-async fn begin_behind(log: &GroupLog, term: u64, index: u64) -> Result<(), WalError> {
+pub(crate) async fn begin_behind(log: &GroupLog, term: u64, index: u64) -> Result<(), WalError> {
     let state = log.state();
     let purged = state.purged.map_or(0, |(_, purged)| purged);
     log.truncate_after(index.checked_sub(1).map(|before| before.max(purged)))?;

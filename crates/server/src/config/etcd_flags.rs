@@ -24,7 +24,8 @@ const SAME: &str = "
     experimental-enable-distributed-tracing experimental-initial-corrupt-check experimental-max-learners
     experimental-memory-mlock experimental-peer-skip-client-san-verification experimental-warning-apply-duration
     experimental-warning-unary-request-duration experimental-watch-progress-notify-interval feature-gates
-    force-new-cluster grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout heartbeat-interval
+    force-new-cluster force-new-cluster-bump-amount
+    grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout heartbeat-interval
     host-whitelist initial-advertise-peer-urls initial-cluster initial-cluster-state initial-cluster-token key-file
     listen-client-http-urls listen-client-urls listen-metrics-urls listen-peer-urls log-format log-level log-outputs
     log-rotation-config-json logger max-concurrent-streams max-learners max-request-bytes max-txn-ops memory-mlock
@@ -49,8 +50,8 @@ const NO_EFFECT: &str = "
     test.coverprofile test.outputdir v v2-deprecation vv";
 
 /// Those that are refused. To start without what they ask for would be wrong: a member that should have found its cluster
-/// would begin one of its own, a proxy would be a member, and watchers of a recovered cluster would see time go back.
-const REFUSED: &str = "discovery force-new-cluster-bump-amount proxy";
+/// would begin one of its own, and a proxy would be a member.
+const REFUSED: &str = "discovery proxy";
 
 /// Those that etcd does not have.
 const OURS: &str = "

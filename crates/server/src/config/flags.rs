@@ -565,12 +565,12 @@ pub const FLAGS: &[Flag] = &[
         Unsafe,
         "Make this member a cluster of one, after the others are lost; done once, then ignored",
     ),
-    refused(
+    used(
         "force-new-cluster-bump-amount",
         "0",
         Integer,
         Unsafe,
-        "nothing that this member had is dropped; to set the revision ahead, `snapshot save`, then `snapshot restore`",
+        "With --force-new-cluster: set the revision ahead by so many, and count all before as compacted",
     ),
     alias("experimental-backend-bbolt-freelist-type", Text, Member, "backend-bbolt-freelist-type"),
     alias(

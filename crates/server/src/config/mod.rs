@@ -494,6 +494,7 @@ fn read_node(settings: &Settings) -> Result<Config, StartError> {
         pre_vote: settings.boolean("pre-vote")?,
         strict_reconfig_check: settings.boolean("strict-reconfig-check")?,
         force_new_cluster: settings.boolean("force-new-cluster")?,
+        force_new_cluster_bump: read_revision_bump(settings)?,
         learners_max: settings.integer("max-learners")?,
         engine: choice(
             settings,
@@ -536,6 +537,17 @@ fn read_node(settings: &Settings) -> Result<Config, StartError> {
         name,
         ..Config::default()
     })
+}
+
+fn read_revision_bump(settings: &Settings) -> Result<u64, StartError> {
+    // Half of what revisions can count: the other half is for the writes before and after.
+    const BUMP_MAX: u64 = 1 << 62;
+    match settings.integer("force-new-cluster-bump-amount")? {
+        amount @ ..=BUMP_MAX => Ok(amount),
+        amount => Err(StartError::config(format!(
+            "--force-new-cluster-bump-amount: {amount} leaves too few revisions for what is written later; 1000000000 is usual"
+        ))),
+    }
 }
 
 fn read_initial_cluster(settings: &Settings) -> Result<Vec<(String, String)>, StartError> {

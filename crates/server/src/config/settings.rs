@@ -392,7 +392,7 @@ mod tests {
     fn what_is_not_there_is_refused_unless_it_asks_for_nothing() {
         let error = read(&["--proxy=on"], &[]).unwrap_err().to_string();
         assert_eq!(error, "--proxy: there is no v2 proxy, and a member would start in its place");
-        assert!(read(&["--proxy=off"], &[("ETCD_FORCE_NEW_CLUSTER_BUMP_AMOUNT", "0")]).is_ok());
+        assert!(read(&["--proxy=off"], &[("ETCD_DISCOVERY", "")]).is_ok());
         assert!(read(&[], &[("ETCD_DISCOVERY", "https://discovery.example.org/x")]).is_err());
     }
 

@@ -1,0 +1,64 @@
+//! Applies a log while no Raft runs. For a member that goes on alone: all that its log holds counts as committed.
+
+use super::codec::last_of;
+use super::durable::DurableMarks;
+use super::log_store::{LogStore, READ_BYTES_MAX};
+use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
+use super::types::StoredMembership;
+use quorate_core::{MemberId, Record, Revision, SystemChange};
+use quorate_storage::Store;
+use quorate_wal::GroupLog;
+use std::io;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// Applies every entry of `log` that `store` does not have yet, and makes the outcome durable. Blocks on the disk.
+pub(crate) fn apply_whole_log(log: &GroupLog, store: &Arc<Store>) -> io::Result<()> {
+    let log = LogStore::new(log.clone(), DurableMarks::default());
+    let machine = StateMachine::new(store.clone(), Arc::new(Nobody), DurableMarks::default());
+    loop {
+        let next = last_of(store.applied()).map_or(0, |(_, index)| index + 1);
+        let entries = log.read(next, u64::MAX, READ_BYTES_MAX)?;
+        for entry in &entries {
+            machine.apply_entry(entry, Instant::now())?;
+        }
+        if entries.is_empty() || store.tail_is_full() {
+            store.flush().map_err(io::Error::other)?;
+        }
+        if entries.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+/// No client waits or watches yet.
+struct Nobody;
+
+impl ApplyHooks for Nobody {
+    fn answers(&self, _: MemberId) -> bool {
+        false
+    }
+
+    fn on_applied(
+        &self,
+        _: Revision,
+        _: &[Record],
+        _: &[SystemChange],
+        _: Vec<AppliedBatch>,
+        _: (u64, u64),
+        _: ApplyTimes,
+    ) {
+    }
+
+    fn on_membership(&self, _: &StoredMembership, _: (u64, u64)) {}
+
+    fn on_snapshot(&self, _: &StoredMembership, _: (u64, u64)) {}
+
+    fn hold_log(&self, _: u64) -> Box<dyn Send> {
+        Box::new(())
+    }
+
+    async fn wait_for_room(&self) {}
+
+    fn fatal(&self, _: &str) {}
+}
