@@ -23,6 +23,11 @@ impl Quorate {
         server.is_quorate().then_some(Quorate { server })
     }
 
+    /// Where it is.
+    pub fn binary(&self) -> &std::path::Path {
+        self.server.binary()
+    }
+
     /// Runs it, whatever comes of it.
     ///
     /// # Panics

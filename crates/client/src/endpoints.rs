@@ -14,6 +14,7 @@ use tonic::codegen::http::uri::Authority;
 use tonic::transport::Channel;
 
 use crate::connector::{Refusal, Tls};
+use crate::options::WINDOW_BYTES_MAX;
 use crate::{ConnectOptions, Error};
 
 const EJECTION_MIN: Duration = Duration::from_millis(250);
@@ -44,6 +45,8 @@ impl Endpoint {
         let endpoint = tonic::transport::Endpoint::from_shared(parsed.uri.clone())
             .map_err(|e| invalid(&e))?
             .connect_timeout(options.connect_timeout)
+            .initial_stream_window_size(options.stream_window_bytes)
+            .initial_connection_window_size(options.stream_window_bytes.map(|_| WINDOW_BYTES_MAX))
             .http2_keep_alive_interval(options.ping_interval)
             .keep_alive_timeout(options.ping_timeout);
         let refusal = Refusal::default();

@@ -275,7 +275,7 @@ pub(crate) fn is_refusal(text: &str) -> bool {
 }
 
 /// The innermost cause says most: "transport error" alone helps nobody.
-fn describe(status: &Status) -> String {
+pub(crate) fn describe(status: &Status) -> String {
     let mut next = status.source();
     let mut innermost = None;
     while let Some(error) = next {

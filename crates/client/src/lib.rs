@@ -46,6 +46,7 @@ mod connector;
 mod election;
 mod endpoints;
 mod error;
+mod forward;
 mod kv;
 mod lease;
 mod lock;

@@ -204,15 +204,15 @@ async fn perf(PerfArgs { prefix, common }: PerfArgs, context: &Context) -> Resul
 async fn datascale(DatascaleArgs { prefix, common }: DatascaleArgs, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     refuse_keys(&client, &prefix).await?;
-    let endpoint = context.endpoints().await?.into_iter().next().unwrap_or_default();
+    let endpoint = client.endpoints().into_iter().next().unwrap_or_default();
     let work = common.load.datascale();
-    let before = resident_bytes(&endpoint)?;
+    let before = resident_bytes(&client, &endpoint).await?;
     line(format_args!(
         "Start data scale check for work load [{} key-value pairs, {VALUE_BYTES} bytes per key-value, {} concurrent clients].",
         work.writes, work.clients
     ))?;
     let outcome = write(&client, &prefix, work).await;
-    let after = resident_bytes(&endpoint)?;
+    let after = resident_bytes(&client, &endpoint).await?;
     clean(&client, &prefix, &common, context).await?;
     if !outcome.errors.is_empty() {
         line("FAIL: too many errors")?;
@@ -330,24 +330,27 @@ async fn clean(client: &Client, prefix: &str, common: &CommonArgs, context: &Con
 }
 
 /// What the endpoint says of its memory.
-fn resident_bytes(endpoint: &str) -> Result<u64, Failure> {
+async fn resident_bytes(client: &Client, endpoint: &str) -> Result<u64, Failure> {
     const NAME: &str = "process_resident_memory_bytes ";
     let failed =
         |why: String| Failure::new(Exit::Error, format!("FAIL: Could not read process_resident_memory_bytes ({why})"));
-    let address = endpoint.trim_start_matches("http://").trim_end_matches('/');
-    let text = (|| {
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        stream
-            .write_all(format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text)?;
-        Ok::<_, io::Error>(text)
-    })();
-    let text = text.map_err(|error| failed(error.to_string()))?;
+    let text = match endpoint.strip_prefix("http://") {
+        Some(address) => plain_metrics(address).map_err(|error| failed(error.to_string()))?,
+        None => async { client.at(endpoint)?.metrics().await }.await.map_err(|error| failed(error.to_string()))?,
+    };
     let figure =
         text.lines().find_map(|line| line.strip_prefix(NAME)).and_then(|figure| figure.trim().parse::<f64>().ok());
     figure.map(|bytes| bytes as u64).ok_or_else(|| failed("it is not in /metrics".into()))
+}
+
+/// Without TLS, etcd takes all that comes over HTTP/2 for gRPC.
+fn plain_metrics(address: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text)?;
+    Ok(text)
 }
 
 #[cfg(test)]

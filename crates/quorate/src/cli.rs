@@ -7,6 +7,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
+use tokio::runtime::Builder;
 
 use crate::auth::{AuthCommand, RoleCommand, UserCommand};
 use crate::check::CheckCommand;
@@ -24,6 +25,7 @@ use crate::maintenance::{AlarmCommand, DefragArgs, DowngradeCommand, MoveLeaderA
 use crate::member::MemberCommand;
 use crate::mirror::MirrorArgs;
 use crate::print::{line, write};
+use crate::proxy::{GatewayCommand, GrpcProxyCommand};
 use crate::snapshot::{HashKvArgs, SnapshotCommand};
 use crate::txn::TxnArgs;
 use crate::watch::WatchArgs;
@@ -90,6 +92,8 @@ enum Commands {
 
     /// Read a key or a range of keys
     #[command(
+        // No other command of etcdctl begins so.
+        alias = "g",
         override_usage = "quorate get [OPTIONS] <KEY> [RANGE_END]",
         after_help = "Examples:\n  quorate get greeting\n  quorate get --prefix users/ --keys-only\n  quorate get a m \
                       --limit 10 --sort-by MODIFY --order DESCEND\n  quorate get picture --print-value-only > \
@@ -221,6 +225,14 @@ enum Commands {
     )]
     MakeMirror(MirrorArgs),
 
+    /// Stand between clients and members, and pass connections on
+    #[command(subcommand)]
+    Gateway(GatewayCommand),
+
+    /// Stand between clients and members, and pass calls on
+    #[command(subcommand)]
+    GrpcProxy(GrpcProxyCommand),
+
     /// Print the options of every command
     Options,
 
@@ -252,6 +264,19 @@ struct CompletionArgs {
 pub struct Invocation {
     command: Commands,
     context: Context,
+}
+
+/// `quorate server` stands for etcd's program, and so does this one under the name `etcd`: units and manifests stay as they are.
+pub fn in_our_words(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let is_etcd = arguments.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd"));
+    if is_etcd && arguments.get(1).is_none_or(|word| word != "server") {
+        arguments.insert(1, "server".into());
+    }
+    if matches!(&arguments[..], [_, first, second, ..] if first == "server" && (second == "gateway" || second == "grpc-proxy"))
+    {
+        arguments.remove(1);
+    }
+    arguments
 }
 
 /// Parses a command line, the name of the program included. Prints what is wrong with it, or the help that it asks for.
@@ -328,7 +353,8 @@ fn context(error: &clap::Error, kind: ContextKind) -> &str {
 
 /// Runs a command to its end.
 pub fn run(invocation: Invocation) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    let serves = matches!(invocation.command, Commands::Gateway(_) | Commands::GrpcProxy(_));
+    let runtime = if serves { Builder::new_multi_thread() } else { Builder::new_current_thread() }
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::Error, format!("cannot start: {error}")))?;
@@ -372,6 +398,8 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), Failure> {
         Commands::Downgrade(command) => command.run(context).await,
         Commands::Check(command) => command.run(context).await,
         Commands::MakeMirror(args) => args.run(context).await,
+        Commands::Gateway(command) => command.run(context).await,
+        Commands::GrpcProxy(command) => command.run(context).await,
         Commands::Options => print_options(),
         Commands::Man(args) => write_manual(&args.directory),
         Commands::Version => {
@@ -442,6 +470,34 @@ mod tests {
             let arguments: Vec<OsString> = format!("quorate {given}").split(' ').map(OsString::from).collect();
             let expected: Vec<OsString> = format!("quorate {fenced}").split(' ').map(OsString::from).collect();
             assert_eq!(fence(&arguments), expected, "{given}");
+        }
+    }
+
+    #[test]
+    fn under_the_name_of_etcd_it_takes_etcds_command_line() {
+        let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
+        for (given, ours) in [
+            ("etcd", "etcd server"),
+            ("/bin/etcd --name a", "/bin/etcd server --name a"),
+            ("etcd gateway start", "etcd gateway start"),
+            ("quorate server grpc-proxy start", "quorate grpc-proxy start"),
+            ("quorate get gateway", "quorate get gateway"),
+            ("etcdctl get a", "etcdctl get a"),
+        ] {
+            assert_eq!(in_our_words(words(given)), words(ours), "{given}");
+        }
+    }
+
+    #[test]
+    fn a_proxy_takes_no_insecure_records_unless_it_is_asked_to() {
+        for (line, expected) in [
+            ("get a", true),
+            ("grpc-proxy start", false),
+            ("gateway start", false),
+            ("grpc-proxy start --insecure-discovery", true),
+        ] {
+            let matches = with_go_switches(Cli::command()).get_matches_from(format!("quorate {line}").split(' '));
+            assert_eq!(Cli::from_arg_matches(&matches).unwrap().options.insecure_discovery, expected, "{line}");
         }
     }
 

@@ -19,7 +19,7 @@ const ETCDS_COMMANDS: &str = "
     etcdutl version, etcd gateway, etcd grpc-proxy";
 
 /// Those that are absent, for the reason in the document.
-const ABSENT: &[&str] = &["etcdutl migrate", "etcd gateway", "etcd grpc-proxy"];
+const ABSENT: &[&str] = &["etcdutl migrate"];
 
 /// What `cargo xtask` runs: programs that declare their options with `clap`, so that a field stands behind each `#[arg(long)]`.
 const DEVELOPERS_PROGRAMS: &[&str] =

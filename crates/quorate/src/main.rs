@@ -34,6 +34,7 @@ mod member;
 mod mirror;
 mod print;
 mod progress;
+mod proxy;
 mod replace;
 mod server_command;
 mod signals;
@@ -49,7 +50,7 @@ use failure::Failure;
 
 fn main() -> ExitCode {
     quorate_server::panics::install();
-    let arguments: Vec<OsString> = std::env::args_os().collect();
+    let arguments = cli::in_our_words(std::env::args_os().collect());
     if arguments.get(1).is_some_and(|command| command == "server") {
         return serve(arguments);
     }

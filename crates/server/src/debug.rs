@@ -10,6 +10,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// Samples per second: not a divisor of what timers run at.
 const FREQUENCY_HERTZ: i32 = 99;
@@ -56,21 +57,23 @@ pub fn vars(shared: &Shared) -> String {
 pub async fn pprof(shared: &Shared, path: &str, query: &str) -> Option<Answer> {
     Some(match path {
         "" | "/" => (StatusCode::OK, INDEX.to_owned()),
-        "/profile" => profile(shared, query).await,
+        "/profile" => profile(query, &shared.stopping).await,
         "/heap" => (StatusCode::OK, heap(shared)),
         "/tasks" => (StatusCode::OK, tasks(shared)),
         _ => return None,
     })
 }
 
-async fn profile(shared: &Shared, query: &str) -> Answer {
+/// `/debug/pprof/profile`. Ends early with `stopping`.
+pub async fn profile(query: &str, stopping: &CancellationToken) -> Answer {
     let seconds = match query.split('&').find_map(|part| part.strip_prefix("seconds=")).map(str::parse) {
         None => SECONDS_DEFAULT,
         Some(Ok(seconds)) if (1..=SECONDS_MAX).contains(&seconds) => seconds,
         Some(_) => return (StatusCode::BAD_REQUEST, format!("seconds must be from 1 to {SECONDS_MAX}\n")),
     };
     // Sampling is the whole process's: there is one at a time.
-    let Ok(_alone) = shared.profiling.try_lock() else {
+    static PROFILING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let Ok(_alone) = PROFILING.try_lock() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "a profile is being taken already\n".to_owned());
     };
     let failed = |error: pprof::Error| (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot profile: {error}\n"));
@@ -82,7 +85,7 @@ async fn profile(shared: &Shared, query: &str) -> Answer {
     };
     tokio::select! {
         () = tokio::time::sleep(Duration::from_secs(seconds)) => {}
-        () = shared.stopping.cancelled() => {}
+        () = stopping.cancelled() => {}
     }
     // Finding names takes long.
     match tokio::task::spawn_blocking(move || guard.report().build().map(|report| collapse(&report))).await {

@@ -148,10 +148,14 @@ async fn debug(shared: &Shared, method: &Method, path: &str, query: &str) -> Opt
         return Some(success(HeaderValue::from_static("application/json; charset=utf-8"), debug::vars(shared)));
     }
     let path = path.strip_prefix("/pprof").filter(|_| shared.pprof)?;
-    let (code, text) = debug::pprof(shared, path, query).await?;
+    debug::pprof(shared, path, query).await.map(debug_answer)
+}
+
+/// The answer of a path below `/debug/pprof`.
+pub fn debug_answer((code, text): debug::Answer) -> Response<Body> {
     let mut response = success(TEXT, text);
     *response.status_mut() = code;
-    Some(response)
+    response
 }
 
 fn success(content_type: HeaderValue, body: impl Into<Bytes>) -> Response<Body> {
@@ -212,7 +216,7 @@ async fn health(shared: &Shared, query: &Query) -> Response<Body> {
     match unhealthy(shared, query).await {
         None => {
             shared.metrics.health_success.increment();
-            success(TEXT, r#"{"health":"true","reason":""}"#)
+            healthy_answer()
         }
         Some(reason) => {
             shared.metrics.health_failures.increment();
@@ -220,6 +224,11 @@ async fn health(shared: &Shared, query: &Query) -> Response<Body> {
             unhealthy_answer(&reason)
         }
     }
+}
+
+/// The answer of `/health` when all is well.
+pub fn healthy_answer() -> Response<Body> {
+    success(TEXT, r#"{"health":"true","reason":""}"#)
 }
 
 /// The answer of `/health` when the member is not well.

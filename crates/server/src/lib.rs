@@ -32,6 +32,7 @@ mod notify;
 pub mod offline;
 pub mod panics;
 mod pings;
+pub mod proxy;
 mod registry;
 mod rotate;
 mod run;

@@ -50,9 +50,9 @@ const CONNECTION_SHARE: usize = 4;
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 /// Connections to listeners of metrics and health. They have places of their own: clients that take all of theirs must not make
 /// the member look dead.
-const PROBES_MAX: usize = 256;
+pub const PROBES_MAX: usize = 256;
 /// Pause after a failed accept: without it, running out of files would spin.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+pub const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// What a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -356,7 +356,7 @@ impl Acceptor {
 }
 
 /// Has the system probe quiet connections: a client that loses its power says no goodbye, and what it watches may be quiet for days.
-fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     // Small answers must not wait for more to come.
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
@@ -366,7 +366,7 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Resolves if nothing was asked until `deadline`, nor HTTP/2 begun; never, once that was.
-async fn idle(deadline: tokio::time::Sleep, active: &AtomicBool) {
+pub async fn idle(deadline: tokio::time::Sleep, active: &AtomicBool) {
     deadline.await;
     if active.load(Relaxed) {
         std::future::pending().await
@@ -379,7 +379,8 @@ fn streams_max(limits: &Limits) -> u32 {
     limits.streams_per_connection_max.min(share)
 }
 
-fn builder(limits: &Limits, executor: InlineExecutor) -> auto::Builder<InlineExecutor> {
+/// HTTP/1.1 and HTTP/2 within `limits`.
+pub fn builder<E>(limits: &Limits, executor: E) -> auto::Builder<E> {
     let mut builder = auto::Builder::new(executor);
     builder
         .http1()

@@ -6,6 +6,7 @@ use crate::rotate::RotatingFile;
 use parking_lot::Mutex;
 use std::io::{self, Write};
 use std::sync::Arc;
+use tracing::Level;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -16,16 +17,26 @@ use tracing_subscriber::{EnvFilter, Layer};
 /// # Errors
 /// [`StartError::Config`] if a log file cannot be opened.
 pub fn start(config: &ServerConfig) -> Result<(), StartError> {
-    let outputs = Arc::new(open(config)?);
+    start_with(open(config)?, config.log_level, config.log_format);
+    Ok(())
+}
+
+/// Likewise, for a process that has no options for it: JSON lines on standard error.
+pub fn start_on_stderr(debug: bool) {
+    start_with(vec![Output::Stderr], if debug { Level::DEBUG } else { Level::INFO }, LogFormat::Json);
+}
+
+fn start_with(outputs: Vec<Output>, level: Level, format: LogFormat) {
+    let outputs = Arc::new(outputs);
     let writer = BoxMakeWriter::new(move || All(Arc::clone(&outputs)));
     // At debug level the network stack would say far more than we do. openraft's warnings are for whoever works on it: what an
     // operator has to know of them, the node says itself.
-    let level = config.log_level.as_str().to_ascii_lowercase();
+    let level = level.as_str().to_ascii_lowercase();
     let filter = EnvFilter::new(format!(
         "warn,openraft=error,quorate={level},quorate_server={level},quorate_node={level},quorate_storage={level},quorate_wal={level},quorate_tls={level}"
     ));
     let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
-    let lines = match config.log_format {
+    let lines = match format {
         LogFormat::Json => lines.json().flatten_event(true).with_current_span(false).with_span_list(false).boxed(),
         LogFormat::Text => lines.boxed(),
     };
@@ -34,7 +45,6 @@ pub fn start(config: &ServerConfig) -> Result<(), StartError> {
     let registry = registry.with(console_subscriber::spawn());
     // An embedding program may have its own log.
     drop(registry.try_init());
-    Ok(())
 }
 
 enum Output {

@@ -52,8 +52,6 @@ pub struct Shared {
     pub access: Access,
     /// Whether `/debug/pprof` is there.
     pub pprof: bool,
-    /// Held while a profile is taken.
-    pub profiling: tokio::sync::Mutex<()>,
     /// Canceled when the server stops: streams end.
     pub stopping: CancellationToken,
     /// Tasks that outlive the call that began them. Each counts as a request, and ends soon after `stopping`.
@@ -96,7 +94,6 @@ impl Shared {
             leases_max: config.limits.leases_max,
             access: config.access.clone(),
             pprof: config.pprof,
-            profiling: tokio::sync::Mutex::new(()),
             stopping,
             detached: TaskTracker::new(),
             gateway: config.gateway,

@@ -42,9 +42,7 @@ impl Security {
 
     /// What is unsafe, for people.
     pub fn warnings(&self) -> Vec<String> {
-        let open = self.open.iter().map(|(flag, url)| {
-            format!("--{flag}: {url} is neither encrypted nor on loopback: whoever is on the way reads and changes everything")
-        });
+        let open = self.open.iter().map(|(flag, url)| open_warning(flag, url));
         let serves_peers = self.peers.as_ref().and_then(|peers| peers.server.as_ref());
         let unverified = serves_peers.filter(|server| !server.requires_certificates()).map(|_| {
             "members are not asked for certificates: whoever reaches a peer URL can speak as one (give \
@@ -72,7 +70,13 @@ fn open_listeners(config: &ServerConfig) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-fn for_clients(config: &TlsConfig, timeout: Duration) -> Result<Option<Server>, StartError> {
+/// What is said of such a listener.
+pub fn open_warning(flag: &str, url: &str) -> String {
+    format!("--{flag}: {url} is neither encrypted nor on loopback: whoever is on the way reads and changes everything")
+}
+
+/// What accepts clients, each within `timeout`; none if there is no certificate.
+pub fn for_clients(config: &TlsConfig, timeout: Duration) -> Result<Option<Server>, StartError> {
     let accept = || -> Result<Option<Server>, quorate_tls::Error> {
         let Some(key_pair) = key_pair(config)? else { return Ok(None) };
         if config.client_cert_auth && config.trusted_ca.is_none() {

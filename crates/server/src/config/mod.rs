@@ -24,6 +24,7 @@ use flags::Gate;
 use quorate_node::env::OsEnv;
 use quorate_node::{Config, EngineKind, InitialClusterState};
 use settings::Settings;
+pub use settings::duration_option;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;

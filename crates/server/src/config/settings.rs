@@ -217,10 +217,7 @@ impl Settings {
 
     /// The value of a `Duration` flag.
     pub fn duration(&self, name: &str) -> Result<Duration, StartError> {
-        let text = self.text(name);
-        parse_duration(text).ok_or_else(|| {
-            StartError::config(format!("--{name}: {text:?} is not a duration such as 300ms, 5s or 1h30m"))
-        })
+        duration_option(self.text(name)).map_err(|why| StartError::config(format!("--{name}: {why}")))
     }
 
     /// The value of a list, split at commas, without empty parts.
@@ -328,6 +325,11 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         rest = &rest[unit..];
     }
     if text.is_empty() { None } else { Duration::try_from_secs_f64(total).ok() }
+}
+
+/// Likewise, with what to say if it is none.
+pub fn duration_option(text: &str) -> Result<Duration, String> {
+    parse_duration(text).ok_or_else(|| format!("{text:?} is not a duration such as 300ms, 5s or 1h30m"))
 }
 
 #[cfg(test)]

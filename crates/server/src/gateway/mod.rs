@@ -35,7 +35,7 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 
 /// Says that a request came through the gateway. etcd does not take the name in a client's certificate for such a
 /// request's user.
-const GATEWAY_MARK: HeaderName = HeaderName::from_static("grpcgateway-accept");
+pub const GATEWAY_MARK: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 

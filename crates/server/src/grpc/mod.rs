@@ -32,11 +32,12 @@ use hyper::rt::Executor as _;
 pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, READ_TIMEOUT, Source, decode, encode, prefix, split_messages, too_late,
 };
-pub use method::{Kind, Method};
+pub use method::{Kind, Method, unknown as unknown_method};
 use prost::Message;
 use quorate_core::Rejection;
 use quorate_node::stages;
 pub use rule::Rule;
+pub use scan::has_too_many_ops;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +101,7 @@ pub async fn serve(shared: Arc<Shared>, request: Request<Source>) -> Response<Bo
     }
     let Some(method) = Method::from_path(head.uri.path()) else {
         leave(head.extensions.get(), body);
-        return refusal(&Status::unimplemented(method::unknown(head.uri.path())));
+        return refusal(&Status::unimplemented(unknown_method(head.uri.path())));
     };
     let Some(_permit) = Gauge::take(&*shared.requests, 1) else {
         let failure = Limit::Requests.refusal();
@@ -158,7 +159,7 @@ async fn admit(client: &mut Client, method: Method) -> Result<(), Status> {
 }
 
 /// An answer that is only a failure.
-fn refusal(status: &Status) -> Response<Body> {
+pub fn refusal(status: &Status) -> Response<Body> {
     let mut response = Response::new(Body::Empty);
     let headers = response.headers_mut();
     headers.insert(http::header::CONTENT_TYPE, CONTENT_TYPE);
@@ -179,7 +180,8 @@ fn suit_old_client(mut response: Response<Body>) -> Response<Body> {
     response
 }
 
-fn answer(body: Body) -> Response<Body> {
+/// An answer whose status comes behind its messages.
+pub fn answer(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(http::header::CONTENT_TYPE, CONTENT_TYPE);
     response
@@ -540,7 +542,7 @@ impl<'a> Call<'a> {
 
     /// Whether the message is a transaction that is too long to be decoded, for the audit log either.
     fn has_too_many_ops(&self, message: &[u8]) -> bool {
-        self.method == Method::Txn && scan::has_too_many_ops(message, self.client.txn_ops_max)
+        self.method == Method::Txn && has_too_many_ops(message, self.client.txn_ops_max)
     }
 
     /// The audit log, if it wants this call.

@@ -9,7 +9,7 @@ use crate::grpc::{Kind, Method};
 use crate::limits::Limit;
 use http::HeaderMap;
 use quorate_node::stages::{Stage, Stages};
-pub use render::{code_name, render, render_starting};
+pub use render::{code_name, render, render_proxy, render_starting};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -62,6 +62,26 @@ const STAGE_BOUNDS: &[f64] =
 /// Upper bounds of the buckets of hashes of all that is kept, in seconds: etcd's.
 const HASH_BOUNDS: &[f64] =
     &[0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64, 1.28, 2.56, 5.12, 10.24, 20.48, 40.96, 81.92, 163.84];
+
+/// Figures of the gRPC proxy.
+#[derive(Debug)]
+pub struct ProxyMetrics {
+    /// By method and code.
+    handled: Vec<[Counter; CODES]>,
+}
+
+impl Default for ProxyMetrics {
+    fn default() -> Self {
+        Self { handled: Method::ALL.iter().map(|_| Default::default()).collect() }
+    }
+}
+
+impl ProxyMetrics {
+    /// A call has ended.
+    pub fn count(&self, method: Method, code: Code) {
+        self.handled[method as usize][code as usize].increment();
+    }
+}
 
 /// Durations by bucket.
 #[derive(Debug)]

@@ -1,10 +1,10 @@
 //! All figures in Prometheus' text format.
 
-use super::{CLIENT_API_MINORS, Counter, Histogram, process};
+use super::{CLIENT_API_MINORS, Counter, Histogram, ProxyMetrics, process};
 use crate::audit::AuditLog;
 use crate::grpc::Method;
 use crate::http::CHECKS;
-use crate::limits::Limit;
+use crate::limits::{Gauge, Limit};
 use crate::shared::Shared;
 use crate::tls::Security;
 use crate::version;
@@ -38,11 +38,24 @@ pub fn render_starting(security: &Security) -> String {
     text.out
 }
 
+/// The figures of a gRPC proxy.
+pub fn render_proxy(metrics: &ProxyMetrics, requests: &Gauge, inflight: &Gauge) -> String {
+    let mut text = Text { out: String::new(), known: HashSet::new() };
+    handled(&mut text, |method| &metrics.handled[method as usize]);
+    under_way(&mut text, requests, inflight);
+    resources(&mut text);
+    text.out
+}
+
 /// What the process has, whether it serves or not.
 fn of_process(text: &mut Text, security: &Security, starting: bool) {
     let help = "Whether the member starts: it reads what is on disk, waits for others, or rebuilds itself.";
     text.one("quorate_starting", "gauge", help, u8::from(starting));
     super::security::render(text, security);
+    resources(text);
+}
+
+fn resources(text: &mut Text) {
     if let Some(process) = process::read() {
         text.one("process_cpu_seconds_total", "counter", "User and system CPU time.", process.cpu_seconds);
         text.one("process_resident_memory_bytes", "gauge", "Memory in RAM.", process.resident_bytes);
@@ -117,17 +130,26 @@ fn grpc(text: &mut Text, shared: &Shared) {
             text.sample(name, &labels(*method), read(shared.metrics.method(*method)).get());
         }
     }
+    handled(text, |method| &shared.metrics.method(method).handled);
+    histograms(text, shared);
+}
+
+fn handled<'a>(text: &mut Text, by_code: impl Fn(Method) -> &'a [Counter]) {
     let name = "grpc_server_handled_total";
     text.family(name, "counter", "Calls that ended, by code.");
     for method in Method::ALL {
         let [kind, service, name_label] = labels(*method);
         // Those that are 0, too: the first error of its kind must show as a change.
-        for (code, counter) in shared.metrics.method(*method).handled.iter().enumerate() {
+        for (code, counter) in by_code(*method).iter().enumerate() {
             let code = code_name(code);
             text.sample(name, &[("grpc_code", &code), name_label, service, kind], counter.get());
         }
     }
-    histograms(text, shared);
+}
+
+fn under_way(text: &mut Text, requests: &Gauge, inflight: &Gauge) {
+    text.one("quorate_requests_open", "gauge", "Requests and streams under way.", requests.used());
+    text.one("quorate_requests_bytes", "gauge", "Bytes of requests under way.", inflight.used());
 }
 
 fn audit(text: &mut Text, log: &AuditLog) {
@@ -249,8 +271,7 @@ fn front(text: &mut Text, shared: &Shared) {
         "Passwords that are being hashed or verified, or wait for it.",
         shared.passwords.queued(),
     );
-    text.one("quorate_requests_open", "gauge", "Requests and streams under way.", shared.requests.used());
-    text.one("quorate_requests_bytes", "gauge", "Bytes of requests under way.", shared.inflight.used());
+    under_way(text, &shared.requests, &shared.inflight);
     text.one("quorate_answers_bytes", "gauge", "Bytes of large answers that wait to be sent.", shared.answers.used());
     let name = "etcd_server_client_requests_total";
     text.family(name, "counter", "Calls by kind and by the client's API version.");

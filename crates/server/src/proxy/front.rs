@@ -1,0 +1,199 @@
+//! The gRPC proxy from start to end: its listeners, connections, and what it answers over plain HTTP. Calls are in `call`.
+
+use super::namespace::Namespace;
+use super::presence::{self, Registration};
+use super::{Door, GrpcProxy, Guest, call};
+use crate::config::Limits;
+use crate::grpc::{self, Body};
+use crate::http::{debug_answer, failure, healthy_answer, metrics_answer, unhealthy_answer};
+use crate::limits::Gauge;
+use crate::listen::{PROBES_MAX, Serves, builder, idle};
+use crate::metrics::{ProxyMetrics, render_proxy};
+use crate::wire::Wire;
+use crate::{StartError, debug, files, log, notify, tls};
+use http::{Request, Response, StatusCode, Uri, Version};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use quorate_client::{Client, ConnectOptions, Error};
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// How long the cluster may take to answer before it counts as ill; as in etcd.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What all tasks of a running proxy share.
+pub(super) struct Proxy {
+    pub options: GrpcProxy,
+    pub limits: Limits,
+    pub namespace: Namespace,
+    /// Replaced when other members are found; calls under way keep theirs.
+    pub members: Mutex<Client>,
+    pub calls: Arc<Gauge>,
+    pub inflight: Arc<Gauge>,
+    pub metrics: ProxyMetrics,
+    /// Canceled: accept nothing more, end streams, finish the other calls.
+    pub stopping: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl GrpcProxy {
+    /// Passes calls on to `endpoints` until `stop` resolves. A user in `connect` is for the proxy's own calls, never for those of its
+    /// clients. Starts the log.
+    ///
+    /// # Errors
+    /// An option or file that cannot be used, an address that cannot be listened on, a login that fails.
+    pub async fn run(
+        self,
+        endpoints: &[String],
+        connect: ConnectOptions,
+        debug: bool,
+        stop: impl Future,
+    ) -> Result<(), StartError> {
+        log::start_on_stderr(debug);
+        self.check()?;
+        let (limits, connect) = (self.limits(), self.dialling(connect));
+        let entrances = self.open(&limits).await?;
+        let members = Client::connect(endpoints, connect.clone()).await;
+        let proxy = Arc::new(Proxy {
+            namespace: Namespace::new(&self.namespace),
+            members: Mutex::new(members.map_err(|error| StartError::config(error.to_string()))?),
+            calls: Arc::new(Gauge::new(limits.requests_max)),
+            inflight: Arc::new(Gauge::new(limits.inflight_bytes_max)),
+            metrics: ProxyMetrics::default(),
+            stopping: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+            options: self,
+            limits,
+        });
+        for entrance in entrances {
+            proxy.tasks.spawn(proxy.clone().accept(entrance));
+        }
+        if let Some(registration) = Registration::of(&proxy) {
+            proxy.tasks.spawn(registration.run());
+        }
+        tracing::info!(address = proxy.options.listen_addr, endpoints = endpoints.join(","), "started gRPC proxy");
+        notify::ready();
+        tokio::select! {
+            _ = stop => notify::stopping(),
+            never = presence::follow_members(&proxy, connect) => match never {},
+        }
+        proxy.stopping.cancel();
+        proxy.tasks.close();
+        if timeout(proxy.limits.shutdown_timeout, proxy.tasks.wait()).await.is_err() {
+            tracing::warn!(calls = proxy.calls.used(), "calls did not finish in time and are cut");
+        }
+        Ok(())
+    }
+
+    async fn open(&self, limits: &Limits) -> Result<Vec<Entrance>, StartError> {
+        let tls = tls::for_clients(&self.tls()?, limits.header_read_timeout)?;
+        let door = Door::open("listen-addr", &self.listen_addr, files::make_room(limits.connections_max)).await?;
+        if tls.is_none() && !door.is_local() {
+            tracing::warn!("{}", tls::open_warning("listen-addr", &self.listen_addr));
+        }
+        let mut entrances = vec![Entrance { door, tls: tls.clone(), serves: Serves::All }];
+        if let Some(url) = &self.metrics_addr {
+            let (address, tls) = match url.split_once("://") {
+                Some(("http", address)) => (address, None),
+                Some(("https", address)) if tls.is_some() => (address, tls),
+                Some(_) | None => {
+                    let what = "is neither http://host:port, nor https://host:port with --cert-file";
+                    return Err(StartError::config(format!("--metrics-addr: {url:?} {what}")));
+                }
+            };
+            entrances.push(Entrance {
+                door: Door::open("metrics-addr", address, PROBES_MAX).await?,
+                tls,
+                serves: Serves::Metrics,
+            });
+        }
+        Ok(entrances)
+    }
+}
+
+/// A listener, and what is spoken there.
+struct Entrance {
+    door: Door,
+    tls: Option<quorate_tls::Server>,
+    serves: Serves,
+}
+
+impl Proxy {
+    pub fn members(&self) -> Client {
+        self.members.lock().clone()
+    }
+
+    async fn accept(self: Arc<Self>, entrance: Entrance) {
+        while let Some(guest) = self.stopping.run_until_cancelled(entrance.door.accept()).await {
+            self.tasks.spawn(self.clone().connection(guest, entrance.tls.clone(), entrance.serves));
+        }
+    }
+
+    async fn connection(self: Arc<Self>, guest: Guest, tls: Option<quorate_tls::Server>, serves: Serves) {
+        let Guest { stream, from, place: _place } = guest;
+        let Some(tls) = tls else { return self.serve(stream, serves).await };
+        // A failure is logged there.
+        if let Ok((stream, _)) = tls.accept(stream, Some(from)).await {
+            self.serve(stream, serves).await;
+        }
+    }
+
+    async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, serves: Serves) {
+        let active = Arc::new(AtomicBool::new(false));
+        let service = service_fn(|request| {
+            active.store(true, Relaxed);
+            self.clone().answer(request, serves)
+        });
+        let builder = builder(&self.limits, TokioExecutor::new());
+        let stream = Wire::new(stream, self.limits.keepalive_min_time, active.clone(), Arc::default());
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            outcome = connection.as_mut() => return tracing::debug!(?outcome, "a connection has ended"),
+            () = idle(sleep(self.limits.header_read_timeout), &active) => return,
+            // Connections that a scraper forgets would take all places.
+            () = sleep(self.limits.header_read_timeout), if serves == Serves::Metrics => {}
+            () = self.stopping.cancelled() => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        let outcome = connection.await;
+        tracing::debug!(?outcome, "a connection was ended");
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Incoming>, serves: Serves) -> Result<Response<Body>, Infallible> {
+        if serves == Serves::All && request.version() == Version::HTTP_2 && grpc::is_grpc(request.headers()) {
+            return Ok(call::pass_on(self, request).await);
+        }
+        let Some(_place) = Gauge::take(&*self.calls, 1) else {
+            return Ok(failure(StatusCode::TOO_MANY_REQUESTS, "too many requests (--max-concurrent-requests)"));
+        };
+        Ok(Box::pin(self.page(request.uri())).await)
+    }
+
+    async fn page(&self, uri: &Uri) -> Response<Body> {
+        match uri.path() {
+            "/health" | "/proxy/health" => match self.members().with_timeout(HEALTH_TIMEOUT).get("a", None).await {
+                // A member that refuses has a leader: it asks for that first.
+                Ok(_) | Err(Error::Rejected { .. }) => healthy_answer(),
+                Err(error) => unhealthy_answer(&format!("GET ERROR:{error}")),
+            },
+            "/metrics" => match self.members().metrics().await {
+                Ok(text) => metrics_answer(text),
+                Err(error) => failure(StatusCode::BAD_GATEWAY, &error.to_string()),
+            },
+            "/proxy/metrics" => metrics_answer(render_proxy(&self.metrics, &self.calls, &self.inflight)),
+            "/debug/pprof/profile" if self.options.enable_pprof => {
+                debug_answer(debug::profile(uri.query().unwrap_or_default(), &self.stopping).await)
+            }
+            _ => failure(StatusCode::NOT_FOUND, "404 page not found"),
+        }
+    }
+}

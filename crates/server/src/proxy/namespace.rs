@@ -1,0 +1,248 @@
+//! `--namespace`: a prefix that keys get on their way to the members and lose on their way back. Knows where messages have keys.
+//!
+//! Guarantees that no request for keys, watches, locks or elections names a key outside. As in etcd, the rest is of the whole cluster:
+//! leases, permissions, compaction, snapshots.
+
+use crate::grpc::{Method, decode};
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::*;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::v3electionpb::*;
+use quorate_proto::v3lockpb::*;
+use tonic::Status;
+
+/// The smallest key; as the end of a range, no end.
+const ZERO: &[u8] = b"\0";
+
+/// A prefix of keys. The empty one changes nothing.
+pub(super) struct Namespace {
+    prefix: Bytes,
+    /// The first key behind all that have the prefix.
+    end: Bytes,
+}
+
+impl Namespace {
+    pub fn new(prefix: &str) -> Self {
+        let mut end = prefix.as_bytes().to_vec();
+        // UTF-8 has no byte 0xff.
+        if let Some(last) = end.last_mut() {
+            *last += 1;
+        }
+        Self { prefix: Bytes::copy_from_slice(prefix.as_bytes()), end: end.into() }
+    }
+
+    /// Whether messages of the method are changed.
+    pub fn concerns(&self, method: Method) -> bool {
+        self.rewrites(method).is_some()
+    }
+
+    /// An encoded request as the members get it.
+    pub fn request(&self, method: Method, request: Bytes) -> Result<Bytes, Status> {
+        let Some([rewrite, _]) = self.rewrites(method) else { return Ok(request) };
+        rewrite(self, request)
+    }
+
+    /// An encoded answer as the client gets it.
+    pub fn answer(&self, method: Method, answer: Bytes) -> Result<Bytes, Status> {
+        let Some([_, rewrite]) = self.rewrites(method) else { return Ok(answer) };
+        rewrite(self, answer)
+    }
+
+    /// What is done to the requests of a method, and to its answers.
+    fn rewrites(&self, method: Method) -> Option<[Rewrite; 2]> {
+        use Method::*;
+        if self.prefix.is_empty() {
+            return None;
+        }
+        Some(match method {
+            Range => [rewrite::<RangeRequest>, rewrite::<RangeResponse>],
+            RangeStream => [rewrite::<RangeRequest>, rewrite::<RangeStreamResponse>],
+            Put => [rewrite::<PutRequest>, rewrite::<PutResponse>],
+            DeleteRange => [rewrite::<DeleteRangeRequest>, rewrite::<DeleteRangeResponse>],
+            Txn => [rewrite::<TxnRequest>, rewrite::<TxnResponse>],
+            Watch => [rewrite::<WatchRequest>, rewrite::<WatchResponse>],
+            LeaseTimeToLive => [keep, rewrite::<LeaseTimeToLiveResponse>],
+            Lock => [rewrite::<LockRequest>, rewrite::<LockResponse>],
+            Unlock => [rewrite::<UnlockRequest>, keep],
+            Campaign => [rewrite::<CampaignRequest>, rewrite::<CampaignResponse>],
+            Proclaim => [rewrite::<ProclaimRequest>, keep],
+            Resign => [rewrite::<ResignRequest>, keep],
+            Leader | Observe => [rewrite::<LeaderRequest>, rewrite::<LeaderResponse>],
+            Compact | LeaseKeepAlive | LeaseGrant | LeaseRevoke | LeaseLeases | MemberList | MemberAdd
+            | MemberRemove | MemberUpdate | MemberPromote | Status | Alarm | Defragment | Hash | HashKv | Snapshot
+            | MoveLeader | Downgrade | AuthStatus | Authenticate | AuthEnable | AuthDisable | UserAdd | UserGet
+            | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
+            | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | HealthCheck | HealthWatch
+            | ClusterHealth | MaintenanceProgress => {
+                return None;
+            }
+        })
+    }
+
+    fn add(&self, name: &mut Bytes) {
+        *name = [&self.prefix[..], name].concat().into();
+    }
+
+    /// An empty key stays, so that the member refuses it.
+    fn add_to_key(&self, key: &mut Bytes) {
+        if !key.is_empty() {
+            self.add(key);
+        }
+    }
+
+    fn add_to_range(&self, key: &mut Bytes, end: &mut Bytes) {
+        self.add_to_key(key);
+        if key.is_empty() {
+            // Whoever did not refuse it would begin before the namespace.
+            end.clear();
+        } else if *end == ZERO {
+            *end = self.end.clone();
+        } else {
+            self.add_to_key(end);
+        }
+    }
+
+    fn add_to_leader(&self, leader: &mut Option<LeaderKey>) {
+        if let Some(leader) = leader {
+            self.add(&mut leader.name);
+            self.add_to_key(&mut leader.key);
+        }
+    }
+
+    /// Returns whether the key had the prefix.
+    fn strip(&self, key: &mut Bytes) -> bool {
+        let is_within = key.starts_with(&self.prefix);
+        if is_within {
+            *key = key.slice(self.prefix.len()..);
+        }
+        is_within
+    }
+
+    fn strip_all<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
+        for kv in kvs {
+            self.strip(&mut kv.key);
+        }
+    }
+}
+
+type Rewrite = fn(&Namespace, Bytes) -> Result<Bytes, Status>;
+
+fn rewrite<M: HasKeys>(namespace: &Namespace, message: Bytes) -> Result<Bytes, Status> {
+    let mut message: M = decode(message)?;
+    message.translate(namespace);
+    Ok(message.encode_to_vec().into())
+}
+
+fn keep(_: &Namespace, message: Bytes) -> Result<Bytes, Status> {
+    Ok(message)
+}
+
+/// A request whose keys get the prefix, or an answer whose keys lose it.
+trait HasKeys: Message + Default {
+    fn translate(&mut self, namespace: &Namespace);
+}
+
+macro_rules! has_keys {
+    ($namespace:ident; $($message:ident: $type:ty => $translate:expr,)*) => {$(
+        impl HasKeys for $type {
+            fn translate(&mut self, $namespace: &Namespace) {
+                let $message = self;
+                $translate;
+            }
+        }
+    )*};
+}
+
+has_keys! { namespace;
+    range: RangeRequest => namespace.add_to_range(&mut range.key, &mut range.range_end),
+    range: RangeResponse => namespace.strip_all(&mut range.kvs),
+    chunk: RangeStreamResponse => chunk.range_response.iter_mut().for_each(|range| range.translate(namespace)),
+    put: PutRequest => namespace.add_to_key(&mut put.key),
+    put: PutResponse => namespace.strip_all(&mut put.prev_kv),
+    delete: DeleteRangeRequest => namespace.add_to_range(&mut delete.key, &mut delete.range_end),
+    delete: DeleteRangeResponse => namespace.strip_all(&mut delete.prev_kvs),
+    watch: WatchResponse => for event in &mut watch.events {
+        namespace.strip_all(event.kv.iter_mut().chain(&mut event.prev_kv));
+    },
+    lease: LeaseTimeToLiveResponse => lease.keys.retain_mut(|key| namespace.strip(key)),
+    lock: LockRequest => namespace.add(&mut lock.name),
+    lock: LockResponse => namespace.strip(&mut lock.key),
+    unlock: UnlockRequest => namespace.add_to_key(&mut unlock.key),
+    campaign: CampaignRequest => namespace.add(&mut campaign.name),
+    campaign: CampaignResponse => if let Some(leader) = &mut campaign.leader {
+        namespace.strip(&mut leader.name);
+        namespace.strip(&mut leader.key);
+    },
+    proclaim: ProclaimRequest => namespace.add_to_leader(&mut proclaim.leader),
+    resign: ResignRequest => namespace.add_to_leader(&mut resign.leader),
+    leader: LeaderRequest => namespace.add(&mut leader.name),
+    leader: LeaderResponse => namespace.strip_all(&mut leader.kv),
+}
+
+impl HasKeys for WatchRequest {
+    fn translate(&mut self, namespace: &Namespace) {
+        let Some(RequestUnion::CreateRequest(create)) = &mut self.request_union else { return };
+        if create.key.is_empty() {
+            create.key = ZERO.into();
+        }
+        namespace.add_to_range(&mut create.key, &mut create.range_end);
+    }
+}
+
+impl HasKeys for TxnRequest {
+    fn translate(&mut self, namespace: &Namespace) {
+        for compare in &mut self.compare {
+            namespace.add_to_range(&mut compare.key, &mut compare.range_end);
+        }
+        for op in self.success.iter_mut().chain(&mut self.failure).flat_map(|op| &mut op.request) {
+            match op {
+                Request::RequestRange(range) => range.translate(namespace),
+                Request::RequestPut(put) => put.translate(namespace),
+                Request::RequestDeleteRange(delete) => delete.translate(namespace),
+                Request::RequestTxn(txn) => txn.translate(namespace),
+            }
+        }
+    }
+}
+
+impl HasKeys for TxnResponse {
+    fn translate(&mut self, namespace: &Namespace) {
+        for op in self.responses.iter_mut().flat_map(|op| &mut op.response) {
+            match op {
+                Response::ResponseRange(range) => range.translate(namespace),
+                Response::ResponsePut(put) => put.translate(namespace),
+                Response::ResponseDeleteRange(delete) => delete.translate(namespace),
+                Response::ResponseTxn(txn) => txn.translate(namespace),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_range_leaves_the_namespace_however_deep_it_is_in_a_transaction() {
+        let nested = |(key, end): (&'static str, &'static str)| {
+            let delete = DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: true };
+            let compare = vec![Compare { key: key.into(), range_end: end.into(), ..Compare::default() }];
+            let op = |request| vec![RequestOp { request: Some(request) }];
+            let inner = TxnRequest { compare, success: op(Request::RequestDeleteRange(delete)), failure: Vec::new() };
+            Bytes::from(TxnRequest { failure: op(Request::RequestTxn(inner)), ..TxnRequest::default() }.encode_to_vec())
+        };
+        for (asked, sent) in [
+            (("a", ""), ("n/a", "")),
+            (("a", "b"), ("n/a", "n/b")),
+            (("a", "\0"), ("n/a", "n0")),
+            (("\0", "\0"), ("n/\0", "n0")),
+            (("", "\0"), ("", "")),
+        ] {
+            assert_eq!(Namespace::new("n/").request(Method::Txn, nested(asked)).unwrap(), nested(sent), "{asked:?}");
+        }
+    }
+}

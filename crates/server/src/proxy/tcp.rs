@@ -1,0 +1,208 @@
+//! The gateway: each connection goes to the next member that takes it. Knows bytes, not what they mean, so TLS goes from the client to
+//! the member.
+
+use super::{Door, Guest, LISTEN_ADDRESS, host_of};
+use crate::config::duration_option;
+use crate::listen::prepare;
+use crate::{StartError, files, log, notify};
+use parking_lot::Mutex;
+use quorate_tls::{ClientOptions, Trust};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+/// How long a member may take to accept. Short, for the client's own time to connect runs meanwhile.
+const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// How long a member that was discovered may take to show its certificate.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A gateway that is not started yet: its options.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Gateway {
+    /// host:port to accept clients at
+    #[arg(long, default_value = LISTEN_ADDRESS, value_name = "ADDRESS")]
+    listen_addr: String,
+
+    /// For how long a member that took no connection is the last to be tried
+    #[arg(long, default_value = "1m", value_parser = duration_option, value_name = "DURATION")]
+    retry_delay: Duration,
+
+    /// Authorities (PEM) by which members of --discovery-srv must prove themselves at the start; without, those that this machine trusts
+    #[arg(long, value_name = "FILE")]
+    trusted_ca_file: Option<PathBuf>,
+
+    /// Most client connections; more wait to be accepted
+    #[arg(long, default_value = "16384", value_parser = clap::value_parser!(u32).range(1..), value_name = "NUMBER")]
+    max_connections: u32,
+}
+
+impl Gateway {
+    /// Passes connections on to `endpoints` (`host:port`, with or without `http://` or `https://`) until `stop` resolves. With
+    /// `verify`, only to those that show a certificate for their name at the start. Starts the log.
+    ///
+    /// # Errors
+    /// An address that cannot be, or cannot be listened on; no endpoint that proves itself.
+    pub async fn run(
+        self,
+        endpoints: &[String],
+        verify: bool,
+        debug: bool,
+        stop: impl Future,
+    ) -> Result<(), StartError> {
+        log::start_on_stderr(debug);
+        let mut addresses = endpoints.iter().map(|endpoint| address_of(endpoint)).collect::<Result<Vec<_>, _>>()?;
+        if verify {
+            addresses = verified(addresses, self.trusted_ca_file.as_deref()).await?;
+        }
+        // Each takes two files.
+        let connections_max = files::make_room(self.max_connections as usize * 2).div_ceil(2);
+        let door = Door::open("listen-addr", &self.listen_addr, connections_max).await?;
+        refuse_circle(&door, &addresses).await?;
+        tracing::info!(address = self.listen_addr, endpoints = addresses.join(","), "ready to proxy client requests");
+        notify::ready();
+        let members = Arc::new(Members::new(addresses, self.retry_delay));
+        let mut stop = pin!(stop);
+        loop {
+            tokio::select! {
+                guest = door.accept() => tokio::spawn(members.clone().pass_on(guest)),
+                _ = &mut stop => return Ok(()),
+            };
+        }
+    }
+}
+
+fn address_of(endpoint: &str) -> Result<String, StartError> {
+    let address = endpoint.trim().trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/');
+    match address.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
+            Ok(address.to_owned())
+        }
+        Some(_) | None => Err(StartError::config(format!("--endpoints: {endpoint:?} is not host:port"))),
+    }
+}
+
+/// A gateway that dials itself would take all its places with one client.
+async fn refuse_circle(door: &Door, addresses: &[String]) -> Result<(), StartError> {
+    let own = door.listener.local_addr().map_err(StartError::Process)?;
+    for address in addresses {
+        // A name may get its address later.
+        let mut found = tokio::net::lookup_host(address).await.into_iter().flatten();
+        if found.any(|to| to == own || to.port() == own.port() && own.ip().is_unspecified() && to.ip().is_loopback()) {
+            return Err(StartError::config(format!("--endpoints: {address} is this gateway itself (--listen-addr)")));
+        }
+    }
+    Ok(())
+}
+
+/// Those that show a certificate for their name: anybody may have written an answer of DNS.
+async fn verified(addresses: Vec<String>, authorities: Option<&Path>) -> Result<Vec<String>, StartError> {
+    let trust = authorities.map_or(Trust::System, |path| Trust::File(path.to_owned()));
+    let tls = quorate_tls::Client::new("servers", ClientOptions { trust, ..ClientOptions::default() })
+        .map_err(|error| StartError::config(format!("--trusted-ca-file: {error}")))?;
+    let mut proven = Vec::new();
+    for address in addresses {
+        let handshake = async { timeout(VERIFY_TIMEOUT, tls.connect(dial(&address).await?, host_of(&address))).await? };
+        match handshake.await {
+            Ok(_) => proven.push(address),
+            Err(error) => {
+                tracing::warn!(address, %error, "a member that was discovered does not prove itself: left out")
+            }
+        }
+    }
+    if proven.is_empty() {
+        return Err(StartError::config(
+            "--discovery-srv: no member has shown a certificate that is trusted: give --trusted-ca-file, or --insecure-discovery",
+        ));
+    }
+    Ok(proven)
+}
+
+async fn dial(address: &str) -> io::Result<TcpStream> {
+    let stream = timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await??;
+    prepare(&stream)?;
+    Ok(stream)
+}
+
+/// Where connections go.
+struct Members {
+    list: Vec<Member>,
+    turn: AtomicUsize,
+    retry_delay: Duration,
+}
+
+struct Member {
+    address: String,
+    /// When it last took no connection, unless it has taken one since.
+    failed: Mutex<Option<Instant>>,
+}
+
+impl Members {
+    fn new(addresses: Vec<String>, retry_delay: Duration) -> Self {
+        let list = addresses.into_iter().map(|address| Member { address, failed: Mutex::default() }).collect();
+        Self { list, turn: AtomicUsize::new(0), retry_delay }
+    }
+
+    /// All of them, in the order in which the next connection tries them. One that has failed is still better than none.
+    fn in_turn(&self) -> Vec<&Member> {
+        let is_well = |member: &&Member| member.failed.lock().is_none_or(|when| when.elapsed() >= self.retry_delay);
+        let (mut well, failed): (Vec<_>, Vec<_>) = self.list.iter().partition(is_well);
+        let first = self.turn.fetch_add(1, Relaxed) % well.len().max(1);
+        well.rotate_left(first);
+        [well, failed].concat()
+    }
+
+    /// The task of one connection.
+    async fn pass_on(self: Arc<Self>, mut guest: Guest) {
+        for Member { address, failed } in self.in_turn() {
+            let dialled = dial(address).await;
+            let had_failed = std::mem::replace(&mut *failed.lock(), dialled.is_err().then(Instant::now)).is_some();
+            match dialled {
+                Ok(mut member) => {
+                    if had_failed {
+                        tracing::info!(address, "the member takes connections again");
+                    }
+                    let outcome = tokio::io::copy_bidirectional(&mut guest.stream, &mut member).await;
+                    return tracing::debug!(from = %guest.from, address, ?outcome, "a connection has ended");
+                }
+                Err(_) if had_failed => {}
+                Err(error) => tracing::warn!(address, %error, "the member takes no connections"),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_take_turns_and_one_that_failed_comes_last_for_a_while() {
+        for (retry_delay, expected) in
+            [(Duration::from_secs(60), ["acb", "cab", "acb"]), (Duration::ZERO, ["abc", "bca", "cab"])]
+        {
+            let members = Members::new(["a", "b", "c"].map(str::to_owned).into(), retry_delay);
+            *members.list[1].failed.lock() = Some(Instant::now());
+            let order = |()| members.in_turn().iter().map(|member| member.address.as_str()).collect::<String>();
+            assert_eq!([(); 3].map(order), expected);
+        }
+    }
+
+    #[test]
+    fn an_endpoint_has_a_host_and_a_port() {
+        for (endpoint, expected) in [
+            ("a:1", Some("a:1")),
+            ("https://[::1]:1/", Some("[::1]:1")),
+            ("a", None),
+            (":1", None),
+            ("unix://a:1", None),
+        ] {
+            assert_eq!(address_of(endpoint).ok().as_deref(), expected, "{endpoint}");
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! `quorate gateway` and `quorate grpc-proxy` between real clients and a cluster.
+
+use std::fmt::Debug;
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, ConnectOptions, GetOptions, PutOptions, WatchOptions};
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
+use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_tests::cluster::{Cluster, ClusterSpec, PATIENCE};
+use quorate_tests::http::ask;
+use quorate_tests::network::free_port;
+use quorate_tests::programs::Daemon;
+use quorate_tests::quorate::Quorate;
+use quorate_tests::secure::SecureCluster;
+use quorate_tests::tools::{Etcdctl, bundled, program, skip};
+
+/// A running proxy. Dropped, it ends.
+struct Proxy {
+    process: Daemon,
+    address: String,
+}
+
+impl Proxy {
+    /// `line`: the command and its options, in which `HERE` is where it listens.
+    async fn start(binary: &Path, dir: &Path, endpoints: &[String], line: &str) -> Proxy {
+        let address = format!("127.0.0.1:{}", free_port().expect("a port"));
+        let mut command = program(binary);
+        command.args(line.replace("HERE", &address).split_whitespace());
+        command.args(["--listen-addr", &address, "--endpoints", &endpoints.join(",")]);
+        let process = Daemon::start(&mut command, dir.join(format!("proxy-{address}.log")));
+        eventually(true, async || TcpStream::connect(&address).is_ok()).await;
+        Proxy { process, address }
+    }
+
+    async fn client(&self) -> Client {
+        connect(std::slice::from_ref(&self.address)).await
+    }
+
+    async fn page(&self, path: &str) -> String {
+        ask(&self.address, &format!("GET {path}")).await.expect("an answer").body
+    }
+}
+
+async fn connect(endpoints: &[String]) -> Client {
+    Client::connect(endpoints, ConnectOptions::new().timeout(PATIENCE)).await.expect("a client")
+}
+
+async fn eventually<T: PartialEq + Debug>(expected: T, look: impl AsyncFn() -> T) {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let seen = look().await;
+        if seen == expected {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{seen:?}, not {expected:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn keys(client: &Client) -> Vec<String> {
+    let all = client.get("", GetOptions::new().prefix()).await.expect("a read").kvs;
+    all.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_and_watches_go_on_whichever_member_dies() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+    let mut ways = Vec::new();
+    for line in ["gateway start", "grpc-proxy start"] {
+        let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), line).await;
+        let client = proxy.client().await;
+        ways.push((line, client.watch(line, None).await.expect("a watch"), client, proxy));
+    }
+    for member in 0..3 {
+        cluster.kill9(member);
+        cluster.wait_leader().await;
+        for (key, watch, client, _) in &mut ways {
+            // A read may be repeated, should it meet a connection that has only just broken.
+            client.get(*key, None).await.expect("a read");
+            for _ in 0..4 {
+                let written = client.put(*key, "v", None).await.expect("a put").revision;
+                let batch = tokio::time::timeout(PATIENCE, watch.next()).await.expect("in time").unwrap().unwrap();
+                assert_eq!(
+                    batch.events.iter().map(|event| event.kv.mod_revision).collect::<Vec<_>>(),
+                    [written],
+                    "{key}"
+                );
+            }
+        }
+        cluster.restart(member);
+        cluster.wait_member_serving(member).await;
+    }
+
+    // Without a quorum there is what a member alone can give.
+    let (key, _, client, proxy) = &ways[1];
+    assert_eq!(proxy.page("/health").await, r#"{"health":"true","reason":""}"#);
+    assert!(proxy.page("/metrics").await.contains("etcd_server_has_leader 1"));
+    let puts = r#"grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 12"#;
+    assert!(proxy.page("/proxy/metrics").await.contains(puts));
+    (0..2).for_each(|member| cluster.kill9(member));
+    eventually(true, async || proxy.page("/health").await.contains("no leader")).await;
+    assert_eq!(client.get(*key, GetOptions::new().serializable()).await.expect("a read").kvs[0].version, 12);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_a_namespace_etcdctl_sees_what_it_sees_through_etcds_proxy() {
+    let Some(quorate) = Quorate::find() else { return };
+    let (Some(etcd), Some(etcdctl)) = (bundled("etcd"), Etcdctl::all().pop()) else { return skip("etcd 3.5.1") };
+    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let direct = connect(&cluster.endpoints()).await;
+    let mut seen = Vec::new();
+    for (binary, namespace) in [(etcd.as_path(), "e/"), (quorate.binary(), "q/")] {
+        direct.put(namespace.replace('/', "0"), "outside", None).await.expect("a put");
+        let line = format!("grpc-proxy start --advertise-client-url HERE --namespace {namespace}");
+        let proxy = Proxy::start(binary, cluster.dir(), &cluster.endpoints(), &line).await;
+        let etcdctl = etcdctl.with_endpoints(std::slice::from_ref(&proxy.address));
+        let run = |line: &str| etcdctl.run(&line.split(' ').collect::<Vec<_>>()).unwrap();
+        let mut said =
+            ["put a 1", "put a 2 --prev-kv", "put b 3", "get  --prefix", "get a b", "member list"].map(run).concat();
+        said += &etcdctl.run_with_input(&["txn"], "val(\"a\") = \"2\"\n\nput c 4\nget b --from-key\n\n\n").unwrap();
+        said += &run("del b --from-key --prev-kv");
+        seen.push(said.replace(&proxy.address, "HERE"));
+    }
+    assert_eq!(seen[0], seen[1]);
+    assert_eq!(keys(&direct).await, ["e/a", "e0", "q/a", "q0"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watches_leases_locks_and_elections_stay_in_their_namespace() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let proxy =
+        Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start --namespace n/").await;
+    let (direct, client) = (connect(&cluster.endpoints()).await, proxy.client().await);
+    let mut watch = client.watch("", WatchOptions::new().prefix()).await.unwrap();
+    let session = client.session(60).await.unwrap();
+    let lease = session.lease();
+    direct.put("outside", "", PutOptions::new().lease(lease)).await.unwrap();
+    client.put("inside", vec![7; 1 << 20], PutOptions::new().lease(lease)).await.unwrap();
+    let first = watch.next().await.unwrap().unwrap().events.remove(0).kv;
+    assert_eq!((&first.key[..], first.value.len()), (&b"inside"[..], 1 << 20));
+    assert_eq!(client.lease_time_to_live(lease).await.unwrap().unwrap().keys, [b"inside"]);
+
+    let (locks, elections) = (client.lock_service(), client.election_service());
+    let key = locks.lock(LockRequest { name: "lock".into(), lease }).await.unwrap().key;
+    let leader =
+        elections.campaign(CampaignRequest { name: "vote".into(), lease, value: "1".into() }).await.unwrap().leader;
+    elections.proclaim(ProclaimRequest { leader: leader.clone(), value: "2".into() }).await.unwrap();
+    let leads = elections.leader(LeaderRequest { name: "vote".into() }).await.unwrap().kv.unwrap();
+    assert_eq!((leads.key, leads.value), (format!("vote/{lease:x}").into(), "2".into()));
+    assert_eq!(
+        keys(&direct).await,
+        ["n/inside", &format!("n/lock/{lease:x}"), &format!("n/vote/{lease:x}"), "outside"]
+    );
+    locks.unlock(UnlockRequest { key }).await.unwrap();
+    elections.resign(ResignRequest { leader }).await.unwrap();
+    assert_eq!(keys(&direct).await, ["n/inside", "outside"]);
+
+    let refused = client.put("large", vec![7; 2 << 20], None).await.unwrap_err().to_string();
+    assert!(refused.contains("larger than max"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_read_nothing_hold_nobody_up() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start").await;
+    let client = proxy.client().await;
+    for number in 0..6 {
+        client.put(format!("large/{number}"), vec![7; 1 << 20], None).await.unwrap();
+    }
+    let mut unread = Vec::new();
+    for _ in 0..8 {
+        let all = RangeRequest { key: "large/".into(), range_end: "large0".into(), ..RangeRequest::default() };
+        unread.push(proxy.client().await.kv().range_stream(all).await.unwrap());
+        assert_eq!(keys(&client).await.len(), 6);
+    }
+    drop(unread);
+    // The one that is left is this question.
+    eventually(true, async || proxy.page("/proxy/metrics").await.contains("quorate_requests_open 1\n")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nobody_gets_the_rights_of_the_proxy() {
+    let Some(quorate) = Quorate::find() else { return };
+    let cluster = SecureCluster::with_users().await;
+    cluster.write(&cluster.ca.issue("root", &[]), "root");
+    let line = "grpc-proxy start --cacert @ca.pem --cert @root.pem --key @root.key --trusted-ca-file @ca.pem --cert-file @server.pem \
+                --key-file @server.key --advertise-client-url HERE --resolver-prefix proxies --resolver-ttl 60";
+    let line = line.replace('@', &format!("{}/", cluster.dir().display()));
+    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), &line).await;
+    let through = || vec![format!("https://{}", proxy.address)];
+    let refused = cluster.connect(through(), None).await.put("app/a", "1", None).await.unwrap_err();
+    assert_eq!(refused.to_string(), "etcdserver: user name is empty");
+    let app = cluster.connect(through(), Some(("app", "plain"))).await;
+    app.put("app/a", "1", None).await.unwrap();
+    assert!(app.put("other", "1", None).await.unwrap_err().is_permission_denied());
+    assert!(app.metrics().await.unwrap().contains("quorate_auth_enabled 1"));
+    // For itself it has them.
+    let root = cluster.connect(through(), Some(("root", "secret"))).await;
+    eventually(vec!["app/a".to_owned(), format!("proxies/{}", proxy.address)], async || keys(&root).await).await;
+    let without_certificate =
+        ["--endpoints", &through()[0], "--cacert", &cluster.file("ca.pem"), "--command-timeout=1s"];
+    quorate.refused(&[&without_certificate[..], &["member", "list"]].concat());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proxies_of_both_kinds_tell_of_each_other_and_ours_finds_the_other_members() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(etcd) = bundled("etcd") else { return skip("etcd 3.5.1") };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+    let line = "grpc-proxy start --advertise-client-url HERE --resolver-prefix proxies --resolver-ttl 3";
+    let mut theirs = Proxy::start(&etcd, cluster.dir(), &cluster.endpoints(), line).await;
+    let line = format!("{line} --endpoints-auto-sync-interval 100ms");
+    let ours = Proxy::start(quorate.binary(), cluster.dir(), &[cluster.endpoint(0)], &line).await;
+    let told = async |proxy: &Proxy| proxy.client().await.member_list().await.unwrap().len();
+    eventually([2, 2], async || [told(&ours).await, told(&theirs).await]).await;
+    theirs.process.kill9();
+    eventually(1, async || told(&ours).await).await;
+    cluster.kill9(0);
+    ours.client().await.get("a", None).await.expect("a read through a member that it was not told of");
+}
+
+#[test]
+fn what_cannot_work_is_refused_at_the_start() {
+    let Some(quorate) = Quorate::find() else { return };
+    let here = format!("127.0.0.1:{}", free_port().expect("a port"));
+    for (line, expected) in [
+        ("gateway start --endpoints HERE", "is this gateway itself"),
+        ("gateway start --endpoints nowhere", "is not host:port"),
+        ("grpc-proxy start --trusted-ca-file ca.pem", "needs TLS"),
+        ("grpc-proxy start --resolver-prefix p", "--resolver-ttl"),
+        ("grpc-proxy start --metrics-addr https://127.0.0.1:1", "with --cert-file"),
+        ("grpc-proxy start --experimental-leasing-prefix p", "keeps no values"),
+    ] {
+        let line = format!("{line} --listen-addr HERE").replace("HERE", &here);
+        let (_, said) = quorate.refused(&line.split(' ').collect::<Vec<_>>());
+        assert!(said.contains(expected), "{line}: {said}");
+    }
+}
