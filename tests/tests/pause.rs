@@ -8,11 +8,13 @@ use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use quorate_tests::load::{Load, LoadSpec};
+use quorate_tests::quorate::Quorate;
 
 // The engines have no part in this, so each test runs on one set.
 engine_tests! {
     a_paused_leader_serves_nothing_stale: sled;
     a_read_that_waited_in_a_paused_leader_sees_what_happened_meanwhile: redb;
+    a_follower_that_lags_refuses_nobody_by_rules_that_have_ended: redb;
 }
 
 /// Longer than any election takes.
@@ -85,4 +87,25 @@ async fn a_read_that_waited_in_a_paused_leader_sees_what_happened_meanwhile(engi
         }
     }
     cluster.assert_replicas_equal().await;
+}
+
+async fn a_follower_that_lags_refuses_nobody_by_rules_that_have_ended(engines: Engines) {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
+    let leader = cluster.wait_leader().await;
+    let follower = (leader + 1) % 3;
+    let (endpoint, client) = (cluster.endpoint(leader), cluster.client(follower));
+    let run =
+        |line: &str| quorate.run(&format!("--endpoints {endpoint} {line}").split(' ').collect::<Vec<_>>()).expect(line);
+    run("user add root:pw");
+    run("auth enable");
+    client.put("a", "1").await.expect_err("it has no name");
+    cluster.stop(follower);
+    run("--user root:pw auth disable");
+    let wake = async {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        cluster.cont(follower);
+    };
+    let (put, ()) = tokio::join!(client.put("a", "1"), wake);
+    put.expect("authentication was off before it was asked");
 }

@@ -2,17 +2,22 @@
 //! [`Client::node`] they do in the client's name.
 
 use crate::auth::{Credentials, prove};
+use crate::grpc::Rule;
 use crate::shared::Shared;
-use crate::status::status;
+use crate::status::{rejected, status};
 use quorate_core::{Caller, Rejection};
 use quorate_node::{Error, Node};
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::Status;
 
 /// How often a name is proven again for one request. Each time it takes another change of users or roles within the
 /// moment that a request takes.
 const PROOFS_MAX: u32 = 32;
+
+/// How long a refusal waits for the newest users and roles.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server, as one client may use it.
 #[derive(Clone)]
@@ -45,10 +50,27 @@ impl Client {
     ///
     /// # Errors
     /// As [`proven`](Self::proven).
-    pub async fn prove(&mut self) -> Result<(), Status> {
+    async fn prove(&mut self) -> Result<(), Status> {
         let caller = prove(&self.shared, &self.credentials).await?;
         self.node = self.shared.system.on_behalf_of(caller);
         Ok(())
+    }
+
+    /// Proves the client's name, and holds it against the rule of a method.
+    ///
+    /// # Errors
+    /// As [`proven`](Self::proven) and [`Rule::check`].
+    pub async fn admit(&mut self, rule: Rule) -> Result<(), Status> {
+        self.prove().await?;
+        if rule.check(&self.system.auth(), self.node.caller()).is_ok() {
+            return Ok(());
+        }
+        // Another member may just have acknowledged what lets the client in. If nobody says so in time, what is known here counts.
+        if self.system.has_leader() {
+            let _ = Box::pin(tokio::time::timeout(CATCH_UP_TIMEOUT, self.system.catch_up())).await;
+        }
+        self.prove().await?;
+        rule.check(&self.system.auth(), self.node.caller()).map_err(rejected)
     }
 
     /// Carries out what the client asks for. If users or roles change between the proof of its name and the answer, nothing

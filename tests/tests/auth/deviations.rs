@@ -51,6 +51,14 @@ pub const DEVIATIONS: &[Deviation] = &[
         covers: |found| found.who.starts_with('?') && found.theirs == BAD_TOKEN && found.ours.starts_with("ok"),
     },
     Deviation {
+        why: "to cancel a downgrade that is not under way succeeds, as in 3.6",
+        covers: |found| {
+            found.theirs == "9 etcdserver: no inflight downgrade job"
+                && found.who == "root"
+                && found.ours.starts_with("ok")
+        },
+    },
+    Deviation {
         why: "a watcher that is refused has the id -1, as since 3.6",
         covers: |found| {
             let refused = |id: i64| format!("watch_id: {id}, created: true, canceled: true");

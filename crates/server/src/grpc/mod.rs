@@ -152,8 +152,7 @@ async fn admit(client: &mut Client, method: Method) -> Result<(), Status> {
     if !rule.needs_proof() {
         return Ok(());
     }
-    let proven = client.prove().await;
-    let admitted = proven.and_then(|()| rule.check(&client.system.auth(), client.node.caller()).map_err(rejected));
+    let admitted = client.admit(rule).await;
     // In etcd it is the requests inside of it that are refused.
     if method.is_recipe() { admitted.map_err(unknown) } else { admitted }
 }
