@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -62,9 +63,9 @@ impl Tls {
     }
 
     /// What opens connections to an endpoint, and notes there why the server refuses them.
-    pub(crate) fn connector(&self, address: &Address, refusal: Refusal) -> Result<Connector, Error> {
+    pub(crate) fn connector(&self, address: &Address, refusal: Refusal, timeout: Duration) -> Result<Connector, Error> {
         let tls = address.tls.then(|| self.client()).transpose()?;
-        Ok(Connector { tls, socket: address.socket.clone(), refusal })
+        Ok(Connector { tls, socket: address.socket.clone(), refusal, timeout })
     }
 }
 
@@ -96,11 +97,13 @@ pub(crate) struct Connector {
     /// A socket in the file system, in place of host and port.
     socket: Option<PathBuf>,
     refusal: Refusal,
+    /// Not left to tonic, whose time-out does not tell that nothing was sent.
+    timeout: Duration,
 }
 
 impl Connector {
     async fn open(self, uri: Uri) -> io::Result<Stream> {
-        let Self { tls, socket, refusal } = self;
+        let Self { tls, socket, refusal, .. } = self;
         let host = uri.host().ok_or_else(|| io::Error::other("the endpoint names no host"))?;
         let wire: Box<dyn Wire> = match socket {
             Some(path) => Box::new(UnixStream::connect(path).await?),
@@ -134,8 +137,9 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connector = self.clone();
-        Box::pin(async move { connector.open(uri).await.map(TokioIo::new) })
+        let opening = tokio::time::timeout(self.timeout, self.clone().open(uri));
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no connection in time");
+        Box::pin(async move { opening.await.map_err(late)?.map(TokioIo::new) })
     }
 }
 

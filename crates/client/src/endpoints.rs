@@ -44,15 +44,18 @@ impl Endpoint {
         let invalid = |e: &dyn std::fmt::Display| Error::InvalidArgument(format!("endpoint {address:?}: {e}"));
         let endpoint = tonic::transport::Endpoint::from_shared(parsed.uri.clone())
             .map_err(|e| invalid(&e))?
-            .connect_timeout(options.connect_timeout)
             .initial_stream_window_size(options.stream_window_bytes)
             .initial_connection_window_size(options.stream_window_bytes.map(|_| WINDOW_BYTES_MAX))
             .http2_keep_alive_interval(options.ping_interval)
             .keep_alive_timeout(options.ping_timeout);
         let refusal = Refusal::default();
         let channel = match &options.connector {
-            Some(connector) => connector(endpoint).map_err(|e| invalid(&e))?,
-            None => endpoint.connect_with_connector_lazy(tls.connector(&parsed, refusal.clone())?),
+            Some(connector) => connector(endpoint.connect_timeout(options.connect_timeout)).map_err(|e| invalid(&e))?,
+            None => endpoint.connect_with_connector_lazy(tls.connector(
+                &parsed,
+                refusal.clone(),
+                options.connect_timeout,
+            )?),
         };
         Ok(Endpoint { url: parsed.shown, channel, health: Mutex::default(), refusal })
     }

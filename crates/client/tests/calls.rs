@@ -5,7 +5,7 @@ mod common;
 use std::time::{Duration, Instant};
 
 use common::Cluster;
-use quorate_client::{Client, Code, Compare, ConnectOptions, Error, Txn};
+use quorate_client::{Client, Code, Compare, ConnectOptions, Error, TlsOptions, Txn};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
 
 fn put(key: &str, value: &str) -> PutRequest {
@@ -162,4 +162,21 @@ async fn a_pinned_client_asks_its_endpoint_alone() {
     ids.sort();
     ids.dedup();
     assert_eq!(ids.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_goes_to_the_next_endpoint_when_no_connection_opens_in_time() {
+    let Some(cluster) = Cluster::start(1).await else { return };
+    // As a member that still waits for its cluster: the port is open, and nobody answers the handshake.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut endpoints = cluster.client().await.endpoints();
+    endpoints.push(format!("https://{}", silent.local_addr().unwrap()));
+    let tls = TlsOptions::new().dangerously_accept_any_certificate();
+    let client = Client::connect(endpoints, ConnectOptions::new().tls(tls).connect_timeout(Duration::from_millis(300)))
+        .await
+        .unwrap();
+    // One of them begins at the silent one.
+    for revision in [2, 3] {
+        assert_eq!(client.put("a", "1", None).await.unwrap().revision, revision);
+    }
 }
