@@ -50,6 +50,8 @@ async fn a_rolling_upgrade_costs_no_request() {
     };
     let old = Server::at(Path::new(&old));
     let new = Server::find().expect("a server binary");
+    let bytes = |server: &Server| std::fs::read(server.binary()).expect("a program");
+    assert!(bytes(&old) != bytes(&new), "both are one program: that is no upgrade");
     let spec = ClusterSpec::new(3).on(Engines::Mixed);
     let Some(mut cluster) = Cluster::start_with(old, spec).await else { return };
     let clients = Clients::start(&cluster).await;

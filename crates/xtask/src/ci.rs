@@ -66,7 +66,7 @@ pub fn examples() -> Result<()> {
 }
 
 /// Builds everything that tests and examples need, in one go and so with one set of features.
-fn build() -> Result<()> {
+pub fn build() -> Result<()> {
     exec(cargo().args(["build", "--locked", "--workspace", "--bins", "--tests", "--examples"]))
 }
 

@@ -128,10 +128,9 @@ fn parse(args: &[String]) -> Result<Options> {
 /// Builds the simulation with bugs, and puts it where no other build replaces it.
 pub fn build(dev: bool) -> Result<PathBuf> {
     let mut command = cargo();
-    command.args(["build", "--locked", "--package", "quorate-sim", "--features", "sabotage"]);
-    if !dev {
-        command.arg("--release");
-    }
+    command.args(["build", "--locked", "--bin", "quorate-sim", "--features", "quorate-sim/sabotage"]);
+    // With a test among the targets, the dependencies are those that the tests have built already.
+    command.args(if dev { ["--workspace", "--test", "seeds"] } else { ["--release", "--package", "quorate-sim"] });
     exec(&mut command)?;
     let built = target_dir().join(if dev { "debug" } else { "release" }).join("quorate-sim");
     let directory = target_dir().join("sabotage");

@@ -1,7 +1,7 @@
 //! `cargo xtask upgrade`: a cluster of an earlier commit's build becomes one of this one's, under load.
 //!
-//! The earlier commit is checked out below the build directory and built in it: dependencies that did not change are there
-//! already.
+//! The earlier commit is checked out below the build directory, and has a build directory of its own. Cargo does not tell two checkouts
+//! apart that share one: it would take the earlier program for this commit's, and the test would upgrade it to itself.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::cargo::{cargo, target_dir, workspace_root};
+use crate::ci;
 use crate::step::exec;
 
 /// Where upgrades come from, unless it is said otherwise.
@@ -24,10 +25,10 @@ pub fn run(args: &[String]) -> Result<()> {
     let commit = commit(from)?;
     println!("from {from}, which is {commit}");
     let old = build(&commit)?;
-    exec(cargo().args(["build", "--locked", "--package", "quorate"]))?;
+    ci::build()?;
     exec(
         cargo()
-            .args(["nextest", "run", "--locked", "--package", "quorate-tests", "--test", "rolling"])
+            .args(["nextest", "run", "--locked", "--workspace", "--test", "rolling"])
             .args(["--run-ignored", "only", "--no-capture"])
             .env("QUORATE_OLD_BIN", old)
             .env("QUORATE_BIN", target_dir().join("debug").join("quorate")),
@@ -47,7 +48,7 @@ fn commit(revision: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Builds the server of a commit; gives a copy of the binary, since the next build takes its place.
+/// Builds the server of a commit; gives the binary.
 fn build(commit: &str) -> Result<PathBuf> {
     let dir = target_dir().join("upgrade");
     let source = dir.join("source");
@@ -58,13 +59,11 @@ fn build(commit: &str) -> Result<PathBuf> {
         exec(git(workspace_root()).args(["worktree", "prune"]))?;
         exec(git(workspace_root()).args(["worktree", "add", "--quiet", "--detach"]).arg(&source).arg(commit))?;
     }
-    let target = target_dir();
-    exec(
-        cargo().current_dir(&source).args(["build", "--locked", "--package", "quorate", "--target-dir"]).arg(&target),
-    )?;
-    let old = dir.join("quorate");
-    std::fs::copy(target.join("debug").join("quorate"), &old).context("cannot copy the earlier build")?;
-    Ok(old)
+    let target = dir.join("target");
+    let mut build = cargo();
+    build.current_dir(&source).env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
+    exec(build.args(["build", "--locked", "--package", "quorate", "--target-dir"]).arg(&target))?;
+    Ok(target.join("debug").join("quorate"))
 }
 
 fn git(dir: &Path) -> Command {
