@@ -304,6 +304,8 @@ impl SealedSegment {
         let began = self.at;
         let mut reader = Reader::new(&self.segment)?;
         while self.at < self.end && self.at - began < bytes_max {
+            // What is read beyond this step is thrown away, and would not count against the caller's rate.
+            reader.read_ahead((bytes_max - (self.at - began)).min(self.end - self.at));
             match reader.record(self.at)? {
                 Ok((_, frame)) => self.at += record_bytes(frame.body_bytes) as u64,
                 Err(problem) => return Err(WalError::corrupt(&self.segment.path, self.at, problem)),

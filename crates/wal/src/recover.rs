@@ -378,12 +378,18 @@ pub(crate) struct Reader<'a> {
     file_bytes: u64,
     window_start: u64,
     window: Vec<u8>,
+    window_bytes: usize,
 }
 
 impl<'a> Reader<'a> {
     pub fn new(segment: &'a Segment) -> Result<Reader<'a>, WalError> {
         let file_bytes = file_len(&segment.path, &*segment.file)?;
-        Ok(Reader { segment, file_bytes, window_start: 0, window: Vec::new() })
+        Ok(Reader { segment, file_bytes, window_start: 0, window: Vec::new(), window_bytes: WINDOW_BYTES })
+    }
+
+    /// Reads no more than `bytes` at a time, unless a record is longer.
+    pub fn read_ahead(&mut self, bytes: u64) {
+        self.window_bytes = bytes.min(WINDOW_BYTES as u64) as usize;
     }
 
     /// `n` bytes at `at`, or `None` if the file ends before. `n` is a record's size at most.
@@ -392,7 +398,7 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
         if at < self.window_start || at + n as u64 > self.window_start + self.window.len() as u64 {
-            let wanted = (n.max(WINDOW_BYTES) as u64).min(self.file_bytes - at) as usize;
+            let wanted = (n.max(self.window_bytes) as u64).min(self.file_bytes - at) as usize;
             self.window.resize(wanted, 0);
             self.window_start = at;
             let path = &self.segment.path;
