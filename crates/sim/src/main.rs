@@ -94,6 +94,10 @@ struct Arguments {
 /// Failures of one run for which something smaller is looked for: if everything fails, a few tell enough.
 const SHRINKS_MAX: usize = 3;
 
+/// Simulated files come and go all the time. A process that keeps their memory, in large pages, saves a tenth of its time.
+const MALLOC_TUNABLES: &str = "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432:\
+                               glibc.malloc.top_pad=16777216:glibc.malloc.tcache_count=1000:glibc.malloc.hugetlb=1";
+
 /// Lines of a story that are printed: of a longer one its begin and its end.
 const STORY_BEGIN: usize = 60;
 const STORY_END: usize = 140;
@@ -290,8 +294,9 @@ fn fixed_words(arguments: &Arguments) -> Vec<String> {
 }
 
 fn run_process(seed: u64, arguments: &[String]) -> Result<String> {
-    let program = std::env::current_exe()?;
-    let output = Command::new(program).args(["--here", "--seed", &seed.to_string()]).args(arguments).output()?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.env("GLIBC_TUNABLES", MALLOC_TUNABLES).args(["--here", "--seed", &seed.to_string()]);
+    let output = command.args(arguments).output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
