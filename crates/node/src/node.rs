@@ -768,11 +768,17 @@ impl Node {
     pub async fn defragment(&self) -> Result<Answer<()>, Error> {
         self.check_running()?;
         self.check_root()?;
-        let store = self.running.group.state.store.clone();
+        let state = self.running.group.state.clone();
         let shown = self.running.defragmentation.clone();
         let work = move |_: &dyn Fn() -> bool| {
-            let outcome = store.defragment(&mut |done, total| *shown.lock() = Some(Work { done, total }));
+            let outcome = state.store.defragment(&mut |done, total| *shown.lock() = Some(Work { done, total }));
             *shown.lock() = None;
+            // If only the copy has failed, the member goes on. An engine that has failed refuses all that follows.
+            if let Err(error) = &outcome
+                && state.store.flush().is_err_and(|error| !error.is_disk_full())
+            {
+                state.fail_storage(error);
+            }
             outcome
         };
         self.on_thread_if_free("quorate-defragment", work).await?.map_err(storage_error)?;

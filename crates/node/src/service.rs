@@ -17,7 +17,7 @@ use pb::response::Kind as Answer;
 use quorate_core::{GroupId, MemberId, Revision};
 use quorate_proto::peer_v1 as pb;
 use quorate_sabotage::sabotage;
-use quorate_storage::{Installer, SnapshotMeta};
+use quorate_storage::{Installer, SnapshotMeta, StorageError};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -51,13 +51,24 @@ pub(crate) struct Incoming {
 
 impl Incoming {
     /// Blocks on the disk.
-    fn take(&mut self, chunk: pb::SnapshotChunk) -> Result<(), Error> {
+    fn take(&mut self, group: &Group, chunk: pb::SnapshotChunk) -> Result<(), Error> {
         for record in chunk.records {
-            self.installer.push(crate::snapshot::decode_record(record)?).map_err(storage_error)?;
+            self.installer
+                .push(crate::snapshot::decode_record(record)?)
+                .map_err(|error| install_error(group, error))?;
             self.records += 1;
         }
         Ok(())
     }
+}
+
+/// Want of space, and a snapshot that is wrong, end the transfer. An engine that fails ends the member: while that waits for a snapshot
+/// nothing else writes, so nothing else would notice.
+fn install_error(group: &Group, error: StorageError) -> Error {
+    if matches!(error, StorageError::Engine(_)) && !error.is_disk_full() {
+        group.state.fail_storage(&error);
+    }
+    storage_error(error)
 }
 
 /// Counts as a snapshot that is being received as long as it lives.
@@ -220,7 +231,7 @@ impl Service {
 
     fn begin_snapshot(&self, group: &Group, begin: pb::SnapshotBegin) -> Result<Incoming, Error> {
         let meta = SnapshotMeta::decode(&begin.meta).map_err(storage_error)?;
-        let installer = blocking(|| group.state.store.begin_install()).map_err(storage_error)?;
+        let installer = blocking(|| group.state.store.begin_install()).map_err(|error| install_error(group, error))?;
         tracing::info!(index = meta.applied.index, "receiving a snapshot from the leader");
         Ok(Incoming { begin, meta, installer, records: 0, _counted: SnapshotUnderWay::begin(&group.state) })
     }
@@ -231,7 +242,7 @@ impl Service {
             return Err(Error::Fatal(text));
         }
         // Here a full disk fails the transfer alone. Once Raft has the snapshot, everything would wait for room.
-        blocking(|| incoming.installer.prepare(&incoming.meta)).map_err(storage_error)?;
+        blocking(|| incoming.installer.prepare(&incoming.meta)).map_err(|error| install_error(group, error))?;
         let vote = group.raft.install_snapshot(incoming.begin, incoming.meta, incoming.installer).await;
         vote.map_err(|e| Error::Fatal(e.to_string()))
     }
@@ -321,7 +332,7 @@ impl PeerService for Service {
                 Ok((Some(incoming), nothing))
             }
             (Ask::SnapshotChunk(chunk), Some(mut incoming)) => {
-                blocking(|| incoming.take(chunk)).map_err(|e| failure(&e))?;
+                blocking(|| incoming.take(group, chunk)).map_err(|e| failure(&e))?;
                 Ok((Some(incoming), nothing))
             }
             (Ask::SnapshotEnd(end), Some(incoming)) => {

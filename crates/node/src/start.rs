@@ -263,8 +263,12 @@ impl Running {
 
     /// Hands leadership over if it can, stops Raft, makes everything durable, closes the log.
     pub(crate) async fn shutdown(&self) {
-        if self.stopped.borrow().is_none() {
-            self.hand_over().await;
+        let mut stopped = self.stopped.subscribe();
+        tokio::select! {
+            biased;
+            // A member that has failed, also just now, must not lead on while it waits for an heir.
+            _ = stopped.wait_for(Option::is_some) => {}
+            () = self.hand_over() => {}
         }
         self.stopped.send_if_modified(|reason| {
             let first = reason.is_none();

@@ -66,7 +66,13 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
                 continue;
             }
             notify::stopping();
+            let node = server.node().clone();
             server.shutdown().await;
+            // The disk may fail while the member stops.
+            let outcome = outcome.and(match node.stopped().await {
+                failure @ Error::Fatal(_) => Err(failure),
+                _ => Ok(()),
+            });
             return outcome.map_err(|reason| {
                 tracing::error!(%reason, "the node stopped by itself");
                 StartError::Node(reason)

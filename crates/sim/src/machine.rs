@@ -420,9 +420,14 @@ async fn run_process(
                 return;
             }
             Ok(()) = &mut stopped => {
-                process.stop().await;
+                let how = tokio::select! {
+                    biased;
+                    // As above: a node that has failed serves nobody, however long its front takes to say so.
+                    error @ quorate_node::Error::Fatal(_) = node.stopped() => error.to_string(),
+                    () = process.stop() => "stopped, as it was asked to".into(),
+                };
                 let mut inner = door.inner.lock();
-                inner.failure = Some("stopped, as it was asked to".into());
+                inner.failure = Some(how);
                 inner.jobs = None;
                 return;
             }

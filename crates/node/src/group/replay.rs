@@ -4,7 +4,6 @@
 
 use super::GroupState;
 use super::upkeep::{DRAIN_BYTES, FULL_DISK_PAUSE};
-use crate::Error;
 use crate::env::Env;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -35,11 +34,7 @@ async fn run(state: Arc<GroupState>, mut dropped: oneshot::Receiver<Infallible>)
                     disk_full = true;
                     break;
                 }
-                Err(error) => {
-                    state.fail(Error::Fatal(error.to_string()));
-                    state.room.notify_waiters();
-                    return;
-                }
+                Err(error) => return state.fail_storage(&error),
             }
         }
         // Also after a drain that had no space for its end: it has taken something all the same.

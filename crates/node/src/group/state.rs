@@ -11,7 +11,7 @@ use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, StoredMembership};
 use crate::watch::WatchHub;
 use parking_lot::Mutex;
 use quorate_core::{Change, GroupId, MemberId, Record, Revision, SystemChange};
-use quorate_storage::Store;
+use quorate_storage::{StorageError, Store};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -151,6 +151,16 @@ impl GroupState {
             slow_apply,
             figures: Figures::default(),
         })
+    }
+
+    /// Ends the group because its storage has failed.
+    pub(crate) fn fail_storage(&self, error: &StorageError) {
+        if error.is_corruption() {
+            self.store.note_damage(error.to_string());
+        }
+        self.fail(Error::Fatal(error.to_string()));
+        // Apply may wait for room that never comes: let it find the failure.
+        self.room.notify_waiters();
     }
 
     /// Monotonic time.

@@ -4,7 +4,6 @@
 use super::room::{Room, Sight};
 use super::space::{HYSTERESIS_PERCENT, Look};
 use super::{Group, GroupState};
-use crate::Error;
 use crate::config::FsyncObserver;
 use crate::raft::last_of;
 use quorate_core::{Command, Revision};
@@ -146,7 +145,7 @@ impl Upkeep {
                     if let Err(error) = outcome
                         && !error.is_disk_full()
                     {
-                        tracing::warn!(%error, "cannot make room, or tell how much there is");
+                        return self.state.fail_storage(&error);
                     }
                 }
                 tokio::time::sleep(FULL_DISK_PAUSE).await;
@@ -154,13 +153,7 @@ impl Upkeep {
             }
             self.set_engine_full(false);
             if let Err(error) = result {
-                if error.is_corruption() {
-                    self.store.note_damage(error.to_string());
-                }
-                self.state.fail(Error::Fatal(error.to_string()));
-                // Apply may wait for room that never comes: let it find the failure.
-                self.state.room.notify_waiters();
-                return;
+                return self.state.fail_storage(&error);
             }
             if stopping || self.group.strong_count() == 0 {
                 return;
