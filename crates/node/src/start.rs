@@ -3,7 +3,7 @@
 use crate::bootstrap::{self, DataIdentity};
 use crate::corruption::{self, CorruptionChecks, Hashing, Schedule};
 use crate::env::{Env, Listener};
-use crate::group::{Group, GroupOptions, Upkeep, UpkeepOptions};
+use crate::group::{FULL_DISK_PAUSE, Group, GroupOptions, Upkeep, UpkeepOptions};
 use crate::inquiry::Inquiry;
 use crate::long_read::LongReads;
 use crate::node::Work;
@@ -163,17 +163,34 @@ async fn open(config: &Config, env: &Arc<dyn Env>, log: &mut Option<Log>) -> Res
     }
     // Then the member goes on alone, with what is here: the others may be gone for good.
     let forced = disaster::is_due(config, env.as_ref())?;
-    let rebuilds = if forced { 0 } else { rebuild_if_due(config, env, &identity, &wal).await? };
+    let rebuilds = if forced { 0 } else { until_room(&wal, rebuild_if_due(config, env, &identity, &wal)).await? };
     let store = open_or_rebuild(config, env.as_ref(), &identity, forced).await?;
     // Engines do not make the name of a new file durable, and a process that ended too early did not either. Without this a power
     // cut could take the state, and by then the log may begin behind it.
     env.disk().sync_dir(&config.data_dir).map_err(|error| in_use(&config.data_dir, &error))?;
-    fit_log(&wal, &store).await?;
+    until_room(&wal, fit_log(&wal, &store)).await?;
     // Behind it: what it appends must be the end of the log.
-    disaster::apply_flag(config, env.as_ref(), &identity, &wal, &store).await?;
+    until_room(&wal, disaster::apply_flag(config, env.as_ref(), &identity, &wal, &store)).await?;
     // The data directory goes last: whoever waits for it finds the log free.
     let lock = Box::new((log_lock, lock));
     Ok(Opened { identity, wal, log_ended: ended, store, rebuilds, forced, lock })
+}
+
+/// Waits for a step of the start that may write to the log. On a full disk the log tries again only when it is told to, and the upkeep,
+/// which tells it later, does not run yet.
+async fn until_room<T>(wal: &Wal, step: impl Future<Output = T>) -> T {
+    let (mut step, mut said) = (Box::pin(step), false);
+    loop {
+        if let Ok(outcome) = tokio::time::timeout(FULL_DISK_PAUSE, &mut step).await {
+            return outcome;
+        }
+        if wal.metrics().short_of_space {
+            if !std::mem::replace(&mut said, true) {
+                tracing::error!("the disk of the log is full: the start may have to wait until there is room");
+            }
+            wal.retry_space();
+        }
+    }
 }
 
 async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) -> Result<Arc<Running>, Error> {
@@ -193,9 +210,8 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
         config.start_progress.enter(StartStage::Comparing);
         check_data(&config, env.as_ref(), member, &hashing, &peers).await?;
     }
-    let group = Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, &wal, peers)
-        .await
-        .map_err(Error::Fatal)?;
+    let group = Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, &wal, peers);
+    let group = until_room(&wal, group).await.map_err(Error::Fatal)?;
     let (upkeep_stop, upkeep_done) = start_upkeep(&config, env.as_ref(), &group, &wal);
     let config = Arc::new(config);
     let service = Arc::new(Service {

@@ -14,7 +14,7 @@ mod waiters;
 pub(crate) use space::{LEASE_BYTES, txn_cost};
 pub(crate) use state::{GroupState, Position};
 pub(crate) use tokens::Tokens;
-pub(crate) use upkeep::{Upkeep, UpkeepOptions};
+pub(crate) use upkeep::{FULL_DISK_PAUSE, Upkeep, UpkeepOptions};
 
 use crate::Error;
 use crate::env::Env;

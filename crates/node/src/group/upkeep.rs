@@ -24,7 +24,7 @@ const CHECKPOINT_KEYS: usize = 4096;
 const CHECKPOINT_STEPS_MAX: usize = 32;
 
 /// Pause before a full disk is tried again.
-pub(super) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
 /// How often a tail that fills is looked at.
 const DRAIN_PAUSE: Duration = Duration::from_millis(50);
