@@ -152,7 +152,10 @@ impl Worker {
             (lost, self.rpc.clock.world_now())
         };
         let (_, (lost, end)) = tokio::join!(write, work);
-        self.rpc.history.lock().holds.push(Hold { client: self.number, name, start, end, token: held.token() });
+        // A member's answer may come when the session is known to be lost already: that client never took itself for the holder.
+        if !(lost && end == start) {
+            self.rpc.history.lock().holds.push(Hold { client: self.number, name, start, end, token: held.token() });
+        }
         if !lost && self.random.chance(700) {
             drop(held.give_back().await);
         }
