@@ -6,7 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, ConnectOptions, GetOptions, PutOptions, WatchOptions};
-use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_tests::cluster::{Cluster, ClusterSpec, PATIENCE};
@@ -16,6 +17,7 @@ use quorate_tests::programs::Daemon;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{Etcdctl, bundled, program, skip};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 
 /// A running proxy. Dropped, it ends.
 struct Proxy {
@@ -173,13 +175,31 @@ async fn clients_that_read_nothing_hold_nobody_up() {
     for number in 0..6 {
         client.put(format!("large/{number}"), vec![7; 1 << 20], None).await.unwrap();
     }
+    // Watches of all that, whose client reads no answer and goes on asking. The gateway is there to cut its connection.
+    let mut cable =
+        Proxy::start(quorate.binary(), cluster.dir(), std::slice::from_ref(&proxy.address), "gateway start").await;
+    let greedy = quorate_tests::client::Client::new(&format!("http://{}", cable.address), PATIENCE);
+    let create = |key: String| {
+        let create =
+            WatchCreateRequest { key: key.into(), range_end: "z".into(), start_revision: 1, ..Default::default() };
+        WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    };
     let mut unread = Vec::new();
-    for _ in 0..8 {
-        let all = RangeRequest { key: "large/".into(), range_end: "large0".into(), ..RangeRequest::default() };
-        unread.push(proxy.client().await.kv().range_stream(all).await.unwrap());
-        assert_eq!(keys(&client).await.len(), 6);
+    for _ in 0..6 {
+        let (requests, asked) = tokio::sync::mpsc::unbounded_channel();
+        requests.send(create("large/".into())).unwrap();
+        unread.push((requests, greedy.watch().watch(UnboundedReceiverStream::new(asked)).await.unwrap()));
     }
-    drop(unread);
+    for _ in 0..3 {
+        tokio::time::sleep(Duration::from_millis(700)).await;
+        assert_eq!(keys(&client).await.len(), 6);
+        for (requests, _) in &unread {
+            (0..25).for_each(|_| requests.send(create("x".repeat(30_000))).unwrap());
+        }
+    }
+    cable.process.kill9();
+    eventually(true, async || proxy.page("/metrics").await.contains("etcd_debugging_mvcc_watch_stream_total 0\n"))
+        .await;
     // The one that is left is this question.
     eventually(true, async || proxy.page("/proxy/metrics").await.contains("quorate_requests_open 1\n")).await;
 }
@@ -225,12 +245,29 @@ async fn proxies_of_both_kinds_tell_of_each_other_and_ours_finds_the_other_membe
     ours.client().await.get("a", None).await.expect("a read through a member that it was not told of");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_hangs_gets_no_more_calls() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start").await;
+    cluster.stop((cluster.wait_leader().await + 1) % 3);
+    // Each connection draws its member.
+    let all_are_served = async || {
+        for _ in 0..30 {
+            proxy.client().await.with_timeout(Duration::from_secs(1)).put("a", "1", None).await?;
+        }
+        Ok::<(), quorate_client::Error>(())
+    };
+    eventually(Ok(()), all_are_served).await;
+}
+
 #[test]
 fn what_cannot_work_is_refused_at_the_start() {
     let Some(quorate) = Quorate::find() else { return };
     let here = format!("127.0.0.1:{}", free_port().expect("a port"));
     for (line, expected) in [
-        ("gateway start --endpoints HERE", "is this gateway itself"),
+        ("gateway start --endpoints HERE", "is this proxy itself"),
+        ("grpc-proxy start --endpoints http://HERE", "is this proxy itself"),
         ("gateway start --endpoints nowhere", "is not host:port"),
         ("grpc-proxy start --trusted-ca-file ca.pem", "needs TLS"),
         ("grpc-proxy start --resolver-prefix p", "--resolver-ttl"),

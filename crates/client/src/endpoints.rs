@@ -11,10 +11,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::codegen::http::uri::Authority;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint as Settings};
 
 use crate::connector::{Refusal, Tls};
-use crate::options::WINDOW_BYTES_MAX;
 use crate::{ConnectOptions, Error};
 
 const EJECTION_MIN: Duration = Duration::from_millis(250);
@@ -41,23 +40,19 @@ struct Health {
 impl Endpoint {
     pub(crate) fn new(address: &str, options: &ConnectOptions, tls: &Tls) -> Result<Self, Error> {
         let parsed = Address::parse(address, tls.is_wanted())?;
-        let invalid = |e: &dyn std::fmt::Display| Error::InvalidArgument(format!("endpoint {address:?}: {e}"));
-        let endpoint = tonic::transport::Endpoint::from_shared(parsed.uri.clone())
-            .map_err(|e| invalid(&e))?
-            .initial_stream_window_size(options.stream_window_bytes)
-            .initial_connection_window_size(options.stream_window_bytes.map(|_| WINDOW_BYTES_MAX))
-            .http2_keep_alive_interval(options.ping_interval)
-            .keep_alive_timeout(options.ping_timeout);
         let refusal = Refusal::default();
-        let channel = match &options.connector {
-            Some(connector) => connector(endpoint.connect_timeout(options.connect_timeout)).map_err(|e| invalid(&e))?,
-            None => endpoint.connect_with_connector_lazy(tls.connector(
-                &parsed,
-                refusal.clone(),
-                options.connect_timeout,
-            )?),
-        };
+        let channel = parsed.channel(options, tls, &refusal, |settings| settings)?;
         Ok(Endpoint { url: parsed.shown, channel, health: Mutex::default(), refusal })
+    }
+
+    /// Another connection to the same server, with settings as `adjust` makes them.
+    pub(crate) fn another_channel(
+        &self,
+        options: &ConnectOptions,
+        tls: &Tls,
+        adjust: impl FnOnce(Settings) -> Settings,
+    ) -> Result<Channel, Error> {
+        Address::parse(&self.url, tls.is_wanted())?.channel(options, tls, &self.refusal, adjust)
     }
 
     pub(crate) fn succeeded(&self) {
@@ -76,6 +71,11 @@ impl Endpoint {
         let ejection = EJECTION_MAX.min(EJECTION_MIN * (1 << health.failures_in_a_row.min(10)));
         health.failures_in_a_row += 1;
         health.ejected_until = Some(Instant::now() + ejection);
+    }
+
+    /// Leaves the endpoint out for so long, unless it succeeds before.
+    pub(crate) fn eject(&self, time: Duration) {
+        self.health.lock().ejected_until = Some(Instant::now() + time);
     }
 
     fn ejected_until(&self) -> Option<Instant> {
@@ -131,6 +131,27 @@ impl Address {
         let url = format!("{}://{authority}{port}", if tls { "https" } else { "http" });
         Ok(Address { shown: url.clone(), uri: url, tls, socket: None })
     }
+
+    fn channel(
+        &self,
+        options: &ConnectOptions,
+        tls: &Tls,
+        refusal: &Refusal,
+        adjust: impl FnOnce(Settings) -> Settings,
+    ) -> Result<Channel, Error> {
+        let invalid = |e: tonic::transport::Error| Error::InvalidArgument(format!("endpoint {:?}: {e}", self.shown));
+        let settings = Settings::from_shared(self.uri.clone()).map_err(invalid)?;
+        let settings =
+            adjust(settings.http2_keep_alive_interval(options.ping_interval).keep_alive_timeout(options.ping_timeout));
+        match &options.connector {
+            Some(connector) => connector(settings.connect_timeout(options.connect_timeout)).map_err(invalid),
+            None => Ok(settings.connect_with_connector_lazy(tls.connector(
+                self,
+                refusal.clone(),
+                options.connect_timeout,
+            )?)),
+        }
+    }
 }
 
 /// All endpoints of a client: at least one.
@@ -160,7 +181,11 @@ impl Endpoints {
 
     /// The next endpoint in turn that is not in `tried`: a healthy one, else the one whose ejection ends first.
     pub(crate) fn pick(&self, tried: &[Arc<Endpoint>]) -> Option<Arc<Endpoint>> {
-        let start = self.turn.fetch_add(1, Ordering::Relaxed);
+        self.pick_from(self.turn.fetch_add(1, Ordering::Relaxed), tried)
+    }
+
+    /// Likewise, if it is the turn of the one at `start`, counted round and round.
+    pub(crate) fn pick_from(&self, start: usize, tried: &[Arc<Endpoint>]) -> Option<Arc<Endpoint>> {
         let in_turn = (0..self.list.len()).map(|i| &self.list[start.wrapping_add(i) % self.list.len()]);
         let now = Instant::now();
         in_turn

@@ -2,21 +2,90 @@
 //!
 //! Guarantees that a request goes to a second endpoint only if it is certain that the first has not taken it up.
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::future::poll_fn;
+use std::time::Duration;
 
+use futures::future::join_all;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Limited};
+use parking_lot::Mutex;
+use quorate_proto::health::HealthCheckRequest;
+use quorate_proto::health::health_client::HealthClient;
+use tokio::sync::watch;
 use tonic::body::Body;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower_service::Service;
 
 use crate::endpoints::Endpoint;
 use crate::error::{Verdict, describe, is_worth_reading_elsewhere, judge};
+use crate::transport::Transport;
 use crate::{Client, Error};
 
 /// Largest page of metrics that is read.
 const METRICS_BYTES_MAX: usize = 16 << 20;
+
+/// What a server may send for one call before it is read.
+const STREAM_WINDOW_BYTES: u32 = 96 << 10;
+
+/// The largest that HTTP/2 has (RFC 9113, section 6.9.1), so that calls that nobody reads hold up no others.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+
+/// For how long an endpoint comes last that does not answer a probe; half as long if it answers that it cannot serve.
+const PROBE_EJECTION: Duration = Duration::from_secs(10);
+
+/// The connections for the requests of one party: see [`Client::forward`].
+///
+/// Servers bound, throttle and end whole connections, so parties that shared one would pay for each other. Requests of a lane go to one
+/// endpoint for as long as that is well. Dropping the lane closes its connections, whatever is under way on them.
+#[derive(Debug)]
+pub struct Lane {
+    /// Place of the endpoint that it prefers.
+    first: usize,
+    /// By URL.
+    channels: Mutex<BTreeMap<String, Channel>>,
+    alive: watch::Sender<()>,
+}
+
+impl Default for Lane {
+    fn default() -> Self {
+        Self { first: rand::random::<u16>().into(), channels: Mutex::default(), alive: watch::Sender::default() }
+    }
+}
+
+impl Lane {
+    fn channel(&self, endpoint: &Endpoint, transport: &Transport) -> Result<Channel, Error> {
+        let mut channels = self.channels.lock();
+        if let Some(channel) = channels.get(&endpoint.url) {
+            return Ok(channel.clone());
+        }
+        let channel = endpoint.another_channel(&transport.options, &transport.tls, |settings| {
+            settings
+                .initial_stream_window_size(STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+                .executor(WhileAlive(self.alive.subscribe()))
+        })?;
+        Ok(channels.entry(endpoint.url.clone()).or_insert(channel).clone())
+    }
+}
+
+/// Runs the tasks of a lane's connections. Left to itself, one that waits until it may send would keep its connection for ever.
+struct WhileAlive(watch::Receiver<()>);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for WhileAlive {
+    fn execute(&self, task: F) {
+        let mut alive = self.0.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = task => {}
+                _ = alive.changed() => {}
+            }
+        });
+    }
+}
 
 impl Client {
     /// Sends a request as it is, without this client's token and time-out, and gives the answer once its head is there.
@@ -25,19 +94,23 @@ impl Client {
     ///
     /// # Errors
     /// The status with which a server refuses at once; [`Code::Unavailable`] if there is no connection, or it breaks.
-    pub async fn forward(&self, mut request: impl FnMut() -> Option<Request<Body>>) -> Result<Response<Body>, Status> {
+    pub async fn forward(
+        &self,
+        lane: &Lane,
+        mut request: impl FnMut() -> Option<Request<Body>>,
+    ) -> Result<Response<Body>, Status> {
         let (mut tried, mut refusal, mut unreached) = (Vec::new(), None, None);
-        while let Some(endpoint) = self.transport.endpoints.pick(&tried)
+        while let Some(endpoint) = self.transport.endpoints.pick_from(lane.first, &tried)
             && let Some(request) = request()
         {
-            let status = match send(&endpoint, request).await {
-                Ok(answer) => {
-                    endpoint.succeeded();
-                    return Ok(answer);
-                }
+            let channel =
+                lane.channel(&endpoint, &self.transport).map_err(|error| Status::internal(error.to_string()))?;
+            let status = match send(channel, request).await {
+                Ok(answer) => return Ok(answer),
                 Err(status) => status,
             };
-            if is_worth_reading_elsewhere(&status) {
+            // One party's short deadline says nothing of the server.
+            if judge(&status) == Verdict::NotTaken {
                 endpoint.failed();
             }
             let lost = status.source().map(|_| {
@@ -55,6 +128,20 @@ impl Client {
         Err(refusal.or(unreached).unwrap_or_else(|| Status::unavailable("there is no request to send")))
     }
 
+    /// Asks each endpoint whether it answers within this client's time-out, and has a leader. For some seconds, or until the next probe,
+    /// those that do not come last. Whoever forwards does this now and then: a party that gives up does not tell that a server hangs.
+    pub async fn probe(&self) {
+        let probes = self.transport.endpoints.iter().map(|endpoint| async move {
+            match tokio::time::timeout(self.timeout, check_health(endpoint)).await {
+                Err(_) => endpoint.eject(PROBE_EJECTION),
+                Ok(Err(status)) if status.source().is_some() => endpoint.eject(PROBE_EJECTION),
+                Ok(Err(status)) if is_worth_reading_elsewhere(&status) => endpoint.eject(PROBE_EJECTION / 2),
+                Ok(_) => endpoint.succeeded(),
+            }
+        });
+        join_all(probes).await;
+    }
+
     /// What one of the endpoints has at `/metrics`, in Prometheus' text format. Asked over HTTP/2, which etcd serves it by only
     /// with TLS.
     ///
@@ -62,7 +149,8 @@ impl Client {
     /// [`Error::Unavailable`]: no answer in time, or another than the page.
     pub async fn metrics(&self) -> Result<String, Error> {
         let page = async {
-            let answer = self.forward(|| Request::get("/metrics").body(Body::empty()).ok()).await?;
+            let lane = Lane::default();
+            let answer = self.forward(&lane, || Request::get("/metrics").body(Body::empty()).ok()).await?;
             if !answer.status().is_success() {
                 return Err(Status::unavailable(format!("/metrics is answered with {}", answer.status())));
             }
@@ -78,8 +166,13 @@ impl Client {
     }
 }
 
-async fn send(endpoint: &Endpoint, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let mut channel = endpoint.channel.clone();
+async fn check_health(endpoint: &Endpoint) -> Result<(), Status> {
+    let mut request = tonic::Request::new(HealthCheckRequest::default());
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    HealthClient::new(endpoint.channel.clone()).check(request).await.map(drop)
+}
+
+async fn send(mut channel: Channel, request: Request<Body>) -> Result<Response<Body>, Status> {
     let failed = |error: tonic::transport::Error| Status::from_error(Box::new(error));
     poll_fn(|context| channel.poll_ready(context)).await.map_err(failed)?;
     let answer = channel.call(request).await.map_err(failed)?;

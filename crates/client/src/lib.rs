@@ -63,6 +63,7 @@ mod watch;
 pub use client::Client;
 pub use election::{Leadership, Observer};
 pub use error::Error;
+pub use forward::Lane;
 pub use kv::{DeleteOptions, DeleteResponse, GetOptions, GetResponse, PutOptions, PutResponse, SortBy};
 pub use lease::{GrantedLease, KeepAlive, LeaseInfo};
 pub use lock::LockGuard;

@@ -8,9 +8,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::TlsOptions;
 
-/// The largest window of HTTP/2 (RFC 9113, section 6.9.1).
-pub(crate) const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
-
 type Connector = dyn Fn(Endpoint) -> Result<Channel, tonic::transport::Error> + Send + Sync;
 
 /// Options of [`Client::connect`](crate::Client::connect). The defaults suit a cluster on a local network.
@@ -30,7 +27,6 @@ pub struct ConnectOptions {
     pub(crate) ping_interval: Duration,
     pub(crate) ping_timeout: Duration,
     pub(crate) watch_buffer_batches: usize,
-    pub(crate) stream_window_bytes: Option<u32>,
     pub(crate) tls: Option<TlsOptions>,
     pub(crate) connector: Option<Arc<Connector>>,
 }
@@ -47,7 +43,6 @@ impl ConnectOptions {
             ping_interval: Duration::from_secs(10),
             ping_timeout: Duration::from_secs(3),
             watch_buffer_batches: 64,
-            stream_window_bytes: None,
             tls: None,
             connector: None,
         }
@@ -94,13 +89,6 @@ impl ConnectOptions {
         self
     }
 
-    /// Bytes that a server may send for one call before they are read. With this, calls that nobody reads hold up no others on
-    /// their connection, until they have 2 GiB together. By default all calls of a connection share a few MiB.
-    pub fn stream_window(mut self, bytes: u32) -> Self {
-        self.stream_window_bytes = Some(bytes.clamp(1, WINDOW_BYTES_MAX));
-        self
-    }
-
     /// Secures connections. Endpoints with `https` use TLS also without, as [`TlsOptions::new`] has it; with this, those
     /// without a scheme do, too. `http` stays plain.
     pub fn tls(mut self, tls: TlsOptions) -> Self {
@@ -138,7 +126,6 @@ impl fmt::Debug for ConnectOptions {
             .field("ping_interval", &self.ping_interval)
             .field("ping_timeout", &self.ping_timeout)
             .field("watch_buffer_batches", &self.watch_buffer_batches)
-            .field("stream_window_bytes", &self.stream_window_bytes)
             .field("tls", &self.tls)
             .field("connector", &self.connector.is_some())
             .finish()

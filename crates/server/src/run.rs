@@ -69,10 +69,8 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
             let node = server.node().clone();
             server.shutdown().await;
             // The disk may fail while the member stops.
-            let outcome = outcome.and(match node.stopped().await {
-                failure @ Error::Fatal(_) => Err(failure),
-                _ => Ok(()),
-            });
+            let end = node.stopped().await;
+            let outcome = if matches!(end, Error::Fatal(_)) { Err(end) } else { outcome };
             return outcome.map_err(|reason| {
                 tracing::error!(%reason, "the node stopped by itself");
                 StartError::Node(reason)

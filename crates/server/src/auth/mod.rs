@@ -7,6 +7,7 @@ mod signature;
 mod tokens;
 
 use crate::connection::Connection;
+use crate::gateway::GATEWAY_MARK;
 use crate::shared::Shared;
 use crate::status::rejected;
 use http::{HeaderMap, HeaderValue};
@@ -36,7 +37,7 @@ impl Credentials {
             return Self::Token(token.clone());
         }
         match connection.and_then(|connection| connection.common_name.as_ref()) {
-            Some(name) if !headers.contains_key("grpcgateway-accept") => Self::CommonName(name.clone()),
+            Some(name) if !headers.contains_key(GATEWAY_MARK) => Self::CommonName(name.clone()),
             Some(_) | None => Self::None,
         }
     }

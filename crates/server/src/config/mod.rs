@@ -196,6 +196,11 @@ impl ServerConfig {
         }
         let limits = read_limits(settings)?;
         let mut node = read_node(settings)?;
+        if node.force_new_cluster_bump > 0 && !node.force_new_cluster {
+            settings
+                .warnings
+                .push("--force-new-cluster-bump-amount changes nothing without --force-new-cluster".to_owned());
+        }
         let (discovery, registry) = discovery::read(settings)?;
         if let Some(registry) = &registry {
             node.initial_cluster_token.clone_from(&registry.token);

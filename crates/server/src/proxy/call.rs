@@ -7,6 +7,7 @@ use crate::gateway::GATEWAY_MARK;
 use crate::grpc::{self, Body, Encoding, Kind, MessageReader, Method, Out, Source};
 use crate::limits::{Gauge, Limit, Taken};
 use crate::status::status;
+use crate::unsent::PIECE_BYTES;
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -16,6 +17,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use prost::Message;
+use quorate_client::Lane;
 use quorate_core::Rejection;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest};
@@ -23,19 +25,13 @@ use std::sync::{Arc, OnceLock};
 use tonic::body::Body as MemberBody;
 use tonic::{Code, Status};
 
-/// The metadata by which a caller would rather be refused than answered by a member without a leader.
-const HAS_LEADER: &str = "hasleader";
-
-/// A message goes to a connection in such pieces, so that it counts as in memory until the last has gone.
-const PIECE_BYTES: usize = 64 << 10;
-
 /// Members have a bound of their own, 128 by default. This one is for the memory that it takes to decode a transaction.
 const TXN_OPS_MAX: usize = 65_536;
 
 type Reader = MessageReader<Arc<Gauge>>;
 
 /// Answers one request by a member.
-pub(super) async fn pass_on(proxy: Arc<Proxy>, request: Request<Incoming>) -> Response<Body> {
+pub(super) async fn pass_on(proxy: Arc<Proxy>, lane: Arc<Lane>, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     // What is not known here might name keys outside of the namespace.
     let Some(method) = Method::from_path(head.uri.path()) else {
@@ -47,7 +43,7 @@ pub(super) async fn pass_on(proxy: Arc<Proxy>, request: Request<Incoming>) -> Re
     };
     let (encoding, bytes_max) = (Encoding::of(&head.headers), proxy.limits.request_bytes_max);
     let requests = Reader::new(Source::Client(body), encoding, proxy.inflight.clone(), bytes_max);
-    let call = Call { proxy, method, headers: for_members(head.headers), outcome: Arc::default(), _place: place };
+    let call = Call { proxy, lane, method, headers: for_members(head.headers), outcome: Arc::default(), _place: place };
     match call.begin(requests).await {
         Ok(answers) => grpc::answer(Body::Stream(Box::pin(call.until_end(answers)))),
         Err(failure) => grpc::refusal(&call.end(failure)),
@@ -66,6 +62,8 @@ fn for_members(mut headers: HeaderMap) -> HeaderMap {
 
 struct Call {
     proxy: Arc<Proxy>,
+    /// That of the client's connection.
+    lane: Arc<Lane>,
     method: Method,
     headers: HeaderMap,
     /// The first reason to end: what is wrong with a request comes before the reset that follows from it.
@@ -111,21 +109,9 @@ impl Call {
         request
     }
 
-    /// A client of a proxy cannot choose another member, so one that is cut off from the others is asked last.
     async fn send_one(&self, message: Bytes) -> Result<Response<MemberBody>, Status> {
-        let members = self.proxy.members();
-        let as_it_came = || self.request(MemberBody::new(Full::new(message.clone())));
-        let for_leader = || {
-            let mut request = as_it_came();
-            request.headers_mut().insert(HAS_LEADER, HeaderValue::from_static("true"));
-            Some(request)
-        };
-        match members.forward(for_leader).await {
-            Err(refusal) if is_no_leader(&refusal) && !self.headers.contains_key(HAS_LEADER) => {
-                members.forward(|| Some(as_it_came())).await
-            }
-            outcome => outcome,
-        }
+        let attempt = || Some(self.request(MemberBody::new(Full::new(message.clone()))));
+        self.proxy.members().forward(&self.lane, attempt).await
     }
 
     async fn send_stream(&self, requests: Reader) -> Result<Response<MemberBody>, Status> {
@@ -141,7 +127,7 @@ impl Call {
             let frames = stream::iter(std::iter::from_fn(move || unread.lock().take())).flatten();
             Some(self.request(MemberBody::new(StreamBody::new(frames))))
         };
-        self.proxy.members().forward(attempt).await
+        self.proxy.members().forward(&self.lane, attempt).await
     }
 
     fn until_end(self, answers: BoxStream<'static, Result<Bytes, Status>>) -> impl Stream<Item = Out> {
@@ -176,10 +162,6 @@ impl Drop for Call {
     }
 }
 
-fn is_no_leader(refusal: &Status) -> bool {
-    refusal.code() == Code::Unavailable && refusal.message() == status(&quorate_node::Error::NoLeader).message()
-}
-
 /// A request as the members get it.
 fn outward(proxy: &Proxy, method: Method, mut request: Bytes) -> Result<Bytes, Status> {
     if method == Method::Txn && grpc::has_too_many_ops(&request, TXN_OPS_MAX) {
@@ -212,7 +194,8 @@ fn framed(message: &[u8]) -> Result<Bytes, Status> {
     Ok([&grpc::prefix(message.len())?[..], message].concat().into())
 }
 
-/// The bytes of the messages of `reader`, each as `rewrite` makes it.
+/// The bytes of the messages of `reader`, each as `rewrite` makes it. In pieces, so that a message counts as in memory until its last
+/// one has gone.
 fn rewritten(
     reader: Reader,
     rewrite: impl Fn(Bytes) -> Result<Bytes, Status> + Send,

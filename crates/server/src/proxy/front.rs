@@ -10,13 +10,13 @@ use crate::limits::Gauge;
 use crate::listen::{PROBES_MAX, Serves, builder, idle};
 use crate::metrics::{ProxyMetrics, render_proxy};
 use crate::wire::Wire;
-use crate::{StartError, debug, files, log, notify, tls};
+use crate::{StartError, debug, log, notify, tls};
 use http::{Request, Response, StatusCode, Uri, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use quorate_client::{Client, ConnectOptions, Error};
+use quorate_client::{Client, ConnectOptions, Error, Lane};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,6 +29,9 @@ use tokio_util::task::TaskTracker;
 
 /// How long the cluster may take to answer before it counts as ill; as in etcd.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Between two questions to the members whether they are well.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
 
 /// What all tasks of a running proxy share.
 pub(super) struct Proxy {
@@ -61,7 +64,7 @@ impl GrpcProxy {
         log::start_on_stderr(debug);
         self.check()?;
         let (limits, connect) = (self.limits(), self.dialling(connect));
-        let entrances = self.open(&limits).await?;
+        let entrances = self.open(&limits, endpoints).await?;
         let members = Client::connect(endpoints, connect.clone()).await;
         let proxy = Arc::new(Proxy {
             namespace: Namespace::new(&self.namespace),
@@ -84,6 +87,7 @@ impl GrpcProxy {
         notify::ready();
         tokio::select! {
             _ = stop => notify::stopping(),
+            never = proxy.probe_members() => match never {},
             never = presence::follow_members(&proxy, connect) => match never {},
         }
         proxy.stopping.cancel();
@@ -94,9 +98,9 @@ impl GrpcProxy {
         Ok(())
     }
 
-    async fn open(&self, limits: &Limits) -> Result<Vec<Entrance>, StartError> {
+    async fn open(&self, limits: &Limits, endpoints: &[String]) -> Result<Vec<Entrance>, StartError> {
         let tls = tls::for_clients(&self.tls()?, limits.header_read_timeout)?;
-        let door = Door::open("listen-addr", &self.listen_addr, files::make_room(limits.connections_max)).await?;
+        let door = Door::for_clients(&self.listen_addr, limits.connections_max, endpoints).await?;
         if tls.is_none() && !door.is_local() {
             tracing::warn!("{}", tls::open_warning("listen-addr", &self.listen_addr));
         }
@@ -132,6 +136,14 @@ impl Proxy {
         self.members.lock().clone()
     }
 
+    /// A client of a proxy cannot choose another member: those that hang, or are cut off from the others, have to be found here.
+    async fn probe_members(&self) -> Infallible {
+        loop {
+            self.members().with_timeout(HEALTH_TIMEOUT).probe().await;
+            sleep(PROBE_PAUSE).await;
+        }
+    }
+
     async fn accept(self: Arc<Self>, entrance: Entrance) {
         while let Some(guest) = self.stopping.run_until_cancelled(entrance.door.accept()).await {
             self.tasks.spawn(self.clone().connection(guest, entrance.tls.clone(), entrance.serves));
@@ -142,16 +154,18 @@ impl Proxy {
         let Guest { stream, from, place: _place } = guest;
         let Some(tls) = tls else { return self.serve(stream, serves).await };
         // A failure is logged there.
-        if let Ok((stream, _)) = tls.accept(stream, Some(from)).await {
+        let accepted = self.stopping.run_until_cancelled(tls.accept(stream, Some(from))).await;
+        if let Some(Ok((stream, _))) = accepted {
             self.serve(stream, serves).await;
         }
     }
 
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, serves: Serves) {
         let active = Arc::new(AtomicBool::new(false));
+        let lane = Arc::new(Lane::default());
         let service = service_fn(|request| {
             active.store(true, Relaxed);
-            self.clone().answer(request, serves)
+            self.clone().answer(lane.clone(), request, serves)
         });
         let builder = builder(&self.limits, TokioExecutor::new());
         let stream = Wire::new(stream, self.limits.keepalive_min_time, active.clone(), Arc::default());
@@ -168,9 +182,14 @@ impl Proxy {
         tracing::debug!(?outcome, "a connection was ended");
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>, serves: Serves) -> Result<Response<Body>, Infallible> {
+    async fn answer(
+        self: Arc<Self>,
+        lane: Arc<Lane>,
+        request: Request<Incoming>,
+        serves: Serves,
+    ) -> Result<Response<Body>, Infallible> {
         if serves == Serves::All && request.version() == Version::HTTP_2 && grpc::is_grpc(request.headers()) {
-            return Ok(call::pass_on(self, request).await);
+            return Ok(call::pass_on(self, lane, request).await);
         }
         let Some(_place) = Gauge::take(&*self.calls, 1) else {
             return Ok(failure(StatusCode::TOO_MANY_REQUESTS, "too many requests (--max-concurrent-requests)"));

@@ -14,8 +14,8 @@ mod tcp;
 pub use options::GrpcProxy;
 pub use tcp::Gateway;
 
-use crate::StartError;
 use crate::listen::{ACCEPT_RETRY, prepare};
+use crate::{StartError, files};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
@@ -46,6 +46,26 @@ impl Door {
         Ok(Self { listener, places: Arc::new(Semaphore::new(connections_max)) })
     }
 
+    /// That of `--listen-addr`, for clients that are passed on to `endpoints`.
+    async fn for_clients(address: &str, connections_max: usize, endpoints: &[String]) -> Result<Self, StartError> {
+        // Each has a second connection, to a member.
+        let door = Self::open("listen-addr", address, files::make_room(connections_max * 2).div_ceil(2)).await?;
+        let own = door.listener.local_addr().map_err(StartError::Process)?;
+        for endpoint in endpoints {
+            // A name may get its address later.
+            let mut found = tokio::net::lookup_host(without_scheme(endpoint)).await.into_iter().flatten();
+            // One client would take all places.
+            if found
+                .any(|to| to == own || to.port() == own.port() && own.ip().is_unspecified() && to.ip().is_loopback())
+            {
+                return Err(StartError::config(format!(
+                    "--endpoints: {endpoint} is this proxy itself (--listen-addr)"
+                )));
+            }
+        }
+        Ok(door)
+    }
+
     /// Whether only this machine reaches it.
     fn is_local(&self) -> bool {
         self.listener.local_addr().is_ok_and(|address| address.ip().is_loopback())
@@ -67,4 +87,8 @@ impl Door {
 /// The host of `host:port`, without the brackets of IPv6.
 fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+fn without_scheme(endpoint: &str) -> &str {
+    endpoint.trim().trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/')
 }

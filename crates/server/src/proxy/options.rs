@@ -9,9 +9,6 @@ use quorate_tls::{KeyPair, Policy};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What a member may send for one call before its client has taken it. All calls together stay below the 2 GiB of a connection.
-const STREAM_WINDOW_BYTES: u32 = 96 << 10;
-
 /// Members refuse pings that come much more often.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
@@ -99,7 +96,7 @@ pub struct GrpcProxy {
     max_connections: u32,
 
     /// Most requests and streams at a time; more are refused
-    #[arg(long, default_value = "16000", value_parser = value_parser!(u32).range(1..=20_000), value_name = "NUMBER")]
+    #[arg(long, default_value = "16384", value_parser = value_parser!(u32).range(1..=65_536), value_name = "NUMBER")]
     max_concurrent_requests: u32,
 
     /// Most streams at a time on one connection; never beyond a quarter of --max-concurrent-requests
@@ -159,6 +156,11 @@ impl GrpcProxy {
         if self.resolver_prefix.is_some() && self.advertise_client_url.is_empty() {
             return Err(StartError::config("--resolver-prefix needs an --advertise-client-url to register"));
         }
+        if self.advertise_client_url == LISTEN_ADDRESS && self.listen_addr != LISTEN_ADDRESS {
+            tracing::warn!(
+                "--advertise-client-url is not set: clients that ask for the members are told to dial {LISTEN_ADDRESS}"
+            );
+        }
         if self.permit_without_stream {
             tracing::warn!(
                 "--permit-without-stream changes nothing here: members are pinged while calls are under way"
@@ -181,10 +183,10 @@ impl GrpcProxy {
         }
     }
 
-    /// `options`, for connections that the calls of many clients share.
+    /// `options`, with the proxy's pings.
     pub(super) fn dialling(&self, options: ConnectOptions) -> ConnectOptions {
         let ping_interval = self.dial_keepalive_time.max(PING_INTERVAL_MIN);
-        options.ping(ping_interval, self.dial_keepalive_timeout).stream_window(STREAM_WINDOW_BYTES)
+        options.ping(ping_interval, self.dial_keepalive_timeout)
     }
 
     /// TLS with clients.

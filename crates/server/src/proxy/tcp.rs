@@ -1,10 +1,10 @@
 //! The gateway: each connection goes to the next member that takes it. Knows bytes, not what they mean, so TLS goes from the client to
 //! the member.
 
-use super::{Door, Guest, LISTEN_ADDRESS, host_of};
+use super::{Door, Guest, LISTEN_ADDRESS, host_of, without_scheme};
 use crate::config::duration_option;
 use crate::listen::prepare;
-use crate::{StartError, files, log, notify};
+use crate::{StartError, log, notify};
 use parking_lot::Mutex;
 use quorate_tls::{ClientOptions, Trust};
 use std::io;
@@ -60,10 +60,7 @@ impl Gateway {
         if verify {
             addresses = verified(addresses, self.trusted_ca_file.as_deref()).await?;
         }
-        // Each takes two files.
-        let connections_max = files::make_room(self.max_connections as usize * 2).div_ceil(2);
-        let door = Door::open("listen-addr", &self.listen_addr, connections_max).await?;
-        refuse_circle(&door, &addresses).await?;
+        let door = Door::for_clients(&self.listen_addr, self.max_connections as usize, &addresses).await?;
         tracing::info!(address = self.listen_addr, endpoints = addresses.join(","), "ready to proxy client requests");
         notify::ready();
         let members = Arc::new(Members::new(addresses, self.retry_delay));
@@ -78,26 +75,13 @@ impl Gateway {
 }
 
 fn address_of(endpoint: &str) -> Result<String, StartError> {
-    let address = endpoint.trim().trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/');
+    let address = without_scheme(endpoint);
     match address.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
             Ok(address.to_owned())
         }
         Some(_) | None => Err(StartError::config(format!("--endpoints: {endpoint:?} is not host:port"))),
     }
-}
-
-/// A gateway that dials itself would take all its places with one client.
-async fn refuse_circle(door: &Door, addresses: &[String]) -> Result<(), StartError> {
-    let own = door.listener.local_addr().map_err(StartError::Process)?;
-    for address in addresses {
-        // A name may get its address later.
-        let mut found = tokio::net::lookup_host(address).await.into_iter().flatten();
-        if found.any(|to| to == own || to.port() == own.port() && own.ip().is_unspecified() && to.ip().is_loopback()) {
-            return Err(StartError::config(format!("--endpoints: {address} is this gateway itself (--listen-addr)")));
-        }
-    }
-    Ok(())
 }
 
 /// Those that show a certificate for their name: anybody may have written an answer of DNS.
