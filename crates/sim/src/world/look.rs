@@ -52,6 +52,8 @@ impl World {
         // Without room nothing can be started. An engine that finds no room in the midst of a write has to be opened again; one
         // on real files looks ahead, this one cannot.
         let no_room = known.is_full && (!was_up || text.contains("no storage space"))
+            // A start that has failed closes its log first, and meanwhile room may come.
+            || text.contains("no storage space") && known.room_since.is_some_and(|since| self.now <= since + SYNC_FAILURE_MAX)
             // What redb says of itself after that, also when there is room again.
             || text.contains("Previous I/O error occurred");
         // It goes, to come back with the data of the others. The scrubber may find later what a start does not look at.

@@ -37,7 +37,7 @@ use tokio::runtime::Runtime;
 /// Within this time after the last fault every member must serve again.
 const RECOVERY: Duration = Duration::from_secs(10);
 
-/// Within this time after an fsync has failed the process must have ended.
+/// Within this time after an fsync has failed, or a write of the engine, the process must have ended.
 const SYNC_FAILURE_MAX: Duration = Duration::from_millis(500);
 
 /// What came of a seed.
@@ -118,6 +118,8 @@ struct Known {
     was_damaged: bool,
     /// Its disk has no room.
     is_full: bool,
+    /// When it got room again.
+    room_since: Option<Duration>,
     /// The newest revision that it was seen at.
     revision: i64,
     /// Its power fails when it comes to a new term: until it is started again, and what decides what survives.
@@ -312,6 +314,7 @@ impl World {
                 self.log(format!("m{index} has room again"));
                 self.machines[index].disk.set_capacity(None);
                 self.known[index].is_full = false;
+                self.known[index].room_since = Some(self.now);
             }
             Later::Open(cut) => {
                 self.log(format!("heals {cut:?}"));
