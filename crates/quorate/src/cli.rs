@@ -92,8 +92,6 @@ enum Commands {
 
     /// Read a key or a range of keys
     #[command(
-        // No other command of etcdctl begins so.
-        alias = "g",
         override_usage = "quorate get [OPTIONS] <KEY> [RANGE_END]",
         after_help = "Examples:\n  quorate get greeting\n  quorate get --prefix users/ --keys-only\n  quorate get a m \
                       --limit 10 --sort-by MODIFY --order DESCEND\n  quorate get picture --print-value-only > \
