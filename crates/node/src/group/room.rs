@@ -71,6 +71,14 @@ impl Room {
         if rows + reserve / 2 <= rows_max { Self::in_files(sight, rows_max) } else { Self::Nowhere { rows_max } }
     }
 
+    /// The same, knowing that the files have held `rows` since the last look.
+    pub fn having_held(self, rows: u64, sight: Sight) -> Self {
+        match self {
+            Self::Nowhere { rows_max } if rows > rows_max => Self::Nowhere { rows_max: rows }.next(sight),
+            Self::OnDisk | Self::InFiles { .. } | Self::Nowhere { .. } => self,
+        }
+    }
+
     fn in_files(sight: Sight, rows_max: u64) -> Self {
         let Sight { free, reserve, files, .. } = sight;
         Self::InFiles { rows_max, files_max: files + free.saturating_sub(reserve / 2) }
@@ -143,6 +151,14 @@ mod tests {
         let full = Room::OnDisk.next(sight(99, 1000, 900)).next(sight(30, 1800, 1700));
         assert_eq!(full, Room::Nowhere { rows_max: 1700 });
         assert_eq!(full.next(sight(30, 1800, 900)), Room::InFiles { rows_max: 1700, files_max: 1800 });
+    }
+
+    #[test]
+    fn a_second_state_that_came_and_went_between_two_looks_has_left_room() {
+        let after = sight(30, 1300, 900);
+        let room = Room::OnDisk.next(after);
+        assert_eq!(room.having_held(0, after), Room::Nowhere { rows_max: 910 });
+        assert_eq!(room.having_held(1250, after), Room::InFiles { rows_max: 1250, files_max: 1300 });
     }
 
     #[test]

@@ -75,6 +75,8 @@ pub(crate) struct Upkeep {
     engine_full: bool,
     /// As of the last look; none before the first.
     room: Option<Room>,
+    /// The most that the engine held with a second state, since the last look at its disk; else 0.
+    held_bytes: u64,
     /// What the engine held when its files were trimmed last.
     trimmed_at: u64,
     /// Whether the engine's disk has little more than its reserve, or less.
@@ -108,6 +110,7 @@ impl Upkeep {
             handle: tokio::runtime::Handle::current(),
             engine_full: false,
             room: None,
+            held_bytes: 0,
             trimmed_at: 0,
             is_tight: false,
             recovery_index,
@@ -251,6 +254,7 @@ impl Upkeep {
         self.is_tight = free < 2 * sight.reserve;
         self.wal.set_tight(self.is_tight);
         let room = self.room.map_or_else(|| Room::at_start(sight, is_raised), |room| room.next(sight));
+        let room = room.having_held(std::mem::take(&mut self.held_bytes), sight);
         let in_files = |room: Option<Room>| matches!(room, Some(Room::InFiles { .. }));
         // Again when half of the rows are gone: the fewer there are, the more can be given back.
         if in_files(Some(room)) && (!in_files(self.room) || used <= self.trimmed_at / 2) {
@@ -365,6 +369,10 @@ impl Upkeep {
 
     fn compact(&mut self) -> Result<(), StorageError> {
         self.compacted = self.store.compacted();
+        // A snapshot may come in, and the old state go, between two looks at the disk.
+        if self.room.is_some() && self.store.holds_two_states() {
+            self.held_bytes = self.held_bytes.max(self.store.engine_usage()?.used_bytes);
+        }
         let (began, pause) = (Instant::now(), self.options.compaction_pause);
         // Under a load the upkeep comes round less often than steps are due. Without those that it has missed, compaction would fall
         // behind the writes.
