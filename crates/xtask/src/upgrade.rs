@@ -28,7 +28,7 @@ pub fn run(args: &[String]) -> Result<()> {
     ci::build()?;
     exec(
         cargo()
-            .args(["nextest", "run", "--locked", "--workspace", "--test", "rolling"])
+            .args(["nextest", "run", "--locked", "--workspace", "--filterset", "binary(rolling)"])
             .args(["--run-ignored", "only", "--no-capture"])
             .env("QUORATE_OLD_BIN", old)
             .env("QUORATE_BIN", target_dir().join("debug").join("quorate")),
