@@ -6,6 +6,9 @@
 //! Nothing is durable without a sync: not the name of a file whose content was synced, nor the other way round. The length
 //! that a file was set to is the old or the new one, and none between: it is not a page, and no write within it changes it.
 
+mod content;
+
+use self::content::Content;
 use crate::disk::{Disk, DiskFile, SyncTime};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -49,8 +52,8 @@ struct Machine {
 /// A file's content: what programs see, what the disk has, and the difference.
 #[derive(Default)]
 struct Inode {
-    current: Vec<u8>,
-    durable: Vec<u8>,
+    current: Content,
+    durable: Content,
     pending: Vec<Change>,
     /// Open handles: a removed file lives as long as they do.
     handles: usize,
@@ -97,15 +100,15 @@ impl NameChange {
 }
 
 impl Change {
-    fn apply(&self, content: &mut Vec<u8>) {
+    fn apply(&self, content: &mut Content) {
         match self {
-            Change::Write { offset, bytes, .. } => write(content, *offset, bytes),
-            Change::SetLen(len) => content.resize(*len as usize, 0),
+            Change::Write { offset, bytes, .. } => content.write(*offset as usize, bytes),
+            Change::SetLen(len) => content.set_len(*len as usize),
         }
     }
 
     /// Applies what of it reaches the disk when the power fails.
-    fn apply_torn(&self, content: &mut Vec<u8>, chance: &mut Chance) {
+    fn apply_torn(&self, content: &mut Content, chance: &mut Chance) {
         match self {
             Change::Write { offset, bytes, extends } => {
                 let (mut at, mut end) = (*offset, *offset + bytes.len() as u64);
@@ -116,7 +119,7 @@ impl Change {
                 while at < end {
                     let next = ((at / SECTOR_BYTES + 1) * SECTOR_BYTES).min(end);
                     if chance.survives() {
-                        write(content, at, &bytes[(at - offset) as usize..(next - offset) as usize]);
+                        content.write(at as usize, &bytes[(at - offset) as usize..(next - offset) as usize]);
                     }
                     at = next;
                 }
@@ -128,14 +131,6 @@ impl Change {
             }
         }
     }
-}
-
-fn write(content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
-    let (from, to) = (offset as usize, offset as usize + bytes.len());
-    if content.len() < to {
-        content.resize(to, 0);
-    }
-    content[from..to].copy_from_slice(bytes);
 }
 
 /// Decides what survives a power cut: nothing, everything, or each piece with some probability.
@@ -278,8 +273,9 @@ impl FaultDisk {
         let file = machine.names[path];
         let inode = machine.files.get_mut(&file).expect("a name has a file");
         for content in [&mut inode.current, &mut inode.durable] {
-            if let Some(byte) = content.get_mut((bit / 8) as usize) {
-                *byte ^= 1 << (bit % 8);
+            let (at, mut byte) = ((bit / 8) as usize, [0]);
+            if content.read(at, &mut byte) == 1 {
+                content.write(at, &[byte[0] ^ 1 << (bit % 8)]);
             }
         }
     }
@@ -293,9 +289,10 @@ impl FaultDisk {
         let mut machine = self.machine.lock();
         let file = machine.names[path];
         let inode = machine.files.get_mut(&file).expect("a name has a file");
-        inode.current[offset..offset + bytes.len()].copy_from_slice(bytes);
-        if let Some(durable) = inode.durable.get_mut(offset..offset + bytes.len()) {
-            durable.copy_from_slice(bytes);
+        assert!(offset + bytes.len() <= inode.current.len(), "{} is shorter", path.display());
+        inode.current.write(offset, bytes);
+        if offset + bytes.len() <= inode.durable.len() {
+            inode.durable.write(offset, bytes);
         }
     }
 
@@ -305,7 +302,7 @@ impl FaultDisk {
     /// If there is no such file.
     pub fn content(&self, path: &Path) -> Vec<u8> {
         let machine = self.machine.lock();
-        machine.files[&machine.names[path]].current.clone()
+        machine.files[&machine.names[path]].current.to_vec()
     }
 
     fn handle(&self, machine: &mut Machine, file: u64) -> Arc<dyn DiskFile> {
@@ -504,10 +501,7 @@ impl DiskFile for FaultFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         self.with(|machine| {
             let inode = machine.files.get(&self.file).ok_or(io::ErrorKind::NotFound)?;
-            let rest = inode.current.get(offset as usize..).unwrap_or_default();
-            let n = rest.len().min(buf.len());
-            buf[..n].copy_from_slice(&rest[..n]);
-            Ok(n)
+            Ok(inode.current.read(offset as usize, buf))
         })
     }
 
