@@ -13,12 +13,22 @@ pub fn fail(pid: u32) -> Result<Child> {
     inject(pid, "error=EIO")
 }
 
-/// Makes every sync of a process take longer. To end it, end the child by SIGTERM.
+/// Makes every sync of a process take longer, until [`end`].
 ///
 /// # Errors
 /// When there is no `strace`.
 pub fn delay(pid: u32, by: Duration) -> Result<Child> {
     inject(pid, &format!("delay_enter={}", by.as_micros()))
+}
+
+/// Lets go of what is traced.
+///
+/// # Errors
+/// When there is no `kill`.
+pub fn end(strace: &mut Child) -> Result<()> {
+    Command::new("kill").arg(strace.id().to_string()).status()?;
+    strace.wait()?;
+    Ok(())
 }
 
 fn inject(pid: u32, what: &str) -> Result<Child> {

@@ -482,6 +482,46 @@ async fn two_members_whose_engines_are_damaged_rebuild_themselves_from_the_third
     cluster.assert_replicas_equal().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_engine_is_older_than_its_log_rebuilds_itself() {
+    let spec = ClusterSpec::new(3).on(Engines::Redb).quorate_flag("--wal-segment-bytes=65536");
+    let Some(mut cluster) = start(spec.quorate_flag("--wal-keep-bytes=65536")).await else { return };
+    let engine = cluster.data_dir(2).join("engine.redb");
+    cluster.terminate(2).await;
+    let older = std::fs::read(&engine).expect("the engine's file");
+    cluster.restart(2);
+    cluster.wait_member_serving(2).await;
+    let (segment, deadline) = (cluster.data_dir(2).join(format!("wal/{:016x}.wal", 1)), Instant::now() + PATIENCE);
+    while segment.exists() {
+        assert!(Instant::now() < deadline, "the log is never purged");
+        cluster.client(0).put("large", &"x".repeat(16 << 10)).await.expect("a put");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    cluster.terminate(2).await;
+    std::fs::write(&engine, older).expect("the older file");
+    cluster.restart(2);
+    wait_rebuilt(&cluster, 2).await;
+    assert!(cluster.log(2).contains("the log begins after entry"), "{}", cluster.log(2));
+    cluster.assert_replicas_equal().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_panic_of_the_engine_a_start_checks_it_whatever_its_size() {
+    let spec = ClusterSpec::new(3).on(Engines::Redb).quorate_flag("--initial-corrupt-check-bytes=1");
+    let Some(mut cluster) = start(spec).await else { return };
+    let (dir, panics) = (cluster.data_dir(2), |log: String| log.matches("cannot make sense of its files").count());
+    cluster.terminate(2).await;
+    wreck_redb(&dir);
+    cluster.restart_with(2, &["--self-rebuild=false"]);
+    cluster.wait_exit(2, PATIENCE).await.expect("it ends");
+    let before = panics(cluster.log(2));
+    assert!(before > 0 && dir.join("SUSPECT").exists(), "{}", cluster.log(2));
+    cluster.restart(2);
+    wait_rebuilt(&cluster, 2).await;
+    assert_eq!(panics(cluster.log(2)), before, "the check comes first");
+    assert!(!dir.join("SUSPECT").exists());
+}
+
 /// Flips a bit in a value that the engine holds, wherever it has a copy of it.
 fn flip_in_engine(data_dir: &Path) {
     let path = data_dir.join("engine.redb");

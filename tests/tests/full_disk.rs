@@ -25,6 +25,7 @@ engine_tests! {
     a_full_leader_refuses_what_others_send_it: redb;
     data_fill_a_disk_and_make_room_when_they_are_deleted: redb;
     a_member_without_room_for_two_states_stops_nobody: redb;
+    a_member_clears_an_alarm_that_its_own_log_has_missed: redb;
 }
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -166,6 +167,9 @@ async fn fill_under_load(cluster: &mut Cluster, members: &[usize]) {
     let before = load.answered();
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(load.answered() > before, "nobody reads while a disk is full");
+    if let [full] = members {
+        cluster.wait_member_serving((full + 1) % 3).await;
+    }
 
     for &member in members {
         cluster.make_room(member);
@@ -328,4 +332,20 @@ async fn a_member_without_room_for_two_states_stops_nobody(engines: Engines) {
     assert!(cluster.log(away).contains("receiving a snapshot"), "the log went back far enough: that checks nothing");
     assert_eq!(alarms(&client).await, [0; 0]);
     cluster.assert_replicas_equal().await;
+}
+
+/// As when it has raised the alarm, had no room for that entry, and was started again with room.
+async fn a_member_clears_an_alarm_that_its_own_log_has_missed(engines: Engines) {
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await.filter(Cluster::is_quorate) else {
+        return;
+    };
+    let leader = cluster.wait_leader().await;
+    let (client, full) = (cluster.client(leader), (leader + 1) % 3);
+    let member_id = cluster.member_id(leader, full).await.expect("its id");
+    cluster.terminate(full).await;
+    let raise = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: AlarmType::Nospace.into() };
+    client.maintenance().alarm(raise).await.expect("an alarm");
+    assert_eq!(client.put("key", "value").await.expect_err("no put").message(), NO_SPACE);
+    cluster.restart(full);
+    wait_writable(&client).await;
 }

@@ -17,7 +17,8 @@ use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
 
 /// The directories, by engine. The number tells generations of formats apart.
-const KEPT: &[(&str, Engines)] = &[("redb-1", Engines::Redb), ("sled-1", Engines::Sled)];
+const KEPT: &[(&str, Engines)] =
+    &[("redb-1", Engines::Redb), ("sled-1", Engines::Sled), ("redb-2", Engines::Redb), ("sled-2", Engines::Sled)];
 
 /// What a packed directory may take in the repository.
 const PACKED_BYTES_MAX: u64 = 200_000;

@@ -16,6 +16,7 @@ engine_tests! {
     no_acknowledged_write_is_lost_when_all_lose_power: redb sled mixed;
     the_leader_loses_power_again_and_again: mixed;
     a_single_member_keeps_what_it_acknowledged_when_it_loses_power: redb sled;
+    a_leader_hands_over_if_its_disk_alone_is_slow: redb;
     a_member_whose_disk_fails_stops_at_once: mixed;
 }
 
@@ -90,4 +91,36 @@ async fn a_member_whose_disk_fails_stops_at_once(engines: Engines) {
     }
     assert_linearizable(&load.finish().await, 100, 100);
     cluster.assert_replicas_equal().await;
+}
+
+async fn a_leader_hands_over_if_its_disk_alone_is_slow(engines: Engines) {
+    /// Twice as long as a leader puts up with it.
+    const SLOW_FOR: Duration = Duration::from_secs(6);
+    if in_path("strace").is_none() {
+        return skip("strace (Debian strace)");
+    }
+    let Some(cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
+    if !cluster.is_quorate() {
+        return;
+    }
+    let leader = cluster.wait_leader().await;
+    let load = Load::start(LoadSpec { seed: 15, ..LoadSpec::default() }, &cluster.endpoints());
+    let slow = |member| syncs::delay(cluster.pid(member % 3), Duration::from_millis(350)).expect("strace");
+    let end = |mut strace| syncs::end(&mut strace).expect("strace ends");
+    let has_handed_over = || cluster.log(leader).contains("much slower than the others'");
+
+    let (own, others) = (slow(leader), [slow(leader + 1), slow(leader + 2)]);
+    tokio::time::sleep(SLOW_FOR).await;
+    assert!(!has_handed_over(), "nobody would do better");
+
+    others.into_iter().for_each(end);
+    let deadline = Instant::now() + PATIENCE;
+    while cluster.wait_leader().await == leader {
+        assert!(Instant::now() < deadline, "it leads on");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(has_handed_over(), "{}", cluster.log(leader));
+    cluster.wait_serving().await;
+    end(own);
+    assert_linearizable(&load.finish().await, 100, 100);
 }

@@ -120,7 +120,8 @@ pub struct Config {
     pub auth_token_ttl: Duration,
     /// Most tokens at a time; beyond it, the one that was not used for the longest time ends.
     pub auth_tokens_max: usize,
-    /// A member with at most so many bytes of rows compares its data with its peers' before it takes part. 0: never.
+    /// A member with at most so many bytes of rows compares its data with its peers' before it takes part, and one whose redb file is
+    /// no longer checks all its pages. 0: never.
     pub initial_corrupt_check_bytes_max: u64,
     /// How often the leader compares the data of all members. Zero: never.
     pub corrupt_check_interval: Duration,

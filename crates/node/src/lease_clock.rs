@@ -282,7 +282,7 @@ impl Entry {
     fn extend(&mut self, now: Duration) {
         let short = i64::from(sabotage!(LeaseSecondShort));
         self.deadline = now + seconds(self.ttl_seconds - short);
-        self.due = self.deadline;
+        self.due = self.deadline + if sabotage!(LeaseEndsLate) { seconds(3) } else { Duration::ZERO };
         self.unchecked = now;
     }
 }

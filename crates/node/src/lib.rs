@@ -28,6 +28,7 @@ mod rebuild;
 mod restore;
 mod scrub;
 mod service;
+mod slow_disk;
 mod snapshot;
 pub mod stages;
 mod start;
@@ -45,9 +46,13 @@ pub use node::*;
 pub use quorate_core as core;
 pub use quorate_storage::HashKv;
 pub use quorate_storage::engine::is_shielded as is_engine_panic;
+pub use rebuild::SUSPECT_FILE;
 pub use restore::{Defragmented, Restore, Restored, claim, defragment, restore, snapshot_hash};
 pub use snapshot::{SNAPSHOT_MAGIC, SnapshotReader, SnapshotStatus, snapshot_status};
 pub use start_stage::{StartProgress, StartStage};
 pub use verify::{DiskFault, Verified, Verify, verify};
 pub use versions::{API_VERSION, Downgrade, ETCD_SERVER, version_json};
 pub use watch::{WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
+
+/// Pause before a full disk is tried again.
+const FULL_DISK_PAUSE: std::time::Duration = std::time::Duration::from_millis(500);

@@ -24,8 +24,8 @@ const READY_PERCENT: u64 = 90;
 /// How often the leader looks for learners that it can promote.
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a leader that is to be removed tries to hand over.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a leader that wants to lead no longer waits for another to take over.
+pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member that has answered within so many election timeouts is there.
 const ACTIVE_ELECTIONS: u32 = 2;

@@ -65,7 +65,7 @@ impl Incoming {
 /// Want of space, and a snapshot that is wrong, end the transfer. An engine that fails ends the member: while that waits for a snapshot
 /// nothing else writes, so nothing else would notice.
 fn install_error(group: &Group, error: StorageError) -> Error {
-    if matches!(error, StorageError::Engine(_)) && !error.is_disk_full() {
+    if matches!(error, StorageError::Engine(_)) && !error.is_disk_full() && !sabotage!(SnapshotFailureIgnored) {
         group.state.fail_storage(&error);
     }
     storage_error(error)

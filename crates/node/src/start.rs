@@ -3,22 +3,23 @@
 use crate::bootstrap::{self, DataIdentity};
 use crate::corruption::{self, CorruptionChecks, Hashing, Schedule};
 use crate::env::{Env, Listener};
-use crate::group::{FULL_DISK_PAUSE, Group, GroupOptions, Upkeep, UpkeepOptions};
+use crate::group::{Group, GroupOptions, Upkeep, UpkeepOptions, inherit_alarm};
 use crate::inquiry::Inquiry;
 use crate::long_read::LongReads;
 use crate::node::Work;
 use crate::peer::{self, Identity, Peers};
 use crate::raft::{MemberNode, RaftOptions, last_of, members_of};
-use crate::rebuild::{self, Keeper, Leave, PeersFile, Pulls, Record};
+use crate::rebuild::{self, Keeper, Leave, PeersFile, Pulls, Record, SUSPECT_FILE};
 use crate::scrub::Scrub;
 use crate::service::{self, Service};
 use crate::start_stage::StartStage;
 use crate::versions::VersionMonitor;
 use crate::watch::WatchOptions;
-use crate::{Config, Error, disaster, membership, urls};
+use crate::{Config, Error, FULL_DISK_PAUSE, disaster, membership, slow_disk, urls};
 use parking_lot::Mutex;
 use quorate_core::{Command, GroupId, MemberAttributes, MemberId};
 use quorate_proto::peer_v1 as pb;
+use quorate_sabotage::sabotage;
 use quorate_storage::{EngineConfig, EngineError, StorageError, Store, StoreConfig};
 use quorate_wal::{FatalHook, LogState, Wal, WalError, WalOptions};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,9 +43,6 @@ const TAIL_PARTS_PER_DRAIN: usize = 32;
 
 /// Log entries that are kept in memory for members that lag a little.
 const WAL_CACHE_BYTES: u64 = 16 << 20;
-
-/// How long a clean shutdown waits for another member to take over leadership.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a stop waits for what is written last.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,6 +79,7 @@ pub(crate) struct Running {
     upkeep_stop: Arc<Notify>,
     upkeep_done: watch::Receiver<bool>,
     log_ended: watch::Receiver<bool>,
+    _log_retries: JoinSet<()>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     _lock: Box<dyn Send + Sync>,
 }
@@ -131,6 +130,8 @@ struct Opened {
     identity: DataIdentity,
     wal: Wal,
     log_ended: watch::Receiver<bool>,
+    /// Runs [`retry_space`] until it is dropped.
+    log_retries: JoinSet<()>,
     store: Arc<Store>,
     /// How often in a row the member has rebuilt itself.
     rebuilds: u32,
@@ -155,46 +156,50 @@ async fn open(config: &Config, env: &Arc<dyn Env>, log: &mut Option<Log>) -> Res
         bootstrap::refuse_lost_log(env.as_ref(), &wal_dir)?;
     }
     let log_lock = take_log_patiently(config, env.as_ref()).await?;
-    let (wal, ended) = open_wal(config, wal_dir.clone(), &identity, env).await?;
+    // Then the member goes on alone, with what is here: the others may be gone for good.
+    let forced = disaster::is_due(config, env.as_ref())?;
+    let others = if forced { Vec::new() } else { rebuild::others(config, env.as_ref(), &identity) };
+    let (wal, ended) = open_wal(config, wal_dir.clone(), &identity, &others, env).await?;
     *log = Some((wal.clone(), ended.clone()));
+    let mut log_retries = JoinSet::new();
+    log_retries.spawn(retry_space(wal.clone()));
     if fresh {
         refuse_old_log(&wal, &wal_dir)?;
         bootstrap::keep(config, env.as_ref(), &identity)?;
     }
-    // Then the member goes on alone, with what is here: the others may be gone for good.
-    let forced = disaster::is_due(config, env.as_ref())?;
-    let rebuilds = if forced { 0 } else { until_room(&wal, rebuild_if_due(config, env, &identity, &wal)).await? };
-    let store = open_or_rebuild(config, env.as_ref(), &identity, forced).await?;
+    let rebuilds = if forced { 0 } else { rebuild_if_due(config, env, &identity, &wal).await? };
+    let store = open_or_rebuild(config, env.as_ref(), &wal, others).await?;
     // Engines do not make the name of a new file durable, and a process that ended too early did not either. Without this a power
     // cut could take the state, and by then the log may begin behind it.
     env.disk().sync_dir(&config.data_dir).map_err(|error| in_use(&config.data_dir, &error))?;
-    until_room(&wal, fit_log(&wal, &store)).await?;
+    fit_log(&wal, &store).await?;
     // Behind it: what it appends must be the end of the log.
-    until_room(&wal, disaster::apply_flag(config, env.as_ref(), &identity, &wal, &store)).await?;
+    disaster::apply_flag(config, env.as_ref(), &identity, &wal, &store).await?;
     // The data directory goes last: whoever waits for it finds the log free.
     let lock = Box::new((log_lock, lock));
-    Ok(Opened { identity, wal, log_ended: ended, store, rebuilds, forced, lock })
+    Ok(Opened { identity, wal, log_ended: ended, log_retries, store, rebuilds, forced, lock })
 }
 
-/// Waits for a step of the start that may write to the log. On a full disk the log tries again only when it is told to, and the upkeep,
-/// which tells it later, does not run yet.
-async fn until_room<T>(wal: &Wal, step: impl Future<Output = T>) -> T {
-    let (mut step, mut said) = (Box::pin(step), false);
+/// On a full disk the log tries again only when it is told to: it has no timer.
+async fn retry_space(wal: Wal) {
+    let mut was_full = false;
     loop {
-        if let Ok(outcome) = tokio::time::timeout(FULL_DISK_PAUSE, &mut step).await {
-            return outcome;
+        tokio::time::sleep(FULL_DISK_PAUSE).await;
+        let is_full = wal.metrics().short_of_space;
+        if is_full && !was_full {
+            tracing::error!("the disk of the log is full: what is to be written may have to wait until there is room");
         }
-        if wal.metrics().short_of_space {
-            if !std::mem::replace(&mut said, true) {
-                tracing::error!("the disk of the log is full: the start may have to wait until there is room");
-            }
+        if is_full && !sabotage!(WalFullForGood) {
             wal.retry_space();
         }
+        was_full = is_full;
     }
 }
 
 async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) -> Result<Arc<Running>, Error> {
-    let Opened { identity, wal, log_ended, store, rebuilds, forced, lock } = open(&config, &env, log).await?;
+    let Opened { identity, wal, log_ended, log_retries, store, rebuilds, forced, lock } =
+        open(&config, &env, log).await?;
+    let has_run = wal.group(GroupId::DEFAULT.get()).state() != LogState::default();
     let stopped = watch::Sender::new(None);
     let peers = Peers::new(
         env.clone(),
@@ -211,7 +216,7 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
         check_data(&config, env.as_ref(), member, &hashing, &peers).await?;
     }
     let group = Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, &wal, peers);
-    let group = until_room(&wal, group).await.map_err(Error::Fatal)?;
+    let group = group.await.map_err(Error::Fatal)?;
     let (upkeep_stop, upkeep_done) = start_upkeep(&config, env.as_ref(), &group, &wal);
     let config = Arc::new(config);
     let service = Arc::new(Service {
@@ -246,16 +251,17 @@ async fn start_once(config: Config, env: Arc<dyn Env>, log: &mut Option<Log>) ->
         upkeep_stop,
         upkeep_done,
         log_ended,
+        _log_retries: log_retries,
         tasks: Mutex::new(listening),
         _lock: lock,
     };
-    running.start_tasks(rebuilds);
+    running.start_tasks(rebuilds, has_run);
     Ok(Arc::new(running))
 }
 
 impl Running {
     /// Starts what goes on beside the requests.
-    fn start_tasks(&self, rebuilds: u32) {
+    fn start_tasks(&self, rebuilds: u32, has_run: bool) {
         let Self { config, env, identity, group, wal, stopped, hashing, .. } = self;
         let (weak, peers) = (|| Arc::downgrade(group), || group.peers().clone());
         let schedule = Schedule {
@@ -270,6 +276,8 @@ impl Running {
         tasks.push(tokio::spawn(keeper.run()));
         env.spawn_dedicated("quorate-scrub", Box::pin(scrub.run()));
         tasks.push(tokio::spawn(membership::run_promoter(weak())));
+        tasks.push(tokio::spawn(slow_disk::watch(weak(), config.clone())));
+        tasks.extend(has_run.then(|| tokio::spawn(inherit_alarm(weak()))));
         tasks.push(tokio::spawn(publish(weak(), config.clone(), identity.clone())));
         tasks.push(tokio::spawn(Inquiry::new(group, peers(), config.clone()).run()));
         tasks.push(tokio::spawn(end_stray_links(weak(), peers())));
@@ -317,7 +325,7 @@ impl Running {
             return;
         }
         let Some(heir) = membership::heir(&self.group, &self.config) else { return };
-        if !self.group.hand_over(heir, TRANSFER_TIMEOUT).await {
+        if !self.group.hand_over(heir, membership::HAND_OVER_TIMEOUT).await {
             tracing::warn!("leadership was not taken over in time; the others will elect a leader");
         }
     }
@@ -414,6 +422,7 @@ async fn open_wal(
     config: &Config,
     dir: PathBuf,
     identity: &DataIdentity,
+    others: &[String],
     env: &Arc<dyn Env>,
 ) -> Result<(Wal, watch::Receiver<bool>), Error> {
     let options = wal_options(config, dir, identity, env);
@@ -421,7 +430,7 @@ async fn open_wal(
     let on_fatal: FatalHook = Arc::new(move |error: &WalError| fatal.fatal(&error.to_string()));
     let opened = match Wal::open(env.disk(), options.clone(), on_fatal.clone()) {
         Err(damage @ WalError::Corrupt { .. }) => {
-            let state_has = state_has(config, env.as_ref()).await;
+            let state_has = state_has(config, env.as_ref(), others).await;
             let opened = Wal::open(env.disk(), WalOptions { state_has: state_has.clone(), ..options }, on_fatal);
             if opened.is_ok() {
                 tracing::warn!(
@@ -447,7 +456,7 @@ async fn open_wal(
 }
 
 /// How far the state in the storage engine is, durably, as a log wants to know it; nothing, if the engine cannot be read.
-async fn state_has(config: &Config, env: &dyn Env) -> BTreeMap<u32, (u64, u64)> {
+async fn state_has(config: &Config, env: &dyn Env, others: &[String]) -> BTreeMap<u32, (u64, u64)> {
     // To open an engine makes one, and without an identity beside it the next start would take it for what a restore has left.
     if bootstrap::is_unclaimed(&config.data_dir, env) {
         return BTreeMap::new();
@@ -456,17 +465,17 @@ async fn state_has(config: &Config, env: &dyn Env) -> BTreeMap<u32, (u64, u64)> 
     if !matches!(is_due, Ok(false)) {
         return BTreeMap::new();
     }
-    let durable = open_patiently(config, env).await.and_then(|store| store.flush());
+    let durable = open_checked(config, env, others).await.and_then(|store| store.flush());
     let last = durable.ok().and_then(last_of);
     last.map(|last| (GroupId::DEFAULT.get(), last)).into_iter().collect()
 }
 
 pub(crate) fn open_store(config: &Config, env: &dyn Env) -> Result<Arc<Store>, Error> {
-    try_open_store(config, env).map_err(|error| Error::Fatal(error.to_string()))
+    try_open_store(config, env, 0).map_err(|error| Error::Fatal(error.to_string()))
 }
 
-fn try_open_store(config: &Config, env: &dyn Env) -> Result<Arc<Store>, StorageError> {
-    let engine_config = EngineConfig { cache_bytes: config.engine_cache_bytes };
+fn try_open_store(config: &Config, env: &dyn Env, check_bytes_max: u64) -> Result<Arc<Store>, StorageError> {
+    let engine_config = EngineConfig { cache_bytes: config.engine_cache_bytes, check_bytes_max };
     let engine = env.open_engine(config.engine, &config.data_dir, engine_config)?;
     let store_config = StoreConfig {
         tail_bytes_max: config.tail_bytes_max,
@@ -678,10 +687,10 @@ async fn check_data(
     Err(Error::Rebuild(refusal.to_string()))
 }
 
-async fn open_patiently(config: &Config, env: &dyn Env) -> Result<Arc<Store>, StorageError> {
+async fn open_patiently(config: &Config, env: &dyn Env, check_bytes_max: u64) -> Result<Arc<Store>, StorageError> {
     let patience = Instant::now() + IN_USE_PATIENCE;
     loop {
-        match try_open_store(config, env) {
+        match try_open_store(config, env, check_bytes_max) {
             Err(StorageError::Engine(EngineError::InUse { .. })) if Instant::now() < patience => {
                 tokio::time::sleep(IN_USE_PAUSE).await;
             }
@@ -690,24 +699,51 @@ async fn open_patiently(config: &Config, env: &dyn Env) -> Result<Arc<Store>, St
     }
 }
 
-/// Opens the storage engine. If what it holds is damaged, and there are others, the member has to rebuild itself.
-async fn open_or_rebuild(
-    config: &Config,
-    env: &dyn Env,
-    identity: &DataIdentity,
-    forced: bool,
-) -> Result<Arc<Store>, Error> {
-    let error = match open_patiently(config, env).await {
-        Ok(store) => return Ok(store),
-        Err(error) => error,
-    };
-    let others = rebuild::others(config, env, identity);
-    let alone = forced || others.is_empty();
-    if !error.is_corruption() || !rebuild::is_on(config) || alone {
-        return Err(Error::Fatal(error.to_string()));
+/// Opens the storage engine of a member beside `others`, and has its pages checked if they are few, or suspect.
+async fn open_checked(config: &Config, env: &dyn Env, others: &[String]) -> Result<Arc<Store>, StorageError> {
+    if others.is_empty() {
+        // What can still be read is all that there is: one wrong page must not lock it away.
+        return open_patiently(config, env, 0).await;
     }
-    rebuild::make_due(config, env, &error.to_string(), others)?;
-    Err(Error::Rebuild(error.to_string()))
+    let suspect = config.data_dir.join(SUSPECT_FILE);
+    if env.disk().open_read(&suspect).is_err() {
+        return open_patiently(config, env, config.initial_corrupt_check_bytes_max).await;
+    }
+    let store = open_patiently(config, env, u64::MAX).await?;
+    // If it stays, the next start checks once more.
+    let _ = env.disk().remove(&suspect);
+    Ok(store)
+}
+
+/// Opens the storage engine. If what it holds is damaged or lost, and there are others, the member has to rebuild itself.
+async fn open_or_rebuild(config: &Config, env: &dyn Env, wal: &Wal, others: Vec<String>) -> Result<Arc<Store>, Error> {
+    let damage = match open_checked(config, env, &others).await {
+        Ok(store) => match gap_before_log(wal, &store) {
+            Some(gap) => gap,
+            None => return Ok(store),
+        },
+        Err(error) if error.is_corruption() => error.to_string(),
+        Err(error) => return Err(Error::Fatal(error.to_string())),
+    };
+    if !rebuild::is_on(config) || others.is_empty() {
+        return Err(Error::Fatal(damage));
+    }
+    rebuild::make_due(config, env, &damage, others)?;
+    Err(Error::Rebuild(damage))
+}
+
+/// The log was let go behind what the engine had made durable. If the engine has less now, what is between is nowhere here.
+fn gap_before_log(wal: &Wal, store: &Store) -> Option<String> {
+    let purged = wal.group(GroupId::DEFAULT.get()).state().purged.map_or(0, |(_, index)| index);
+    let applied = last_of(store.applied()).map_or(0, |(_, index)| index);
+    (applied < purged).then(|| {
+        format!(
+            "the log begins after entry {purged}, but the storage engine has nothing after entry {applied}: its files were lost, \
+             or replaced by older ones. With others the member rebuilds itself (--self-rebuild); else bring the files back, or \
+             remove the member (`quorate member remove`), add it again (`quorate member add`), and start it with an empty data \
+             directory and --initial-cluster-state existing"
+        )
+    })
 }
 
 /// Keeps the peer URLs current, and notices when this member is no longer in the membership.

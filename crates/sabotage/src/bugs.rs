@@ -51,6 +51,7 @@ bugs! {
     WalTailNotSynced, "wal", "what a restart finds in the page cache counts as durable";
     WalNonceReused, "wal", "a recycled segment keeps its number, so that its old records count again";
     WalVoteNotRestated, "wal", "a new segment does not repeat the vote";
+    WalFullForGood, "wal", "a log that has met a full disk is never told to try again";
     AppendAckedEarly, "raft", "an entry counts as durable as soon as it is queued";
     VoteForgotten, "raft", "a vote is not written";
     VoteNotAwaited, "raft", "a vote is answered before it is on the disk";
@@ -73,10 +74,12 @@ bugs! {
     LeaseRenewedAfterEnd, "lease", "a lease that is due can be renewed while its end is under way";
     LeaseRevokedByOldLeader, "lease", "a leader that was deposed has leases revoked that it thinks are due";
     LeaseNeverExpires, "lease", "a lease that is due is not revoked";
+    LeaseEndsLate, "lease", "a lease lives three seconds longer than it should";
     LeaseRevokeKeepsKey, "lease", "a revocation leaves the last of several keys";
     LeaseKeysForgotten, "lease", "a restart does not know which keys hang on which lease";
     LeaseStillAttached, "lease", "a key that is written without a lease ends with its old one";
     WatchGapAtLive, "watch", "a watcher goes live although more was published meanwhile";
+    WatchNotWoken, "watch", "a stream is not woken when the queue of one of its watchers overflows";
     WatchOverflowLoses, "watch", "a queue that overflows loses what was in it";
     WatchHistorySkips, "watch", "catching up begins one revision too late";
     WatchHistoryUnfiltered, "watch", "filters do not hold for events from history";
@@ -106,6 +109,7 @@ bugs! {
     SnapshotRecordDropped, "snapshot", "a snapshot leaves out its first record";
     SnapshotLeasesDropped, "snapshot", "a snapshot leaves out the leases";
     SnapshotNotFlushed, "snapshot", "a snapshot counts as installed before it is durable";
+    SnapshotFailureIgnored, "snapshot", "an engine that fails while a snapshot comes in ends the transfer alone";
     SnapshotIndexShort, "snapshot", "the index of an installed snapshot lacks a key after a restart";
     DrainLosesTables, "restart", "leases, members and users of a drain do not come to the engine";
     AppliedAhead, "restart", "the engine says that it has all that is applied, though a part is only in memory";

@@ -28,6 +28,7 @@ use tokio_util::task::TaskTracker;
 /// Why it did not start, or why the node stopped.
 pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     log::start(&config)?;
+    crate::panics::serve_from(&config.node.data_dir);
     config.limits.connections_max = files::make_room(config.limits.connections_max);
     if config.lock_memory {
         memory::lock().map_err(|why| StartError::config(format!("--memory-mlock: {why}")))?;

@@ -6,8 +6,7 @@
 
 use crate::engine::Engine;
 use crate::keys::{self, Keys, RowPlace, Table};
-use crate::open::incomplete;
-use crate::rows::{self, Census, FORMAT_VERSION, GroupState};
+use crate::rows::{self, Census, FORMAT_OF_NAMES, FORMAT_VERSION, GroupState};
 use crate::system::{SystemKey, Tables};
 use crate::view::Density;
 use crate::{Result, StorageError};
@@ -68,7 +67,7 @@ pub fn check_engine(
     progress: &mut dyn FnMut(u64),
 ) -> Result<EngineCheck> {
     let (groups, named) = states(engine, fault)?;
-    let mut check = Check { engine, groups, named, fault, seen: EngineCheck::default() };
+    let mut check = Check { engine, format: FORMAT_VERSION, groups, named, fault, seen: EngineCheck::default() };
     let mut portions = Portions::new();
     while let Some(rows) = portions.next(engine, PORTION_BYTES)? {
         for (key, row) in rows {
@@ -131,6 +130,7 @@ impl GroupCheck {
 
 struct Check<'a> {
     engine: &'a dyn Engine,
+    format: u32,
     groups: BTreeMap<u32, GroupCheck>,
     /// Groups that have a state row, or of which it was told that they have none.
     named: BTreeSet<u32>,
@@ -156,7 +156,7 @@ impl Check<'_> {
         }
         self.seen.other_rows += u64::from(place.table.has_generations() && !in_force);
         let outcome = match place.table {
-            Table::Format => check_format(key, &row),
+            Table::Format => known_format(key, &row).map(|format| self.format = format),
             Table::State => GroupState::decode(key, &row).map(drop),
             Table::Record => self.record(key, place, &row, in_force),
             Table::Index => self.index(key, place, &row, in_force),
@@ -217,7 +217,7 @@ impl Check<'_> {
             return decoded.map(drop);
         };
         self.seen.index_rows += 1;
-        group.index.add(place.rest);
+        group.index.add(row);
         let mut history = decoded?;
         if history.newest().main > group.state.revision.get() {
             return Err(rows::corrupt(key, "the history is newer than the state"));
@@ -245,7 +245,7 @@ impl Check<'_> {
         let bad = || rows::corrupt(key, "the row cannot be decoded");
         if in_force && let Some(group) = self.groups.get_mut(&place.group.get()) {
             self.seen.system_rows += 1;
-            group.system.add(place.rest);
+            group.system.add(row);
             let content = rows::open(key, row)?;
             let name = SystemKey::decode(place.rest).ok_or_else(bad)?;
             return group.tables.load(name, content).ok_or_else(bad);
@@ -262,8 +262,8 @@ impl Check<'_> {
                 (keys.system_start(), group.system, group.state.system),
             ];
             for (start, seen, expected) in tables {
-                if seen != expected {
-                    (self.fault)(RowFault::of(&start, &incomplete(seen, expected)));
+                if let Err(StorageError::Corrupt { what, .. }) = seen.check(expected, self.format, &start) {
+                    (self.fault)(RowFault::of(&start, &what));
                 }
             }
             let newest = group.state.revision;
@@ -278,11 +278,10 @@ impl Check<'_> {
     }
 }
 
-fn check_format(key: &[u8], row: &[u8]) -> Result<()> {
-    match rows::open(key, row)?.try_into().map(u32::from_le_bytes) {
-        Ok(FORMAT_VERSION) => Ok(()),
-        Ok(found) => Err(rows::corrupt(key, &format!("format {found} is not known, {FORMAT_VERSION} is"))),
-        Err(_) => Err(rows::corrupt(key, "the format version cannot be decoded")),
+fn known_format(key: &[u8], row: &[u8]) -> Result<u32> {
+    match rows::decode_format(row)? {
+        known @ (FORMAT_OF_NAMES | FORMAT_VERSION) => Ok(known),
+        found => Err(rows::corrupt(key, &format!("format {found} is not known, {FORMAT_VERSION} is"))),
     }
 }
 

@@ -132,14 +132,20 @@ impl Store {
         let mut state = side.state.clone();
         // Compaction waits for it.
         let mut batch = Batch::that_makes_way();
-        let mut written = Vec::new();
+        let (mut written, mut replaced) = (Vec::new(), Vec::new());
         for keys in portion.keys[left.saturating_sub(keys_max)..].rchunks(KEYS_PER_LOCK) {
             let index = body.index.read();
             for key in keys.iter().rev() {
                 if batch.bytes() >= BYTES_PER_STEP {
                     break;
                 }
-                written.push(write_row(&index, body.keys, key, &mut state, &mut batch));
+                written.push(write_row(&index, body.keys, key, &mut state, &mut batch, &mut replaced));
+            }
+        }
+        // Without the lock of the index: this may read the disk, though only pages that the write needs anyway.
+        for key in replaced {
+            if !body.uncount(&key, &mut state.index)? {
+                return Err(rows::corrupt(&key, "the row must exist and is missing"));
             }
         }
         left -= written.len();
@@ -226,8 +232,15 @@ impl Store {
 }
 
 /// Writes one key's row as it is in the engine's state: changes that are still in the tail stay out of it. Returns whether
-/// there is a row then.
-fn write_row(index: &Index, keys: Keys, key: &[u8], state: &mut GroupState, batch: &mut Batch) -> bool {
+/// there is a row then. One that was there is named in `replaced`, and still counts in the census.
+fn write_row(
+    index: &Index,
+    keys: Keys,
+    key: &[u8],
+    state: &mut GroupState,
+    batch: &mut Batch,
+    replaced: &mut Vec<Vec<u8>>,
+) -> bool {
     let had_row = index.has_row(key);
     let row_key = keys.index(key);
     let drained = match index.history(key) {
@@ -238,17 +251,16 @@ fn write_row(index: &Index, keys: Keys, key: &[u8], state: &mut GroupState, batc
         }
         None => &[],
     };
+    if had_row {
+        replaced.push(row_key.clone());
+    }
     let has_row = !drained.is_empty();
     if has_row {
         let row = rows::seal(&row_key, &rows::encode_history(drained));
+        state.index.add(&row);
         batch.put(row_key, row);
     } else if had_row {
         batch.delete(row_key);
-    }
-    match (had_row, has_row) {
-        (false, true) => state.index.add(key),
-        (true, false) => state.index.remove(key),
-        (true, true) | (false, false) => {}
     }
     has_row
 }

@@ -6,11 +6,11 @@
 
 use crate::checkpoint::{Lag, Portion};
 use crate::engine::Batch;
-use crate::keys::{self, Keys};
-use crate::rows::{self, GroupState};
+use crate::keys;
+use crate::rows::{self, Census, FORMAT_VERSION, GroupState};
 use crate::snapshot::bumped;
 use crate::store::Body;
-use crate::system::{self, SystemKey};
+use crate::system;
 use crate::tail::Front;
 use crate::{Applied, Result, Store};
 use quorate_core::{Change, Rev, Revision};
@@ -58,8 +58,8 @@ pub struct DrainReport {
 pub(crate) struct EngineSide {
     /// As the state row in the engine has it.
     pub state: GroupState,
-    /// The rows of the small tables that are in the engine.
-    pub system_rows: BTreeSet<SystemKey>,
+    /// As the format row has it. It changes with the first write, not before: a member has to start on a full disk, too.
+    format: u32,
     /// The keys that the checkpoint is writing.
     pub portion: Option<Portion>,
     /// What the checkpoint does not have yet.
@@ -73,15 +73,14 @@ pub(crate) struct EngineSide {
 }
 
 impl EngineSide {
-    pub fn new(state: GroupState, system_rows: BTreeSet<SystemKey>, lag: Lag) -> Self {
+    pub fn new(state: GroupState, format: u32, lag: Lag) -> Self {
         let (installing, retired) = (BTreeSet::new(), Vec::new());
         // An install may have been cut short.
-        Self { state, system_rows, portion: None, lag, installing, retired, is_clean: false }
+        Self { state, format, portion: None, lag, installing, retired, is_clean: false }
     }
 
     /// After a switch from `old` to the generation that the state says.
-    pub fn switched(&mut self, system_rows: BTreeSet<SystemKey>, old: &Arc<Body>) {
-        self.system_rows = system_rows;
+    pub fn switched(&mut self, old: &Arc<Body>) {
         self.portion = None;
         self.lag = Lag::default();
         self.retired.push((old.keys.generation, Arc::downgrade(old)));
@@ -94,7 +93,11 @@ impl Store {
         let key = keys::state_key(self.group);
         let row = rows::seal(&key, &state.encode());
         batch.put(key, row);
+        if side.format != FORMAT_VERSION {
+            batch.put(keys::FORMAT_KEY.to_vec(), rows::format_row());
+        }
         self.engine.write(&batch)?;
+        side.format = FORMAT_VERSION;
         *self.compaction.lock() = state.compaction;
         side.state = state;
         Ok(batch.bytes())
@@ -133,11 +136,9 @@ impl Store {
             batch.put(key, row);
         }
         let mut state = side.state.clone();
-        let system_rows = if sabotage!(DrainLosesTables) {
-            BTreeMap::new()
-        } else {
-            drain_system(&front, body.keys, &side.system_rows, &mut state, &mut batch)
-        };
+        if !sabotage!(DrainLosesTables) {
+            drain_system(&front, body, &mut state.system, &mut batch)?;
+        }
         state.applied = newest.applied;
         state.revision = newest.revision;
         state.compacted = newest.compacted;
@@ -147,13 +148,6 @@ impl Store {
             state.membership = membership;
         }
         let bytes = self.write(side, batch, state)?;
-        for (name, present) in system_rows {
-            if present {
-                side.system_rows.insert(name)
-            } else {
-                side.system_rows.remove(&name)
-            };
-        }
         let empty = {
             let mut tail = body.tail.write();
             tail.pop(&front);
@@ -355,32 +349,33 @@ impl Store {
     }
 }
 
-/// Writes the changes of the small tables. Returns which of the named rows there are afterwards; `present` is before.
-fn drain_system(
-    front: &Front,
-    keys: Keys,
-    present: &BTreeSet<SystemKey>,
-    state: &mut GroupState,
-    batch: &mut Batch,
-) -> BTreeMap<SystemKey, bool> {
-    let mut after = BTreeMap::new();
-    for (name, content) in front.entries.iter().flat_map(|entry| &entry.system).flat_map(system::row_changes) {
-        let rest = name.encode();
-        let key = keys.system(&rest);
-        let was = after.get(&name).copied().unwrap_or_else(|| present.contains(&name));
-        after.insert(name, content.is_some());
-        match (was, content.is_some()) {
-            (false, true) => state.system.add(&rest),
-            (true, false) => state.system.remove(&rest),
-            (true, true) | (false, false) => {}
-        }
+impl Body {
+    /// Takes a row that is about to be replaced or removed out of `census`. Returns whether there is one.
+    pub(crate) fn uncount(&self, key: &[u8], census: &mut Census) -> Result<bool> {
+        let Some(row) = self.engine.get(key)? else { return Ok(false) };
+        // What is written is right all the same. But if the damage is in the checksum, the census is wrong from now on, and the next
+        // start refused: it is noted while a snapshot can still be taken.
+        let _ = self.suspect(rows::open(key, &row));
+        census.remove(&row);
+        Ok(true)
+    }
+}
+
+/// Writes the changes of the small tables: of each row the last.
+fn drain_system(front: &Front, body: &Body, census: &mut Census, batch: &mut Batch) -> Result<()> {
+    let mut changes = BTreeMap::new();
+    changes.extend(front.entries.iter().flat_map(|entry| &entry.system).flat_map(system::row_changes));
+    for (name, content) in changes {
+        let key = body.keys.system(&name.encode());
+        body.uncount(&key, census)?;
         match content {
             Some(content) => {
                 let row = rows::seal(&key, &content);
+                census.add(&row);
                 batch.put(key, row);
             }
             None => batch.delete(key),
         }
     }
-    after
+    Ok(())
 }

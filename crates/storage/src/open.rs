@@ -6,7 +6,7 @@ use crate::engine::{Batch, Engine, Visit};
 use crate::index::{History, Index, Version};
 use crate::keys::{self, Keys};
 use crate::maintenance::EngineSide;
-use crate::rows::{self, Census, FORMAT_VERSION, GroupState};
+use crate::rows::{self, Census, FORMAT_OF_NAMES, FORMAT_VERSION, GroupState};
 use crate::store::{Body, Newest, Published, System};
 use crate::system::{SystemKey, Tables};
 use crate::tail::Tail;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quorate_core::GroupId;
 use quorate_sabotage::sabotage;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -24,9 +24,9 @@ use std::sync::atomic::AtomicU64;
 impl Store {
     /// Opens the group's state in `engine`, or starts it empty. Reads the disk: about half a second per million keys.
     pub fn open(engine: Arc<dyn Engine>, group: GroupId, config: StoreConfig) -> Result<Self> {
-        check_format(engine.as_ref())?;
+        let format = format_of(engine.as_ref())?;
         let state_key = keys::state_key(group);
-        let state = match engine.get(&state_key)? {
+        let mut state = match engine.get(&state_key)? {
             Some(row) => GroupState::decode(&state_key, &row)?,
             None => {
                 // Rows are never written without a state: it was here, and is lost.
@@ -38,8 +38,12 @@ impl Store {
             }
         };
         let keys = Keys { group, generation: state.generation };
-        let (tables, system_rows) = load_system(engine.as_ref(), keys, state.system)?;
-        let (rows, waiting) = load_rows(engine.as_ref(), keys, &state)?;
+        let (tables, system) = load_system(engine.as_ref(), keys)?;
+        system.check(state.system, format, &keys.system_start())?;
+        let (rows, waiting, index) = load_rows(engine.as_ref(), keys, &state)?;
+        index.check(state.index, format, &keys.index_start())?;
+        // News only in an older format.
+        (state.system, state.index) = (system, index);
         let body = Arc::new(Body::new(engine.clone(), keys, Index::default(), tables, &state, config));
         let (changes, bytes) = body.changes_since_checkpoint(&state)?;
         let mut lag = Lag::default();
@@ -62,26 +66,23 @@ impl Store {
             lag_records: AtomicU64::new(records as u64),
             records_compacted: AtomicU64::default(),
             compaction: Mutex::new(state.compaction),
-            engine_side: Mutex::new(EngineSide::new(state, system_rows, lag)),
+            engine_side: Mutex::new(EngineSide::new(state, format, lag)),
         })
     }
 }
 
-/// Refuses an engine whose rows are of a version that is not known, and marks one that is new.
-fn check_format(engine: &dyn Engine) -> Result<()> {
+/// The version of an engine's rows. Refuses one that is not known, and marks an engine that is new.
+fn format_of(engine: &dyn Engine) -> Result<u32> {
     let Some(row) = engine.get(&keys::FORMAT_KEY)? else {
         refuse_rows(engine, &keys::FORMAT_KEY, &[u8::MAX], &keys::FORMAT_KEY)?;
         let mut batch = Batch::default();
-        let row = rows::seal(&keys::FORMAT_KEY, &FORMAT_VERSION.to_le_bytes());
-        batch.put(keys::FORMAT_KEY.to_vec(), row);
-        return Ok(engine.write(&batch)?);
+        batch.put(keys::FORMAT_KEY.to_vec(), rows::format_row());
+        engine.write(&batch)?;
+        return Ok(FORMAT_VERSION);
     };
-    let content = rows::open(&keys::FORMAT_KEY, &row)?;
-    let found = content.try_into().map(u32::from_le_bytes);
-    match found {
-        Ok(FORMAT_VERSION) => Ok(()),
-        Ok(found) => Err(StorageError::NewerFormat { place: engine.name().to_owned(), found, known: FORMAT_VERSION }),
-        Err(_) => Err(rows::corrupt(&keys::FORMAT_KEY, "the format version cannot be decoded")),
+    match rows::decode_format(&row)? {
+        known @ (FORMAT_OF_NAMES | FORMAT_VERSION) => Ok(known),
+        found => Err(StorageError::NewerFormat { place: engine.name().to_owned(), found, known: FORMAT_VERSION }),
     }
 }
 
@@ -90,24 +91,19 @@ fn refuse_rows(engine: &dyn Engine, from: &[u8], until: &[u8], missing: &[u8]) -
     for_rows(engine, from, until, &mut |_, _| Err(rows::corrupt(missing, "the row is missing, and others are there")))
 }
 
-fn load_system(engine: &dyn Engine, keys: Keys, census: Census) -> Result<(Tables, BTreeSet<SystemKey>)> {
+fn load_system(engine: &dyn Engine, keys: Keys) -> Result<(Tables, Census)> {
     let mut tables = Tables::default();
-    let mut found = BTreeSet::new();
     let mut seen = Census::default();
     for_rows(engine, &keys.system_start(), &keys.system_end(), &mut |key, row| {
         let content = rows::open(key, row)?;
         let bad = || rows::corrupt(key, "the row cannot be decoded");
         let rest = Keys::rest(key).ok_or_else(bad)?;
         let name = SystemKey::decode(rest).ok_or_else(bad)?;
-        tables.load(name.clone(), content).ok_or_else(bad)?;
-        seen.add(rest);
-        found.insert(name);
+        tables.load(name, content).ok_or_else(bad)?;
+        seen.add(row);
         Ok(())
     })?;
-    if seen != census {
-        return Err(rows::corrupt(&keys.system_start(), &incomplete(seen, census)));
-    }
-    Ok((tables, found))
+    Ok((tables, seen))
 }
 
 /// Keys and histories of the checkpoint's rows, in key order.
@@ -116,15 +112,15 @@ type Rows = Vec<(Box<[u8]>, History)>;
 /// Keys and what happened to them, in the order of revisions.
 type Changes = Vec<(Box<[u8]>, Version)>;
 
-/// The checkpoint's rows, and those of them that are to be written anew.
-fn load_rows(engine: &dyn Engine, keys: Keys, state: &GroupState) -> Result<(Rows, Waiting)> {
+/// The checkpoint's rows, those of them that are to be written anew, and what was seen.
+fn load_rows(engine: &dyn Engine, keys: Keys, state: &GroupState) -> Result<(Rows, Waiting, Census)> {
     let mut entries = Vec::with_capacity(usize::try_from(state.index.rows).unwrap_or(0).min(1 << 24));
     let mut waiting = Waiting::default();
     let mut seen = Census::default();
     for_rows(engine, &keys.index_start(), &keys.index_end(), &mut |key, row| {
         let mut history = rows::decode_history(key, row)?;
         let name = Keys::rest(key).ok_or_else(|| rows::corrupt(key, "the row's key is not one of the index"))?;
-        seen.add(name);
+        seen.add(row);
         if history.newest().main > state.revision.get() {
             return Err(rows::corrupt(key, "the history is newer than the state"));
         }
@@ -141,15 +137,7 @@ fn load_rows(engine: &dyn Engine, keys: Keys, state: &GroupState) -> Result<(Row
         entries.push((Box::from(name), history));
         Ok(())
     })?;
-    if seen != state.index {
-        return Err(rows::corrupt(&keys.index_start(), &incomplete(seen, state.index)));
-    }
-    Ok((entries, waiting))
-}
-
-/// What is wrong with a table of which rows are missing, or too many.
-pub(crate) fn incomplete(seen: Census, expected: Census) -> String {
-    format!("the table is not complete: {} rows of {}", seen.rows, expected.rows)
+    Ok((entries, waiting, seen))
 }
 
 /// Like [`Engine::scan`], with a visitor that can fail.

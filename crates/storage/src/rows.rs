@@ -12,6 +12,7 @@
 
 use crate::codec::{Decoder, Encoder};
 use crate::index::{History, Kind, Version};
+use crate::keys::FORMAT_KEY;
 use crate::waiting::Row;
 use crate::{Applied, Result, StorageError};
 use bytes::Bytes;
@@ -19,7 +20,10 @@ use quorate_core::{Record, Rev, Revision, codec};
 use quorate_sabotage::sabotage;
 
 /// Version of the rows described here.
-pub(crate) const FORMAT_VERSION: u32 = 1;
+pub(crate) const FORMAT_VERSION: u32 = 2;
+
+/// The version before. It had one group, and differs in nothing but the digest of a [`Census`], which was of the rows' names.
+pub(crate) const FORMAT_OF_NAMES: u32 = 1;
 
 const KIND_DELETE: u8 = 0;
 const KIND_PUT: u8 = 1;
@@ -54,6 +58,17 @@ fn checksum(key: &[u8], content: &[u8]) -> u32 {
 pub(crate) fn corrupt(key: &[u8], what: &str) -> StorageError {
     let place = format!("storage row {}", key.escape_ascii());
     StorageError::Corrupt { place, what: what.to_owned() }
+}
+
+/// The format row, with its checksum.
+pub(crate) fn format_row() -> Vec<u8> {
+    seal(&FORMAT_KEY, &FORMAT_VERSION.to_le_bytes())
+}
+
+/// The version that the format row tells.
+pub(crate) fn decode_format(row: &[u8]) -> Result<u32> {
+    let version = open(&FORMAT_KEY, row)?.try_into().map(u32::from_le_bytes);
+    version.map_err(|_| corrupt(&FORMAT_KEY, "the format version cannot be decoded"))
 }
 
 /// Content of a record's row.
@@ -128,6 +143,8 @@ fn parse_version(bytes: &[u8]) -> Option<Version> {
 }
 
 /// Tells whether a set of rows is complete, without an order: how many, and the wrapping sum of their digests.
+///
+/// INVARIANT(rows-newest): a write that the disk has lost leaves an older copy of a row, whose own checksum holds. The sum does not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Census {
     pub rows: u64,
@@ -145,9 +162,21 @@ impl Census {
         self.digest = self.digest.wrapping_sub(Self::digest(row));
     }
 
+    /// Fails unless these rows, of the table that begins at `start`, are those that a state of `format` expects.
+    pub fn check(self, expected: Self, format: u32, start: &[u8]) -> Result<()> {
+        if self.rows != expected.rows {
+            return Err(corrupt(start, &format!("the table is not complete: {} rows of {}", self.rows, expected.rows)));
+        }
+        if self.digest != expected.digest && format != FORMAT_OF_NAMES {
+            return Err(corrupt(start, "a row of the table is not the one that was written last"));
+        }
+        Ok(())
+    }
+
     fn digest(row: &[u8]) -> u64 {
+        let checksum = row.first_chunk().map_or(0, |checksum| u32::from_le_bytes(*checksum));
         // Spread, so that two rows that changed places in the sum are unlikely to cancel out.
-        u64::from(crc32c::crc32c(row)).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        u64::from(checksum).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 }
 
@@ -176,9 +205,9 @@ pub(crate) struct GroupState {
     pub compaction: CompactionState,
     /// The index rows are at least as new as this revision. Records above it are all there, without a hole.
     pub checkpoint: Revision,
-    /// Over the keys of the index rows.
+    /// Of the index rows.
     pub index: Census,
-    /// Over keys and contents of the system rows.
+    /// Of the system rows.
     pub system: Census,
     /// What the owner keeps here: the Raft membership.
     pub membership: Bytes,
@@ -304,8 +333,8 @@ mod tests {
             "010000000200000003000000000000000400000000000000050000000000000006000000000000000700000000000000080000000000000009000000000000000a0000000b000000000000000c000000000000000d000000000000000e000000000000000f00000000000000010000006d"
         );
         let mut census = Census::default();
-        census.add(b"key");
-        assert_eq!(census, Census { rows: 1, digest: 0xb1203f9e7a2aea06 });
+        census.add(&seal(b"key", b"content"));
+        assert_eq!(census, Census { rows: 1, digest: 0xfb768b0ca10be679 });
     }
 
     #[test]

@@ -16,7 +16,6 @@ use quorate_core::{
     Alarm, AuthState, ClusterVersions, KeyRange, Lease, MemberAttributes, MemberId, Record, Rev, Revision, SystemChange,
 };
 use quorate_sabotage::sabotage;
-use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
@@ -313,7 +312,6 @@ impl Store {
 struct Ready {
     body: Arc<Body>,
     state: GroupState,
-    system_rows: BTreeSet<SystemKey>,
 }
 
 /// A snapshot that is being taken in. Dropped without [`Installer::finish`], it leaves rows for [`Store::cleanup_step`].
@@ -431,20 +429,17 @@ impl Installer {
             membership: after.membership.clone(),
         };
         state.index = self.write_index()?;
-        let mut system_rows = BTreeSet::new();
         for (name, content) in after.tables.rows() {
-            let rest = name.encode();
-            let key = self.keys.system(&rest);
+            let key = self.keys.system(&name.encode());
             let row = rows::seal(&key, &content);
+            state.system.add(&row);
             self.batch.put(key, row);
-            state.system.add(&rest);
-            system_rows.insert(name);
         }
         self.write()?;
         let (engine, index) = (self.store.engine.clone(), std::mem::take(&mut self.index));
         let body = Body::new(engine, self.keys, index, after.tables.clone(), &state, self.store.config);
         body.attach_all();
-        Ok(Ready { body: Arc::new(body), state, system_rows })
+        Ok(Ready { body: Arc::new(body), state })
     }
 
     /// Writes the checkpoint's rows.
@@ -460,8 +455,8 @@ impl Installer {
             for (key, history) in index.iter_from(start).take(KEYS_PER_LOOK).skip(short) {
                 let row_key = self.keys.index(key);
                 let row = rows::seal(&row_key, &rows::encode_history(history.versions()));
+                census.add(&row);
                 self.batch.put(row_key, row);
-                census.add(key);
                 seen += 1;
                 last = Some(key);
             }
@@ -488,9 +483,9 @@ impl Installer {
         }
         // Memory follows even if this fails: the engine has the new state, and must not be given what belongs to the old.
         let flushed = if sabotage!(SnapshotNotFlushed) { Ok(()) } else { store.engine.flush() };
-        let Ready { body, state, system_rows } = ready;
+        let Ready { body, state } = ready;
         let old = std::mem::replace(&mut *store.body.write(), body);
-        side.switched(system_rows, &old);
+        side.switched(&old);
         store.tell_lag(&side);
         *newest = Newest {
             revision: state.revision,

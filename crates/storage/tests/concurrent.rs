@@ -99,7 +99,7 @@ impl Drop for Done<'_> {
 
 fn run(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
-    let engine = open_engine(kind, dir.path(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
+    let engine = open_engine(kind, dir.path(), EngineConfig::with_cache(1 << 20)).unwrap();
     let config = StoreConfig { tail_bytes_max: 20_000, cache_bytes_max: 10_000, ..StoreConfig::default() };
     let store = Store::open(engine, GroupId::DEFAULT, config).unwrap();
     let done = AtomicBool::new(false);
@@ -118,7 +118,7 @@ fn run(kind: EngineKind) {
     let hash = store.hash_kv(Revision::ZERO).unwrap();
     store.flush().unwrap();
     drop(store);
-    let engine = open_engine(kind, dir.path(), EngineConfig { cache_bytes: 1 << 20 });
+    let engine = open_engine(kind, dir.path(), EngineConfig::with_cache(1 << 20));
     if kind != EngineKind::Memory {
         let store = Store::open(engine.unwrap(), GroupId::DEFAULT, config).unwrap();
         assert_eq!(store.hash_kv(Revision::ZERO).unwrap(), hash);

@@ -10,7 +10,7 @@ use std::time::Duration;
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(dir: &std::path::Path) -> RedbEngine {
-    RedbEngine::open(dir, EngineConfig { cache_bytes: 8 << 20 }).unwrap()
+    RedbEngine::open(dir, EngineConfig::with_cache(8 << 20)).unwrap()
 }
 
 fn key(i: u32) -> Vec<u8> {

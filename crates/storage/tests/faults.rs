@@ -5,10 +5,10 @@ mod common;
 use bytes::Bytes;
 use common::{Model, all};
 use quorate_core::{Delta, GroupId, Lease, LeaseId, Revision, SystemChange, View};
-use quorate_storage::engine::{Engine, EngineConfig, EngineKind, RedbEngine, open_engine};
+use quorate_storage::engine::{Batch, Engine, EngineConfig, EngineKind, MemoryEngine, RedbEngine, open_engine};
 use quorate_storage::{Progress, StorageError, Store, StoreConfig, check_engine, open_for_check};
 use redb::StorageBackend;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader};
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,6 +17,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 const ENTRIES_MAX: usize = 400;
+
+/// Whether redb's own pages are checked when it is opened.
+const TRUSTED: EngineConfig = EngineConfig::with_cache(1 << 20);
+const CHECKED: EngineConfig = EngineConfig { check_bytes_max: u64::MAX, ..TRUSTED };
 
 /// A random number generator that fits in a line.
 struct Random(u64);
@@ -53,7 +57,7 @@ fn store_on(engine: Arc<dyn Engine>) -> Result<Store, StorageError> {
 }
 
 fn open(kind: EngineKind, dir: &Path) -> Result<Store, StorageError> {
-    store_on(open_engine(kind, dir, EngineConfig { cache_bytes: 1 << 20 })?)
+    store_on(open_engine(kind, dir, EngineConfig::with_cache(1 << 20))?)
 }
 
 /// Some of what the owner does behind the writer.
@@ -177,14 +181,15 @@ enum Verdict {
     Wrong(String),
 }
 
-/// Reads everything, and compares it with the model, telling an error from a wrong answer.
-fn look(kind: EngineKind, dir: &Path, model: &Model) -> Verdict {
+/// Reads everything, and compares it with the one of `models` that is as far, telling an error from a wrong answer.
+fn look(open: impl FnOnce() -> Result<Store, StorageError>, models: &[Model]) -> Verdict {
     let look = || -> Result<Option<String>, StorageError> {
-        let store = open(kind, dir)?;
+        let store = open()?;
         let view = store.view();
-        if store.applied().index != model.log.len() as u64 || store.compacted().get() != model.compacted {
+        let position = (store.applied().index, store.compacted().get());
+        let Some(model) = models.iter().find(|model| (model.log.len() as u64, model.compacted) == position) else {
             return Ok(Some("another position".to_owned()));
-        }
+        };
         if store.leases() != model.leases.values().copied().collect::<Vec<_>>() {
             return Ok(Some("other leases".to_owned()));
         }
@@ -286,7 +291,8 @@ fn flip_bits(kind: EngineKind, flips: usize) {
         store.flush().unwrap();
     }
     assert_eq!(check(kind, origin.path()), Some(0));
-    assert_eq!(look(kind, origin.path(), &model), Verdict::Harmless);
+    let models = [model];
+    assert_eq!(look(|| open(kind, origin.path()), &models), Verdict::Harmless);
     assert_eq!(check(kind, origin.path()), Some(0));
     let mut random = Random(3);
     let mut detected = 0;
@@ -307,7 +313,7 @@ fn flip_bits(kind: EngineKind, flips: usize) {
         std::fs::write(&*path, &*content).unwrap();
         let found = check(kind, dir.path());
         assert_eq!(std::fs::read(&*path).unwrap(), *content, "a check changes nothing");
-        match look(kind, dir.path(), &model) {
+        match look(|| open(kind, dir.path()), &models) {
             Verdict::Detected(what) if found == Some(0) => {
                 panic!("a flip in byte {at} of {} gave {what}, and a check finds nothing", path.display())
             }
@@ -381,7 +387,11 @@ impl Disk {
                 }
             }
         }
-        Self(Arc::new(Mutex::new(DiskState { seen: left.clone(), synced: left, ..DiskState::default() })))
+        Self::with(left)
+    }
+
+    fn with(content: Vec<u8>) -> Self {
+        Self(Arc::new(Mutex::new(DiskState { seen: content.clone(), synced: content, ..DiskState::default() })))
     }
 }
 
@@ -435,8 +445,7 @@ fn redb_survives_power_cuts() {
     let mut disk = Disk::default();
     let mut flushed = 0;
     for cut in 0..40 {
-        let engine = RedbEngine::with_backend("disk", disk.clone(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
-        let store = store_on(Arc::new(engine)).unwrap();
+        let store = open_disk(&disk, if cut % 3 == 0 { CHECKED } else { TRUSTED }).unwrap();
         let mut model = check_prefix(&store, flushed);
         let entries = random.below(25);
         let mut after = None;
@@ -458,8 +467,8 @@ fn redb_survives_power_cuts() {
     assert!(flushed > 100, "the log got somewhere: {flushed}");
 }
 
-fn open_disk(disk: &Disk) -> Result<Store, StorageError> {
-    store_on(Arc::new(RedbEngine::with_backend("disk", disk.clone(), EngineConfig { cache_bytes: 1 << 20 })?))
+fn open_disk(disk: &Disk, config: EngineConfig) -> Result<Store, StorageError> {
+    store_on(Arc::new(RedbEngine::with_backend("disk", disk.clone(), config)?))
 }
 
 /// The process ends at an fsync that fails, as it must, and is started again on a page cache that has more than the disk and
@@ -473,7 +482,7 @@ fn redb_survives_a_failed_fsync_and_a_power_cut_after_it() {
         let disk = Disk::default();
         let (mut entries, mut flushed) = (0, 0);
         for fails_in in [Some(round % 2), None] {
-            let store = open_disk(&disk).unwrap();
+            let store = open_disk(&disk, TRUSTED).unwrap();
             let mut model = check_prefix(&store, flushed);
             for _ in 0..20 + random.below(60) {
                 let i = model.log.len();
@@ -494,7 +503,7 @@ fn redb_survives_a_failed_fsync_and_a_power_cut_after_it() {
             }
             entries = model.log.len();
         }
-        let store = open_disk(&disk.cut(&mut random)).unwrap();
+        let store = open_disk(&disk.cut(&mut random), CHECKED).unwrap();
         check_prefix(&store, flushed);
         assert!(flushed > entries / 2);
     }
@@ -519,4 +528,78 @@ fn a_file_that_is_no_database_is_said_to_be_corrupt() {
     std::fs::write(dir.path().join("engine.redb"), vec![0x5a; 100_000]).unwrap();
     let error = open(EngineKind::Redb, dir.path()).err().expect("it does not open").to_string();
     assert!(error.contains("engine.redb is corrupt"), "{error}");
+}
+
+/// A disk says that it has written a page, and has not, or has put it elsewhere. What is there then is most likely an older copy of
+/// the same rows, each with a right checksum.
+#[test]
+fn redb_is_refused_after_a_lost_write() {
+    const PAGE_BYTES: usize = 4096;
+    const ENTRIES: usize = 40;
+    // An earlier state as a whole is no wrong answer: the log has the rest, or the node sees that it has not.
+    let models: Vec<Model> = (0..=ENTRIES).map(model_at).collect();
+    let disk = Disk::default();
+    let store = open_disk(&disk, TRUSTED).unwrap();
+    let content = || disk.0.lock().unwrap().synced.clone();
+    let (mut model, mut detected, mut wrong) = (Model::default(), 0, Vec::new());
+    for i in 0..ENTRIES {
+        let before = content();
+        model.run(&store, entry(&model, i));
+        store.drain(usize::MAX).unwrap();
+        store.checkpoint_step(100).unwrap();
+        store.flush().unwrap();
+        let after = content();
+        let both = before.chunks(PAGE_BYTES).zip(after.chunks(PAGE_BYTES)).enumerate();
+        for (page, (old, _)) in both.filter(|(_, (old, new))| old != new) {
+            let mut left = after.clone();
+            left[page * PAGE_BYTES..][..PAGE_BYTES].copy_from_slice(old);
+            match look(|| open_disk(&Disk::with(left), CHECKED), &models) {
+                Verdict::Detected(what) if what == "panic" => wrong.push(format!("entry {i}, page {page}: {what}")),
+                Verdict::Wrong(what) => wrong.push(format!("entry {i}, page {page}: {what}")),
+                Verdict::Detected(_) => detected += 1,
+                Verdict::Harmless => {}
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{detected} were detected, {} not: {wrong:#?}", wrong.len());
+    assert!(detected > ENTRIES, "only {detected} were detected: did they meet the data at all?");
+}
+
+fn rows_of(engine: &dyn Engine) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut rows = BTreeMap::new();
+    let visit = &mut |key: &[u8], row: &[u8]| {
+        rows.insert(key.to_vec(), row.to_vec());
+        ControlFlow::Continue(())
+    };
+    engine.scan(&[], &[u8::MAX], visit).unwrap();
+    rows
+}
+
+/// What a lost write comes to in an engine that does not notice it: a key would have its old value, a lease its old time.
+#[test]
+fn an_older_copy_of_a_row_is_refused() {
+    /// Tables of the index, and of leases, members and users: those whose rows are written again.
+    const TABLES: [u8; 2] = [3, 4];
+    let engine = Arc::new(MemoryEngine::default());
+    let store = store_on(engine.clone()).unwrap();
+    let (mut model, mut tried) = (Model::default(), BTreeSet::new());
+    for i in 0..120 {
+        let before = rows_of(engine.as_ref());
+        model.run(&store, entry(&model, i));
+        store.flush().unwrap();
+        store.checkpoint_step(100).unwrap();
+        let after = rows_of(engine.as_ref());
+        let rewritten = before.iter().filter(|(key, old)| after.get(*key).is_some_and(|new| new != *old));
+        for (key, old) in rewritten.filter(|(key, _)| TABLES.contains(&key[0])) {
+            let (left, mut batch) = (MemoryEngine::default(), Batch::default());
+            after.iter().chain([(key, old)]).for_each(|(key, row)| batch.put(key.clone(), row.clone()));
+            left.write(&batch).unwrap();
+            let mut faults = 0;
+            check_engine(&left, &mut |_| faults += 1, &mut |_| {}).unwrap();
+            let refused = store_on(Arc::new(left)).is_err_and(|error| error.is_corruption());
+            assert!(refused && faults > 0, "entry {i}, row {}: refused {refused}, {faults} faults", key.escape_ascii());
+            tried.insert(key[0]);
+        }
+    }
+    assert_eq!(tried, TABLES.into());
 }

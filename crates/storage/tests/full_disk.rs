@@ -18,7 +18,7 @@ fn store_on(engine: Arc<dyn Engine>) -> Store {
 }
 
 fn open(kind: EngineKind, dir: &Path) -> Arc<dyn Engine> {
-    open_engine(kind, dir, EngineConfig { cache_bytes: 1 << 20 }).unwrap()
+    open_engine(kind, dir, EngineConfig::with_cache(1 << 20)).unwrap()
 }
 
 /// A small file system, unmounted when dropped.

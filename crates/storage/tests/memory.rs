@@ -26,7 +26,7 @@ fn write_and_read_back(kind: EngineKind, data_bytes: usize, resident_bytes_max: 
     }
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir().unwrap();
-    let engine = open_engine(kind, dir.path(), EngineConfig { cache_bytes: 4 << 20 }).unwrap();
+    let engine = open_engine(kind, dir.path(), EngineConfig::with_cache(4 << 20)).unwrap();
     let config = StoreConfig { tail_bytes_max: 2 << 20, cache_bytes_max: 4 << 20, ..StoreConfig::default() };
     let store = Store::open(engine, GroupId::DEFAULT, config).unwrap();
     let before = resident_bytes();
@@ -87,7 +87,7 @@ fn sled_lets_go_of_large_values_that_were_read() {
     const VALUES: u32 = 160;
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::tempdir().unwrap();
-    let open = || open_engine(EngineKind::Sled, dir.path(), EngineConfig { cache_bytes: 4 << 20 }).unwrap();
+    let open = || open_engine(EngineKind::Sled, dir.path(), EngineConfig::with_cache(4 << 20)).unwrap();
     let engine = open();
     for number in 0..VALUES {
         let mut batch = Batch::default();

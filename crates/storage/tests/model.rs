@@ -94,7 +94,7 @@ impl Place<'_> {
     fn engine(&self) -> Arc<dyn Engine> {
         match self {
             Self::Memory(engine) => Arc::new(engine.clone()),
-            Self::Dir(kind, dir) => open_engine(*kind, dir, EngineConfig { cache_bytes: 1 << 20 }).unwrap(),
+            Self::Dir(kind, dir) => open_engine(*kind, dir, EngineConfig::with_cache(1 << 20)).unwrap(),
         }
     }
 

@@ -210,7 +210,8 @@ impl Driver {
     /// quorum, which in etcd costs the leadership.
     async fn follow(&mut self, role: &Role) {
         let Some(group) = self.group.upgrade() else { return };
-        let leads = role.is_leader && self.state.applied().term == role.term && group.has_leader();
+        let has_quorum = || group.has_leader() || sabotage!(LeaseRevokedByOldLeader);
+        let leads = role.is_leader && self.state.applied().term == role.term && has_quorum();
         if leads && self.running != Some(role.term) {
             // Revocations of before may be under way in this term. What is applied behind them finds them done.
             let nothing = Command::LeaseCheckpoint { remaining: Vec::new() };

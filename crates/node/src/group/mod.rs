@@ -11,10 +11,10 @@ mod tokens;
 mod upkeep;
 mod waiters;
 
-pub(crate) use space::{LEASE_BYTES, txn_cost};
+pub(crate) use space::{LEASE_BYTES, inherit_alarm, txn_cost};
 pub(crate) use state::{GroupState, Position};
 pub(crate) use tokens::Tokens;
-pub(crate) use upkeep::{FULL_DISK_PAUSE, Upkeep, UpkeepOptions};
+pub(crate) use upkeep::{Upkeep, UpkeepOptions};
 
 use crate::Error;
 use crate::env::Env;
@@ -294,6 +294,11 @@ impl Group {
         };
         self.raft.propose(entry_body(&entry), term, report).await;
         matches!(tokio::time::timeout(self.options.write_timeout, result).await, Ok(Ok(Ok(()))))
+    }
+
+    /// Whether the entry at `index` waits for this member's disk, and not for room on it: that is the business of NOSPACE.
+    pub(crate) fn is_syncing(&self, index: u64) -> bool {
+        self.raft.durable_index() < index && !self.log.is_short_of_space()
     }
 
     /// Hands leadership to `target`, and waits until it has it. Whether it has.

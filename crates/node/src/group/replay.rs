@@ -3,7 +3,8 @@
 //! Without it a log that holds more than the tail may would stop its own replay for good.
 
 use super::GroupState;
-use super::upkeep::{DRAIN_BYTES, FULL_DISK_PAUSE};
+use super::upkeep::DRAIN_BYTES;
+use crate::FULL_DISK_PAUSE;
 use crate::env::Env;
 use std::convert::Infallible;
 use std::sync::Arc;

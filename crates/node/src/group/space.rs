@@ -8,12 +8,12 @@
 //! The alarm of a full disk is raised and cleared by the same hand, see [`Upkeep`](super::Upkeep).
 
 use super::Group;
-use crate::Error;
+use crate::{Error, FULL_DISK_PAUSE};
 use bytes::Bytes;
 use quorate_core::codec::decode_batch;
 use quorate_core::{Alarm, AlarmKind, Command, Op, Rejection, Txn};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
@@ -122,6 +122,8 @@ impl Space {
 
     /// This member is about to raise the alarm; because of the quota, if it says what is in use.
     pub(super) fn claim_alarm(&self, exceeded_at: Option<u64>) {
+        // If the upkeep has not seen the last one go, it would take that for the end of this one.
+        self.was_raised.store(false, Ordering::Relaxed);
         self.ours.store(true, Ordering::Relaxed);
         self.exceeded_at.store(exceeded_at.unwrap_or(0), Ordering::Relaxed);
     }
@@ -156,6 +158,20 @@ impl Space {
         let quota = self.quota_bytes?;
         let used = self.engine_bytes.load(Ordering::Relaxed) + tail_bytes() as u64;
         (cost > 0 && used + cost as u64 >= quota).then_some(used)
+    }
+}
+
+/// Takes this member's alarm for its own if that stands once all is applied that its earlier life has proposed. Its own log does not
+/// tell: a member that ends on a full disk is the one least likely to have that entry. Nobody else would ever clear the alarm.
+pub(crate) async fn inherit_alarm(group: Weak<Group>) {
+    while let Some(group) = group.upgrade() {
+        // A write, for a read does not wait for what the leader has and has not committed yet.
+        if let Ok(_) | Err(Error::Rejected(_)) = group.write(Command::LeaseCheckpoint { remaining: Vec::new() }).await {
+            let _turn = group.space.changing.lock().await;
+            return group.space.note_alarm(group.state.store.alarms().contains(&group.no_space_alarm()), true);
+        }
+        drop(group);
+        tokio::time::sleep(FULL_DISK_PAUSE).await;
     }
 }
 

@@ -4,6 +4,7 @@
 use super::room::{Room, Sight};
 use super::space::{HYSTERESIS_PERCENT, Look};
 use super::{Group, GroupState};
+use crate::FULL_DISK_PAUSE;
 use crate::config::FsyncObserver;
 use crate::raft::last_of;
 use quorate_core::{Command, Revision};
@@ -22,9 +23,6 @@ const CHECKPOINT_KEYS: usize = 4096;
 
 /// Checkpoint steps between two flushes.
 const CHECKPOINT_STEPS_MAX: usize = 32;
-
-/// Pause before a full disk is tried again.
-pub(crate) const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
 /// How often a tail that fills is looked at.
 const DRAIN_PAUSE: Duration = Duration::from_millis(50);
@@ -280,9 +278,6 @@ impl Upkeep {
     /// still room for what the alarm lets through.
     fn watch_space(&mut self) -> Result<(), StorageError> {
         let log_full = self.wal.metrics().short_of_space;
-        if log_full {
-            self.wal.retry_space();
-        }
         let Some(group) = self.group.upgrade() else { return Ok(()) };
         let usage = self.note_engine(&group)?;
         let Some(changing) = group.space.try_change() else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! When the newest entries of a log became durable here: written by the log, read by apply. Only for measuring.
+//! When the newest entries of a log became durable here: written by the log, read by apply for measuring, and by a
+//! leader to see whether its disk keeps up.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -22,13 +23,18 @@ impl DurableMarks {
         marks.push_back((index, Instant::now()));
     }
 
-    /// When `index` became durable, if that is known. Forgets what is below it.
+    /// The index that was marked last, or 0.
+    pub(super) fn newest(&self) -> u64 {
+        self.0.lock().back().map_or(0, |(upto, _)| *upto)
+    }
+
+    /// When `index` became durable, if that is known. Forgets what is below it, but for the newest mark.
     pub(super) fn take(&self, index: u64) -> Option<Instant> {
         let mut marks = self.0.lock();
-        while marks.front().is_some_and(|(upto, _)| *upto < index) {
+        while marks.len() > 1 && marks.front().is_some_and(|(upto, _)| *upto < index) {
             marks.pop_front();
         }
-        marks.front().map(|(_, when)| *when)
+        marks.front().filter(|(upto, _)| index <= *upto).map(|(_, when)| *when)
     }
 }
 
@@ -42,7 +48,7 @@ mod tests {
         assert_eq!(marks.take(1), None);
         marks.mark(5);
         assert!(marks.take(3).is_some() && marks.take(5).is_some());
-        assert_eq!(marks.take(6), None);
+        assert_eq!((marks.take(6), marks.newest()), (None, 5));
         for index in 10..10 + 2 * MARKS_MAX as u64 {
             marks.mark(index);
         }

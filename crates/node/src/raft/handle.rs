@@ -77,6 +77,7 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     contact: Contact,
     purging: Arc<PurgeTarget>,
     followers: Arc<Followers>,
+    durable: DurableMarks,
     group: GroupId,
     election: Duration,
 }
@@ -89,6 +90,7 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
             contact: self.contact.clone(),
             purging: self.purging.clone(),
             followers: self.followers.clone(),
+            durable: self.durable.clone(),
             group: self.group,
             election: self.election,
         }
@@ -106,24 +108,28 @@ impl<H: ApplyHooks> RaftGroup<H> {
         hooks: Arc<H>,
         peers: Arc<Peers>,
     ) -> Result<Self, String> {
-        refuse_lost_engine(&log, &store)?;
         let config = Arc::new(raft_config(options).validate().map_err(|e| e.to_string())?);
         let (purging, followers) = (Arc::<PurgeTarget>::default(), Arc::<Followers>::default());
         let election = options.election;
         let network = NetworkFactory::new(peers, group, election, purging.clone(), followers.clone());
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store, hooks, durable.clone());
-        let raft = Raft::new(id, config, network, LogStore::new(log, durable), state_machine)
+        let raft = Raft::new(id, config, network, LogStore::new(log, durable.clone()), state_machine)
             .await
             .map_err(|e| format!("cannot start Raft for group {group}: {e}"))?;
         let contact = Contact::new();
         let role = watch_role(&raft, contact.clone());
-        Ok(Self { raft, role, contact, purging, followers, group, election })
+        Ok(Self { raft, role, contact, purging, followers, durable, group, election })
     }
 
     /// Follows who leads.
     pub(crate) fn role(&self) -> watch::Receiver<Role> {
         self.role.clone()
+    }
+
+    /// The entry that has become durable here last; 0 if none has since the start.
+    pub(crate) fn durable_index(&self) -> u64 {
+        self.durable.newest()
     }
 
     /// First start of a new cluster: every member does this with the same members.
@@ -369,20 +375,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
             tracing::warn!(group = self.group.get(), %error, "raft did not stop cleanly");
         }
     }
-}
-
-/// The log was let go behind what the engine had made durable. If the engine has less now, what is between is nowhere here.
-fn refuse_lost_engine(log: &GroupLog, store: &Store) -> Result<(), String> {
-    let purged = log.state().purged.map_or(0, |(_, index)| index);
-    let applied = codec::last_of(store.applied()).map_or(0, |(_, index)| index);
-    if purged <= applied {
-        return Ok(());
-    }
-    Err(format!(
-        "the log begins after entry {purged}, but the storage engine has nothing after entry {applied}: its files were lost, or \
-         replaced by older ones; bring them back, or remove the member (`quorate member remove`), add it again (`quorate \
-         member add`), and start it with an empty data directory and --initial-cluster-state existing"
-    ))
 }
 
 /// Puts the kind byte in front of an encoded entry.

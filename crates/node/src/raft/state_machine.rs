@@ -4,6 +4,7 @@
 use super::codec;
 use super::durable::DurableMarks;
 use super::types::{CommittedLeaderId, Entry, LogId, SnapshotMeta, StoredMembership, Types};
+use crate::FULL_DISK_PAUSE;
 use crate::env::blocking;
 use futures::{Stream, TryStreamExt};
 use openraft::entry::EntryPayload;
@@ -18,14 +19,10 @@ use quorate_sabotage::sabotage;
 use quorate_storage::{Applied, Installer, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
 /// Bytes of records that are copied at a time between two stores of one process.
 const COPY_BYTES: usize = 1 << 20;
-
-/// Pause before a full disk is tried again.
-const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
 /// One applied command, for whoever waits for it.
 pub(crate) struct AppliedCommand {

@@ -34,6 +34,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// With a file of this name in its data directory, a member that has others checks all pages of its engine at its next start, however
+/// many they are. For a panic hook to make: an engine that panics again while it unwinds ends the process before anybody learns of the
+/// damage, and would do so after each start.
+pub const SUSPECT_FILE: &str = "SUSPECT";
+
 /// Rebuilds in a row: a disk that damages what is written to it is not helped by writing more.
 pub(crate) const ATTEMPTS_MAX: u32 = 3;
 
@@ -45,9 +50,6 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// How long it waits before it compares again.
 const COMPARE_PAUSE: Duration = Duration::from_secs(5);
-
-/// How long a leader in doubt waits for another to take over.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the leader may take to give leave.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -195,7 +197,7 @@ impl Keeper {
         if role.is_leader {
             // Who leads decides what the others get: it must not be one that is in doubt. (Nor the heir: it would go on to the next.)
             let heir = membership::heir(group, &self.config).ok_or(Error::NoLeader)?;
-            group.hand_over(heir, HAND_OVER_TIMEOUT).await;
+            group.hand_over(heir, membership::HAND_OVER_TIMEOUT).await;
             return Ok(());
         }
         let leader = role.leader.ok_or(Error::NoLeader)?;

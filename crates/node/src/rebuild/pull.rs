@@ -176,7 +176,7 @@ async fn receive(config: &Config, env: &Arc<dyn Env>, from: &Connection, purged:
         return Err(Error::Fatal("the state is older than the beginning of this member's log".into()));
     }
     let dir = env.begin_replacement(&config.data_dir).map_err(|error| disk_error(config, &error))?;
-    let engine = EngineConfig { cache_bytes: config.engine_cache_bytes };
+    let engine = EngineConfig::with_cache(config.engine_cache_bytes);
     let engine = env.open_engine(config.engine, &dir, engine).map_err(|error| Error::Fatal(error.to_string()))?;
     let store = Store::open(engine, GroupId::DEFAULT, StoreConfig::default()).map_err(storage_error)?;
     let store = Arc::new(store);

@@ -5,6 +5,7 @@ use super::queue::Queue;
 use super::{WatchCreate, WatchFigures, WatchOptions};
 use parking_lot::Mutex;
 use quorate_core::{Record, Revision};
+use quorate_sabotage::sabotage;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -210,7 +211,9 @@ impl Inbox {
         };
         if was_empty {
             state.pending.push_back(watch_id);
-            self.wake.notify_one();
+            if !sabotage!(WatchNotWoken) {
+                self.wake.notify_one();
+            }
         }
         self.figures.overflowed();
     }

@@ -210,11 +210,21 @@ impl EngineKind {
 pub struct EngineConfig {
     /// Bytes of memory for the engine's own cache of pages.
     pub cache_bytes: usize,
+    /// A redb file of at most so many bytes is read through when it is opened, and refused as a whole ([`EngineError::Corrupt`]) if
+    /// one page is not what was written. Otherwise damage shows where it is met, and the rest can be read. sled checks what it reads.
+    pub check_bytes_max: u64,
+}
+
+impl EngineConfig {
+    /// With a cache of so many bytes, and no check.
+    pub const fn with_cache(cache_bytes: usize) -> Self {
+        Self { cache_bytes, check_bytes_max: 0 }
+    }
 }
 
 impl Default for EngineConfig {
     fn default() -> Self {
-        Self { cache_bytes: 256 << 20 }
+        Self::with_cache(256 << 20)
     }
 }
 

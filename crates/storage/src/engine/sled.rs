@@ -145,7 +145,7 @@ impl SledEngine {
     pub(super) fn open_copy(dir: &Path, scratch: &Path) -> Result<Self, EngineError> {
         let io_error = |path: &Path, source| EngineError::Io { path: path.to_path_buf(), source };
         let copy = Scratch::make(&dir.join(DIR_NAME), scratch).map_err(|source| io_error(scratch, source))?;
-        let mut engine = Self::open(&copy.0, EngineConfig { cache_bytes: COPY_CACHE_BYTES })?;
+        let mut engine = Self::open(&copy.0, EngineConfig::with_cache(COPY_CACHE_BYTES))?;
         engine.copy = Some(copy);
         Ok(engine)
     }
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn nobody_waits_for_good_when_the_call_of_another_fails() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = SledEngine::open(dir.path(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
+        let engine = SledEngine::open(dir.path(), EngineConfig::with_cache(1 << 20)).unwrap();
         std::thread::scope(|threads| {
             let first = engine.flushing.lock();
             let second = threads.spawn(|| engine.flush());
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn a_handle_that_panicked_is_not_closed_either() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = SledEngine::open(dir.path(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
+        let engine = SledEngine::open(dir.path(), EngineConfig::with_cache(1 << 20)).unwrap();
         let flush = || engine.change(|_| panic!("half done"));
         assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(flush)).is_err());
         assert!(engine.reopen().is_err());
@@ -400,7 +400,7 @@ mod tests {
     #[test]
     fn leaves_without_rows_go() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = SledEngine::open(dir.path(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
+        let engine = SledEngine::open(dir.path(), EngineConfig::with_cache(1 << 20)).unwrap();
         let keys = || (0..4096_u32).map(u32::to_be_bytes);
         let mut puts = Batch::default();
         keys().for_each(|key| puts.put(key.to_vec(), vec![7; 20]));

@@ -27,7 +27,7 @@ impl Copy {
     /// An empty file at `path`, in place of what is there.
     pub fn create(path: PathBuf) -> Result<Self, EngineError> {
         remove(&path)?;
-        let config = EngineConfig { cache_bytes: CACHE_BYTES };
+        let config = EngineConfig::with_cache(CACHE_BYTES);
         let database = builder(config).create(&path).map_err(|error| open_error(&path, error))?;
         let copy = Self { path, database, copied: None, failure: None };
         // Creates the tables, so that a file without rows has them.

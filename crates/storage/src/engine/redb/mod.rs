@@ -1,8 +1,8 @@
 //! `redb`: one table in one file. Writes commit without a sync; a flush is an empty durable commit behind them, with
 //! quick repair, so that a database that was killed opens at once instead of being read through.
 //!
-//! It checks its pages only when asked. Content is checked by the rows' own checksums, and reachability by the index,
-//! which knows what must exist.
+//! It checks its pages only when asked, and then all of them ([`EngineConfig::check_bytes_max`]). Content is checked by the rows'
+//! own checksums; that all rows are there, and are the newest, by the index and the census.
 
 mod copy;
 
@@ -38,7 +38,7 @@ const COMPACT_USED_SHARE_MAX: f64 = 0.7;
 const BLOCK_BYTES: u64 = 512;
 
 /// A check reads everything once.
-const CHECK_CONFIG: EngineConfig = EngineConfig { cache_bytes: 64 << 20 };
+const CHECK_CONFIG: EngineConfig = EngineConfig::with_cache(64 << 20);
 /// Bytes of rows that are copied while writes wait.
 const COPY_BYTES: usize = 1 << 20;
 /// So many of these portions are made durable together.
@@ -68,7 +68,10 @@ impl RedbEngine {
         let path = dir.join(FILE_NAME);
         copy::remove(&dir.join(COPY_NAME))?;
         let database = match fs::symlink_metadata(&path) {
-            Ok(_) => builder(config).open(&path).map_err(|error| open_error(&path, error))?,
+            Ok(_) => {
+                let len = path.metadata().map(|file| file.len());
+                first_builder(config, len).open(&path).map_err(|error| open_error(&path, error))?
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // It gets its name when it is whole: a power cut while redb creates a file leaves one that it cannot open.
                 let (new, database) = Copy::create(dir.join(COPY_NAME))?.finish(config)?;
@@ -85,7 +88,8 @@ impl RedbEngine {
     /// Opens a database in `backend`, or creates it if that is empty. `name` stands for the path in error texts.
     pub fn with_backend(name: &str, backend: impl StorageBackend, config: EngineConfig) -> Result<Self, EngineError> {
         let path = PathBuf::from(name);
-        let database = builder(config).create_with_backend(backend).map_err(|error| open_error(&path, error))?;
+        let opened = first_builder(config, backend.len()).create_with_backend(backend);
+        let database = opened.map_err(|error| open_error(&path, error))?;
         Self::start(path, config, database, None)
     }
 
@@ -248,6 +252,13 @@ fn builder(config: EngineConfig) -> Builder {
     builder
 }
 
+/// For a file of `len` bytes that this process has not had open. What keeps it from telling its length, opening it will tell.
+fn first_builder(config: EngineConfig, len: io::Result<u64>) -> Builder {
+    let mut builder = builder(config);
+    builder.set_check_integrity_on_open(len.is_ok_and(|len| (1..=config.check_bytes_max).contains(&len)));
+    builder
+}
+
 fn open_error(path: &Path, error: DatabaseError) -> EngineError {
     match error {
         DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch => {
@@ -262,7 +273,10 @@ fn open_error(path: &Path, error: DatabaseError) -> EngineError {
 
 fn engine_error(path: &Path, error: redb::Error) -> EngineError {
     match error {
-        redb::Error::Io(source) if source.kind() == io::ErrorKind::InvalidData => {
+        // A page that is said to be behind the end of the file is damage, too.
+        redb::Error::Io(source)
+            if matches!(source.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) =>
+        {
             EngineError::Corrupt { place: path.display().to_string(), what: source.to_string() }
         }
         redb::Error::Io(source) => EngineError::Io { path: path.to_path_buf(), source },
@@ -487,7 +501,7 @@ mod tests {
     #[test]
     fn a_row_that_comes_between_the_last_portion_and_the_switch_is_there_afterwards() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = RedbEngine::open(dir.path(), EngineConfig { cache_bytes: 1 << 20 }).unwrap();
+        let engine = RedbEngine::open(dir.path(), EngineConfig::with_cache(1 << 20)).unwrap();
         let put = |key: &[u8]| {
             let mut batch = Batch::default();
             batch.put(key.to_vec(), b"value".to_vec());
