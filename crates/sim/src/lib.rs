@@ -25,7 +25,7 @@ pub mod story;
 mod workers;
 mod world;
 
-pub use plan::{Fault, Load, Mode, Plan};
+pub use plan::{Fault, Load, Mode, Pages, Plan};
 pub use random::Random;
 pub use reduce::Less;
 pub use world::{Report, World};

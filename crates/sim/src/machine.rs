@@ -5,6 +5,7 @@
 use crate::clock::MachineClock;
 use crate::library::CLIENT_PORT;
 use crate::network::Network;
+use crate::plan::Pages;
 use crate::random::Random;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -28,6 +29,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
+
+const REBUILD_FILE: &str = "REBUILD";
 
 /// Something that a client has a node do.
 pub type Job = Box<dyn FnOnce(Node) -> BoxFuture<()> + Send>;
@@ -113,6 +116,8 @@ pub struct Machine {
     pub index: usize,
     /// Its disk, which outlives every process.
     pub disk: FaultDisk,
+    /// Whether its engine is opened as a small one is, or as a large one.
+    pub pages: Pages,
     sync_times: Arc<SyncTimes>,
     network: Network,
     doors: Doors,
@@ -140,6 +145,7 @@ impl Machine {
         Machine {
             index,
             disk: sync_times.new_disk(),
+            pages: Pages::Checked,
             sync_times,
             network,
             doors,
@@ -156,6 +162,12 @@ impl Machine {
     /// Whether it is on.
     pub fn is_up(&self) -> bool {
         self.boot.is_some()
+    }
+
+    /// Whether its node has heard of a leader lately. By its own clock, which only its runtime has.
+    pub fn has_leader(&self) -> bool {
+        let _within = self.boot.as_ref().map(|boot| boot.runtime.enter());
+        self.door().node().is_some_and(|node| node.has_leader())
     }
 
     /// What its node is started with.
@@ -198,6 +210,7 @@ impl Machine {
         Arc::new(SimEnv {
             machine: self.index,
             disk: self.disk.clone(),
+            pages: self.pages,
             network: self.network.clone(),
             clock,
             doors: self.doors.clone(),
@@ -239,12 +252,23 @@ impl Machine {
         });
         let Some((key, rev)) = live else { return Ok(None) };
         // With too many rebuilds behind it, a member would rightly stay away; and there would be no telling a new one from those.
-        let record = self.config.data_dir.join("REBUILD");
+        let record = self.config.data_dir.join(REBUILD_FILE);
         if self.disk.files().contains(&record) {
             env.disk().remove(&record).map_err(|error| error.to_string())?;
         }
         alter_values(&Arc::new(store), |record| record.rev == rev).map_err(|error| error.to_string())?;
         Ok(Some(key))
+    }
+
+    /// The file of its engine, if there is one yet.
+    pub fn engine_file(&self) -> Option<PathBuf> {
+        EngineKind::Redb.path(&self.config.data_dir).filter(|file| self.disk.files().contains(file))
+    }
+
+    /// What its member has noted when it rebuilt itself, if it has.
+    pub fn rebuild_record(&self) -> Option<String> {
+        let file = self.config.data_dir.join(REBUILD_FILE);
+        self.disk.files().contains(&file).then(|| String::from_utf8_lossy(&self.disk.content(&file)).into_owned())
     }
 
     /// Sets the wall clock to another time.
@@ -283,7 +307,8 @@ impl Machine {
 
     /// Lets it stand still for a while.
     pub fn pause(&mut self, now: Duration, length: Duration) {
-        self.paused = Some((now, now + length));
+        let since = self.paused.map_or(now, |(since, _)| since);
+        self.paused = Some((since, now + length));
     }
 
     /// Lets its clock run fast or slow.
@@ -443,6 +468,7 @@ async fn run_process(
 struct SimEnv {
     machine: usize,
     disk: FaultDisk,
+    pages: Pages,
     network: Network,
     clock: Arc<MachineClock>,
     doors: Doors,
@@ -479,6 +505,10 @@ impl Env for SimEnv {
             EngineKind::Redb => {
                 let path = dir.join("engine.redb");
                 let failed = |source| EngineError::Io { path: path.clone(), source };
+                let config = match self.pages {
+                    Pages::Checked => config,
+                    Pages::Trusted => EngineConfig::with_cache(config.cache_bytes),
+                };
                 let open = |file| RedbEngine::with_backend("engine.redb", EngineFile(file), config);
                 match self.disk.open(&path) {
                     Ok(file) => return Ok(Arc::new(open(file)?)),
@@ -540,8 +570,11 @@ impl Env for SimEnv {
     fn fatal(&self, reason: &str) {
         if !self.dead.swap(true, Ordering::SeqCst) {
             // The process ends here. Its tasks run until the end of the tick, but nothing of it reaches anybody: the
-            // disk takes nothing more, the door is shut, and connections are cut.
-            self.disk.kill();
+            // disk takes nothing more, the door is shut, and connections are cut. One that is off stays so, or the world would
+            // not know that it may lose its cache.
+            if !self.disk.is_off() {
+                self.disk.kill();
+            }
             let mut inner = self.doors[self.machine].inner.lock();
             inner.fatal = Some(reason.to_owned());
             inner.jobs = None;

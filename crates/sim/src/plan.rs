@@ -36,7 +36,7 @@ pub enum Fault {
         /// Decides what of the unsynced writes survives.
         chance: u64,
     },
-    /// A machine loses power in the middle of a write.
+    /// A machine loses power, or its process is killed, in the middle of a write, a sync or the change of a name.
     PowerCutAtWrite {
         /// Which machine.
         machine: usize,
@@ -200,6 +200,18 @@ pub enum Fault {
         /// Which machine.
         machine: usize,
     },
+    /// A process ends soon after it has let go as much of its log as it may. Where rare paths can be taken.
+    EndsAfterPurge {
+        /// Which machine.
+        machine: usize,
+    },
+    /// A page that the engine writes within the next second lands in another place, or nowhere, though the disk says that it is done.
+    MisdirectedWrite {
+        /// Which machine.
+        machine: usize,
+        /// Decides which page, and where.
+        place: u64,
+    },
 }
 
 /// What becomes of something stored.
@@ -211,6 +223,15 @@ pub enum Damage {
     LostSector,
     /// A sector holds what belongs to another.
     StraySector,
+}
+
+/// What becomes of redb's own pages at a start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pages {
+    /// All are checked, as those of a small file are.
+    Checked,
+    /// None is, as in a large file.
+    Trusted,
 }
 
 /// The load.
@@ -242,6 +263,8 @@ pub struct Load {
     pub quiet_watchers: usize,
     /// Watchers that come late, and want all that there ever was.
     pub late_watchers: usize,
+    /// Clients whose calls a published search judges, too.
+    pub searched_clients: usize,
     /// Clients that use locks and elections of the client library, in mode `full`.
     pub recipe_clients: usize,
     /// Before so many of 1000 calls a client leaves, and another with connections of its own goes on, in mode `full`.
@@ -312,6 +335,8 @@ pub struct Plan {
     pub altered: Option<usize>,
     /// Bytes that the engine, and the store above it, keep in memory of what they have read.
     pub cache_bytes: (usize, usize),
+    /// Whether engines are opened as small ones are, or as large ones.
+    pub pages: Pages,
     /// What is there in mode `full` alone.
     pub front: Front,
 }
@@ -360,6 +385,7 @@ impl Plan {
             slow_readers: some_more(2),
             quiet_watchers: some_more(2),
             late_watchers: if late.chance(400) { late.between(1, 5) as usize } else { 0 },
+            searched_clients: 0,
             recipe_clients: 0,
             leaving: 0,
             auth: extra.chance(300),
@@ -385,8 +411,14 @@ impl Plan {
         let mut sharp = root.fork("sharp faults");
         faults.extend(draw_sharp_faults(&mut sharp, members, self_rebuild, length));
         faults.extend(draw_ends_in_compaction(&mut root.fork("ends in compaction"), machines, length));
+        let pages = *root.fork("pages").pick(&[Pages::Checked, Pages::Trusted]);
+        faults.extend(draw_engine_faults(&mut root.fork("engine faults"), members, pages, length));
         let mut load = load;
         leave_leader_alone(&mut root.fork("leader alone"), members, length, &mut faults, &mut load);
+        if !load.wipes && root.fork("search").chance(200) {
+            load.searched_clients = 3;
+        }
+        let length = pause_leader_long(&mut root.fork("long pause"), length, &mut faults, &mut load);
         faults.sort_by_key(|(at, _)| *at);
         Plan {
             seed,
@@ -412,6 +444,7 @@ impl Plan {
             self_rebuild,
             altered,
             cache_bytes: *sharp.pick(&[(1 << 20, 64 << 10), (1 << 20, 64 << 10), (16 << 10, 1 << 10)]),
+            pages,
             front: Front { request_bytes_max: 1_572_864, split_writes: 0 },
         }
     }
@@ -514,8 +547,8 @@ fn draw_aimed_faults(random: &mut Random, members: usize, length: Duration) -> V
     draw_often(random, often, members, length, |random, kind, machine| {
         Some(match kind {
             0 => {
-                let delay_ms = *random.pick(&[20, 100, 400]);
-                Fault::SlowDisk { machine, delay_ms, length: random.millis(500, 6000) }
+                let delay_ms = *random.pick(&[20, 100, 400, 1500]);
+                Fault::SlowDisk { machine, delay_ms, length: random.millis(500, 8000) }
             }
             1 => Fault::PowerCutAtTerm { machine, down: random.millis(0, 300), chance: random.number() },
             2 if members > 1 => Fault::IsolateLeader { clients: random.chance(250), length: random.millis(2000, 9000) },
@@ -578,10 +611,39 @@ fn leave_leader_alone(
     load.lease_clients = load.lease_clients.max(3);
 }
 
+/// In a few runs a leader stands still for longer than any time-out. Returns how long the run is then.
+fn pause_leader_long(
+    random: &mut Random,
+    length: Duration,
+    faults: &mut Vec<(Duration, Fault)>,
+    load: &mut Load,
+) -> Duration {
+    if !random.chance(30) {
+        return length;
+    }
+    let (pause, alone) = (random.millis(10_000, 60_000), random.millis(0, 2000));
+    // Last, or another fault would most likely end the process meanwhile.
+    faults.push((length + Duration::from_secs(3), Fault::StallLeader { pause, alone }));
+    load.pause_ms = load.pause_ms.max(100);
+    length + pause + Duration::from_secs(6)
+}
+
 /// At two steps of one compaction.
 fn draw_ends_in_compaction(random: &mut Random, machines: usize, length: Duration) -> Vec<(Duration, Fault)> {
     let often = Often { kinds: 1, chance: 500, most: 3 };
     draw_often(random, often, machines, length, |_, _, machine| Some(Fault::EndsInCompaction { machine }))
+}
+
+/// Faults after which the engine may have less than the log counts on.
+fn draw_engine_faults(random: &mut Random, members: usize, pages: Pages, length: Duration) -> Vec<(Duration, Fault)> {
+    let often = Often { kinds: 2, chance: 400, most: 3 };
+    draw_often(random, often, members, length, |random, kind, machine| {
+        Some(match kind {
+            0 => Fault::EndsAfterPurge { machine },
+            1 if members > 2 && pages == Pages::Checked => Fault::MisdirectedWrite { machine, place: random.number() },
+            _ => return None,
+        })
+    })
 }
 
 fn draw_faults(

@@ -67,7 +67,7 @@ impl Plan {
 }
 
 impl Load {
-    fn clients_of_each_kind(&mut self) -> [&mut usize; 14] {
+    fn clients_of_each_kind(&mut self) -> [&mut usize; 15] {
         [
             &mut self.clients,
             &mut self.lease_clients,
@@ -82,6 +82,7 @@ impl Load {
             &mut self.slow_readers,
             &mut self.quiet_watchers,
             &mut self.late_watchers,
+            &mut self.searched_clients,
             &mut self.recipe_clients,
         ]
     }
@@ -104,6 +105,8 @@ impl Fault {
             | Fault::FullDisk { machine, .. }
             | Fault::WallClock { machine, .. }
             | Fault::LoseDisk { machine, .. }
+            | Fault::EndsAfterPurge { machine }
+            | Fault::MisdirectedWrite { machine, .. }
             | Fault::Damage { machine, .. }
             | Fault::SlowDisk { machine, .. }
             | Fault::SlowClients { machine, .. }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long the end of a lease may take after it was due: an election, and a second.
-const END_MAX: Duration = Duration::from_millis(2500);
+const END_MAX: Duration = Duration::from_secs(2);
 
 /// What clients know of a lease.
 #[derive(Default)]
@@ -26,8 +26,8 @@ impl Oracle<'_> {
         let known = known_leases(history, times);
         for (lease, known) in &known {
             let due = known.asked.max(times.settled) + known.ttl.mul_f64(times.share_max) + END_MAX;
-            if due < times.read && times.left.contains(lease) {
-                self.violation(format!("lease {lease:x} was due at {due:?} and is there at {:?}", times.read));
+            if let Some(seen) = times.seen.get(lease).filter(|seen| due < **seen) {
+                self.violation(format!("lease {lease:x} was due at {due:?} and is there at {seen:?}"));
             }
         }
         let deleted = Deleted::of(&history.entries);

@@ -12,19 +12,23 @@
 //!    before,
 //! 6. each watcher saw the ledger's events, each once, in order, with what was there before, and no promise of progress ran
 //!    ahead,
-//! 7. no lease ended before its last acknowledged renewal plus its TTL, none lives for ever, all of its keys end with it, and
-//!    nothing else deletes a key that nobody deleted,
+//! 7. no lease ended before its last acknowledged renewal plus its TTL, none outlives that by more than an election and a second once
+//!    the faults have ended, all of its keys end with it, and nothing else deletes a key that nobody deleted,
 //! 8. what clients keep by transactions holds at every revision: accounts have one sum, lists only grow, and what only the
 //!    leader of an election may write was written by the one that stood for longest,
 //! 9. nobody holds a lock or an office of the client library while somebody else does.
+//!
+//! For a second opinion, the calls on one key are also judged by a published search that knows nothing of revisions (`search`).
 
 mod calls;
 mod hash;
 mod leases;
 mod order;
+mod search;
 mod watch;
 
 pub use hash::hash_kv;
+pub use search::SEARCHED_KEY;
 
 use crate::history::{Entry, Event, History, Op, Seen, Span};
 use crate::model;
@@ -54,12 +58,10 @@ pub struct LeaseTimes {
     pub share_min: f64,
     /// The part that it may live: more than 1 if clocks run slow.
     pub share_max: f64,
-    /// From here on there was a leader, and no fault.
+    /// From here on there was one leader with a quorum, and no fault.
     pub settled: Duration,
-    /// When the end was read.
-    pub read: Duration,
-    /// The leases that there were then.
-    pub left: Vec<i64>,
+    /// Of leases that were there after that, when they were seen last.
+    pub seen: BTreeMap<i64, Duration>,
 }
 
 /// Everything in `history` that contradicts `ledger`, in words.
@@ -78,6 +80,9 @@ pub fn check(ledger: &Ledger, history: &History, leases: &LeaseTimes) -> Vec<Str
     oracle.check_origins(&history.entries);
     oracle.rule = Rule::Order;
     oracle.check_order(&history.entries);
+    if !search::is_linearizable(&history.entries) {
+        oracle.violation(format!("the search finds no order for the calls on {SEARCHED_KEY}"));
+    }
     oracle.rule = Rule::Watch;
     let compacted = history.entries.iter().filter_map(|entry| match entry.op {
         Op::Compact { revision } => Some(revision),

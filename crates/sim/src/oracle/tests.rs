@@ -80,7 +80,7 @@ fn history() -> History {
 
 /// Clocks that run right, and an end that nobody waits for.
 fn times() -> LeaseTimes {
-    LeaseTimes { share_min: 1.0, share_max: 1.0, settled: Duration::ZERO, read: Duration::ZERO, left: Vec::new() }
+    LeaseTimes { share_min: 1.0, share_max: 1.0, settled: Duration::ZERO, seen: BTreeMap::new() }
 }
 
 fn first(ledger: &Ledger, history: &History) -> String {
@@ -255,12 +255,12 @@ fn renewal(lease: i64, start: u64) -> Renewal {
 }
 
 #[test]
-fn a_lease_that_does_not_end_is_found() {
+fn a_lease_that_ends_late_is_found() {
     let mut history = history();
     history.renewals.push(renewal(9, 100));
-    let end = |read: u64| LeaseTimes { read: at(read), left: vec![9], ..times() };
+    let end = |read: u64| LeaseTimes { seen: [(9, at(read))].into(), ..times() };
     assert_eq!(check(&ledger(), &history, &end(4000)), Vec::<String>::new());
-    let found = check(&ledger(), &history, &end(5000));
+    let found = check(&ledger(), &history, &end(4200));
     assert!(found.iter().any(|text| text.starts_with("lease: lease 9 was due")), "{found:?}");
 }
 
@@ -430,4 +430,25 @@ fn whoever_writes_as_the_leader_has_stood_for_longest() {
     assert_eq!(found(fenced("e/1", 7, 3)), [""; 0]);
     assert_eq!(found(fenced("e/2", 7, 3)).len(), 1, "its key is gone");
     assert_eq!(found(candidate("e/3", 7)), [""; 0]);
+}
+
+#[test]
+fn the_search_and_the_rules_both_find_a_read_of_an_old_value() {
+    let key = SEARCHED_KEY;
+    let (old, new) = (kv(key, "old", 2, 2, 1), kv(key, "new", 2, 3, 2));
+    let revisions = [&old, &new].map(|seen| (seen.mod_revision, vec![Event::Put(seen.clone())])).into();
+    let ledger = Ledger { revisions, compacted: 0, newest: 3 };
+    let call = |start, op, outcome| Entry { client: 1, member: 0, start: at(start), end: at(start + 10), op, outcome };
+    let write = |start, seen: &Seen| {
+        let op = Op::Put { key: key.into(), value: seen.value.clone(), lease: 0 };
+        call(start, op, Outcome::Done { revision: seen.mod_revision, deleted: 0 })
+    };
+    let read_old = |start| {
+        let op = Op::Get { span: Span::key(key), serializable: false, revision: 0 };
+        let read = call(start, op, Outcome::Read { revision: 2, kvs: vec![old.clone()] });
+        History { entries: vec![write(0, &old), write(20, &new), read], ..History::default() }
+    };
+    assert_eq!(first(&ledger, &read_old(25)), "nothing");
+    let found = check(&ledger, &read_old(35), &times());
+    assert!(found.len() == 2 && found[1].contains("the search finds no order"), "{found:#?}");
 }

@@ -26,7 +26,7 @@ pub use watch::Gaze;
 use crate::client::Rpc;
 use crate::history::{Op, Outcome, Span, Watched};
 use crate::library::{Habits, Library};
-use crate::oracle::Rule;
+use crate::oracle::{Rule, SEARCHED_KEY};
 use crate::plan::Load;
 use crate::random::Random;
 use parking_lot::Mutex;
@@ -141,6 +141,22 @@ impl Worker {
         }
     }
 
+    /// Reads and writes the key whose calls a search judges, too.
+    pub async fn use_searched_key(mut self) {
+        let mut counter = 0;
+        while !self.stop.is_set() {
+            let (pause, member) = (self.random.millis(5, 150), self.any_member());
+            tokio::time::sleep(pause).await;
+            counter += 1;
+            let op = if self.random.chance(400) {
+                Op::Put { key: SEARCHED_KEY.into(), value: format!("c{}.{counter}", self.number), lease: 0 }
+            } else {
+                Op::Get { span: Span::key(SEARCHED_KEY), serializable: false, revision: 0 }
+            };
+            self.rpc.run(self.number, member, op).await;
+        }
+    }
+
     fn draw(&mut self, place: usize, counter: u64, seen: &[i64]) -> Op {
         let key = key(place);
         let value = self.value(counter, "");
@@ -187,8 +203,8 @@ impl Worker {
             let member = self.any_member();
             // Some keep to one member as long as it answers, some to the leader whatever it does, and ask it again soon: it may
             // have been deposed, and not know it for longer than a lease lives.
-            let faithful = self.random.chance(400);
-            let stubborn = faithful && self.random.chance(700);
+            let faithful = self.random.chance(500);
+            let stubborn = faithful && self.random.chance(550);
             let member = if stubborn { self.leader().unwrap_or(member) } else { member };
             let ttl = if stubborn { 2 } else { self.random.between(2, 5) as i64 };
             counter += 1;
@@ -209,7 +225,7 @@ impl Worker {
             let patience = self.random.millis(200, 800);
             let renewals = match (stubborn, faithful) {
                 (true, _) => 60,
-                (false, true) => self.random.below(40),
+                (false, true) => self.random.below(80),
                 (false, false) => self.random.below(8),
             };
             for _ in 0..renewals {
@@ -225,7 +241,7 @@ impl Worker {
                 if !faithful {
                     home = self.any_member();
                 }
-                let deadline = if stubborn { patience } else { self.rpc.deadline };
+                let deadline = if faithful { patience } else { self.rpc.deadline };
                 match (Rpc { deadline, ..self.rpc.clone() }).renew(home, lease, ttl).await {
                     Some(true) => {}
                     Some(false) => {

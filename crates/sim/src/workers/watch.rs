@@ -2,13 +2,15 @@
 
 use super::Worker;
 use crate::client::{Rpc, event, range_of, seen};
-use crate::history::Watched;
+use crate::history::{Span, Watched};
 use crate::library::{self, Library, watching};
+use crate::oracle::Rule;
 use crate::random::Random;
 use parking_lot::Mutex;
 use quorate_client::{Batch, Error, WatchOptions};
 use quorate_core::Revision;
-use quorate_node::{WatchControl, WatchCreate, WatchMessage, WatchStream};
+use quorate_node::{Node, WatchControl, WatchCreate, WatchMessage, WatchStream};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -52,6 +54,10 @@ const LATE_MS_MAX: u64 = 20_000;
 
 /// A watcher that hears nothing for so long tries another member.
 const WATCH_PATIENCE: Duration = Duration::from_secs(3);
+
+/// A watch stands still if it is owed an event at so many looks in a row. Not one long wait: a pause of the process would fill that.
+const STALL_LOOKS: u32 = 5;
+const STALL_LOOK: Duration = Duration::from_millis(100);
 
 /// A watch that a member has taken up.
 struct Open {
@@ -110,7 +116,21 @@ impl Worker {
         }
     }
 
-    /// The same with the client library, which takes care of disconnections by itself.
+    /// Watches everything from within a member's process, for as long as that lives. Other watchers come back when they hear nothing,
+    /// and would never tell of a watch that stands still.
+    pub async fn watch_for_stalls(mut self) {
+        while !self.stop.is_set() {
+            let (member, random) = (self.any_machine(), Random::new(self.random.number()));
+            let rpc = Rpc { deadline: Duration::from_secs(30), ..self.rpc.clone() };
+            if let Some(Some(revision)) = rpc.call(member, move |node| find_stall(node, random)).await {
+                return rpc
+                    .wrong(Rule::Watch, format!("m{member} has revision {revision}, and a watch is not sent it"));
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// As [`Worker::watch`], with the client library, which takes care of disconnections by itself.
     async fn follow(mut self, library: &Library, watched: &Mutex<Watched>, gaze: Gaze) {
         let mut next = watched.lock().from;
         while !self.stop.is_set() {
@@ -186,6 +206,42 @@ impl Worker {
                 Open { control, messages, prev_kv }
             })
             .await
+    }
+}
+
+/// The revision that a watch of all keys waits for in vain. `None`: the watch has ended.
+async fn find_stall(node: Node, mut random: Random) -> Option<Revision> {
+    let (control, mut stream) = node.watch_stream();
+    let mut next = node.header().revision.next();
+    control.create(WatchCreate {
+        watch_id: 0,
+        range: range_of(&Span::all()),
+        start_revision: next,
+        progress_notify: false,
+        no_put: false,
+        no_delete: false,
+        prev_kv: false,
+    });
+    loop {
+        let (mut coming, mut looks) = (pin!(stream.next()), 0);
+        let message = loop {
+            if let Ok(message) = tokio::time::timeout(STALL_LOOK, &mut coming).await {
+                break message?;
+            }
+            looks += u32::from(node.header().revision >= next);
+            if looks == STALL_LOOKS {
+                return Some(next);
+            }
+        };
+        match message {
+            WatchMessage::Events { events, .. } => next = events.last()?.record.rev.main.next(),
+            WatchMessage::Created { .. } | WatchMessage::Progress { .. } => {}
+            WatchMessage::Canceled { .. } | WatchMessage::Refused { .. } => return None,
+        }
+        // So that it has to catch up, too.
+        if random.chance(20) {
+            tokio::time::sleep(random.millis(0, 1000)).await;
+        }
     }
 }
 

@@ -20,7 +20,7 @@ impl World {
         if !self.wait_until(RECOVERY, World::all_serve) {
             self.violation(Rule::Recovery, format!("m{index} does not serve {RECOVERY:?} after its data differed"));
         }
-        let has_rebuilt = self.machines[index].disk.files().iter().any(|file| file.ends_with("REBUILD"));
+        let has_rebuilt = self.machines[index].rebuild_record().is_some();
         if matches!(altered, Ok(Some(_))) && !has_rebuilt {
             self.violation(Rule::Replicas, format!("m{index} has not noticed that its data differ"));
         }

@@ -12,15 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl World {
-    pub(super) fn judge(mut self) -> Report {
-        let left = self.wait_for(0, |node| async move { node.leases().await }).and_then(Result::ok);
-        let leases = LeaseTimes {
-            share_min: 1.0 / self.plan.rate_max,
-            share_max: self.plan.rate_max,
-            settled: self.settled,
-            read: self.now,
-            left: left.map(|answer| answer.body.iter().map(|lease| lease.get()).collect()).unwrap_or_default(),
-        };
+    pub(super) fn judge(mut self, leases: &LeaseTimes) -> Report {
         let ledger = self.read_ledger();
         let copy = self.backup.lock().take();
         let copy = copy.filter(|_| ledger.newest > 0);
@@ -33,7 +25,7 @@ impl World {
         let mut violations = std::mem::take(&mut self.violations);
         // Without a ledger there is nothing to judge by, and something was said already.
         if newest > 0 {
-            violations.extend(oracle::check(&ledger, &history, &leases));
+            violations.extend(oracle::check(&ledger, &history, leases));
         }
         let answered = history.entries.iter().filter(|entry| entry.outcome != Outcome::Unknown).count();
         let calls = (history.entries.len(), answered);

@@ -2,7 +2,7 @@
 
 use super::compaction::CompactionStep;
 use super::operator::Order;
-use super::{Later, World};
+use super::{Later, RECOVERY, World};
 use crate::oracle::Rule;
 use crate::plan::{Fault, Mode};
 use quorate_node::Node;
@@ -63,6 +63,7 @@ impl World {
             Fault::WallClock { machine, by_ms } => self.machines[machine].move_wall_clock(by_ms),
             Fault::LoseDisk { machine, unnoticed } => self.lose_disk(machine, unnoticed),
             Fault::Damage { machine, kind, place, live } => self.damage(machine, kind, place, live),
+            Fault::MisdirectedWrite { machine, place } => self.begin_to_misdirect(machine, place),
             Fault::Promote => self.promote(),
             Fault::SlowDisk { machine, delay_ms, length } => {
                 self.machines[machine].set_sync_ms((delay_ms / 4, delay_ms));
@@ -86,6 +87,7 @@ impl World {
                 self.later.extend((0..times).map(|time| (self.now + gap * time, Later::Kill(machine))));
             }
             Fault::EndsInCompaction { machine } => self.known[machine].ends_at = Some(CompactionStep::BeforeCheckpoint),
+            Fault::EndsAfterPurge { machine } => self.known[machine].ends_at = Some(CompactionStep::LogPurged),
         }
     }
 
@@ -189,6 +191,13 @@ impl World {
             }
         }
         self.restart_damaged();
+        // The cluster does not wait for a replacement, unless a damaged member may have raised CORRUPT.
+        if self.replacement.is_some()
+            && !self.known.iter().any(|known| known.is_damaged)
+            && !self.wait_until(RECOVERY, World::a_voter_serves)
+        {
+            self.violation(Rule::Recovery, format!("no member serves {RECOVERY:?} after the last fault"));
+        }
         // A member that is being replaced has to come first of all, and one whose data were changed is replaced at the latest now.
         self.wait_until(Duration::from_secs(60), |world| world.replacement.is_none());
         if let Some(damaged) = self.known.iter().position(|known| known.is_damaged) {

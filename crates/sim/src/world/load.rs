@@ -142,6 +142,8 @@ impl World {
         for _ in 0..load.late_watchers {
             self.add_watcher(Watched { span: Span::all(), from: 1, ..Watched::default() }, Gaze::Late);
         }
+        self.spawn(1, Worker::watch_for_stalls);
+        self.spawn(load.searched_clients, Worker::use_searched_key);
     }
 
     fn add_watcher(&mut self, watched: Watched, gaze: Gaze) {

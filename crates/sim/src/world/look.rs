@@ -41,6 +41,7 @@ impl World {
     fn ended(&mut self, index: usize, how: &str, text: &str, was_up: bool) {
         self.log(format!("m{index} {how}: {text}"));
         let was_told = self.tell_removed(index, text);
+        let has_failed = self.machines[index].disk.failed_syncs() > 0;
         let known = &mut self.known[index];
         // Whoever joins and asks a member that has not heard of it yet is told so, and starts again.
         let early = known.has_joined
@@ -55,7 +56,7 @@ impl World {
             // A start that has failed closes its log first, and meanwhile room may come.
             || text.contains("no storage space") && known.room_since.is_some_and(|since| self.now <= since + SYNC_FAILURE_MAX)
             // What redb says of itself after that, also when there is room again.
-            || text.contains("Previous I/O error occurred");
+            || text.contains("Previous I/O error occurred") && (known.is_full || known.room_since.is_some() || has_failed);
         // It goes, to come back with the data of the others. The scrubber may find later what a start does not look at.
         let rebuilds = known.rebuilds && text.contains("is corrupt")
             || known.was_damaged && text.contains("rebuilds itself from the others");
@@ -65,8 +66,8 @@ impl World {
         if !expected && !self.is_leaving(index) {
             self.violation(Rule::Process, format!("m{index} ended by itself ({how}): {text}"));
         }
-        // If it was the power that failed, the cache is gone with it.
-        if self.machines[index].disk.is_off() {
+        // A disk that took nothing from one operation on: either the power has failed there, or the process was killed there.
+        if self.machines[index].disk.is_off() && self.random.chance(600) {
             let chance = self.random.number();
             self.machines[index].power_cut(chance);
         } else {
@@ -79,6 +80,16 @@ impl World {
             self.replace(index);
         }
         self.later.push((self.now + Duration::from_millis(500), Later::Start(index)));
+    }
+
+    /// A rebuild heals what a bug has done just as well as what a disk has, and nobody would see the bug.
+    pub(super) fn look_for_needless_rebuilds(&mut self) {
+        for index in 0..self.machines.len() {
+            if let Some(record) = self.machines[index].rebuild_record().filter(|_| !self.known[index].was_damaged) {
+                let text = format!("m{index} has rebuilt itself though its disk did no wrong: {record:?}");
+                self.violation(Rule::Process, text);
+            }
+        }
     }
 
     /// A process must not go on when an fsync has failed.
@@ -127,7 +138,7 @@ impl World {
             self.known[index].term_kept = 0;
             self.violation(Rule::Leadership, format!("m{index} is in term {term}, but was in {kept} before"));
         }
-        if self.must_not_take_part(index) && node.has_leader() {
+        if self.must_not_take_part(index) && self.machines[index].has_leader() {
             self.violation(Rule::Membership, format!("m{index} has lost its disk, and takes part"));
         }
         if !leads {
@@ -135,6 +146,10 @@ impl World {
         }
         if self.has_returned(index) {
             self.violation(Rule::Membership, format!("m{index} is removed, and leads in term {term}"));
+        }
+        // Leases get their time anew from a new leader, and from one that has its quorum back.
+        if !self.leaders.contains_key(&term) || !self.machines[index].has_leader() {
+            self.settled = self.now;
         }
         let name = format!("m{index}");
         match self.leaders.get(&term) {

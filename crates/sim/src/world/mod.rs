@@ -16,26 +16,32 @@ use self::operator::Order;
 use crate::client::Rpc;
 use crate::clock::MachineClock;
 use crate::determinism;
-use crate::history::{History, SharedHistory, Span, Watched};
+use crate::history::{History, Op, Outcome, SharedHistory, Span, Watched};
 use crate::library::Library;
 use crate::machine::{Door, Doors, Machine, Runs, paused_runtime};
 use crate::network::Network;
-use crate::oracle::Rule;
+use crate::oracle::{LeaseTimes, Rule};
 use crate::plan::{Mode, Plan};
 use crate::random::Random;
 use crate::replacement::{Answer, Replacement};
 use crate::story::{self, Line};
 use crate::workers::{Backup, Stop};
+use futures::FutureExt;
 use parking_lot::Mutex;
-use quorate_core::{KeyRange, MemberId, RangeRequest};
+use quorate_core::MemberId;
 use quorate_node::{Config, InitialClusterState, Node};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
 
 /// Within this time after the last fault every member must serve again.
 const RECOVERY: Duration = Duration::from_secs(10);
+
+/// What is read and written to see whether a member serves, and how long that may take.
+const PROBE_KEY: &str = "zprobe";
+const PROBE_TIME: Duration = Duration::from_millis(800);
 
 /// Within this time after an fsync has failed, or a write of the engine, the process must have ended.
 const SYNC_FAILURE_MAX: Duration = Duration::from_millis(500);
@@ -86,7 +92,7 @@ pub struct World {
     refusals: Arc<Mutex<Vec<String>>>,
     last_refusal: Option<String>,
     backup: Backup,
-    /// From here on all members served.
+    /// From here on all members served, under one leader.
     settled: Duration,
     /// When all faults ended.
     healed: Option<Duration>,
@@ -150,6 +156,8 @@ enum Later {
     FastDisk(usize),
     Cut(usize, Duration, u64),
     Kill(usize),
+    /// With what decides which write, and the engine's file as it was before.
+    Misdirect(usize, u64, Vec<u8>),
 }
 
 impl World {
@@ -163,8 +171,9 @@ impl World {
         let doors: Doors = Arc::new((0..count).map(|_| Arc::new(Door::default())).collect());
         let machine = |index| {
             let mut seed = root.fork(&format!("machine {index}"));
-            let machine =
+            let mut machine =
                 Machine::new(index, network.clone(), doors.clone(), config(&plan, index), runs(&plan), seed.number());
+            machine.pages = plan.pages;
             machine.set_sync_ms(plan.sync_ms);
             machine
         };
@@ -230,14 +239,32 @@ impl World {
         }
         self.log(format!("all serve after {:?}", self.now - healed));
         self.settled = self.now;
-        self.run_for(Duration::from_secs(2));
-        self.stop.stop();
-        // The last leases end.
-        self.run_for(self.plan.load.deadline + Duration::from_secs(9));
-        // A new leader has given them more time. What does not end, the oracle finds.
-        self.wait_until(Duration::from_secs(15), World::has_no_leases);
+        let leases = self.wind_down();
+        self.look_for_needless_rebuilds();
         self.alter_one();
-        self.judge()
+        self.judge(&leases)
+    }
+
+    /// Clients go on for a moment and stop, and their leases end. All the while somebody looks which are there.
+    fn wind_down(&mut self) -> LeaseTimes {
+        let stop = self.now + Duration::from_secs(2);
+        let quiet = stop + self.plan.load.deadline + Duration::from_secs(9);
+        let mut lists = Vec::new();
+        // A new leader may have given them more time.
+        while self.now < quiet || self.now < quiet + Duration::from_secs(15) && !self.has_no_leases() {
+            if self.now >= stop {
+                self.stop.stop();
+            }
+            lists.push((self.now, self.fetch(0, |node| async move { node.leases().await })));
+            self.run_for(Duration::from_millis(250));
+        }
+        let mut seen = BTreeMap::new();
+        for (asked, list) in lists {
+            if let Some(Some(Ok(list))) = list.lock().take() {
+                seen.extend(list.body.iter().map(|lease| (lease.get(), asked)));
+            }
+        }
+        LeaseTimes { share_min: 1.0 / self.plan.rate_max, share_max: self.plan.rate_max, settled: self.settled, seen }
     }
 
     /// Members that do not vote join before anything goes wrong.
@@ -332,6 +359,7 @@ impl World {
                 self.log(format!("m{index} loses power"));
                 self.cut(index, down, chance);
             }
+            Later::Misdirect(index, place, before) => self.misdirect(index, place, &before),
             Later::Kill(index) => self.kill(index, Duration::from_millis(20)),
         }
     }
@@ -359,27 +387,37 @@ impl World {
     }
 
     fn all_ready(&mut self) -> bool {
-        self.doors.iter().take(self.plan.members).all(|door| door.node().is_some_and(|node| node.has_leader()))
+        self.machines.iter().take(self.plan.members).all(Machine::has_leader)
     }
 
     fn has_no_leases(&mut self) -> bool {
         self.doors.iter().filter_map(|door| door.node()).all(|node| node.lease_count() == 0)
     }
 
-    /// Asks every member for a linearizable read; `true` once all have answered.
     fn all_serve(&mut self) -> bool {
-        let answers: Vec<_> = (0..self.machines.len())
-            .map(|member| {
-                // A learner answers only what its own state will do for.
-                let serializable = member >= self.plan.members;
-                self.fetch(member, move |node| async move {
-                    let all = RangeRequest::new(KeyRange::Single("k0".into()));
-                    node.range(RangeRequest { serializable, ..all }).await.is_ok() && node.has_leader()
-                })
+        self.serving().into_iter().all(|serves| serves)
+    }
+
+    fn a_voter_serves(&mut self) -> bool {
+        self.serving()[..self.plan.members].contains(&true)
+    }
+
+    /// Of each member, whether it answers a linearizable read and takes a write; of a learner, whether it answers from its own state.
+    fn serving(&mut self) -> Vec<bool> {
+        let probe = |member: usize| {
+            let (rpc, is_learner) = (Rpc { deadline: PROBE_TIME, ..self.rpc() }, member >= self.plan.members);
+            let put = Op::Put { key: PROBE_KEY.into(), value: format!("m{member} at {:?}", self.now), lease: 0 };
+            let get = Op::Get { span: Span::key(PROBE_KEY), serializable: is_learner, revision: 0 };
+            self.clients.spawn(async move {
+                let writes = async { is_learner || matches!(rpc.run(0, member, put).await, Outcome::Done { .. }) };
+                let (writes, read) = tokio::join!(writes, rpc.run(0, member, get));
+                writes && matches!(read, Outcome::Read { .. })
             })
-            .collect();
-        self.run_for(Duration::from_millis(500));
-        answers.iter().all(|answer| *answer.lock() == Some(Some(true)))
+        };
+        let probes: Vec<_> = (0..self.machines.len()).map(probe).collect();
+        self.wait_until(PROBE_TIME, |_| probes.iter().all(JoinHandle::is_finished));
+        let answered = probes.into_iter().map(|probe| matches!(probe.now_or_never(), Some(Ok(true))));
+        answered.zip(&self.machines).map(|(answered, machine)| answered && machine.has_leader()).collect()
     }
 
     /// Starts a call from outside of the history; what it returns is there later.
