@@ -113,14 +113,14 @@ impl Namespaces {
         ip(&["netns", "del", &name])
     }
 
-    /// Whether the kernel has what [`lose`](Self::lose) needs; if not, what it said.
+    /// Whether the kernel has what `fault` needs, such as [`lose`](Self::lose); if not, what it said.
     ///
     /// # Errors
     /// What the system said.
-    pub fn loses() -> Result<()> {
+    pub fn can(fault: fn(&Namespaces, usize) -> Result<()>) -> Result<()> {
         let mut probe = Namespaces::new()?;
         probe.add(0)?;
-        probe.lose(0)
+        fault(&probe, 0)
     }
 
     fn new() -> Result<Namespaces> {
@@ -128,16 +128,15 @@ impl Namespaces {
         let (pid, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         // Interface names have 15 characters at most.
         let tag = format!("q{:x}{count:x}", pid & 0xfffff);
-        let subnet = (pid.wrapping_add(count) % 250) as u8;
-        let namespaces = Namespaces { tag, subnet, members: Vec::new() };
-        ip(&["link", "add", &namespaces.bridge(), "type", "bridge"])?;
+        let namespaces = Namespaces { tag, subnet: take_subnet(pid.wrapping_add(count))?, members: Vec::new() };
+        let subnet = namespaces.subnet;
         ip(&["addr", "add", &format!("10.213.{subnet}.254/24"), "dev", &namespaces.bridge()])?;
         ip(&["link", "set", &namespaces.bridge(), "up"])?;
         Ok(namespaces)
     }
 
     fn bridge(&self) -> String {
-        format!("{}b", self.tag)
+        bridge_of(self.subnet)
     }
 
     fn name(&self, index: usize) -> String {
@@ -228,6 +227,35 @@ impl Namespaces {
         self.nft(member, "delete table inet loss")
     }
 
+    /// From now on one of ten packets from a member comes twice, and one of ten takes a slow lane, on which others overtake it.
+    ///
+    /// # Errors
+    /// When the system refuses.
+    pub fn jumble(&self, member: usize) -> Result<()> {
+        self.shape(member, "handle 1: htb")?;
+        let lane = format!(
+            "-n {} class add dev eth0 parent 1: classid 1:2 htb rate 100kbit burst 1 cburst 1",
+            self.name(member)
+        );
+        run("tc", &lane.split(' ').collect::<Vec<_>>())?;
+        self.nft(
+            member,
+            "add table ip jumble
+             add chain ip jumble out { type filter hook output priority 0; }
+             add rule ip jumble out oifname eth0 numgen random mod 10 0 dup to ip daddr
+             add rule ip jumble out oifname eth0 numgen random mod 10 0 meta priority set 1:2",
+        )
+    }
+
+    /// Takes away what [`jumble`](Self::jumble) has done to a member.
+    ///
+    /// # Errors
+    /// When the system refuses.
+    pub fn jumble_nothing(&self, member: usize) -> Result<()> {
+        self.nft(member, "delete table ip jumble")?;
+        self.unshape(member)
+    }
+
     fn nft(&self, member: usize, rules: &str) -> Result<()> {
         run("nsenter", &[&format!("--net=/run/netns/{}", self.name(member)), "nft", rules])
     }
@@ -242,6 +270,23 @@ impl Namespaces {
         }
         Ok(())
     }
+}
+
+fn bridge_of(subnet: u8) -> String {
+    format!("quorate{subnet}")
+}
+
+/// Makes the bridge of a subnet that has none, from `first` on. Its name is the lock: in one subnet, the clients of one run would reach
+/// the members of another.
+fn take_subnet(first: u32) -> Result<u8> {
+    const SUBNETS: u32 = 250;
+    for subnet in (0..SUBNETS).map(|step| (first.wrapping_add(step) % SUBNETS) as u8) {
+        match ip(&["link", "add", &bridge_of(subnet), "type", "bridge"]) {
+            Err(error) if format!("{error:#}").contains("File exists") => {}
+            made => return made.map(|()| subnet),
+        }
+    }
+    bail!("all subnets are taken: remove the bridges that earlier runs have left (ip link del quorate0, ...)")
 }
 
 impl Drop for Namespaces {

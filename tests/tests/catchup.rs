@@ -1,7 +1,7 @@
 //! A member that was away for longer than the log is kept gets a snapshot, and then the rest, under load.
 
 use std::os::unix::process::ExitStatusExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_checker::register::assert_linearizable;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
@@ -13,6 +13,7 @@ use quorate_tests::load::{Load, LoadSpec};
 // `mixed`.
 engine_tests! {
     a_member_that_was_away_catches_up_under_load: redb sled mixed;
+    a_large_snapshot_does_not_hold_the_leader_up: redb;
     all_members_start_from_their_snapshots: redb sled;
     a_restart_by_request_loses_nothing: redb sled mixed;
 }
@@ -64,6 +65,40 @@ async fn a_member_that_was_away_catches_up_under_load(engines: Engines) {
         assert_written(&cluster, away, round + 1).await;
         cluster.assert_replicas_equal().await;
     }
+}
+
+async fn a_large_snapshot_does_not_hold_the_leader_up(engines: Engines) {
+    const MIB: usize = 96;
+    let spec = ClusterSpec::new(3).on(engines).quorate_flag("--wal-keep-bytes=131072");
+    let Some(mut cluster) = Cluster::start(spec).await.filter(Cluster::is_quorate) else { return };
+    let leader = cluster.wait_leader().await;
+    let (client, away) = (cluster.client(leader), (leader + 1) % 3);
+    cluster.kill9(away);
+    for number in 0..MIB * 4 {
+        client.put(&format!("large/{number}"), &"v".repeat(256 << 10)).await.expect("a put");
+    }
+    // A quiet second, and the log goes.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let term = client.status().await.expect("a status").raft_term;
+
+    cluster.restart(away);
+    let (began, mut slowest) = (Instant::now(), Duration::ZERO);
+    let write = async {
+        loop {
+            let asked = Instant::now();
+            client.put("meanwhile", "v").await.expect("a put");
+            slowest = slowest.max(asked.elapsed());
+        }
+    };
+    tokio::select! {
+        () = write => {}
+        () = cluster.wait_member_serving(away) => {}
+    }
+    println!("{MIB} MiB came in {:?}, and the slowest put took {slowest:?}", began.elapsed());
+    assert!(cluster.log(away).contains("receiving a snapshot"), "{}", cluster.log(away));
+    // Beside the transfer, not beside a clock: a busy machine makes both slow.
+    assert!(slowest < began.elapsed() / 2, "writes wait for the snapshot");
+    assert_eq!(client.status().await.expect("a status").raft_term, term);
 }
 
 async fn all_members_start_from_their_snapshots(engines: Engines) {

@@ -26,6 +26,13 @@ async fn assert_heals(cluster: &Cluster) {
     assert!(healed.elapsed() < HEALED_WITHIN, "not everybody served again within {HEALED_WITHIN:?}");
 }
 
+async fn assert_writes(client: &Client) {
+    let deadline = Instant::now() + HEALED_WITHIN;
+    while let Err(status) = client.put("key", "after").await {
+        assert!(Instant::now() < deadline, "the majority does not write: {status}");
+    }
+}
+
 async fn a_minority_refuses_what_needs_a_quorum(engines: Engines) {
     let Some(cluster) = Cluster::start(ClusterSpec::new(3).on(engines).in_namespaces()).await else { return };
     let alone = cluster.wait_leader().await;
@@ -34,11 +41,7 @@ async fn a_minority_refuses_what_needs_a_quorum(engines: Engines) {
     cluster.links().split(&[alone], &others).expect("a cut");
 
     // The others elect one of their own; the old leader is cut off, but its clients are not.
-    let deadline = Instant::now() + HEALED_WITHIN;
-    let client = cluster.client(others[0]);
-    while let Err(status) = client.put("key", "after").await {
-        assert!(Instant::now() < deadline, "the majority does not write: {status}");
-    }
+    assert_writes(&cluster.client(others[0])).await;
     let minority = Client::new(&cluster.endpoint(alone), Duration::from_secs(4));
     let read = minority.get("key", false).await;
     assert!(read.is_err(), "the minority answered a linearizable read: {read:?}");
@@ -90,6 +93,7 @@ async fn links_break_in_one_direction_under_load(engines: Engines) {
             cluster.links().cut(from, to).expect("a cut");
         }
         tokio::time::sleep(Duration::from_secs(4)).await;
+        assert_writes(&cluster.client((leader + 1) % 3)).await;
         cluster.links().heal().expect("mended");
         assert_heals(&cluster).await;
     }
@@ -106,6 +110,7 @@ async fn a_chain_of_three_goes_on(engines: Engines) {
     let follower = (leader + 1) % 3;
     cluster.links().split(&[leader], &[follower]).expect("a cut");
     tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_writes(&cluster.client((leader + 2) % 3)).await;
     let before = load.answered();
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(load.answered() > before + 50, "{} answers in 2 s while a quorum is there", load.answered() - before);

@@ -23,6 +23,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinHandle;
 
+/// Within this time a program that does not know a format has ended.
+const REFUSAL_TIME: Duration = Duration::from_secs(4);
 /// Keys that the workers share.
 const KEYS: usize = 4;
 /// Tasks that write and read through one client.
@@ -41,10 +43,10 @@ async fn a_rolling_restart_costs_no_request() {
     clients.finish(&cluster).await;
 }
 
-/// From an earlier commit's build to this one's, and with both at a time in between.
+/// From an earlier commit's build to this one's and back, with both at a time in between.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a build of an earlier commit: cargo xtask upgrade"]
-async fn a_rolling_upgrade_costs_no_request() {
+async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     let Some(old) = std::env::var_os("QUORATE_OLD_BIN") else {
         return skip("QUORATE_OLD_BIN, a build of an earlier commit (cargo xtask upgrade makes one)");
     };
@@ -53,16 +55,32 @@ async fn a_rolling_upgrade_costs_no_request() {
     let bytes = |server: &Server| std::fs::read(server.binary()).expect("a program");
     assert!(bytes(&old) != bytes(&new), "both are one program: that is no upgrade");
     let spec = ClusterSpec::new(3).on(Engines::Mixed);
-    let Some(mut cluster) = Cluster::start_with(old, spec).await else { return };
+    let Some(mut cluster) = Cluster::start_with(old.clone(), spec).await else { return };
     let clients = Clients::start(&cluster).await;
     for member in 0..3 {
         replace(&mut cluster, &clients, member, Some(&new)).await;
     }
+    for member in 0..3 {
+        start_anew(&mut cluster, &clients, member, Some(&old)).await;
+        // Over a change of a format there is no way back. The old program must say so, and leave all as it is.
+        if cluster.wait_exit(member, REFUSAL_TIME).await.is_some() {
+            assert!(cluster.log(member).contains("has format"), "{}", cluster.log(member));
+            println!("m{member} cannot go back: a format has changed");
+            cluster.run_from_now_on(member, new.clone());
+            cluster.restart(member);
+        }
+        cluster.wait_member_serving(member).await;
+    }
     clients.finish(&cluster).await;
 }
 
-/// Stops a member in good order, and starts it again, with another program if there is one.
 async fn replace(cluster: &mut Cluster, clients: &Clients, member: usize, program: Option<&Server>) {
+    start_anew(cluster, clients, member, program).await;
+    cluster.wait_member_serving(member).await;
+}
+
+/// Stops a member in good order, and starts it again, with another program if there is one.
+async fn start_anew(cluster: &mut Cluster, clients: &Clients, member: usize, program: Option<&Server>) {
     clients.wait_progress(CALLS_BETWEEN).await;
     let began = Instant::now();
     let status = cluster.terminate(member).await;
@@ -74,7 +92,6 @@ async fn replace(cluster: &mut Cluster, clients: &Clients, member: usize, progra
         cluster.run_from_now_on(member, program.clone());
     }
     cluster.restart(member);
-    cluster.wait_member_serving(member).await;
 }
 
 /// Clients of several kinds, all at work.

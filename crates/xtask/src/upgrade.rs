@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade`: a cluster of an earlier commit's build becomes one of this one's, under load.
+//! `cargo xtask upgrade`: a cluster of an earlier commit's build becomes one of this one's and goes back, under load.
 //!
 //! The earlier commit is checked out below the build directory, and has a build directory of its own. Cargo does not tell two checkouts
 //! apart that share one: it would take the earlier program for this commit's, and the test would upgrade it to itself.

@@ -1,6 +1,6 @@
 //! Carries out a plan on a cluster, step by step, and measures how long the cluster takes to recover from each.
 
-use std::process::{Child, Command};
+use std::process::Child;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::{
     DefragmentRequest, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     SnapshotRequest,
 };
+use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::fault::Fault;
@@ -68,7 +69,6 @@ impl Actor {
     /// When the fault cannot be made, or the cluster does not come back.
     pub async fn step(&mut self, step: &Step) -> Result<()> {
         tokio::time::sleep(step.quiet).await;
-        let start = self.timeline.now();
         let victims = self.victims(step).await;
         let names: Vec<String> = victims.iter().map(|victim| format!("m{victim}")).collect();
         let with = if step.maintenance { ", with maintenance" } else { "" };
@@ -90,7 +90,6 @@ impl Actor {
         }
         let took = self.recover(step.fault).await?;
         self.timeline.say(&format!("  recovered within {:.2} s", took.as_secs_f64()));
-        self.timeline.disturbed(start);
         Ok(())
     }
 
@@ -123,13 +122,19 @@ impl Actor {
                 tokio::time::sleep(step.hold).await;
                 victims.iter().for_each(|&member| self.cluster.cont(member));
             }
-            Fault::Isolate | Fault::OneWay | Fault::Chain => self.cut(step, victim).await?,
+            Fault::Isolate | Fault::OneWay | Fault::Chain | Fault::Split => self.cut(step, victim).await?,
             Fault::SlowLink => self.shape(victims, "tbf rate 2mbit burst 16kb latency 200ms", step.hold).await?,
             Fault::LossyLink => {
                 let links = self.cluster.links();
                 victims.iter().try_for_each(|&member| links.lose(member))?;
                 tokio::time::sleep(step.hold).await;
                 victims.iter().try_for_each(|&member| links.lose_nothing(member))?;
+            }
+            Fault::JumbledLink => {
+                let links = self.cluster.links();
+                victims.iter().try_for_each(|&member| links.jumble(member))?;
+                tokio::time::sleep(step.hold).await;
+                victims.iter().try_for_each(|&member| links.jumble_nothing(member))?;
             }
             Fault::ClockJump => {
                 let to = ["+3600", "-3600", "+7", "-7", "+86400"][step.variant % 5];
@@ -167,6 +172,15 @@ impl Actor {
         let links = self.cluster.links();
         match step.fault {
             Fault::Chain => links.split(&[victim], &others[..1])?,
+            Fault::Split => {
+                let all: Vec<usize> = [victim].into_iter().chain(others).collect();
+                let (few, many) = all.split_at(all.len() / 2);
+                match step.variant % 3 {
+                    0 if all.len() == 5 => (0..5).try_for_each(|at| links.split(&[all[at]], &[all[(at + 2) % 5]]))?,
+                    1 => links.split(few, &many[1..])?,
+                    _ => links.split(few, many)?,
+                }
+            }
             Fault::OneWay => {
                 for &other in &others {
                     let (from, to) = if step.variant.is_multiple_of(2) { (victim, other) } else { (other, victim) };
@@ -176,8 +190,30 @@ impl Actor {
             // The only other kind that gets here.
             _ => links.split(&[victim], &others)?,
         }
+        let deadline = Instant::now() + RECOVERY_MAX;
         tokio::time::sleep(step.hold).await;
+        // In each of these shapes somebody has a majority around it.
+        while !self.somebody_writes().await {
+            if Instant::now() > deadline {
+                self.timeline.violation(format!("nobody takes a write {RECOVERY_MAX:?} after links were cut"));
+                break;
+            }
+        }
         links.heal()
+    }
+
+    async fn somebody_writes(&self) -> bool {
+        let mut puts = JoinSet::new();
+        for member in 0..self.members {
+            let client = Client::new(&self.cluster.endpoint(member), Duration::from_secs(1));
+            puts.spawn(async move { client.put("probe", "x").await });
+        }
+        while let Some(put) = puts.join_next().await {
+            if matches!(put, Ok(Ok(_))) {
+                return true;
+            }
+        }
+        false
     }
 
     async fn shape(&self, victims: &[usize], qdisc: &str, hold: Duration) -> Result<()> {
@@ -203,7 +239,7 @@ impl Actor {
         let ended = self.cluster.wait_exit(victim, RECOVERY_MAX).await;
         match ended {
             None => {
-                end(&mut strace)?;
+                syncs::end(&mut strace)?;
                 self.timeline.violation(format!("m{victim} runs on {RECOVERY_MAX:?} after its disk began to fail"));
             }
             Some(status) => {
@@ -223,7 +259,7 @@ impl Actor {
             victims.iter().map(|&member| syncs::delay(self.cluster.pid(member), SYNC_DELAY)).collect();
         let mut straces = straces?;
         tokio::time::sleep(hold).await;
-        straces.iter_mut().try_for_each(end)
+        straces.iter_mut().try_for_each(syncs::end)
     }
 
     async fn rolling_restart(&mut self) -> Result<()> {
@@ -242,7 +278,7 @@ impl Actor {
         self.cluster.rejoin(learner, &(0..learner).collect::<Vec<_>>());
         self.add(learner, true).await?;
         self.cluster.restart(learner);
-        self.maybe_kill_leader(step).await;
+        self.hit_leader_too(step).await;
         self.promote(learner).await?;
         self.timeline.say(&format!("  m{learner} has a vote"));
         tokio::time::sleep(step.hold).await;
@@ -254,17 +290,21 @@ impl Actor {
         self.remove(victim).await?;
         self.cluster.rejoin(victim, &self.others(victim));
         self.add(victim, false).await?;
-        self.maybe_kill_leader(step).await;
+        self.hit_leader_too(step).await;
         self.cluster.restart(victim);
         tokio::time::sleep(step.hold).await;
         Ok(())
     }
 
-    async fn maybe_kill_leader(&mut self, step: &Step) {
-        if step.and_kill
-            && let Some(leader) = self.cluster.leader().await.filter(|leader| *leader < self.members)
-        {
-            self.timeline.say(&format!("  and m{leader}, the leader, is killed"));
+    async fn hit_leader_too(&mut self, step: &Step) {
+        let Some(fault) = step.leader_too else { return };
+        let Some(leader) = self.cluster.leader().await.filter(|leader| *leader < self.members) else { return };
+        self.timeline.say(&format!("  and {} of m{leader}, the leader", fault.name()));
+        if fault == Fault::Pause {
+            self.cluster.stop(leader);
+            tokio::time::sleep(step.hold * 2).await;
+            self.cluster.cont(leader);
+        } else {
             self.cluster.kill9(leader);
             self.cluster.restart(leader);
             self.note_pids();
@@ -384,13 +424,6 @@ impl Actor {
 
 fn find<'a>(members: &'a [Member], url: &String) -> Option<&'a Member> {
     members.iter().find(|member| member.peer_urls.contains(url))
-}
-
-/// Lets go of what is traced.
-fn end(strace: &mut Child) -> Result<()> {
-    Command::new("kill").arg(strace.id().to_string()).status()?;
-    strace.wait()?;
-    Ok(())
 }
 
 /// Defragments a member, and copies the data of another; gives what came of it, which may be an error while there are faults.

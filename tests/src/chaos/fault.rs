@@ -23,10 +23,14 @@ pub enum Fault {
     OneWay,
     /// One link of all is cut, so that the others form a chain.
     Chain,
+    /// Two halves, two halves with a member that sees both, or a ring in which each sees a majority, and no two the same.
+    Split,
     /// Little bandwidth.
     SlowLink,
     /// Packets are lost and late.
     LossyLink,
+    /// Packets come twice, and overtake each other.
+    JumbledLink,
     /// The clock of the day jumps.
     ClockJump,
     /// The clock of the day runs too fast or too slow.
@@ -56,8 +60,10 @@ const NAMES: &[(&str, Fault)] = &[
     ("isolate", Fault::Isolate),
     ("one-way", Fault::OneWay),
     ("chain", Fault::Chain),
+    ("split", Fault::Split),
     ("slow-link", Fault::SlowLink),
     ("lossy-link", Fault::LossyLink),
+    ("jumbled-link", Fault::JumbledLink),
     ("clock-jump", Fault::ClockJump),
     ("clock-drift", Fault::ClockDrift),
     ("disk-full", Fault::DiskFull),
@@ -96,8 +102,10 @@ impl Fault {
             Fault::Isolate
             | Fault::OneWay
             | Fault::Chain
+            | Fault::Split
             | Fault::SlowLink
             | Fault::LossyLink
+            | Fault::JumbledLink
             | Fault::Learner
             | Fault::Replace
             | Fault::RollingRestart => true,
@@ -120,6 +128,7 @@ impl Fault {
             | Fault::Pause
             | Fault::SlowLink
             | Fault::LossyLink
+            | Fault::JumbledLink
             | Fault::ClockJump
             | Fault::ClockDrift
             | Fault::DiskFull
@@ -128,6 +137,7 @@ impl Fault {
             Fault::Isolate
             | Fault::OneWay
             | Fault::Chain
+            | Fault::Split
             | Fault::SyncError
             | Fault::Learner
             | Fault::Replace
@@ -138,7 +148,16 @@ impl Fault {
 
     /// Whether members need a network namespace each.
     pub fn needs_namespaces(self) -> bool {
-        matches!(self, Fault::Isolate | Fault::OneWay | Fault::Chain | Fault::SlowLink | Fault::LossyLink)
+        matches!(
+            self,
+            Fault::Isolate
+                | Fault::OneWay
+                | Fault::Chain
+                | Fault::Split
+                | Fault::SlowLink
+                | Fault::LossyLink
+                | Fault::JumbledLink
+        )
     }
 
     /// Whether members need a disk each.
@@ -154,6 +173,12 @@ impl Fault {
     /// Whether it may end a process, other than by a signal of the test.
     pub fn may_end_process(self) -> bool {
         matches!(self, Fault::DiskFull | Fault::SyncError)
+    }
+
+    /// Whether the processes that there were are those that there are afterwards.
+    pub fn spares_processes(self) -> bool {
+        !self.may_end_process()
+            && !matches!(self, Fault::Kill | Fault::PowerCut | Fault::Replace | Fault::RollingRestart)
     }
 
     /// What this machine lacks for it; `None` if it can be made here.
@@ -177,16 +202,21 @@ impl Fault {
         if matches!(self, Fault::SyncError | Fault::SlowDisk) && in_path("strace").is_none() {
             return tool("strace (Debian strace)");
         }
-        if self == Fault::SlowLink && in_path("tc").is_none() {
+        if matches!(self, Fault::SlowLink | Fault::JumbledLink) && in_path("tc").is_none() {
             return tool("tc (Debian iproute2)");
         }
-        if self == Fault::LossyLink && in_path("nft").is_none() {
+        if matches!(self, Fault::LossyLink | Fault::JumbledLink) && in_path("nft").is_none() {
             return tool("nft (Debian nftables)");
         }
         if self == Fault::LossyLink
-            && let Err(error) = Namespaces::loses()
+            && let Err(error) = Namespaces::can(Namespaces::lose)
         {
             return system("nf_tables in the kernel", error);
+        }
+        if self == Fault::JumbledLink
+            && let Err(error) = Namespaces::can(Namespaces::jumble)
+        {
+            return system("nf_tables with dup, and htb, in the kernel", error);
         }
         None
     }

@@ -1,11 +1,11 @@
 //! Leases that are granted, renewed for a while, and left alone: none may end early, and each must end in time.
 //!
 //! Early is before its time to live has passed since the last renewal that was answered was *sent*. Late is more than an election
-//! and a second after that time; a disturbance of the cluster begins the time anew, because a new leader gives each lease its
-//! whole time again.
+//! and a second after that time, counted while one leader takes writes promptly: a new one, and one that was without its quorum, gives
+//! each lease its whole time again.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};
@@ -15,36 +15,44 @@ use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
 use tonic::Status;
 
-use super::timeline::{Disturbance, Timeline};
+use super::timeline::Timeline;
 use crate::client::{Client, bytes};
 
-/// An election, a second, and what a busy machine adds.
-const GRACE: Duration = Duration::from_secs(6);
+/// An election and a second.
+const GRACE: Duration = Duration::from_secs(2);
+/// Between two writes that are answered within this time of each other, no leader has missed its quorum.
+const PROMPT: Duration = Duration::from_millis(500);
 const WORKERS: usize = 4;
 
-/// The life of one lease.
-#[derive(Clone, Debug)]
-struct Lease {
-    ttl: Duration,
-    /// When the last renewal that may have been carried out had its answer, or none.
-    renewed_until: Duration,
-    /// When its key was asked for, and was gone.
-    gone: Duration,
+/// A time in which one leader has taken write after write.
+#[derive(Clone, Copy, Debug, Default)]
+struct Calm {
+    term: u64,
+    since: Duration,
+    until: Duration,
+}
+
+impl Calm {
+    /// A write was answered `now`, in `term`. Returns how long the calm has lasted.
+    fn note(&mut self, term: u64, now: Duration) -> Duration {
+        let goes_on = term == self.term && now <= self.until + PROMPT;
+        *self = Calm { term, since: if goes_on { self.since } else { now }, until: now };
+        now - self.since
+    }
 }
 
 /// Clients that hold leases.
 #[derive(Debug)]
 pub struct Leases {
     stop: Arc<AtomicBool>,
-    tasks: Vec<JoinHandle<Vec<Lease>>>,
-    watched: Arc<AtomicUsize>,
+    tasks: Vec<JoinHandle<usize>>,
     timeline: Arc<Timeline>,
 }
 
 impl Leases {
     /// Starts them.
     pub fn start(seed: u64, endpoints: &[String], timeline: &Arc<Timeline>) -> Leases {
-        let (stop, watched) = (Arc::new(AtomicBool::new(false)), Arc::<AtomicUsize>::default());
+        let stop = Arc::new(AtomicBool::new(false));
         let tasks = (0..WORKERS).map(|number| {
             let clients: Vec<Client> =
                 endpoints.iter().map(|endpoint| Client::new(endpoint, Duration::from_secs(2))).collect();
@@ -55,42 +63,23 @@ impl Leases {
                 random: SmallRng::seed_from_u64(seed ^ (number as u64 + 1) << 32),
                 timeline: timeline.clone(),
             };
-            tokio::spawn(holder.run(stop.clone(), watched.clone()))
+            tokio::spawn(holder.run(stop.clone()))
         });
-        Leases { tasks: tasks.collect(), stop, watched, timeline: timeline.clone() }
+        Leases { tasks: tasks.collect(), stop, timeline: timeline.clone() }
     }
 
-    /// Waits until the last leases have ended, and judges all.
+    /// Waits until the last leases have ended.
     ///
     /// # Panics
     /// When one of the clients did.
     pub async fn finish(self) {
         self.stop.store(true, Ordering::Relaxed);
-        let mut leases = Vec::new();
+        let mut judged = 0;
         for task in self.tasks {
-            leases.append(&mut task.await.expect("a holder of leases does not panic"));
+            judged += task.await.expect("a holder of leases does not panic");
         }
-        let disturbances = self.timeline.disturbances();
-        for lease in &leases {
-            let due = due(lease, &disturbances);
-            if lease.gone > due {
-                self.timeline.violation(format!("{lease:?} should have ended by {due:?}"));
-            }
-        }
-        let watched = self.watched.load(Ordering::Relaxed);
-        self.timeline.say(&format!("{} leases ended, of {watched} that were granted", leases.len()));
+        self.timeline.say(&format!("{judged} leases were followed to their end"));
     }
-}
-
-/// By when a lease must be gone.
-fn due(lease: &Lease, disturbances: &[Disturbance]) -> Duration {
-    let mut due = lease.renewed_until + lease.ttl + GRACE;
-    for disturbance in disturbances {
-        if disturbance.end > lease.renewed_until && disturbance.start < due {
-            due = due.max(disturbance.end + lease.ttl + GRACE);
-        }
-    }
-    due
 }
 
 struct Holder {
@@ -102,29 +91,26 @@ struct Holder {
 }
 
 impl Holder {
-    async fn run(mut self, stop: Arc<AtomicBool>, watched: Arc<AtomicUsize>) -> Vec<Lease> {
-        let mut leases = Vec::new();
-        let mut count = 0;
+    /// Returns how many leases it has judged.
+    async fn run(mut self, stop: Arc<AtomicBool>) -> usize {
+        let (mut count, mut judged) = (0, 0);
         while !stop.load(Ordering::Relaxed) {
             count += 1;
             let key = format!("lease/{}/{count}", self.number);
             match self.hold(&key).await {
-                Ok(Some(lease)) => {
-                    watched.fetch_add(1, Ordering::Relaxed);
-                    leases.push(lease);
-                }
+                Ok(()) => judged += 1,
                 // Whether there is a lease is not known, so there is nothing to judge.
-                Ok(None) | Err(_) => {
+                Err(_) => {
                     self.at = (self.at + 1) % self.clients.len();
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
         }
-        leases
+        judged
     }
 
-    /// The life of one lease. `None` if it ended before its key was there.
-    async fn hold(&mut self, key: &str) -> Result<Option<Lease>, Status> {
+    /// The life of one lease.
+    async fn hold(&mut self, key: &str) -> Result<(), Status> {
         let client = self.clients[self.at].clone();
         let ttl_s = self.random.random_range(2..6);
         let ttl = Duration::from_secs(ttl_s);
@@ -133,22 +119,26 @@ impl Holder {
         let id = client.within(client.lease().lease_grant(request)).await?.id;
         let put = PutRequest { key: bytes(key), value: bytes("held"), lease: id, ..PutRequest::default() };
         client.within(client.kv().put(put)).await?;
-        let mut renewed_until = self.timeline.now();
+        let mut unanswered = 0;
         for _ in 0..self.random.random_range(0..4) {
             tokio::time::sleep(ttl / 3).await;
             let sent = self.timeline.now();
-            let answer = renew(&self.clients[self.at], id).await;
-            renewed_until = self.timeline.now();
-            match answer {
+            match renew(&self.clients[self.at], id).await {
                 Ok(0) => {
-                    self.check_not_early(key, ttl, renewed, renewed_until);
+                    self.check_not_early(key, ttl, renewed, self.timeline.now());
                     break;
                 }
                 Ok(_) => renewed = sent,
-                Err(_) => self.at = (self.at + 1) % self.clients.len(),
+                Err(_) => {
+                    unanswered += 1;
+                    self.at = (self.at + 1) % self.clients.len();
+                }
             }
         }
-        Ok(Some(self.wait_gone(key, ttl, renewed, renewed_until).await))
+        // A renewal without an answer may be carried out as long as the lease lives.
+        let life = ttl * (1 + unanswered);
+        self.wait_gone(key, ttl, renewed, life + GRACE).await;
+        Ok(())
     }
 
     fn check_not_early(&self, key: &str, ttl: Duration, renewed: Duration, gone: Duration) {
@@ -159,13 +149,17 @@ impl Holder {
         }
     }
 
-    async fn wait_gone(&mut self, key: &str, ttl: Duration, renewed: Duration, renewed_until: Duration) -> Lease {
+    async fn wait_gone(&mut self, key: &str, ttl: Duration, renewed: Duration, calm_max: Duration) {
+        let mut calm = Calm::default();
         loop {
-            let asked = self.timeline.now();
-            match self.clients[self.at].get(key, false).await {
-                Ok((_, None)) => {
-                    self.check_not_early(key, ttl, renewed, self.timeline.now());
-                    return Lease { ttl, renewed_until, gone: asked };
+            let client = &self.clients[self.at];
+            let probe = PutRequest { key: bytes("lease/probe"), ..PutRequest::default() };
+            let header = client.within(client.kv().put(probe)).await.ok().and_then(|answer| answer.header);
+            let lasted = header.map_or(Duration::ZERO, |header| calm.note(header.raft_term, self.timeline.now()));
+            match client.get(key, false).await {
+                Ok((_, None)) => return self.check_not_early(key, ttl, renewed, self.timeline.now()),
+                Ok((_, Some(_))) if lasted > calm_max => {
+                    return self.timeline.violation(format!("{key}, with {ttl:?} to live, outlives {calm:?}"));
                 }
                 Ok((_, Some(_))) => {}
                 Err(_) => self.at = (self.at + 1) % self.clients.len(),
@@ -190,13 +184,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disturbance_begins_the_time_anew() {
-        let at = Duration::from_secs;
-        let lease = Lease { ttl: at(5), renewed_until: at(10), gone: at(40) };
-        assert_eq!(due(&lease, &[]), at(15) + GRACE);
-        let before = Disturbance { start: at(1), end: at(9) };
-        let during = Disturbance { start: at(12), end: at(20) };
-        let long_after = Disturbance { start: at(80), end: at(90) };
-        assert_eq!(due(&lease, &[before, during, long_after]), at(25) + GRACE);
+    fn a_new_leader_or_a_gap_begins_the_time_anew() {
+        let mut calm = Calm::default();
+        let writes = [(2, 100), (2, 400), (2, 800), (3, 900), (3, 1000), (3, 1600)];
+        let lasted = writes.map(|(term, ms)| calm.note(term, Duration::from_millis(ms)).as_millis());
+        assert_eq!(lasted, [0, 300, 700, 0, 100, 0]);
     }
 }

@@ -11,6 +11,9 @@ use rand::{Rng, SeedableRng};
 use super::fault::Fault;
 use crate::engines::Engines;
 
+/// A plan of at least this length has time for long pauses, and for a leak to show.
+const LONG: Duration = Duration::from_secs(12 * 60);
+
 /// Whom a fault hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Victim {
@@ -45,8 +48,8 @@ pub struct Step {
     pub hold: Duration,
     /// Whether members are defragmented and copied meanwhile.
     pub maintenance: bool,
-    /// Whether the leader is killed in the midst of a change of the membership.
-    pub and_kill: bool,
+    /// What happens to the leader in the midst of a change of the membership: it is killed, or paused.
+    pub leader_too: Option<Fault>,
     /// Chooses among what the kind leaves open.
     pub variant: usize,
 }
@@ -77,7 +80,10 @@ impl Plan {
         let drawn =
             *[Engines::Mixed, Engines::Mixed, Engines::Redb, Engines::Sled].choose(&mut random).expect("not empty");
         let engines = engines.unwrap_or(drawn);
-        let kinds: Vec<Fault> = kinds.iter().copied().filter(|kind| members > 1 || !kind.needs_peers()).collect();
+        let mut kinds: Vec<Fault> = kinds.iter().copied().filter(|kind| members > 1 || !kind.needs_peers()).collect();
+        // Under all faults no process lives for more than two minutes, and none would show that it leaks.
+        let spares = length >= LONG && seed.is_multiple_of(4) && kinds.iter().any(|kind| kind.spares_processes());
+        kinds.retain(|kind| !spares || kind.spares_processes());
         let mut steps = Vec::new();
         let mut bag: Vec<Fault> = Vec::new();
         let mut planned = Duration::ZERO;
@@ -87,7 +93,11 @@ impl Plan {
                 bag.clone_from(&kinds);
             }
             let fault = bag.swap_remove(random.random_range(0..bag.len()));
-            let step = draw_step(&mut random, fault, members);
+            let mut step = draw_step(&mut random, fault, members);
+            step.leader_too = step.leader_too.filter(|too| !spares || too.spares_processes());
+            if fault == Fault::Pause && length >= LONG && random.random_ratio(1, 4) {
+                step.hold = Duration::from_secs(random.random_range(10..=60));
+            }
             // What it takes to heal, as experience has it.
             planned += step.quiet + step.hold + Duration::from_secs(1);
             steps.push(step);
@@ -116,8 +126,10 @@ fn draw_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
             | Fault::Isolate
             | Fault::OneWay
             | Fault::Chain
+            | Fault::Split
             | Fault::SlowLink
             | Fault::LossyLink
+            | Fault::JumbledLink
             | Fault::ClockJump
             | Fault::ClockDrift
             | Fault::DiskFull
@@ -125,7 +137,7 @@ fn draw_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
             | Fault::SlowDisk => between(random, 2000, 6000),
         },
         maintenance: random.random_range(0..4) == 0,
-        and_kill: random.random_range(0..2) == 0,
+        leader_too: [None, Some(Fault::Kill), Some(Fault::Pause)][random.random_range(0..3)],
         variant: random.random_range(0..1000),
     }
 }
@@ -152,6 +164,16 @@ mod tests {
         assert_eq!(kinds.len(), Fault::all().count());
         let first: Vec<Fault> = plan.steps.iter().take(kinds.len()).map(|step| step.fault).collect();
         assert_eq!(first.iter().collect::<std::collections::BTreeSet<_>>().len(), kinds.len(), "{first:?}");
+    }
+
+    #[test]
+    fn in_one_of_four_long_plans_no_process_ends() {
+        let kinds: Vec<Fault> = Fault::all().collect();
+        let spares = |seed| {
+            let steps = Plan::draw(seed, LONG, &kinds, Some(3), None).steps;
+            steps.iter().flat_map(|step| step.leader_too.into_iter().chain([step.fault])).all(Fault::spares_processes)
+        };
+        assert_eq!([1, 2, 3, 4].map(spares), [false, false, false, true]);
     }
 
     #[test]

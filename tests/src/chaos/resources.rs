@@ -18,8 +18,8 @@ const DESCRIPTORS_MAX: usize = 512;
 const DESCRIPTORS_LEFT_MAX: usize = 32;
 /// A process has to live for so many samples until its growth says something.
 const GROWTH_SAMPLES_MIN: usize = 600;
-/// How much more memory the last quarter of its life may take than the second, beside a half.
-const GROWTH_BYTES_MAX: u64 = 64 << 20;
+/// How much more memory the last quarter of its life may take than the second, beside a quarter.
+const GROWTH_BYTES_MAX: u64 = 32 << 20;
 
 /// The processes of all members that run.
 pub type Pids = Arc<Mutex<BTreeMap<usize, u32>>>;
@@ -60,6 +60,13 @@ impl Resources {
             .say(&format!("descriptors before and after all clients, and memory after them: {}", left.join("; ")));
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         for (pid, samples) in samples.iter() {
+            if let Some((early, late)) = growth(samples) {
+                self.timeline.say(&format!(
+                    "process {pid} has lived long: {} MiB, later {} MiB",
+                    early >> 20,
+                    late >> 20
+                ));
+            }
             for violation in judge(samples) {
                 self.timeline.violation(format!("process {pid}: {violation}"));
             }
@@ -96,14 +103,17 @@ fn judge(samples: &[Usage]) -> Vec<String> {
     if let Some(most) = samples.iter().map(|usage| usage.descriptors).max().filter(|most| *most > DESCRIPTORS_MAX) {
         violations.push(format!("{most} file descriptors"));
     }
-    if samples.len() >= GROWTH_SAMPLES_MIN {
-        let quarter = samples.len() / 4;
-        let (early, late) = (median(&samples[quarter..2 * quarter]), median(&samples[3 * quarter..]));
-        if late > early + early / 2 + GROWTH_BYTES_MAX {
-            violations.push(format!("its memory grows: {} MiB, later {} MiB", early >> 20, late >> 20));
-        }
+    if let Some((early, late)) = growth(samples).filter(|(early, late)| *late > early + early / 4 + GROWTH_BYTES_MAX) {
+        violations.push(format!("its memory grows: {} MiB, later {} MiB", early >> 20, late >> 20));
     }
     violations
+}
+
+/// The memory of a process in the second and in the last quarter of its life, if that was long enough to say something.
+fn growth(samples: &[Usage]) -> Option<(u64, u64)> {
+    let quarter = samples.len() / 4;
+    (samples.len() >= GROWTH_SAMPLES_MIN)
+        .then(|| (median(&samples[quarter..2 * quarter]), median(&samples[3 * quarter..])))
 }
 
 fn median(samples: &[Usage]) -> u64 {

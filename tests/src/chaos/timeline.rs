@@ -1,16 +1,7 @@
-//! What has happened, in the order of time, and when the cluster was disturbed.
+//! What has happened, in the order of time.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
-
-/// A time during which something was wrong, until the cluster had recovered from it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disturbance {
-    /// When it began.
-    pub start: Duration,
-    /// When all was well again.
-    pub end: Duration,
-}
 
 /// The timeline of one episode. Prints each line as it comes.
 #[derive(Debug)]
@@ -22,7 +13,6 @@ pub struct Timeline {
 #[derive(Debug, Default)]
 struct State {
     lines: Vec<String>,
-    disturbances: Vec<Disturbance>,
     violations: Vec<String>,
 }
 
@@ -53,17 +43,6 @@ impl Timeline {
     pub fn violation(&self, text: String) {
         self.say(&format!("VIOLATION: {text}"));
         self.locked(|state| state.violations.push(text));
-    }
-
-    /// The cluster was disturbed since `start`, until now.
-    pub fn disturbed(&self, start: Duration) {
-        let end = self.now();
-        self.locked(|state| state.disturbances.push(Disturbance { start, end }));
-    }
-
-    /// All disturbances, in order.
-    pub fn disturbances(&self) -> Vec<Disturbance> {
-        self.locked(|state| state.disturbances.clone())
     }
 
     /// Everything that was wrong.

@@ -165,6 +165,15 @@ async fn keys(pair: &mut Pair) {
 
 /// The same operations inside of one, two and three more transactions.
 async fn nested(pair: &mut Pair) {
+    for (who, _) in users() {
+        for keys in ranges() {
+            // None of them changes anything, whoever lets it through.
+            let compare = Branches::default().compare(&keys);
+            for inner in [Branches::then([Step::get(&keys)]), Branches::or_else([Step::delete(&keys)]), compare] {
+                pair.ask(who, txn(inner.nested(1))).await;
+            }
+        }
+    }
     for who in ["range", "reader", "writer", ""] {
         for depth in 1..=3 {
             let (one, other) = (single("k4"), single("k2"));
