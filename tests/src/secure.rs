@@ -5,7 +5,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -22,6 +22,7 @@ use quorate_tls::testing::{Authority, Identity, IdentityFiles};
 use tempfile::TempDir;
 
 use crate::cluster::PATIENCE;
+use crate::network::free_port;
 use crate::server::Server;
 use crate::tools::{Etcdctl, scratch_dir};
 
@@ -68,11 +69,9 @@ impl SecureCluster {
         let dir = scratch_dir().expect("a directory");
         let ca = Authority::new("test authority");
         ca.write(dir.path(), "ca");
-        let port = || TcpListener::bind(("127.0.0.1", 0)).expect("a port");
+        let address = || format!("127.0.0.1:{}", free_port().expect("a port"));
         let members = (0..nodes).map(|index| {
-            // All at once, so that they differ.
-            let listeners = [port(), port(), port()];
-            let [client, peer, metrics] = listeners.map(|at| at.local_addr().expect("an address").to_string());
+            let (client, peer, metrics) = (address(), address(), address());
             let is_path = peer_scheme.starts_with("unix");
             let peer = if is_path { dir.path().join(format!("p{index}")).display().to_string() } else { peer };
             Member { client, peer, metrics, scheme: peer_scheme, flags: Vec::new(), process: None }

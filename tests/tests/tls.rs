@@ -163,6 +163,11 @@ async fn stalled_handshakes_are_cut_and_in_nobodys_way() {
         }
     }
     let name = "quorate_tls_handshake_failures_total{side=\"client\",reason=\"stalled\"}";
+    // A connection is closed first, and counted then.
+    let deadline = Instant::now() + PATIENCE;
+    while cluster.metric(0, name) < 1500.0 && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     assert_eq!(cluster.metric(0, name), 1500.0);
 }
 
