@@ -58,6 +58,9 @@ const PREFIX: &str = "chaos";
 const WATCH_PATIENCE: Duration = Duration::from_secs(20);
 /// A history with less says nothing.
 const ANSWERS_MIN: usize = 100;
+/// At their defaults, caches and log take longer than an episode to fill, which looks as a leak does, and would hide one.
+const SOON_FULL: [&str; 3] =
+    ["--engine-cache-bytes=2097152", "--record-cache-bytes=1048576", "--wal-keep-bytes=2097152"];
 
 /// What to run.
 #[derive(Clone, Debug)]
@@ -139,6 +142,9 @@ fn available(faults: &[Fault]) -> Result<Vec<Fault>> {
 async fn episode(seed: u64, plan: Plan, kinds: &[Fault], flags: &[String]) -> Result<()> {
     let mut spec = ClusterSpec::new(plan.members).on(plan.engines);
     spec.flags = flags.to_vec();
+    if plan.spares {
+        spec = SOON_FULL.iter().fold(spec, |spec, flag| spec.quorate_flag(flag));
+    }
     if kinds.iter().any(|kind| kind.needs_namespaces()) {
         spec = spec.in_namespaces();
     }

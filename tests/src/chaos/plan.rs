@@ -61,6 +61,8 @@ pub struct Plan {
     pub members: usize,
     /// Storage engines.
     pub engines: Engines,
+    /// Whether no process ends, so that a leak shows.
+    pub spares: bool,
     /// In this order.
     pub steps: Vec<Step>,
 }
@@ -102,7 +104,7 @@ impl Plan {
             planned += step.quiet + step.hold + Duration::from_secs(1);
             steps.push(step);
         }
-        Plan { members, engines, steps }
+        Plan { members, engines, spares, steps }
     }
 }
 
