@@ -48,6 +48,9 @@ impl World {
             && ["has no member with the peer URLs", "has already been bootstrapped", "reaches no leader"]
                 .iter()
                 .any(|words| text.contains(words));
+        // One that is cut off from all for 20 seconds gives up, too.
+        let cut_off =
+            known.has_joined && self.healed.is_none() && text.contains("no member of --initial-cluster answers");
         // Two faults may end one process, and then the later one is still to come.
         let injected = text.contains("injected sync failure");
         // Without room nothing can be started. An engine that finds no room in the midst of a write has to be opened again; one
@@ -60,7 +63,8 @@ impl World {
         // It goes, to come back with the data of the others. The scrubber may find later what a start does not look at.
         let rebuilds = known.rebuilds && text.contains("is corrupt")
             || known.was_damaged && text.contains("rebuilds itself from the others");
-        let expected = known.may_die > 0 || early || injected || no_room || known.is_damaged || rebuilds || was_told;
+        let expected =
+            known.may_die > 0 || early || cut_off || injected || no_room || known.is_damaged || rebuilds || was_told;
         known.may_die = known.may_die.saturating_sub(1);
         let is_damaged = known.is_damaged;
         if !expected && !self.is_leaving(index) {
