@@ -43,6 +43,12 @@ impl ReadView {
         self.generation.scan(from, to.min(self.revision), self.oldest, visit)
     }
 
+    /// Returns the records that changed `key` at or before revision `at` and are not compacted: at most `limit`,
+    /// newest first, deletions included.
+    pub fn key_history(&self, key: &[u8], at: Revision, limit: usize) -> Vec<Rev> {
+        self.generation.index.versions(key, self.oldest, at.min(self.revision), limit)
+    }
+
     pub(crate) fn generation(&self) -> &Generation {
         &self.generation
     }

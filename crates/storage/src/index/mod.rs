@@ -12,7 +12,7 @@ pub(crate) use tree::{History, IndexTree, Kind, Version};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use quorate_core::{KeyMeta, KeyRange, LeaseId, Record, Revision};
+use quorate_core::{KeyMeta, KeyRange, LeaseId, Record, Rev, Revision};
 use std::ops::ControlFlow;
 
 /// Keys that a commit or a checkpoint step processes per lock acquisition.
@@ -106,6 +106,13 @@ impl KeyIndex {
             return;
         }
         self.scan(range, &mut |history| history.at(at).and_then(|version| version.meta()), visit);
+    }
+
+    /// Returns up to `limit` versions of `key` at or below `at` that survive a compaction to `compacted`, newest first.
+    pub fn versions(&self, key: &[u8], compacted: Revision, at: Revision, limit: usize) -> Vec<Rev> {
+        let tree = self.tree.read();
+        let versions = tree.history(key).map_or(&[][..], |history| history.retained(compacted, at));
+        versions.iter().rev().take(limit).map(Version::rev).collect()
     }
 
     /// Counts the keys in `range` that are live at revision `at`.
