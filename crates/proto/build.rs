@@ -22,6 +22,8 @@ const FILES: &[&str] = &[
     "grpc/health/v1/health.proto",
     "quorate/v1/extension.proto",
     "quorate/v1/diagnostics.proto",
+    "quorate/v1/browse.proto",
+    "quorate/v1/overview.proto",
     "quorate/v1/peer.proto",
     "quorate/v1/autopilot.proto",
 ];
@@ -29,16 +31,13 @@ const FILES: &[&str] = &[
 /// Fields whose wire name would become an odd Rust name (`peer_ur_ls`).
 const RUST_NAMES: &[(&str, &str)] = &[("peerURLs", "peer_urls"), ("clientURLs", "client_urls")];
 
-/// Messages that can gain fields without breaking Rust callers. List every new public message here.
-const NON_EXHAUSTIVE: &[&str] = &[
-    ".quorate.v1.MemberZoneRequest",
-    ".quorate.v1.MemberZoneResponse",
-    ".quorate.v1.MemberReportRequest",
-    ".quorate.v1.MemberReportResponse",
-    ".quorate.v1.BackupReport",
-    ".quorate.v1.DiskUsage",
-    ".quorate.v1.CertificateExpiry",
-];
+/// Files whose messages can gain fields without breaking Rust callers. Put new public messages in such a file.
+const NON_EXHAUSTIVE: &[&str] =
+    &["quorate/v1/diagnostics.proto", "quorate/v1/browse.proto", "quorate/v1/overview.proto"];
+
+/// Fields that the peer protocol gained after its Rust types were released. Those types are exhaustive, so `peer_v1`
+/// omits these fields, and members use `peer`.
+const LATER_PEER_FIELDS: &[(&str, &str)] = &[("StatusRequest", "with_report"), ("MemberStatus", "report")];
 
 fn main() -> Result<(), Box<dyn Error>> {
     // A symlink to the top-level directory. `cargo package` follows it and includes the files.
@@ -48,15 +47,36 @@ fn main() -> Result<(), Box<dyn Error>> {
     compiler.include_source_info(true).include_imports(true).open_files(FILES)?;
     let descriptors = compiler.file_descriptor_set();
     write_descriptor_set(descriptors.clone())?;
+    let descriptors = with_rust_names(descriptors);
 
-    NON_EXHAUSTIVE
-        .iter()
-        .fold(tonic_prost_build::configure(), |builder, path| builder.message_attribute(path, "#[non_exhaustive]"))
-        .build_transport(false)
-        .bytes(".")
-        .emit_rerun_if_changed(false)
-        .compile_fds(with_rust_names(descriptors))?;
+    generator("released")?.compile_fds(without_later_peer_fields(descriptors.clone()))?;
+
+    // The generator assumes a module per package level, so Quorate's packages need explicit paths to etcd's types.
+    let files = descriptors.file.iter().filter(|file| NON_EXHAUSTIVE.contains(&file.name()));
+    let messages = files.flat_map(|file| file.message_type.iter().map(|m| format!(".{}.{}", file.package(), m.name())));
+    messages
+        .fold(generator("current")?, |builder, path| builder.message_attribute(path, "#[non_exhaustive]"))
+        .extern_path(".etcdserverpb", "crate::etcdserverpb")
+        .extern_path(".mvccpb", "crate::mvccpb")
+        .compile_fds(descriptors)?;
     Ok(())
+}
+
+/// A generator that writes to its own directory.
+fn generator(directory: &str) -> Result<tonic_prost_build::Builder, Box<dyn Error>> {
+    let directory = PathBuf::from(env::var("OUT_DIR")?).join(directory);
+    fs::create_dir_all(&directory)?;
+    Ok(tonic_prost_build::configure().out_dir(directory).build_transport(false).bytes(".").emit_rerun_if_changed(false))
+}
+
+/// Later fields must come last in their message, because comments are matched to fields by position.
+fn without_later_peer_fields(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
+    let files = descriptors.file.iter_mut().filter(|file| file.package() == "quorate.peer.v1");
+    for message in files.flat_map(|file| &mut file.message_type) {
+        let name = message.name().to_owned();
+        message.field.retain(|field| !LATER_PEER_FIELDS.contains(&(&name, field.name())));
+    }
+    descriptors
 }
 
 /// Writes the descriptor set for reflection, with the original field names and without comments.

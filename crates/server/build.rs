@@ -16,6 +16,8 @@ const FILES: &[&str] = &[
     "grpc/health/v1/health.proto",
     "quorate/v1/extension.proto",
     "quorate/v1/diagnostics.proto",
+    "quorate/v1/browse.proto",
+    "quorate/v1/overview.proto",
 ];
 
 /// Protobuf packages and their modules in `quorate-proto`.

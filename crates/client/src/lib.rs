@@ -41,6 +41,7 @@
 //! messages.
 
 mod auth;
+mod browse;
 mod client;
 mod cluster;
 mod codec;
@@ -66,6 +67,7 @@ mod txn;
 mod watch;
 mod zone;
 
+pub use browse::{BrowseOptions, KeyVersion, Page, TtlPutResponse};
 pub use client::Client;
 pub use election::{Leadership, Observer};
 pub use error::Error;
@@ -78,6 +80,7 @@ pub use options::ConnectOptions;
 pub use quorate_endpoint::Endpoint;
 pub use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, Member, StatusResponse};
 pub use quorate_proto::mvccpb::KeyValue;
+pub use quorate_proto::quorate_v1::{KeyChange, ListEntry, PrefixUsage};
 pub use quorate_proto::v3electionpb::LeaderResponse;
 pub use session::Session;
 pub use tls::TlsOptions;

@@ -29,7 +29,7 @@ const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Declares the raw client for a service.
 ///
 /// `read` calls are safe to retry and `write` calls are not. The `_anywhere` suffix marks calls that a member serves
-/// without a leader. `by[f]` derives both properties from the request.
+/// without a leader, as it does a `range` read that is serializable. `by[f]` derives both properties from the request.
 macro_rules! service {
     (
         $(#[$service_doc:meta])*
@@ -71,6 +71,9 @@ macro_rules! service {
     (@method write_anywhere $path:expr, $request:ident) => {
         Method { path: $path, effect: Effect::Write, needs_leader: false }
     };
+    (@method range $path:expr, $request:ident) => {
+        Method { path: $path, effect: Effect::Read, needs_leader: !$request.serializable }
+    };
     (@method by[$decide:ident] $path:expr, $request:ident) => {{
         let (effect, needs_leader) = $decide(&$request);
         Method { path: $path, effect, needs_leader }
@@ -81,7 +84,7 @@ service! {
     /// The key-value store.
     Kv at "etcdserverpb.KV" {
         /// Reads one key or a range of keys.
-        range = "Range" by[range_effect] (RangeRequest) -> RangeResponse;
+        range = "Range" range (RangeRequest) -> RangeResponse;
         /// Writes one key.
         put = "Put" write (PutRequest) -> PutResponse;
         /// Deletes a key or a range.
@@ -99,8 +102,7 @@ impl Kv {
     ///
     /// gRPC path `/etcdserverpb.KV/RangeStream`.
     pub async fn range_stream(&self, request: RangeRequest) -> Result<Streaming<RangeStreamResponse>, Error> {
-        let (effect, needs_leader) = range_effect(&request);
-        let method = Method { path: "/etcdserverpb.KV/RangeStream", effect, needs_leader };
+        let method = service!(@method range "/etcdserverpb.KV/RangeStream", request);
         self.transport.server_streaming(method, request, self.timeout).await
     }
 }
@@ -303,6 +305,31 @@ service! {
     }
 }
 
+service! {
+    /// Quorate's additions to the key operations. The four reads return one page each.
+    Browse at "quorate.v1.Browse" {
+        /// Lists one level of the key hierarchy.
+        list = "List" range (qpb::ListRequest) -> qpb::ListResponse;
+        /// Returns the versions of a key.
+        history = "History" range (qpb::HistoryRequest) -> qpb::HistoryResponse;
+        /// Compares the keys under a prefix at two revisions.
+        diff = "Diff" range (qpb::DiffRequest) -> qpb::DiffResponse;
+        /// Counts the keys and bytes under each prefix of one level.
+        usage = "Usage" range (qpb::UsageRequest) -> qpb::UsageResponse;
+        /// Writes a key with a new lease of its own.
+        put_with_ttl = "PutWithTtl" write (qpb::PutWithTtlRequest) -> qpb::PutWithTtlResponse;
+    }
+}
+
+service! {
+    /// The state of the whole cluster, from any one member.
+    Overview at "quorate.v1.Overview" {
+        /// Returns every member's state and report, and the findings of a health check.
+        cluster_overview = "ClusterOverview" read_anywhere (qpb::ClusterOverviewRequest)
+            -> qpb::ClusterOverviewResponse;
+    }
+}
+
 macro_rules! accessors {
     ($($(#[$doc:meta])* $name:ident -> $service:ident;)*) => {
         /// Access to the [raw](crate::raw) RPCs, with the same load balancing, retries and timeout as the other
@@ -342,6 +369,10 @@ accessors! {
     quorate -> Quorate;
     /// Returns the raw Diagnostics service.
     diagnostics -> Diagnostics;
+    /// Returns the raw Browse service.
+    browse -> Browse;
+    /// Returns the raw Overview service.
+    overview -> Overview;
 }
 
 async fn open<Req, Resp>(
@@ -356,10 +387,6 @@ where
 {
     let opened = transport.bidirectional(method, requests, timeout).await;
     opened.map(|(_, stream)| stream).map_err(|status| Error::unavailable(&status))
-}
-
-fn range_effect(request: &RangeRequest) -> (Effect, bool) {
-    (Effect::Read, !request.serializable)
 }
 
 fn txn_effect(request: &TxnRequest) -> (Effect, bool) {

@@ -15,11 +15,11 @@ pub use nested::decode;
 pub use span::Span;
 
 macro_rules! generated {
-    ($(#[$doc:meta])* $module:ident, $package:literal) => {
+    ($(#[$doc:meta])* $module:ident, $file:literal) => {
         $(#[$doc])*
         #[allow(missing_docs, clippy::all, unused_qualifications)]
         pub mod $module {
-            include!(concat!(env!("OUT_DIR"), "/", $package, ".rs"));
+            include!(concat!(env!("OUT_DIR"), "/", $file, ".rs"));
         }
     };
 }
@@ -27,48 +27,54 @@ macro_rules! generated {
 generated!(
     /// etcd's services, requests and responses.
     etcdserverpb,
-    "etcdserverpb"
+    "released/etcdserverpb"
 );
 generated!(
     /// Keys, values and events.
     mvccpb,
-    "mvccpb"
+    "released/mvccpb"
 );
 generated!(
     /// Users, roles and permissions.
     authpb,
-    "authpb"
+    "released/authpb"
 );
 generated!(
     /// The lock service of etcd.
     v3lockpb,
-    "v3lockpb"
+    "released/v3lockpb"
 );
 generated!(
     /// The election service of etcd.
     v3electionpb,
-    "v3electionpb"
+    "released/v3electionpb"
 );
 generated!(
     /// The standard gRPC health service.
     health,
-    "grpc.health.v1"
+    "released/grpc.health.v1"
 );
 generated!(
     /// Quorate's extensions to the etcd API.
     quorate_v1,
-    "quorate.v1"
+    "current/quorate.v1"
 );
 generated!(
-    /// The peer protocol between members.
+    /// The peer protocol between members, without the optional fields that were added after 0.1.0.
     peer_v1,
-    "quorate.peer.v1"
+    "released/quorate.peer.v1"
+);
+generated!(
+    /// The peer protocol between members. Internal: these types may gain fields in any release.
+    #[doc(hidden)]
+    peer,
+    "current/quorate.peer.v1"
 );
 generated!(
     /// The protocol between members that run autopilot. Internal: these types may gain fields in any release.
     #[doc(hidden)]
     autopilot_v1,
-    "quorate.autopilot.v1"
+    "current/quorate.autopilot.v1"
 );
 
 /// Encoded `google.protobuf.FileDescriptorSet` of everything in this crate, imports included and comments left out.

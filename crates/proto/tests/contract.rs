@@ -9,7 +9,7 @@ use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 use quorate_proto::{
-    FILE_DESCRIPTOR_SET, authpb, etcdserverpb, health, mvccpb, peer_v1, quorate_v1, v3electionpb, v3lockpb,
+    FILE_DESCRIPTOR_SET, authpb, etcdserverpb, health, mvccpb, peer, quorate_v1, v3electionpb, v3lockpb,
 };
 
 const PACKAGES: &[&str] = &["etcdserverpb", "mvccpb", "authpb", "v3lockpb", "v3electionpb", "grpc.health.v1"];
@@ -287,9 +287,12 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             ClusterHealthRequest ClusterHealthResponse MemberHealth MaintenanceProgressRequest
             MaintenanceProgressResponse Work
             MemberZoneRequest MemberZoneResponse MemberReportRequest MemberReportResponse DiskUsage CertificateExpiry
-            BackupReport
+            BackupReport LatencyBucket
+            ListRequest ListResponse ListEntry HistoryRequest HistoryResponse DiffRequest DiffResponse KeyChange
+            UsageRequest UsageResponse PrefixUsage PutWithTtlRequest PutWithTtlResponse
+            ClusterOverviewRequest ClusterOverviewResponse MemberOverview ActiveAlarm HealthFinding
         }
-        "quorate.peer.v1" peer_v1 {
+        "quorate.peer.v1" peer {
             Hello HelloReply LogId Vote Request Response Failure Append LogEntry AppendReply Matching VoteRequest
             VoteReply TransferLeader TransferLeaderReply ReadIndex ReadIndexReply Forward ForwardReply LeaseRenew
             LeaseRenewReply LeaseRemaining LeaseRemainingReply LeaseList LeaseListReply MemberChange MemberAdd
@@ -300,17 +303,17 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
     }
 }
 
-/// Different versions exchange these messages, so lines may be added to the golden file but never changed. To add a new
-/// message, run `UPDATE_EXPECT=1 cargo test -p quorate-proto`.
+/// Different versions exchange these messages, so a line of the golden file may only gain new fields. To add a message
+/// or a field, run `UPDATE_EXPECT=1 cargo test -p quorate-proto`.
 #[test]
 fn quorate_messages_match_their_golden_bytes() {
-    let own = descriptors(OWN_PACKAGES);
+    let (own, all) = (descriptors(OWN_PACKAGES), descriptors(&[OWN_PACKAGES, PACKAGES].concat()));
     let mut generated = generated_own();
     let mut golden = String::from("# message, alternative of its oneofs, bytes with all fields set\n");
     for (name, fields) in &own.messages {
         let round_trip = generated.remove(&name.to_lowercase()).unwrap_or_else(|| panic!("add {name} to the test"));
         for pick in 0..alternatives(fields) {
-            let bytes = encode(&own, name, pick, 0);
+            let bytes = encode(&all, name, pick, 0);
             assert_eq!(round_trip(&bytes), bytes, "{name}, alternative {pick}");
             golden.push_str(&format!("{name} {pick} {}\n", hex(&bytes)));
         }

@@ -12,6 +12,7 @@ use tokio::runtime::Builder;
 use crate::commands::alarm::AlarmCommand;
 use crate::commands::auth::AuthCommand;
 use crate::commands::backup::BackupCommand;
+use crate::commands::browse::{DiffArgs, DuArgs, HistoryArgs, LsArgs};
 use crate::commands::cert::CertArgs;
 use crate::commands::check::CheckCommand;
 use crate::commands::compaction::CompactionArgs;
@@ -101,7 +102,7 @@ enum Commands {
         override_usage = "quorate put [OPTIONS] <KEY> [VALUE]",
         after_help = "Put '--' before a value that begins with '-'.\n\nExamples:\n  quorate put greeting hello\n  \
                       quorate put greeting -- -hello-\n  quorate put picture < picture.png\n  quorate put session 1 \
-                      --lease 32695410dcc0ca06"
+                      --lease 32695410dcc0ca06\n  quorate put session 1 --ttl 30s"
     )]
     Put(PutArgs),
 
@@ -121,6 +122,25 @@ enum Commands {
                       --range"
     )]
     Del(DelArgs),
+
+    /// List one level of the key hierarchy
+    #[command(after_help = "Entries that end with the separator have keys below them.\n\nExamples:\n  quorate ls\n  \
+                            quorate ls /registry/pods/\n  quorate ls user: --separator :")]
+    Ls(LsArgs),
+
+    /// Print the versions of a key, newest first
+    #[command(after_help = "Compaction discards old versions.\n\nExample:\n  quorate history greeting --limit 10")]
+    History(HistoryArgs),
+
+    /// Print the keys that differ between two revisions
+    #[command(after_help = "Marks added keys with +, deleted keys with - and modified keys with ~.\n\nExample:\n  \
+                            quorate diff config/ --from-rev 100 --to-rev 120")]
+    Diff(DiffArgs),
+
+    /// Show which prefixes hold the most keys and bytes
+    #[command(after_help = "Counts live keys and their values, which it has to read.\n\nExample:\n  quorate du \
+                            /registry/ --limit 10")]
+    Du(DuArgs),
 
     /// Execute requests atomically in a conditional transaction
     #[command(
@@ -443,6 +463,10 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
         Commands::Put(args) => args.run(context).await,
         Commands::Get(args) => args.run(context).await,
         Commands::Del(args) => args.run(context).await,
+        Commands::Ls(args) => args.run(context).await,
+        Commands::History(args) => args.run(context).await,
+        Commands::Diff(args) => args.run(context).await,
+        Commands::Du(args) => args.run(context).await,
         Commands::Txn(args) => args.run(context).await,
         Commands::Watch(args) => args.run(context).await,
         Commands::Export(args) => args.run(context).await,

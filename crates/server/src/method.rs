@@ -118,6 +118,12 @@ methods! {
     MaintenanceProgress Unary "/quorate.v1.Quorate/MaintenanceProgress";
     MemberZone Unary "/quorate.v1.Diagnostics/MemberZone";
     MemberReport Unary "/quorate.v1.Diagnostics/MemberReport";
+    ClusterOverview Unary "/quorate.v1.Overview/ClusterOverview";
+    List Unary "/quorate.v1.Browse/List";
+    History Unary "/quorate.v1.Browse/History";
+    Diff Unary "/quorate.v1.Browse/Diff";
+    Usage Unary "/quorate.v1.Browse/Usage";
+    PutWithTtl Unary "/quorate.v1.Browse/PutWithTtl";
     Reflection Bidi "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
     ReflectionAlpha Bidi "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
 }
@@ -148,6 +154,7 @@ impl Method {
         matches!(
             self,
             Self::Put
+                | Self::PutWithTtl
                 | Self::Txn
                 | Self::DeleteRange
                 | Self::Compact

@@ -3,6 +3,7 @@
 mod addresses;
 mod auth;
 mod backup;
+mod browse;
 mod bursts;
 mod catchup;
 mod cert_command;

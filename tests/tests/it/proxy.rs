@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, ConnectOptions, GetOptions, PutOptions, WatchOptions};
+use quorate_client::{BrowseOptions, Client, ConnectOptions, GetOptions, PutOptions, WatchOptions};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
@@ -166,6 +166,29 @@ async fn watches_leases_locks_and_elections_stay_in_their_namespace() {
 
     let error = client.put("large", vec![7; 2 << 20], None).await.unwrap_err().to_string();
     assert!(error.contains("larger than max"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn browsing_stays_in_the_namespace() {
+    let Some(quorate) = Quorate::find() else { return };
+    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start --namespace n/");
+    let (direct, client) = (connect(&cluster.endpoints()).await, proxy.client().await);
+    for key in ["a", "n/a/1", "n0"] {
+        direct.put(key, "", None).await.unwrap();
+    }
+    client.put_with_ttl("b", "", Duration::from_hours(1), None).await.unwrap();
+    assert_eq!(keys(&direct).await, ["a", "n/a/1", "n/b", "n0"]);
+
+    let first = client.list("", BrowseOptions::new().limit(1)).await.unwrap();
+    let second = client.list("", first.next).await.unwrap();
+    assert_eq!((&first.items[0].key[..], &second.items[0].key[..], second.next), (&b"a/"[..], &b"b"[..], None));
+    let changes = client.diff("", 1, None).await.unwrap().items;
+    assert_eq!(changes.into_iter().map(|change| change.after.unwrap().key).collect::<Vec<_>>(), ["a/1", "b"]);
+    let usage = client.usage("", BrowseOptions::new().limit(1)).await.unwrap().items;
+    assert_eq!(usage.into_iter().map(|usage| usage.prefix).collect::<Vec<_>>(), ["a/", ""]);
+    assert_eq!(client.history("a", None).await.unwrap().items, []);
+    assert_eq!(client.history("b", None).await.unwrap().items[0].kv.as_ref().unwrap().key, "b");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,7 +9,7 @@ use pb::member_change::Change;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{ClusterVersion, Command, MemberId, Rejection, check_downgrade};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use std::time::Duration;
 
 /// How long a leader transfer may take.
@@ -183,7 +183,20 @@ impl Node {
     /// # Errors
     /// [`Error::Fatal`] if this member does not know its own membership.
     pub async fn cluster_health(&self) -> Result<Vec<MemberHealth>, Error> {
-        health::query_all(self.group(), self.config()).await
+        let members = health::query_all(self.group(), self.config(), false).await?;
+        Ok(members.into_iter().map(|(health, _)| health).collect())
+    }
+
+    /// As [`Node::cluster_health`], with what each other member's [reporter](Node::set_reporter) returned.
+    #[doc(hidden)]
+    pub async fn cluster_reports(&self) -> Result<Vec<(MemberHealth, Option<bytes::Bytes>)>, Error> {
+        health::query_all(self.group(), self.config(), true).await
+    }
+
+    /// Lets the server describe itself to the other members. `reporter` may block. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_reporter(&self, reporter: impl Fn() -> bytes::Bytes + Send + Sync + 'static) {
+        self.default.running.reporter.get_or_init(|| Box::new(reporter));
     }
 
     /// Validates, starts or cancels a downgrade. Returns the current cluster version.

@@ -4,15 +4,20 @@ use crate::cluster::membership;
 use crate::common::version::API_VERSION;
 use crate::keyspace::Group;
 use crate::{Config, Error};
+use bytes::Bytes;
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{AlarmKind, GroupId, LogIndex, MemberId, Revision, Term};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// Timeout for a member's status response.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Produces the report that this member sends to peers that request one. The node does not interpret it.
+pub(crate) type Reporter = OnceLock<Box<dyn Fn() -> Bytes + Send + Sync>>;
 
 /// The health of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +90,7 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         errors,
         api_major: API_VERSION.major,
         api_minor: API_VERSION.minor,
+        report: Bytes::new(),
     }
 }
 
@@ -102,21 +108,28 @@ fn state(status: pb::MemberStatus) -> MemberState {
     }
 }
 
-/// Queries all members concurrently. The result is sorted by member id.
-pub(crate) async fn query_all(group: &Group, config: &Config) -> Result<Vec<MemberHealth>, Error> {
+/// Queries all members concurrently. The result is sorted by member id. With `with_reports`, it includes the report of
+/// each other member that has one.
+pub(crate) async fn query_all(
+    group: &Group,
+    config: &Config,
+    with_reports: bool,
+) -> Result<Vec<(MemberHealth, Option<Bytes>)>, Error> {
     let me = group.state.member;
     let queries = membership::members(group)?.into_iter().map(|member| async move {
-        let state = if member.id == me {
-            Ok(state(local(group, config)))
+        let status = if member.id == me {
+            Ok(local(group, config))
         } else {
-            let request = PeerRequest::Status(pb::StatusRequest {});
+            let request = PeerRequest::Status(pb::StatusRequest { with_report: with_reports });
             match group.peers().call(member.id.get(), GroupId::DEFAULT, request, TIMEOUT).await {
-                Ok(PeerResponse::Status(status)) => Ok(state(status)),
+                Ok(PeerResponse::Status(status)) => Ok(status),
                 Ok(_) => Err("unexpected response from member".into()),
                 Err(error) => Err(error.to_string()),
             }
         };
-        MemberHealth { id: member.id, name: member.name, is_learner: member.is_learner, state }
+        let report = status.as_ref().ok().map(|status| status.report.clone()).filter(|report| !report.is_empty());
+        let state = status.map(state);
+        (MemberHealth { id: member.id, name: member.name, is_learner: member.is_learner, state }, report)
     });
     Ok(join_all(queries).await)
 }

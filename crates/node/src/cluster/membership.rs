@@ -9,7 +9,7 @@ use crate::raft::{MemberNode, ProposeError, RaftMember};
 use crate::{Config, Error};
 use pb::member_change::Change;
 use quorate_core::{Command, MemberAttributes, MemberId};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_storage::Store;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

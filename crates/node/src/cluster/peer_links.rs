@@ -7,7 +7,7 @@ use crate::common::stop_signal::stop;
 use crate::keyspace::Group;
 use crate::peer::{self, Peers};
 use quorate_core::MemberId;
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_storage::Store;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

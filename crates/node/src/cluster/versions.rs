@@ -9,7 +9,7 @@ use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{ClusterVersion, ClusterVersions, Command};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ async fn member_versions(group: &Group) -> Result<Vec<Option<ClusterVersion>>, E
         if member.id == group.state.member {
             return Some(API_VERSION);
         }
-        let request = PeerRequest::Status(pb::StatusRequest {});
+        let request = PeerRequest::Status(pb::StatusRequest::default());
         match group.peers().call(member.id.get(), group.state.group, request, TIMEOUT).await {
             Ok(PeerResponse::Status(status)) if status.api_major > 0 => {
                 Some(ClusterVersion { major: status.api_major, minor: status.api_minor })

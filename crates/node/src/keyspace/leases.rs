@@ -13,7 +13,7 @@ use parking_lot::MutexGuard;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Command, LeaseId, Term};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 mod apply_metrics;
 mod archive_hold;
+pub(crate) mod browse;
 mod cluster_version;
 pub mod lease_clock;
 mod leases;

@@ -14,7 +14,7 @@ use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::codec::BatchEncoder;
 use quorate_core::{Caller, Command, Term};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use crate::peer::Peers;
 use crate::raft::{ProposeError, RaftGroup, Role};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

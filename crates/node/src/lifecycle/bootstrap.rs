@@ -13,7 +13,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_core::ClusterId;
 use quorate_endpoint::{Endpoint, same_endpoints};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_wal::Disk;
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,6 +2,7 @@
 
 use crate::cluster::autopilot::{self, Agent};
 use crate::cluster::expulsion::{removed_message, wiped_message};
+use crate::cluster::health::{self, Reporter};
 use crate::cluster::membership::{self, ChangeOutcome};
 use crate::common::error_code;
 use crate::common::version::{API_VERSION, version_json};
@@ -18,7 +19,7 @@ use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{GroupId, MemberId, Revision, Term};
 use quorate_proto::autopilot_v1::Envelope;
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_storage::{Installer, SnapshotMeta, StorageError};
 use std::io;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub(crate) struct Service {
     pub(crate) rebuild_permit: RebuildPermit,
     pub(crate) pulls: PullServer,
     pub(crate) autopilot: Option<Arc<Agent>>,
+    pub(crate) reporter: Arc<Reporter>,
 }
 
 /// A snapshot that is being received.
@@ -178,9 +180,10 @@ impl Service {
             }
             PeerRequest::Hash(request) => self.hash(group, request).await.map(PeerResponse::Hash),
             // Reading the engine's size can block while it writes, and that must not stall Raft.
-            PeerRequest::Status(_) => {
-                Ok(PeerResponse::Status(blocking(|| crate::cluster::health::local(group, &self.config))))
-            }
+            PeerRequest::Status(request) => Ok(PeerResponse::Status(blocking(|| {
+                let report = self.reporter.get().filter(|_| request.with_report).map(|reporter| reporter());
+                pb::MemberStatus { report: report.unwrap_or_default(), ..health::local(group, &self.config) }
+            }))),
             PeerRequest::Rebuild(request) => {
                 let rebuild_permit = self.rebuild_permit.request(group, request.member_id, &self.config).await;
                 Ok(PeerResponse::Rebuild(pb::RebuildReply { refusal: rebuild_permit.err().unwrap_or_default() }))

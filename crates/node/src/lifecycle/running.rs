@@ -2,6 +2,7 @@
 
 use super::wal::close_wal;
 use crate::cluster::autopilot::Agent;
+use crate::cluster::health::Reporter;
 use crate::cluster::membership;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
@@ -39,6 +40,7 @@ pub(crate) struct Running {
     pub(crate) zone: Option<String>,
     pub(crate) keyring: Option<quorate_crypto::Keyring>,
     pub(crate) autopilot: Option<Arc<Agent>>,
+    pub(crate) reporter: Arc<Reporter>,
     pub(crate) env: Arc<dyn Env>,
     pub(crate) identity: DataIdentity,
     pub(crate) group: Arc<Group>,

@@ -104,7 +104,9 @@ async fn start_once(
         rebuild_permit: RebuildPermit::default(),
         pulls: PullServer::new(),
         autopilot: autopilot.clone(),
+        reporter: Arc::default(),
     });
+    let reporter = service.reporter.clone();
     let listening = listen(&config, env.as_ref(), &service).await?;
     // Do this at every start, because a member that crashed between storing its identity and this point would otherwise
     // never be initialized. It has no effect once there is a log or a vote.
@@ -119,6 +121,7 @@ async fn start_once(
         zone: options.zone.clone(),
         keyring: options.encryption.clone(),
         autopilot,
+        reporter,
         env,
         identity,
         group,

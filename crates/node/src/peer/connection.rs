@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::GroupId;
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;

@@ -158,7 +158,7 @@ pub(super) fn invalid(text: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::peer_v1 as pb;
+    use quorate_proto::peer as pb;
 
     fn hello() -> pb::Hello {
         pb::Hello { cluster_id: 1, member_id: 2, data_dir_id: 3, protocol_version: 1, to_member_id: 4 }

@@ -10,7 +10,7 @@ use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::GroupId;
 use quorate_proto::autopilot_v1::Envelope;
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 use prost::Message;
 use quorate_core::Term;
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_storage::Applied;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,7 +19,7 @@ use std::io;
 const BLANK: u8 = 0;
 /// Followed by an encoded `quorate_core` entry.
 pub(super) const NORMAL: u8 = 1;
-/// Followed by an encoded `peer_v1.Membership`.
+/// Followed by an encoded `quorate.peer.v1.Membership`.
 const MEMBERSHIP: u8 = 2;
 
 pub(super) fn log_id(term: u64, index: u64) -> RaftLogId {

@@ -20,7 +20,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Instant, Raft, ReadPolicy, ServerState, Snapshot, SnapshotPolicy};
 use quorate_core::{GroupId, Term};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use quorate_storage::{Installer, SnapshotMeta as StoredSnapshotMeta, Store};
 use quorate_wal::GroupLog;

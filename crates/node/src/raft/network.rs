@@ -23,7 +23,7 @@ use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use prost::Message as _;
 use quorate_core::{GroupId, Term};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use quorate_storage::Store;
 use std::collections::VecDeque;

@@ -14,7 +14,7 @@ use quorate_core::codec::{BatchEncoder, encode_entry};
 use quorate_core::{
     Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Record, Revision, SystemChange, Txn,
 };
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{Store, StoreConfig};
 use quorate_wal::{OsDisk, Wal, WalOptions};

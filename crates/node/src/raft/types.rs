@@ -5,7 +5,7 @@ use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, RaftTypeConfig};
 use quorate_core::Term;
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use std::fmt;
 
 /// Allows one leader per term, so that a term identifies its leader, as etcd's `raft_term` does.

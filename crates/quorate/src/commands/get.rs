@@ -13,7 +13,7 @@ use crate::output::{Format, Printer, Reply};
 
 /// Read consistency level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-enum Consistency {
+pub(super) enum Consistency {
     /// Linearizable: sees every completed write.
     #[default]
     #[value(name = "l")]

@@ -3,6 +3,7 @@
 pub mod alarm;
 pub mod auth;
 pub mod backup;
+pub mod browse;
 pub mod cert;
 pub mod check;
 pub mod compaction;

@@ -2,14 +2,17 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
+use quorate_proto::quorate_v1::PutWithTtlRequest;
 
+use super::browse::failure;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::go_compat::parse_int;
+use crate::go_compat::{parse_duration, parse_int};
 use crate::input::Input;
 use crate::options::bytes;
 use crate::output::Reply;
@@ -29,6 +32,10 @@ pub struct PutArgs {
     #[arg(long, default_value = "0", value_name = "ID")]
     lease: String,
 
+    /// Delete the key after this long, such as 30s or 2h; a plain number is seconds
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl, conflicts_with_all = ["lease", "ignore_lease"])]
+    ttl: Option<Duration>,
+
     /// Also print the previous key-value pair
     #[arg(long)]
     prev_kv: bool,
@@ -46,6 +53,9 @@ impl PutArgs {
     /// Builds the request. Calls `stdin` if the value is not an argument.
     pub fn request(self, stdin: impl FnOnce() -> io::Result<Vec<u8>>) -> Result<PutRequest, CliError> {
         const USAGE: &str = "put command needs 1 argument and input from stdin or 2 arguments";
+        if self.ttl.is_some() {
+            return Err(CliError::usage("--ttl cannot be used in a transaction; grant a lease and use --lease"));
+        }
         let key = self.key.ok_or_else(|| CliError::usage(USAGE))?;
         let value = match self.value {
             Some(_) if self.ignore_value => {
@@ -72,11 +82,23 @@ impl PutArgs {
     }
 
     /// Writes the key.
-    pub async fn run(self, context: &Context) -> Result<(), CliError> {
+    pub async fn run(mut self, context: &Context) -> Result<(), CliError> {
+        let ttl = self.ttl.take();
         let request = self.request(|| Input::for_request(context.options.max_request_bytes).all())?;
-        let response = context.client().await?.kv().put(request).await?;
-        context.print(Reply::Put(&response))
+        let client = context.client().await?;
+        let Some(ttl) = ttl else { return context.print(Reply::Put(&client.kv().put(request).await?)) };
+        let mut expiring = PutWithTtlRequest::default();
+        (expiring.key, expiring.value) = (request.key, request.value);
+        (expiring.prev_kv, expiring.ignore_value) = (request.prev_kv, request.ignore_value);
+        expiring.ttl_seconds = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
+        let response = client.browse().put_with_ttl(expiring).await.map_err(failure)?;
+        context.print(Reply::Put(&PutResponse { header: response.header, prev_kv: response.prev_kv }))
     }
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+    let ttl = text.parse().map(Duration::from_secs).or_else(|_| parse_duration(text));
+    ttl.ok().filter(|ttl| !ttl.is_zero()).ok_or("expected a positive duration, such as 30s, 5m or 24h")
 }
 
 #[cfg(test)]

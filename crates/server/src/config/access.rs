@@ -2,6 +2,10 @@
 //! not checked, because browsers cannot send them.
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri, header};
+use std::net::IpAddr;
+
+/// In either list, stands for the member itself: its own origin, or `localhost`, IP addresses and its advertised hosts.
+const SELF: &str = "self";
 
 /// An allowlist of hostnames or origins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,14 +40,31 @@ pub struct Access {
 }
 
 impl Access {
+    /// Builds the policy from the two flags and the member's advertised client URLs.
+    pub(super) fn new(mut hosts: Vec<String>, origins: Vec<String>, advertised: &[String]) -> Self {
+        if hosts.iter().any(|host| host == SELF) {
+            let uris = advertised.iter().filter_map(|url| url.parse::<Uri>().ok());
+            hosts.extend(uris.filter_map(|uri| Some(host_of(uri.authority()?.as_str()).to_ascii_lowercase())));
+        }
+        Self { hosts: Allowed::of(hosts), origins: Allowed::of(origins) }
+    }
+
+    fn admits_host(&self, host: &str) -> bool {
+        // Rebinding needs a name that the page controls, and browsers always send it.
+        let is_local = host.is_empty() || host == "localhost" || host.parse::<IpAddr>().is_ok();
+        match &self.hosts {
+            Allowed::All => true,
+            Allowed::Only(names) => {
+                names.iter().any(|name| if name == SELF { is_local } else { name.eq_ignore_ascii_case(host) })
+            }
+        }
+    }
+
     /// Rejects a plaintext request whose host is not on the allowlist, with etcd's message. This prevents DNS rebinding
     /// (CVE-2018-5702), where a page points its own hostname at this server to bypass the same-origin policy.
     pub fn check_host(&self, uri: &Uri, headers: &HeaderMap) -> Result<(), (StatusCode, String)> {
-        // HTTP/2 carries the host in the URI, HTTP/1.1 in the `Host` header.
-        let authority = uri.authority().map(|authority| authority.as_str());
-        let authority = authority.or_else(|| headers.get(header::HOST).and_then(|host| host.to_str().ok()));
-        let host = host_of(authority.unwrap_or_default());
-        if self.hosts.contains(host) {
+        let host = host_of(authority_of(uri, headers));
+        if self.admits_host(host) {
             return Ok(());
         }
         let text = format!(
@@ -64,6 +85,19 @@ impl Access {
         })
     }
 
+    /// Whether the request's origin is [allowed](Self::admits) or is the member itself, as for the console.
+    pub(crate) fn admits_request(&self, uri: &Uri, headers: &HeaderMap) -> bool {
+        let origin = headers.get(header::ORIGIN);
+        let is_same_origin = match headers.get("sec-fetch-site") {
+            // The browser's own verdict holds behind a proxy that rewrites the host.
+            Some(site) => site == "same-origin",
+            None => origin
+                .and_then(|origin| origin.to_str().ok()?.split_once("://"))
+                .is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(authority_of(uri, headers))),
+        };
+        is_same_origin || self.admits(origin)
+    }
+
     /// Adds CORS headers to the response if the origin is allowed.
     pub fn allow_origin<B>(&self, origin: Option<&HeaderValue>, response: &mut Response<B>) {
         let allowed = match (&self.origins, origin) {
@@ -82,6 +116,12 @@ impl Access {
     }
 }
 
+/// HTTP/2 carries the authority in the URI, HTTP/1.1 in the `Host` header. Empty if there is none.
+fn authority_of<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
+    let header = || headers.get(header::HOST).map(|host| host.to_str().unwrap_or("(not ASCII)"));
+    uri.authority().map(|authority| authority.as_str()).or_else(header).unwrap_or_default()
+}
+
 /// Strips the port and any IPv6 brackets.
 fn host_of(authority: &str) -> &str {
     if let Some(rest) = authority.strip_prefix('[') {
@@ -95,8 +135,8 @@ mod tests {
     use super::*;
 
     fn access(hosts: &[&str], origins: &[&str]) -> Access {
-        let list = |names: &[&str]| Allowed::of(names.iter().map(|name| (*name).to_owned()).collect());
-        Access { hosts: list(hosts), origins: list(origins) }
+        let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        Access::new(list(hosts), list(origins), &["http://N1.example:2379".to_owned()])
     }
 
     #[test]
@@ -109,11 +149,43 @@ mod tests {
             (&["a"], "http://a:1/", "b", true),
             (&["a"], "/", "b:2379", false),
             (&["a"], "/", "", false),
+            (&["a"], "/", "n1.example", false),
+            (&["self"], "/", "n1.example:2379", true),
+            (&["self"], "/", "localhost:2379", true),
+            (&["self"], "/", "10.0.0.1", true),
+            (&["self"], "/", "[fe80::1]:2379", true),
+            (&["self"], "/", "", true),
+            (&["self", "lb"], "/", "LB:443", true),
+            (&["self"], "/", "self", false),
+            (&["self"], "/", "127.0.0.1.example:2379", false),
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(header::HOST, HeaderValue::from_static(header));
             let outcome = access(hosts, &[]).check_host(&Uri::from_static(uri), &headers);
             assert_eq!(outcome.is_ok(), served, "{hosts:?} {uri} {header}");
+        }
+    }
+
+    #[test]
+    fn a_restricted_list_admits_only_its_origins_and_the_member_itself() {
+        for (origins, origin, site, admitted) in [
+            ("*", Some("http://b:1"), Some("cross-site"), true),
+            ("self", None, None, true),
+            ("self", Some("http://a:1"), None, true),
+            ("self", Some("https://proxy"), Some("same-origin"), true),
+            ("self", Some("http://a:2"), None, false),
+            ("self", Some("http://a:2"), Some("same-site"), false),
+            ("self", Some("null"), None, false),
+            ("http://b:1", Some("http://b:1"), Some("cross-site"), true),
+            ("http://b:1", Some("http://a:1"), None, true),
+            ("http://b:1", Some("http://c:1"), None, false),
+        ] {
+            let mut headers = HeaderMap::new();
+            for (name, value) in [("host", Some("a:1")), ("origin", origin), ("sec-fetch-site", site)] {
+                value.map(|value| headers.insert(name, HeaderValue::from_static(value)));
+            }
+            let actual = access(&[], &[origins]).admits_request(&Uri::from_static("/"), &headers);
+            assert_eq!(actual, admitted, "{origins} {origin:?} {site:?}");
         }
     }
 

@@ -56,7 +56,7 @@ const REJECTED: &str = "discovery proxy";
 /// Flags that etcd does not have.
 const QUORATE_ONLY: &str = "
     alarm-sticky audit-log-max-bytes audit-log-max-files audit-log-path audit-log-queue-bytes audit-log-reads
-    audit-log-when-full client-cert-allowed-cn discovery-srv-server engine-cache-bytes header-read-timeout
+    audit-log-when-full client-cert-allowed-cn discovery-srv-server enable-ui engine-cache-bytes header-read-timeout
     initial-corrupt-check-bytes max-answer-bytes max-auth-tokens max-concurrent-requests max-connections
     max-header-bytes max-heavy-tasks max-inflight-bytes max-leases max-login-queue max-proposal-bytes
     max-waiting-requests max-watchers max-watchers-per-stream

@@ -238,6 +238,7 @@ pub const FLAGS: &[Flag] = &[
     inert("raft-write-timeout", "5s", Duration, Member, "peer connections are monitored with heartbeats"),
     inert("initial-election-tick-advance", "true", Bool, Member, "a starting member always waits one election timeout"),
     used("enable-grpc-gateway", "true", Bool, Member, "Serve the API as JSON over HTTP under /v3/"),
+    used("enable-ui", "false", Bool, Member, "Serve the web console under /ui/"),
     used("memory-mlock", "false", Bool, Member, "Lock the process's memory so that it is never swapped out"),
     inert("socket-reuse-address", "false", Bool, Member, "listeners always set SO_REUSEADDR"),
     used(
@@ -682,8 +683,20 @@ pub const FLAGS: &[Flag] = &[
         Security,
         "Accepted for etcd compatibility and otherwise unused; requires --client-cert-file",
     ),
-    used("cors", "*", List, Security, "Origins allowed to make cross-origin HTTP requests (CORS); * allows all"),
-    used("host-whitelist", "*", List, Security, "Hostnames accepted in HTTP requests without TLS; * allows all"),
+    used(
+        "cors",
+        "*",
+        List,
+        Security,
+        "Origins allowed to make cross-origin HTTP requests (CORS); * allows all, self none",
+    ),
+    used(
+        "host-whitelist",
+        "*",
+        List,
+        Security,
+        "Hostnames accepted in HTTP requests without TLS; * allows all, self the member's own",
+    ),
     used("key-file", "", Text, Security, "Private key (PEM) for --cert-file"),
     used(
         "peer-auto-tls",

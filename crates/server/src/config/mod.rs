@@ -203,6 +203,9 @@ impl ServerConfig {
         if options.node.encryption.is_some() {
             return Err(StartError::config("an encryption key needs ServerOptions::parse"));
         }
+        if options.console {
+            return Err(StartError::config("--enable-ui needs ServerOptions::parse"));
+        }
         if options.node.archive_log_bytes > 0 {
             return Err(StartError::config("--backup-url needs ServerOptions::parse"));
         }
@@ -257,10 +260,7 @@ impl ServerConfig {
             login_queue_max: at_least_one(settings, "max-login-queue")?,
             gateway: settings.boolean("enable-grpc-gateway")?,
             metrics_extensive: choice(settings, "metrics", &[("basic", false), ("extensive", true)])?,
-            access: Access {
-                hosts: Allowed::of(settings.list("host-whitelist")),
-                origins: Allowed::of(settings.list("cors")),
-            },
+            access: Access::new(settings.list("host-whitelist"), settings.list("cors"), &node.advertise_client_urls),
             pprof: settings.boolean("enable-pprof")?,
             slow_request: settings.duration("warning-unary-request-duration")?,
             auto_compaction: read_auto_compaction(settings)?,

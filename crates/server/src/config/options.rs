@@ -15,6 +15,8 @@ pub struct ServerOptions {
     pub node: NodeOptions,
     /// The delay to pass to [`Server::drain`](crate::Server::drain) before shutting down.
     pub drain_delay: Duration,
+    /// Whether to serve the web console at `/ui/`. It needs [`ServerConfig::gateway`].
+    pub console: bool,
     /// The continuous backup. Set [`NodeOptions::archive_log_bytes`] with it.
     #[cfg(feature = "backup")]
     pub backup: Option<quorate_backup::BackupOptions>,
@@ -48,6 +50,10 @@ impl ServerOptions {
         node.encryption = encryption::read(settings)?;
         let mut options = Self { node, ..Self::default() };
         options.drain_delay = settings.duration("drain-delay")?;
+        options.console = settings.boolean("enable-ui")?;
+        if options.console && !config.gateway {
+            return Err(StartError::config("--enable-ui needs the JSON gateway; remove --enable-grpc-gateway=false"));
+        }
         backup::read(settings, &mut options)?;
         Ok((config, options))
     }

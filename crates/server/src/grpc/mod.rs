@@ -7,6 +7,7 @@ mod context;
 pub mod convert;
 mod layer;
 mod message;
+pub mod report;
 mod response_memory;
 mod rule;
 mod service;

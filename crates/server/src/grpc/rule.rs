@@ -34,6 +34,7 @@ impl Method {
             // Reflection describes only the public API.
             Self::Reflection | Self::ReflectionAlpha => Rule::Open,
             Self::Range | Self::RangeStream | Self::Put | Self::DeleteRange | Self::Txn => Rule::Keys,
+            Self::List | Self::History | Self::Diff | Self::Usage | Self::PutWithTtl => Rule::Keys,
             // Lease requests are checked against the attached keys, since revoking a lease deletes them.
             Self::LeaseRevoke | Self::LeaseTimeToLive | Self::LeaseKeepAlive | Self::LeaseLeases => Rule::Keys,
             // Their internal KV requests run with the caller's permissions.
@@ -42,7 +43,7 @@ impl Method {
             Self::Watch => Rule::Watchers,
             Self::LeaseGrant => Rule::User,
             Self::MemberList | Self::Status | Self::ClusterHealth | Self::MaintenanceProgress => Rule::User,
-            Self::MemberZone | Self::MemberReport => Rule::User,
+            Self::MemberZone | Self::MemberReport | Self::ClusterOverview => Rule::User,
             Self::Alarm => Rule::RootToChange,
             Self::UserGet | Self::RoleGet => Rule::Own,
             Self::Compact | Self::Defragment | Self::Hash | Self::HashKv | Self::Snapshot => Rule::Root,

@@ -67,6 +67,16 @@ pub async fn check_host(State(access): State<Arc<Access>>, request: Request, nex
     next.run(request).await
 }
 
+/// Rejects a request that may change data if its origin is not allowed. CORS headers alone only hide the response: a
+/// browser sends a plain POST to any origin without a preflight request.
+pub async fn check_origin(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
+    if !request.method().is_safe() && !access.admits_request(request.uri(), request.headers()) {
+        discard_body(request).await;
+        return failure(StatusCode::FORBIDDEN, "cross-origin request rejected; see --cors").into_response();
+    }
+    next.run(request).await
+}
+
 /// Responds to OPTIONS with an empty 200, except on `/leader`: OPTIONS is HAProxy's default check method.
 pub async fn preflight(request: Request, next: Next) -> Response {
     if request.method() == Method::OPTIONS && request.uri().path() != "/leader" {

@@ -1,7 +1,8 @@
-//! The plain HTTP API, as axum routers: version, health, metrics, debug pages and the JSON gateway.
+//! The plain HTTP API, as axum routers: version, health, metrics, debug pages, the JSON gateway and the console.
 //!
 //! Paths, status codes and bodies are etcd's. New endpoints go in [`routes`].
 
+mod console;
 pub mod debug;
 mod dispatch;
 mod gateway;

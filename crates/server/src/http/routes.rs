@@ -1,8 +1,8 @@
 //! The routers of a running member.
 
-use super::middleware::{check_host, cors, discard_body, get_only, get_or_head, preflight, with_gzip};
+use super::middleware::{check_host, check_origin, cors, discard_body, get_only, get_or_head, preflight, with_gzip};
 use super::response::{self, failure, not_found};
-use super::{debug, gateway, health, metrics};
+use super::{console, debug, gateway, health, metrics};
 use crate::grpc::SharedState;
 use crate::transport::RequestBody;
 use crate::version;
@@ -14,11 +14,14 @@ use http::{StatusCode, Uri, header};
 use std::sync::Arc;
 
 /// Builds the router of the client listeners.
-pub fn client(shared: &Arc<SharedState>) -> Router {
+pub fn client(shared: &Arc<SharedState>, with_console: bool) -> Router {
     let access = Arc::new(shared.access.clone());
+    let console = if with_console { console::routes().route_layer(map_request(discard_body)) } else { Router::new() };
     endpoints(shared)
+        .merge(console)
         .fallback(gateway_or_unmatched)
         .layer(from_fn(preflight))
+        .layer(from_fn_with_state(Arc::clone(&access), check_origin))
         .layer(from_fn_with_state(Arc::clone(&access), check_host))
         .layer(from_fn_with_state(access, cors))
         .with_state(Arc::clone(shared))

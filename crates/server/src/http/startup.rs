@@ -52,12 +52,13 @@ impl StartupGate {
         Self { metrics, starting, running: OnceLock::new() }
     }
 
-    /// Routes all further requests to the node.
+    /// Routes all further requests to the node. With `console`, the client listeners also serve the web console.
     ///
     /// # Panics
     /// Panics if the gate is already open.
-    pub fn open(&self, shared: Arc<SharedState>) {
-        let running = Running { client: routes::client(&shared), monitoring: routes::monitoring(&shared), shared };
+    pub fn open(&self, shared: Arc<SharedState>, console: bool) {
+        let running =
+            Running { client: routes::client(&shared, console), monitoring: routes::monitoring(&shared), shared };
         assert!(self.running.set(running).is_ok(), "the startup gate is already open");
     }
 

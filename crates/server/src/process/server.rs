@@ -239,7 +239,8 @@ impl Server {
         #[cfg(feature = "backup")]
         let archiver = options.backup.clone().map(|backup| super::backup::start(&shared, backup)).transpose()?;
         let detached = shared.detached.clone();
-        gate.open(Arc::clone(&shared));
+        crate::grpc::report::share_with_peers(&shared);
+        gate.open(Arc::clone(&shared), options.console);
         let tasks = TaskTracker::new();
         tasks.spawn(leader_watch.run(stopping.clone()));
         if let Some(mode) = config.auto_compaction {

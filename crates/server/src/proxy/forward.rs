@@ -21,6 +21,7 @@ use quorate_client::Lane;
 use quorate_core::Rejection;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest};
+use quorate_proto::quorate_v1;
 use std::sync::{Arc, OnceLock};
 use tonic::body::Body as MemberBody;
 use tonic::{Code, Status};
@@ -184,11 +185,21 @@ fn rewrite_request(proxy: &Proxy, method: Method, mut request: Bytes) -> Result<
 }
 
 fn linearizable(method: Method, request: Bytes) -> Result<Bytes, Status> {
-    if matches!(method, Method::Range | Method::RangeStream) {
-        return Ok(RangeRequest { serializable: false, ..grpc::decode(request)? }.encode_to_vec().into());
+    macro_rules! read {
+        ($type:ty) => {{
+            let mut read: $type = grpc::decode(request)?;
+            read.serializable = false;
+            return Ok(read.encode_to_vec().into());
+        }};
     }
-    if method != Method::Txn {
-        return Ok(request);
+    match method {
+        Method::Range | Method::RangeStream => read!(RangeRequest),
+        Method::List => read!(quorate_v1::ListRequest),
+        Method::History => read!(quorate_v1::HistoryRequest),
+        Method::Diff => read!(quorate_v1::DiffRequest),
+        Method::Usage => read!(quorate_v1::UsageRequest),
+        Method::Txn => {}
+        _ => return Ok(request),
     }
     let mut txn: TxnRequest = grpc::decode(request)?;
     // A transaction with nested transactions goes through the Raft log anyway.

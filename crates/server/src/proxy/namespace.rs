@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::*;
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quorate_v1 as qpb;
 use quorate_proto::v3electionpb::*;
 use quorate_proto::v3lockpb::*;
 use tonic::Status;
@@ -66,6 +67,11 @@ impl Namespace {
             DeleteRange => [rewrite::<DeleteRangeRequest>, rewrite::<DeleteRangeResponse>],
             Txn => [rewrite::<TxnRequest>, rewrite::<TxnResponse>],
             Watch => [rewrite::<WatchRequest>, rewrite::<WatchResponse>],
+            List => [rewrite::<qpb::ListRequest>, rewrite::<qpb::ListResponse>],
+            History => [rewrite::<qpb::HistoryRequest>, rewrite::<qpb::HistoryResponse>],
+            Diff => [rewrite::<qpb::DiffRequest>, rewrite::<qpb::DiffResponse>],
+            Usage => [rewrite::<qpb::UsageRequest>, rewrite::<qpb::UsageResponse>],
+            PutWithTtl => [rewrite::<qpb::PutWithTtlRequest>, rewrite::<qpb::PutWithTtlResponse>],
             LeaseTimeToLive => [keep, rewrite::<LeaseTimeToLiveResponse>],
             Lock => [rewrite::<LockRequest>, rewrite::<LockResponse>],
             Unlock => [rewrite::<UnlockRequest>, keep],
@@ -78,7 +84,8 @@ impl Namespace {
             | MoveLeader | Downgrade | AuthStatus | Authenticate | AuthEnable | AuthDisable | UserAdd | UserGet
             | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
             | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | HealthCheck | HealthWatch
-            | Reflection | ReflectionAlpha | ClusterHealth | MaintenanceProgress | MemberZone | MemberReport => {
+            | Reflection | ReflectionAlpha | ClusterHealth | MaintenanceProgress | MemberZone | MemberReport
+            | ClusterOverview => {
                 return None;
             }
         })
@@ -107,6 +114,11 @@ impl Namespace {
         }
     }
 
+    fn add_to_page(&self, prefix: &mut Bytes, start: &mut Bytes) {
+        self.add(prefix);
+        self.add_to_key(start);
+    }
+
     fn add_to_leader(&self, leader: &mut Option<LeaderKey>) {
         if let Some(leader) = leader {
             self.add(&mut leader.name);
@@ -121,6 +133,12 @@ impl Namespace {
             *key = key.slice(self.prefix.len()..);
         }
         is_within
+    }
+
+    fn strip_page<'a>(&self, keys: impl IntoIterator<Item = &'a mut Bytes>, next: &'a mut Bytes) {
+        for key in keys.into_iter().chain([next]) {
+            self.strip(key);
+        }
     }
 
     fn strip_all<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
@@ -169,6 +187,21 @@ has_keys! { namespace;
     watch: WatchResponse => for event in &mut watch.events {
         namespace.strip_all(event.kv.iter_mut().chain(&mut event.prev_kv));
     },
+    list: qpb::ListRequest => namespace.add_to_page(&mut list.prefix, &mut list.start),
+    list: qpb::ListResponse => namespace.strip_page(list.entries.iter_mut().map(|it| &mut it.key), &mut list.next),
+    history: qpb::HistoryRequest => namespace.add_to_key(&mut history.key),
+    history: qpb::HistoryResponse => namespace.strip_all(history.events.iter_mut().flat_map(|event| &mut event.kv)),
+    diff: qpb::DiffRequest => namespace.add_to_page(&mut diff.prefix, &mut diff.start),
+    diff: qpb::DiffResponse => {
+        let kvs = diff.changes.iter_mut().flat_map(|change| change.before.iter_mut().chain(&mut change.after));
+        namespace.strip_page(kvs.map(|kv| &mut kv.key), &mut diff.next)
+    },
+    usage: qpb::UsageRequest => namespace.add_to_page(&mut usage.prefix, &mut usage.start),
+    usage: qpb::UsageResponse => {
+        namespace.strip_page(usage.prefixes.iter_mut().map(|it| &mut it.prefix), &mut usage.next)
+    },
+    put: qpb::PutWithTtlRequest => namespace.add_to_key(&mut put.key),
+    put: qpb::PutWithTtlResponse => namespace.strip_all(&mut put.prev_kv),
     lease: LeaseTimeToLiveResponse => lease.keys.retain_mut(|key| namespace.strip(key)),
     lock: LockRequest => namespace.add(&mut lock.name),
     lock: LockResponse => namespace.strip(&mut lock.key),

@@ -1,6 +1,7 @@
 //! Tests a complete server from the client's side, over real sockets.
 
 mod auth;
+mod console;
 mod extreme_flags;
 mod fuzz;
 mod gateway;

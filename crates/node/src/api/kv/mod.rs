@@ -28,12 +28,17 @@
 //! # }
 //! ```
 
+mod browse;
 mod keys;
 mod span;
+mod ttl;
 mod txn;
 mod watch;
 
+pub use crate::keyspace::browse::{KeyChange, ListEntry, PrefixUsage};
+pub use browse::{BrowseOptions, KeyVersion, Page};
 pub use keys::{DeleteOptions, DeleteResponse, GetOptions, GetResponse, PutOptions, PutResponse};
 pub use quorate_core::{CompareResult as Is, KeyValue, LeaseId, Revision, SortTarget as SortBy};
+pub use ttl::TtlPutResponse;
 pub use txn::{Compare, Op, OpResponse, Txn, TxnResponse};
 pub use watch::{Event, EventKind, Watch, WatchBatch, WatchError, WatchOptions};

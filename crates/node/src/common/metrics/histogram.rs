@@ -54,6 +54,21 @@ impl Histogram {
         self.0.get_sample_count() == 0
     }
 
+    /// Each bucket's upper bound in seconds, and its own count. The last bucket also counts the longer durations.
+    pub fn buckets(&self) -> Vec<(f64, u64)> {
+        let snapshot = self.snapshot();
+        let (histogram, mut counted) = (snapshot.get_histogram(), 0);
+        let mut buckets = Vec::new();
+        for bucket in histogram.get_bucket() {
+            buckets.push((bucket.upper_bound(), bucket.cumulative_count() - counted));
+            counted = bucket.cumulative_count();
+        }
+        if let Some((_, count)) = buckets.last_mut() {
+            *count += histogram.get_sample_count() - counted;
+        }
+        buckets
+    }
+
     /// A consistent copy of the buckets, the sum and the count.
     pub(super) fn snapshot(&self) -> Metric {
         self.0.metric()
@@ -73,6 +88,7 @@ mod tests {
             histogram.observe(Duration::from_millis(millis));
         }
         assert!(!histogram.is_empty());
+        assert_eq!(histogram.buckets(), [(0.001, 1), (0.002, 2)]);
         let mut scrape = Scrape::default();
         scrape.histogram("h", "H.", &histogram);
         let expected = "# HELP h H.\n# TYPE h histogram\n\

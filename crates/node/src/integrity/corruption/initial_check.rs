@@ -10,7 +10,7 @@ use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::MemberId;
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_storage::HashKv;
 use std::path::Path;
 use std::time::Duration;

@@ -25,7 +25,7 @@ use majority::classify;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Alarm, AlarmKind, Command, MemberId, Revision};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_storage::HashKv;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;

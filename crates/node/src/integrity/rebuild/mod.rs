@@ -31,7 +31,7 @@ use crate::{Config, EngineKind, Error};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Alarm, AlarmKind, Command};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;

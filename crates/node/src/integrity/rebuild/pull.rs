@@ -12,7 +12,7 @@ use crate::{Config, Error};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Alarm, AlarmKind, GroupId};
-use quorate_proto::peer_v1 as pb;
+use quorate_proto::peer as pb;
 use quorate_storage::{Applied, Exporter, SnapshotMeta};
 use quorate_wal::{GroupLog, Wal, WalError};
 use std::collections::BTreeSet;

@@ -33,7 +33,7 @@ impl Quorate for RequestContext {
     }
 }
 
-fn member(health: MemberHealth) -> pb::MemberHealth {
+pub fn member(health: MemberHealth) -> pb::MemberHealth {
     let identity = pb::MemberHealth {
         id: health.id.get(),
         name: health.name,

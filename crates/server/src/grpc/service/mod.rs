@@ -4,6 +4,7 @@
 //! is the authorized client.
 
 mod auth;
+mod browse;
 mod cluster;
 mod concurrency;
 mod diagnostics;
@@ -15,6 +16,7 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod overview;
 mod range_stream;
 mod reflection;
 mod watch;
@@ -68,6 +70,8 @@ pub async fn call(UnaryCall { ctx, method, message, .. }: UnaryCall) -> Result<R
         stubs::health_server::SERVICE_NAME => call!(health_server::HealthServer),
         stubs::quorate_server::SERVICE_NAME => call!(quorate_server::QuorateServer),
         stubs::diagnostics_server::SERVICE_NAME => call!(diagnostics_server::DiagnosticsServer),
+        stubs::browse_server::SERVICE_NAME => call!(browse_server::BrowseServer),
+        stubs::overview_server::SERVICE_NAME => call!(overview_server::OverviewServer),
         _ => return Err(Status::unimplemented(unknown_method(method.path()))),
     };
     let Ok(response) = response.await;

@@ -70,6 +70,13 @@ const ROUTES: &[(&str, &str)] = &[
     ("/election/leader", "/v3electionpb.Election/Leader"),
     ("/election/observe", "/v3electionpb.Election/Observe"),
     ("/election/resign", "/v3electionpb.Election/Resign"),
+    // Quorate's own methods.
+    ("/quorate/list", "/quorate.v1.Browse/List"),
+    ("/quorate/history", "/quorate.v1.Browse/History"),
+    ("/quorate/diff", "/quorate.v1.Browse/Diff"),
+    ("/quorate/usage", "/quorate.v1.Browse/Usage"),
+    ("/quorate/put-with-ttl", "/quorate.v1.Browse/PutWithTtl"),
+    ("/quorate/overview", "/quorate.v1.Overview/ClusterOverview"),
 ];
 
 /// The gateway's path prefixes. Clients written for etcd 3.3 and 3.4 may still use the older ones.

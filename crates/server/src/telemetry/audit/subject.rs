@@ -5,8 +5,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::authpb;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::{Span, authpb, quorate_v1};
 use quorate_proto::{v3electionpb as electionpb, v3lockpb as lockpb};
 use serde_json::{Map, Value, json};
 
@@ -44,8 +44,14 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::ClusterHealth
         | Method::MaintenanceProgress
         | Method::MemberZone
-        | Method::MemberReport => true,
+        | Method::MemberReport
+        | Method::ClusterOverview
+        | Method::List
+        | Method::History
+        | Method::Diff
+        | Method::Usage => true,
         Method::Put
+        | Method::PutWithTtl
         | Method::Txn
         | Method::DeleteRange
         | Method::LeaseGrant
@@ -108,6 +114,17 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
             {
                 ranges(line, vec![Op::of("watch", create.key, create.range_end)]);
             }
+        }
+        Method::List => prefix(line, "list", quorate_v1::ListRequest::decode(message)?.prefix),
+        Method::Diff => prefix(line, "diff", quorate_v1::DiffRequest::decode(message)?.prefix),
+        Method::Usage => prefix(line, "usage", quorate_v1::UsageRequest::decode(message)?.prefix),
+        Method::History => {
+            ranges(line, vec![Op::of("history", quorate_v1::HistoryRequest::decode(message)?.key, Bytes::new())]);
+        }
+        Method::PutWithTtl => {
+            let request = quorate_v1::PutWithTtlRequest::decode(message)?;
+            ranges(line, vec![Op::of("put", request.key, Bytes::new())]);
+            set(line, "ttl", request.ttl_seconds);
         }
         Method::Compact => set(line, "compact_revision", pb::CompactionRequest::decode(message)?.revision),
         Method::LeaseGrant => {
@@ -207,7 +224,8 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         | Method::ClusterHealth
         | Method::MaintenanceProgress
         | Method::MemberZone
-        | Method::MemberReport => {}
+        | Method::MemberReport
+        | Method::ClusterOverview => {}
     }
     Ok(())
 }
@@ -221,6 +239,11 @@ pub fn describe_response(method: Method, response: &[u8], line: &mut Line) {
         && let Ok(granted) = pb::LeaseGrantResponse::decode(response)
     {
         set(line, "lease", format!("{:x}", granted.id));
+    }
+    if method == Method::PutWithTtl
+        && let Ok(written) = quorate_v1::PutWithTtlResponse::decode(response)
+    {
+        set(line, "lease", format!("{:x}", written.lease));
     }
 }
 
@@ -288,6 +311,11 @@ fn txn(txn: pb::TxnRequest, ops: &mut Vec<Op>) {
             None => {}
         }
     }
+}
+
+fn prefix(line: &mut Line, name: &'static str, prefix: Bytes) {
+    let (key, range_end) = Span::Prefix.bounds(prefix);
+    ranges(line, vec![Op::of(name, key, range_end)]);
 }
 
 fn ranges(line: &mut Line, ops: Vec<Op>) {

@@ -1,0 +1,262 @@
+//! List, history, diff and usage: paged reads that etcd's API lacks.
+
+use crate::keyspace::browse::{self, Items, KeyChange, ListEntry, PAGE_BYTES, PAGE_ITEMS_MAX, PrefixUsage, Query};
+use crate::{Error, Header, Keyspace};
+use bytes::Bytes;
+use quorate_core::{KeyRange, KeyValue, Rejection, Revision, View, check_embedded_key};
+use quorate_storage::ReadView;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Options for [`Keyspace::list`], [`Keyspace::history`], [`Keyspace::diff`] and [`Keyspace::usage`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use]
+pub struct BrowseOptions {
+    /// Separates the levels of the hierarchy. Empty means `/`.
+    pub separator: Bytes,
+    /// Skips the keys before this one.
+    pub start: Bytes,
+    /// The maximum number of items in a page. 0, or more than 1,000, means 1,000.
+    pub limit: u32,
+    /// The revision to read at. 0 means the latest.
+    pub revision: Revision,
+    /// Whether to read this member's state without contacting the leader. The result may be stale.
+    pub serializable: bool,
+}
+
+impl BrowseOptions {
+    /// A linearizable read of the first page at the latest revision.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the [separator](Self#structfield.separator).
+    pub fn separator(self, separator: impl Into<Vec<u8>>) -> Self {
+        Self { separator: separator.into().into(), ..self }
+    }
+
+    /// Skips the keys before `start`.
+    pub fn start(self, start: impl Into<Vec<u8>>) -> Self {
+        Self { start: start.into().into(), ..self }
+    }
+
+    /// Returns at most `limit` items in a page.
+    pub fn limit(self, limit: u32) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// Reads at an earlier revision.
+    pub fn revision(self, revision: Revision) -> Self {
+        Self { revision, ..self }
+    }
+
+    /// Reads this member's state without contacting the leader.
+    pub fn serializable(self) -> Self {
+        Self { serializable: true, ..self }
+    }
+
+    fn items_max(&self) -> usize {
+        if self.limit == 0 { PAGE_ITEMS_MAX } else { PAGE_ITEMS_MAX.min(self.limit as usize) }
+    }
+}
+
+/// One page of a result: at most 1,000 items and about 1 MiB.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page<T> {
+    /// The response header, with the store's latest revision.
+    pub header: Header,
+    /// The revision that was read.
+    pub revision: Revision,
+    /// The oldest revision that can still be read, or 0 if the history was never compacted.
+    pub compacted: Revision,
+    /// The items. A page of a diff can be empty without being the last.
+    pub items: Vec<T>,
+    /// The options that read the next page of the same result. `None` on the last page.
+    pub next: Option<BrowseOptions>,
+}
+
+/// One write to a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyVersion {
+    /// The revision of the write.
+    pub revision: Revision,
+    /// The key-value pair, or `None` for a deletion.
+    pub kv: Option<KeyValue>,
+}
+
+impl Keyspace {
+    /// Lists one level of the hierarchy under `prefix`, in key order. The cost depends on the entries returned, not on
+    /// the keys below them.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let dir = tempfile::tempdir()?;
+    /// # let node = quorate_node::Node::open(dir.path()).await?;
+    /// # let db = node.keyspace();
+    /// use quorate_node::kv::BrowseOptions;
+    ///
+    /// for key in ["app/name", "app/db/host", "app/db/port"] {
+    ///     db.put(key, "").await?;
+    /// }
+    /// let (mut keys, mut next) = (Vec::new(), Some(BrowseOptions::new()));
+    /// while let Some(options) = next {
+    ///     let page = db.list("app/", options).await?;
+    ///     keys.extend(page.items.into_iter().map(|entry| entry.key));
+    ///     next = page.next;
+    /// }
+    /// assert_eq!(keys, ["app/db/", "app/name"]);
+    /// # node.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Keyspace::range`] for the whole prefix.
+    pub async fn list(&self, prefix: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Page<ListEntry>, Error> {
+        let prefix = Bytes::from(prefix.into());
+        let view = self.browse_view(&browse::prefix_range(&prefix), &options).await?;
+        let query = query(&view, prefix, &options)?;
+        Ok(self.page(&view, query.revision, browse::list(&view, &query), options))
+    }
+
+    /// Returns the versions of `key` that are not compacted, newest first, including deletions.
+    ///
+    /// # Errors
+    /// As [`Keyspace::range`] for the key.
+    pub async fn history(&self, key: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Page<KeyVersion>, Error> {
+        let range = KeyRange::Single(key.into().into());
+        check_embedded_key(&range)?;
+        let view = self.browse_view(&range, &options).await?;
+        let revision = resolve(&view, options.revision)?;
+        let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
+        for rev in view.key_history(range.start(), revision, options.items_max() + 1) {
+            // A transaction can write a key twice, and a page cannot start in the middle of a revision.
+            if items.last().is_some_and(|last: &KeyVersion| last.revision == rev.main) {
+                continue;
+            }
+            if items.len() == options.items_max() || bytes >= PAGE_BYTES {
+                // The oldest version can predate the compaction, which is the oldest revision that can be requested.
+                next = Some(options.clone().revision(rev.main.max(view.compacted())));
+                break;
+            }
+            let record = view.record(rev)?;
+            bytes += record.payload_bytes();
+            items.push(KeyVersion { revision: rev.main, kv: record.into_key_value() });
+        }
+        Ok(Page { next, ..self.page(&view, revision, Items { items, next: None }, options) })
+    }
+
+    /// Returns the keys under `prefix` whose value or lease differs between revision `from` and the revision of
+    /// `options`, in key order. The cost depends on the number of keys under the prefix.
+    ///
+    /// # Errors
+    /// As [`Keyspace::range`] for the whole prefix, at both revisions.
+    pub async fn diff(
+        &self,
+        prefix: impl Into<Vec<u8>>,
+        from: Revision,
+        options: BrowseOptions,
+    ) -> Result<Page<KeyChange>, Error> {
+        let read = move |view: &ReadView, query: &Query| Ok(browse::diff(view, query, resolve(view, from)?)?);
+        self.scan(prefix.into().into(), options, read).await
+    }
+
+    /// Counts the keys and bytes under each prefix of one level, largest first. Reads every value, so it can be slow.
+    ///
+    /// # Errors
+    /// As [`Keyspace::range`] for the whole prefix.
+    pub async fn usage(&self, prefix: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Vec<PrefixUsage>, Error> {
+        let (prefix, mut next) = (prefix.into(), Some(options));
+        let mut totals: BTreeMap<Bytes, PrefixUsage> = BTreeMap::new();
+        while let Some(options) = next {
+            let page = self.usage_page(prefix.clone(), options).await?;
+            for PrefixUsage { prefix, keys, bytes } in page.items {
+                let total = totals.entry(prefix.clone()).or_insert(PrefixUsage { prefix, keys: 0, bytes: 0 });
+                total.keys += keys;
+                total.bytes += bytes;
+            }
+            next = page.next;
+        }
+        let mut totals: Vec<_> = totals.into_values().collect();
+        totals.sort_by_key(|total| Reverse(total.bytes));
+        Ok(totals)
+    }
+
+    /// One step of [`Keyspace::usage`], in key order. Several pages can each count a part of the same prefix.
+    ///
+    /// # Errors
+    /// As [`Keyspace::usage`].
+    pub async fn usage_page(
+        &self,
+        prefix: impl Into<Vec<u8>>,
+        options: BrowseOptions,
+    ) -> Result<Page<PrefixUsage>, Error> {
+        self.scan(prefix.into().into(), options, |view, query| Ok(browse::usage(view, query)?)).await
+    }
+
+    /// Reads a page on a dedicated thread, as one of the node's few long reads.
+    async fn scan<T: Send + 'static>(
+        &self,
+        prefix: Bytes,
+        options: BrowseOptions,
+        read: impl FnOnce(&ReadView, &Query) -> Result<Items<T>, Error> + Send + 'static,
+    ) -> Result<Page<T>, Error> {
+        // Hold no view while waiting for a permit, and no permit while waiting for the leader.
+        let range = browse::prefix_range(&prefix);
+        drop(self.browse_view(&range, &options).await?);
+        let permit = self.running.long_reads.acquire().await?;
+        let view = self.browse_view(&range, &options.clone().serializable()).await?;
+        let query = query(&view, prefix, &options)?;
+        let revision = query.revision;
+        let work = move |_: &dyn Fn() -> bool| {
+            let _permit = permit;
+            read(&view, &query).map(|items| (view, items))
+        };
+        let (view, items) = self.spawn_blocking("quorate-read", work).await??;
+        Ok(self.page(&view, revision, items, options))
+    }
+
+    /// Opens a view in which the caller may read `range`.
+    async fn browse_view(&self, range: &KeyRange, options: &BrowseOptions) -> Result<ReadView, Error> {
+        if !options.serializable {
+            self.reject_on_learner()?;
+            self.group().linearize().await?;
+        }
+        self.check_running()?;
+        let view = self.group().state.store.view();
+        view.auth().check_read(&self.caller, range)?;
+        Ok(view)
+    }
+
+    fn page<T>(&self, view: &ReadView, revision: Revision, page: Items<T>, options: BrowseOptions) -> Page<T> {
+        let next = page.next.map(|start| BrowseOptions { start, revision, ..options });
+        Page { header: self.header_at(view.revision()), revision, compacted: view.compacted(), items: page.items, next }
+    }
+}
+
+fn query(view: &ReadView, prefix: Bytes, options: &BrowseOptions) -> Result<Query, Rejection> {
+    Ok(Query {
+        prefix,
+        separator: if options.separator.is_empty() { "/".into() } else { options.separator.clone() },
+        start: options.start.clone(),
+        limit: options.items_max(),
+        revision: resolve(view, options.revision)?,
+    })
+}
+
+/// The revision to read at, by the rules of a range read.
+fn resolve(view: &ReadView, wanted: Revision) -> Result<Revision, Rejection> {
+    if wanted <= Revision::ZERO {
+        Ok(view.revision())
+    } else if wanted > view.revision() {
+        Err(Rejection::FutureRevision)
+    } else if wanted < view.compacted() {
+        Err(Rejection::Compacted)
+    } else {
+        Ok(wanted)
+    }
+}

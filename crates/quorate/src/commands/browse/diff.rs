@@ -1,0 +1,87 @@
+//! `diff`: the keys that differ between two revisions.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+
+use clap::Args;
+use quorate_client::{KeyChange, KeyValue};
+use serde_json::{Value, json};
+
+use super::ReadArgs;
+use super::listing::{Listing, Row, Style, base64};
+use crate::context::Context;
+use crate::error::CliError;
+
+/// Arguments of `diff`.
+#[derive(Debug, Clone, Args)]
+pub struct DiffArgs {
+    /// Prefix of the keys to compare; '' for all keys
+    #[arg(value_name = "PREFIX")]
+    prefix: OsString,
+
+    /// The earlier revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    from_rev: i64,
+
+    /// The later revision [default: the latest]
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    to_rev: Option<i64>,
+
+    /// Print keys without values
+    #[arg(long)]
+    keys_only: bool,
+
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+impl DiffArgs {
+    /// Prints the added, deleted and modified keys.
+    pub async fn run(self, context: &Context) -> Result<(), CliError> {
+        if let Some(to) = self.to_rev.filter(|to| *to < self.from_rev) {
+            return Err(CliError::usage(format!("--from-rev {} is after --to-rev {to}", self.from_rev)));
+        }
+        let listing = Listing::new(context, "changes", ["change", "key", "before", "after"])?.keys_only(self.keys_only);
+        let client = context.client().await?;
+        let read = async |options| client.diff(self.prefix.as_bytes(), self.from_rev, options).await;
+        self.read.print_pages(listing, self.read.options(self.to_rev), read).await
+    }
+}
+
+fn kind(change: &KeyChange) -> &'static str {
+    match (&change.before, &change.after) {
+        (None, _) => "added",
+        (Some(_), None) => "deleted",
+        (Some(_), Some(_)) => "modified",
+    }
+}
+
+fn key(change: &KeyChange) -> &[u8] {
+    change.after.as_ref().or(change.before.as_ref()).map_or(&[], |kv| &kv.key)
+}
+
+impl Row<4> for KeyChange {
+    fn line(&self, style: Style) -> String {
+        let value = |kv: &KeyValue| style.text(&kv.value);
+        let (sign, values) = match (&self.before, &self.after) {
+            (Some(old), Some(new)) if old.value == new.value => ('~', format!("{} (lease changed)", value(new))),
+            (Some(old), Some(new)) => ('~', format!("{} -> {}", value(old), value(new))),
+            (Some(old), None) => ('-', value(old)),
+            (None, new) => ('+', new.as_ref().map(value).unwrap_or_default()),
+        };
+        let key = style.text(key(self));
+        if style.keys_only { format!("{sign} {key}") } else { format!("{sign} {key} = {values}") }
+    }
+
+    fn cells(&self, style: Style) -> [String; 4] {
+        let value = |kv: &Option<KeyValue>| {
+            kv.as_ref().filter(|_| !style.keys_only).map(|kv| style.text(&kv.value)).unwrap_or_default()
+        };
+        [kind(self).into(), style.text(key(self)), value(&self.before), value(&self.after)]
+    }
+
+    fn json(&self, style: Style) -> Value {
+        let [before, after] = [&self.before, &self.after].map(|kv| kv.as_ref().map(|kv| style.json(kv)));
+        json!({ "type": kind(self), "key": base64(key(self)), "before": before, "after": after })
+    }
+}

@@ -1,0 +1,104 @@
+//! `ls`, `history`, `diff` and `du`: reads that etcd lacks. Each prints its result as it arrives, from one revision.
+
+mod diff;
+mod du;
+mod history;
+mod listing;
+mod ls;
+
+pub use diff::DiffArgs;
+pub use du::DuArgs;
+pub use history::HistoryArgs;
+pub use ls::LsArgs;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use quorate_client::{BrowseOptions, Error, Page};
+
+use super::get::Consistency;
+use crate::error::CliError;
+use listing::{Listing, Row};
+
+/// The options that all four commands have.
+#[derive(Debug, Clone, Args)]
+struct ReadArgs {
+    /// Print at most this many entries
+    #[arg(long, value_name = "NUMBER")]
+    limit: Option<usize>,
+
+    /// Read consistency: linearizable (l) or serializable (s)
+    #[arg(long, default_value = "l")]
+    consistency: Consistency,
+}
+
+impl ReadArgs {
+    fn options(&self, revision: Option<i64>) -> BrowseOptions {
+        let options = BrowseOptions::new().revision(revision.unwrap_or(0));
+        if self.consistency == Consistency::Serializable { options.serializable() } else { options }
+    }
+
+    /// As for `get`, 0 means no limit.
+    fn limit(&self) -> usize {
+        self.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+    }
+
+    /// Reads and prints pages until the last one or the limit.
+    async fn print_pages<T: Row<N>, const N: usize>(
+        &self,
+        mut listing: Listing<N>,
+        mut options: BrowseOptions,
+        read: impl AsyncFn(BrowseOptions) -> Result<Page<T>, Error>,
+    ) -> Result<(), CliError> {
+        let (mut left, mut revision) = (self.limit(), None);
+        loop {
+            let page = read(options.limit(u32::try_from(left).unwrap_or(0))).await.map_err(failure)?;
+            let revision = *revision.get_or_insert(page.revision);
+            listing.add(&page.items)?;
+            left = left.saturating_sub(page.items.len());
+            match page.next {
+                Some(next) if left > 0 => options = next,
+                next => return listing.finish(revision, next.is_some()),
+            }
+        }
+    }
+}
+
+/// Selects one level of the hierarchy, for `ls` and `du`.
+#[derive(Debug, Clone, Args)]
+struct LevelArgs {
+    /// Prefix, usually ending with the separator [default: the top level]
+    #[arg(value_name = "PREFIX")]
+    prefix: Option<OsString>,
+
+    /// Text that separates the levels
+    #[arg(long, default_value = "/", value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    separator: String,
+
+    /// Read at this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
+    rev: Option<i64>,
+
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+impl LevelArgs {
+    fn prefix(&self) -> Vec<u8> {
+        self.prefix.clone().unwrap_or_default().into_vec()
+    }
+
+    fn options(&self) -> BrowseOptions {
+        self.read.options(self.rev).separator(self.separator.clone())
+    }
+}
+
+/// Explains the error of a server that lacks the Browse service.
+pub fn failure(error: Error) -> CliError {
+    if error.is_unimplemented() {
+        return CliError::failed("the server does not support this command: it runs etcd or an older Quorate");
+    }
+    error.into()
+}

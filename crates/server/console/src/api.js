@@ -1,0 +1,165 @@
+// Calls the JSON gateway of the member that served the page, with the user's own token.
+
+const TIMEOUT_MS = 30_000;
+
+/** gRPC status codes. */
+const PERMISSION_DENIED = 7;
+const UNAVAILABLE = 14;
+
+/** The errors after which signing in again helps. None of them has changed anything. */
+const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old|^CommonName of client/;
+
+export class ApiError extends Error {
+  /**
+   * @param {string} message
+   * @param {number} code The gRPC status code, or 0 if there is none.
+   */
+  constructor(message, code = 0) {
+    super(message.replace(/^(rpc error: .*desc = )?etcdserver: /, "").trim());
+    this.code = code;
+  }
+}
+
+/** @type {(error: unknown) => boolean} */
+export const isDenied = (error) =>
+  error instanceof ApiError && (error.code === PERMISSION_DENIED || error.message === "permission denied");
+
+export const hooks = {
+  /** Resolves once the user has signed in. */
+  login: async () => {},
+  /** Reports that a read bypassed the leader. */
+  staleRead: () => {},
+};
+
+/** @type {() => string | null} */
+export const currentUser = () => sessionStorage.getItem("user");
+
+/** @type {(name: string, password: string) => Promise<void>} */
+export async function signIn(name, password) {
+  const { token } = await (await post("auth/authenticate", { name, password }, { needsLeader: true })).json();
+  sessionStorage.setItem("user", name);
+  sessionStorage.setItem("token", token);
+}
+
+export function signOut() {
+  sessionStorage.clear();
+  // Drops everything that the user has loaded.
+  location.reload();
+}
+
+/** @typedef {{signal?: AbortSignal, needsLeader?: boolean, timeoutMs?: number}} Options */
+
+/**
+ * @param {string} path
+ * @param {object} request
+ * @param {Options} options `timeoutMs` is 0 for a stream.
+ * @returns {Promise<Response>}
+ */
+async function post(path, request, { signal, needsLeader = false, timeoutMs = TIMEOUT_MS }) {
+  const headers = new Headers({ "content-type": "application/json" });
+  const token = path === "auth/authenticate" ? null : sessionStorage.getItem("token");
+  if (token) headers.set("authorization", token);
+  // Fail at once instead of waiting for an election.
+  if (needsLeader) headers.set("grpc-metadata-hasleader", "true");
+  const signals = [...(signal ? [signal] : []), ...(timeoutMs ? [AbortSignal.timeout(timeoutMs)] : [])];
+  const init = { method: "POST", headers, body: JSON.stringify(request), signal: AbortSignal.any(signals) };
+  const response = await fetch(`../v3/${path}`, init).catch(() => {
+    signal?.throwIfAborted();
+    throw new ApiError("this member does not respond");
+  });
+  if (response.ok) return response;
+  const text = await response.text();
+  const failure = response.headers.get("content-type") === "application/json" ? JSON.parse(text) : { message: text };
+  throw new ApiError(failure.message ?? failure.error.message, failure.code ?? failure.error?.code);
+}
+
+/**
+ * Repeats `attempt` after each sign-in that it needs, so an expired token loses no edit.
+ * @template T
+ * @param {() => Promise<T>} attempt
+ * @returns {Promise<T>}
+ */
+async function withLogin(attempt) {
+  for (;;) {
+    const token = sessionStorage.getItem("token");
+    try {
+      return await attempt();
+    } catch (error) {
+      if (!(error instanceof ApiError && NEEDS_LOGIN.test(error.message))) throw error;
+      if (token === sessionStorage.getItem("token")) await hooks.login();
+    }
+  }
+}
+
+/** @type {<P extends keyof Responses>(path: P, request: object, options?: Options) => Promise<Responses[P]>} */
+export const call = (path, request, options = {}) =>
+  withLogin(async () => {
+    const response = await (await post(path, request, { needsLeader: true, ...options })).json();
+    options.signal?.throwIfAborted();
+    return response;
+  });
+
+/**
+ * A linearizable read that falls back to this member's own state if the cluster cannot confirm it.
+ * @template {keyof Responses} P
+ * @param {P} path
+ * @param {object} request
+ * @param {AbortSignal} signal
+ * @returns {Promise<Responses[P]>}
+ */
+export async function read(path, request, signal) {
+  try {
+    return await call(path, request, { signal });
+  } catch (error) {
+    if (!(error instanceof ApiError && (error.code === UNAVAILABLE || /for learner/.test(error.message)))) throw error;
+    const response = await call(path, { ...request, serializable: true }, { signal, needsLeader: false });
+    hooks.staleRead();
+    return response;
+  }
+}
+
+/**
+ * Executes `operation` only if the key is unchanged. Otherwise returns the key's current state.
+ * @param {Bytes} key
+ * @param {KeyValue | undefined} expected Undefined if the key must not exist.
+ * @param {object} operation
+ * @returns {Promise<{succeeded: boolean, current?: KeyValue}>}
+ */
+export async function compareAndSwap(key, expected, operation) {
+  const { succeeded = false, responses } = await call("kv/txn", {
+    compare: [{ key: btoa(key), target: "MOD", mod_revision: expected?.mod_revision ?? "0" }],
+    success: [operation],
+    failure: [{ request_range: { key: btoa(key) } }],
+  });
+  return { succeeded, current: responses?.[0].response_range?.kvs?.[0] };
+}
+
+/**
+ * Passes each response of a watch to `receive`. Never resolves: it rejects when the stream ends or is aborted.
+ * @param {object} create
+ * @param {AbortSignal} signal
+ * @param {(response: WatchResponse) => void} receive
+ * @returns {Promise<never>}
+ */
+export function watch(create, signal, receive) {
+  return withLogin(async () => {
+    const response = await post("watch", { create_request: create }, { signal, needsLeader: true, timeoutMs: 0 });
+    const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
+    try {
+      let partial = "";
+      for (let chunk; (chunk = (await reader?.read())?.value) !== undefined;) {
+        const lines = chunk.split("\n");
+        lines[0] = partial + lines[0];
+        partial = lines.pop() ?? "";
+        for (const { result, error } of lines.map((line) => JSON.parse(line))) {
+          if (error) throw new ApiError(error.message, error.code);
+          receive(result);
+          if (result.canceled) throw new ApiError(result.cancel_reason ?? "the watch was canceled");
+        }
+      }
+      throw new ApiError("the watch has ended");
+    } finally {
+      reader?.cancel().catch(() => {});
+    }
+  });
+}

@@ -1,0 +1,98 @@
+// Starts the console: the header, and the view that the address names.
+
+import { currentUser, hooks, signOut } from "./api.js";
+import { fromUrl } from "./bytes.js";
+import { badge, describe, empty, fill, h, loading, notice, patch } from "./dom.js";
+import { cluster, monitor } from "./monitor.js";
+import { flash } from "./navigation.js";
+import { changesView } from "./views/changes.js";
+import { clusterView } from "./views/cluster.js";
+import { editView, newView } from "./views/editor.js";
+import { historyView } from "./views/history.js";
+import { keyView } from "./views/key.js";
+import { keysView } from "./views/keys.js";
+import { leasesView } from "./views/leases.js";
+import { login } from "./views/login.js";
+import { usageView } from "./views/usage.js";
+
+/** @type {Map<string, [view: View, section: string]>} */
+const VIEWS = new Map([
+  ["cluster", [clusterView, "Cluster"]],
+  ["keys", [keysView, "Keys"]],
+  ["key", [keyView, "Keys"]],
+  ["new", [newView, "Keys"]],
+  ["edit", [editView, "Keys"]],
+  ["history", [historyView, "History"]],
+  ["changes", [changesView, "History"]],
+  ["leases", [leasesView, "Leases"]],
+  ["usage", [usageView, "Usage"]],
+]);
+
+/** @type {(selector: string) => HTMLElement} */
+const find = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
+const [main, notices] = [find("main"), find("#notices")];
+
+let current = new AbortController();
+
+async function showView() {
+  current.abort();
+  const { signal } = (current = new AbortController());
+  const [, name = "cluster", argument = ""] = /^#\/([^/]+)\/?(.*)$/s.exec(location.hash) ?? [];
+  const [view, section] = VIEWS.get(name) ?? [null, "Not found"];
+  document.title = `${section} · Quorate`;
+  for (const link of document.querySelectorAll("header nav a")) {
+    link.ariaCurrent = link.textContent === section ? "page" : null;
+  }
+  document.querySelector("dialog")?.close();
+  fill(notices, flash.message !== "" && notice("good", flash.message));
+  flash.message = "";
+  // Each view gets its own element, so one that is still loading cannot draw over the next.
+  const page = h("div", { class: "page" }, loading());
+  fill(main, page);
+  try {
+    if (view) await view(page, fromUrl(argument), signal);
+    else fill(page, empty("Page not found", h("a", { href: "#/cluster/" }, "Go to the cluster overview")));
+  } catch (error) {
+    page.querySelectorAll(".loading").forEach((node) => node.remove());
+    page.append(notice("bad", h("span", {}, describe(error)), h("button", { click: showView }, "Try again")));
+  }
+}
+
+function showStatus() {
+  const { overview, error } = cluster;
+  let status = badge("good", "Healthy");
+  if (error) status = badge("bad", "Disconnected");
+  else if (!overview?.has_quorum) status = badge("bad", "No quorum");
+  else if (overview.severity === "CRITICAL") status = badge("bad", "Critical");
+  else if (overview.severity === "WARNING") status = badge("warning", "Warning");
+  patch(find("#status"), status);
+}
+
+function showAccount() {
+  const user = currentUser();
+  if (user !== null) fill(find("#account"), h("bdi", {}, user), h("button", { click: signOut }, "Sign out"));
+}
+
+function setUpTheme() {
+  const select = /** @type {HTMLSelectElement} */ (find("#theme"));
+  const apply = () => (document.documentElement.style.colorScheme = select.value);
+  select.value = localStorage.getItem("theme") ?? "";
+  apply();
+  select.addEventListener("change", () => {
+    localStorage.setItem("theme", select.value);
+    apply();
+  });
+}
+
+hooks.login = () => login(main).then(showAccount);
+hooks.staleRead = () =>
+  fill(notices, notice("warning", "This member cannot confirm reads with a leader, so the data may be out of date."));
+cluster.updates.addEventListener("update", showStatus);
+addEventListener("hashchange", () => {
+  main.focus({ preventScroll: true });
+  showView();
+});
+setUpTheme();
+showAccount();
+showView();
+monitor();

@@ -1,0 +1,167 @@
+// Builds DOM nodes. A string is always a text node or an attribute value, never markup.
+
+/** @typedef {Node | string | false | null | undefined} Child */
+/** @typedef {Record<string, string | boolean | undefined | ((event: Event) => unknown)>} Attributes */
+
+/** @type {(children: Child[]) => (Node | string)[]} */
+const present = (children) => children.filter((child) => typeof child === "string" || child instanceof Node);
+
+/**
+ * @template {Element} E
+ * @param {E} element
+ * @param {Attributes} attributes A function is the listener for the event of that name.
+ * @param {Child[]} children
+ * @returns {E}
+ */
+function build(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) {
+    if (typeof value === "function") element.addEventListener(name, value);
+    else if (value !== undefined && value !== false) element.setAttribute(name, value === true ? "" : value);
+  }
+  element.append(...present(children));
+  return element;
+}
+
+/** @type {<K extends keyof HTMLElementTagNameMap>(tag: K, attributes?: Attributes, ...children: Child[]) => HTMLElementTagNameMap[K]} */
+export const h = (tag, attributes = {}, ...children) => build(document.createElement(tag), attributes, children);
+
+/** @type {(tag: string, attributes: Attributes, ...children: Child[]) => Element} */
+export const svg = (tag, attributes, ...children) =>
+  build(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+/** @type {(parent: Element, ...children: Child[]) => void} */
+export const fill = (parent, ...children) => parent.replaceChildren(...present(children));
+
+/**
+ * Like `fill`, but keeps the nodes that have not changed, so that a refresh does not move the focus or the selection.
+ * @param {Node} parent
+ * @param {Child[]} children
+ */
+export function patch(parent, ...children) {
+  const old = Array.from(parent.childNodes);
+  const fresh = present(children).map((child) => (typeof child === "string" ? new Text(child) : child));
+  fresh.forEach((node, index) => {
+    if (index >= old.length) parent.appendChild(node);
+    else if (old[index].cloneNode().isEqualNode(node.cloneNode())) patch(old[index], ...node.childNodes);
+    else old[index].replaceWith(node);
+  });
+  old.slice(fresh.length).forEach((node) => node.remove());
+}
+
+/** @typedef {"good" | "warning" | "bad" | "info" | "plain"} Tone */
+
+/** @type {(tone: Tone, text: string) => HTMLElement} */
+export const badge = (tone, text) => h("span", { class: `badge ${tone}` }, text);
+
+/** @type {(tone: Tone, ...children: Child[]) => HTMLElement} */
+export const notice = (tone, ...children) =>
+  h("div", { class: `notice ${tone}`, role: tone === "bad" ? "alert" : undefined }, ...children);
+
+/** @type {(title: string, ...children: Child[]) => HTMLElement} */
+export const empty = (title, ...children) =>
+  h("div", { class: "empty" }, h("strong", {}, title), h("p", {}, ...children));
+
+/** @type {() => HTMLElement} */
+export const loading = () => h("p", { class: "loading", role: "status" }, "Loading…");
+
+/** @type {(title: Child, ...actions: Child[]) => HTMLElement} */
+export const heading = (title, ...actions) =>
+  h("div", { class: "heading" }, h("h1", {}, title), h("div", { class: "actions" }, ...actions));
+
+/** @type {(title: string, ...children: Child[]) => HTMLElement} */
+export const card = (title, ...children) => h("section", { class: "card" }, h("h2", {}, title), ...children);
+
+/** @type {(label: string, control: HTMLElement, hint?: string) => HTMLElement} */
+export const field = (label, control, hint) =>
+  h("div", { class: "field" }, h("label", {}, h("span", {}, label), control), hint && h("small", {}, hint));
+
+/** @type {(facts: Record<string, Child>) => HTMLElement} */
+export const facts = (facts) =>
+  h(
+    "dl",
+    { class: "facts" },
+    ...Object.entries(facts).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+  );
+
+/**
+ * @typedef {object} Table
+ * @property {HTMLElement} element
+ * @property {HTMLElement} body
+ * @property {(...cells: Child[]) => HTMLElement} row
+ */
+
+/**
+ * @param {Record<string, string>} columns Maps each title to the classes of its cells.
+ * @returns {Table}
+ */
+export function table(columns) {
+  const classes = Object.values(columns);
+  const titles = Object.keys(columns).map((title, index) => h("th", { scope: "col", class: classes[index] }, title));
+  const body = h("tbody");
+  return {
+    element: h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ...titles)), body)),
+    body,
+    row: (...cells) => h("tr", {}, ...cells.map((cell, index) => h("td", { class: classes[index] }, cell))),
+  };
+}
+
+/** @type {(error: unknown) => string} */
+export function describe(error) {
+  const message = error instanceof Error ? error.message : String(error);
+  return message.charAt(0).toUpperCase() + message.slice(1) + (message.endsWith(".") ? "" : ".");
+}
+
+/**
+ * Returns a listener that runs `work`, ignores repeats while it runs, and shows its error in `problems`.
+ * @param {Element} problems
+ * @param {() => Promise<unknown>} work
+ * @returns {(event: Event) => Promise<void>}
+ */
+export function action(problems, work) {
+  let isRunning = false;
+  return async (event) => {
+    event.preventDefault();
+    if (isRunning) return;
+    const source = /** @type {Element} */ (event.currentTarget);
+    isRunning = true;
+    source.ariaBusy = "true";
+    fill(problems);
+    await work().catch((error) => fill(problems, notice("bad", describe(error))));
+    source.ariaBusy = null;
+    isRunning = false;
+  };
+}
+
+/**
+ * Asks before a destructive action. Cancel has the focus.
+ * @param {string} title
+ * @param {string} verb
+ * @param {Child[]} details
+ * @returns {Promise<boolean>}
+ */
+export function confirm(title, verb, ...details) {
+  return new Promise((resolve) => {
+    const close = () => {
+      dialog.remove();
+      resolve(dialog.returnValue === "yes");
+    };
+    /** @type {HTMLDialogElement} */
+    const dialog = h(
+      "dialog",
+      { "aria-label": title, close },
+      h("h2", {}, title),
+      h("p", {}, ...details),
+      h(
+        "div",
+        { class: "actions" },
+        h("button", { autofocus: true, click: () => dialog.close() }, "Cancel"),
+        h("button", { class: "danger solid", click: () => dialog.close("yes") }, verb),
+      ),
+    );
+    document.body.append(dialog);
+    dialog.showModal();
+  });
+}
+
+/** @type {(ms: number) => Promise<void>} */
+export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));

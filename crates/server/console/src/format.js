@@ -1,0 +1,43 @@
+// Formats numbers, sizes and times for display.
+
+/** @type {(value: string | number | bigint | undefined) => string} */
+export const count = (value) => BigInt(value ?? 0).toLocaleString("en");
+
+/** @type {(value: string | number | undefined, noun: string) => string} */
+export const plural = (value, noun) => `${count(value)} ${noun}${Number(value) === 1 ? "" : "s"}`;
+
+/** @type {(value: number) => string} */
+export const rounded = (value) => value.toLocaleString("en", { maximumSignificantDigits: 3 });
+
+/** @type {(bytes: string | number | undefined) => string} */
+export function size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log10(Number(bytes ?? 0) || 1) / 3));
+  return `${rounded(Number(bytes ?? 0) / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
+/** @type {(seconds: number) => string} */
+export function duration(seconds) {
+  const whole = Math.max(0, Math.round(seconds));
+  const amounts = [whole / 86_400, (whole / 3600) % 24, (whole / 60) % 60, whole % 60].map(Math.floor);
+  const parts = amounts.map((amount, index) => amount > 0 && `${amount} ${["d", "h", "min", "s"][index]}`);
+  const first = parts.findIndex(Boolean);
+  return first < 0
+    ? "0 s"
+    : parts
+        .slice(first, first + 2)
+        .filter(Boolean)
+        .join(" ");
+}
+
+/** @type {(ms: number) => string} */
+export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
+
+/**
+ * A lease or member ID in hexadecimal, as the CLI prints it.
+ * @type {(id: string | undefined) => string}
+ */
+export const hexId = (id) =>
+  BigInt(id ?? 0)
+    .toString(16)
+    .padStart(16, "0")
+    .replace(/^0+-/, "-");

@@ -1,0 +1,80 @@
+// Shows a value as text, JSON or hex.
+
+import { toHex, toText } from "./bytes.js";
+import { fill, h } from "./dom.js";
+
+/** Longer output is shown on request, because laying it out is slow. */
+const SHOWN_MAX = 100_000;
+const DEPTH_MAX = 32;
+
+/**
+ * Indents JSON without converting its values, which would round large numbers. Returns null for other text.
+ * @type {(text: string | null) => string | null}
+ */
+export function indentJson(text) {
+  if (text === null) return null;
+  try {
+    JSON.parse(text);
+  } catch {
+    return null;
+  }
+  let depth = 0;
+  const newline = () => "\n" + "  ".repeat(Math.min(depth, DEPTH_MAX));
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") {
+      depth += 1;
+      return token + newline();
+    }
+    if (token === "}" || token === "]") {
+      depth -= 1;
+      return newline() + token;
+    }
+    return token === "," ? token + newline() : token === ":" ? ": " : token.trim();
+  });
+}
+
+/** @type {(bytes: Bytes) => string} */
+export function hexDump(bytes) {
+  const lines = [];
+  for (let offset = 0; offset < bytes.length; offset += 16) {
+    const row = bytes.slice(offset, offset + 16);
+    lines.push(`${offset.toString(16).padStart(6, "0")}  ${toHex(row).padEnd(47)}  ${row.replace(/[^ -~]/g, ".")}`);
+  }
+  return lines.join("\n");
+}
+
+/**
+ * A row of buttons, one of which is pressed. `select` may return false to reject a choice.
+ * @type {(options: Record<string, boolean>, initial: string, select: (name: string) => boolean | void) => HTMLElement}
+ */
+export function formatSwitch(options, initial, select) {
+  const buttons = Object.entries(options).map(([name, isEnabled]) => {
+    const click = () => {
+      if (select(name) === false) return;
+      buttons.forEach((button) => (button.ariaPressed = String(button.textContent === name)));
+    };
+    return h("button", { type: "button", disabled: !isEnabled, "aria-pressed": String(name === initial), click }, name);
+  });
+  return h("div", { class: "switch", role: "group", "aria-label": "Format" }, ...buttons);
+}
+
+/** @type {(value: Bytes) => HTMLElement} */
+export function valueViewer(value) {
+  const text = toText(value);
+  const json = indentJson(text);
+  const output = h("div");
+  /** @type {(format: string, length?: number) => void} */
+  const show = (format, length = SHOWN_MAX) => {
+    const content = (format === "Hex" ? hexDump(value) : format === "JSON" ? json : text) ?? "";
+    fill(
+      output,
+      value === ""
+        ? h("p", { class: "muted" }, "The value is empty.")
+        : h("pre", { class: format === "Hex" ? "value" : "value wrap", tabindex: "0" }, content.slice(0, length)),
+      content.length > length && h("button", { click: () => show(format, Infinity) }, "Show the rest"),
+    );
+  };
+  const initial = text === null ? "Hex" : json && /^[[{]/.test(json) ? "JSON" : "Text";
+  show(initial);
+  return h("div", {}, formatSwitch({ Text: text !== null, JSON: json !== null, Hex: true }, initial, show), output);
+}

@@ -1,0 +1,94 @@
+// A live feed of the changes under a prefix.
+
+import { isDenied, watch } from "../api.js";
+import { fromWire, prefixRange, preview } from "../bytes.js";
+import { badge, describe, empty, fill, h, heading, notice, patch, sleep, table } from "../dom.js";
+import { clock, count, plural } from "../format.js";
+import { breadcrumbs, jumpForm, link, permissions } from "../navigation.js";
+
+const ROWS_MAX = 200;
+const DRAW_MS = 250;
+const RETRY_MS = 1000;
+
+/** @type {View} */
+export async function changesView(main, prefix, signal) {
+  const list = table({
+    Received: "optional",
+    Revision: "number",
+    Change: "",
+    Key: "half",
+    Value: "half code optional",
+  });
+  const [status, problems] = [h("span", { class: "actions" }), h("div")];
+  const content = h("div", {}, empty("Waiting for changes", "They appear here as keys are written or deleted."));
+  const pause = h("button", { "aria-pressed": "false" }, "Pause");
+  const feed = { state: badge("plain", "Connecting"), total: 0, isPaused: false };
+  pause.addEventListener("click", () => (pause.ariaPressed = String((feed.isPaused = !feed.isPaused))));
+  fill(
+    main,
+    heading("Live changes", status, pause),
+    h(
+      "div",
+      { class: "bar" },
+      breadcrumbs("changes", prefix),
+      jumpForm("changes", "Prefix", "Watch", prefix),
+      jumpForm("history", "Key", "Versions"),
+    ),
+    problems,
+    content,
+  );
+
+  /** @type {KeyEvent[]} The newest events that are not drawn yet. */
+  let waiting = [];
+  const timer = setInterval(() => {
+    const dropped = feed.total > ROWS_MAX ? `, the last ${ROWS_MAX} shown` : "";
+    patch(status, h("span", { class: "muted" }, plural(feed.total, "change") + dropped), feed.state.cloneNode(true));
+    if (feed.isPaused || waiting.length === 0) return;
+    list.body.prepend(...waiting.reverse().map((event) => list.row(...cells(event))));
+    waiting = [];
+    while (list.body.childElementCount > ROWS_MAX) list.body.lastChild?.remove();
+    if (!list.element.isConnected) fill(content, list.element);
+  }, DRAW_MS);
+  signal.addEventListener("abort", () => clearInterval(timer));
+
+  // `start_revision` follows the feed, so that a new watch resumes without a gap.
+  const request = { ...prefixRange(prefix), fragment: true, start_revision: "0" };
+  /** @type {(response: WatchResponse) => void} */
+  const receive = ({ header, events = [], created, canceled, fragment, compact_revision }) => {
+    if (compact_revision) {
+      request.start_revision = "0";
+      fill(problems, notice("warning", "Compaction overtook the feed, so some changes are missing."));
+    }
+    if (canceled) return;
+    feed.state = badge("good", "Live");
+    const seen = created && request.start_revision === "0" ? header.revision : events.at(-1)?.kv.mod_revision;
+    if (seen && !fragment) request.start_revision = String(BigInt(seen) + 1n);
+    feed.total += events.length;
+    waiting = [...waiting, ...events.slice(-ROWS_MAX)].slice(-ROWS_MAX);
+  };
+  while (!signal.aborted) {
+    const error = await watch(request, signal, receive).catch((/** @type {unknown} */ error) => error);
+    if (isDenied(error)) {
+      feed.state = badge("bad", "No permission");
+      return fill(content, await permissions("changes", signal));
+    }
+    feed.state = badge("warning", `${describe(error)} Reconnecting`);
+    await sleep(RETRY_MS);
+  }
+}
+
+/** @type {(event: KeyEvent) => import("../dom.js").Child[]} */
+function cells({ type, kv }) {
+  const change = type
+    ? badge("bad", "Deleted")
+    : kv.version === "1"
+      ? badge("good", "Created")
+      : badge("info", "Updated");
+  return [
+    clock(Date.now()),
+    count(kv.mod_revision),
+    change,
+    link("history", fromWire(kv.key)),
+    preview(fromWire(kv.value), 80),
+  ];
+}

@@ -1,0 +1,130 @@
+// Members, health findings, backup, traffic and recent events.
+
+import { chart } from "../chart.js";
+import { badge, card, facts, h, heading, loading, notice, patch, table } from "../dom.js";
+import { clock, count, duration, hexId, size } from "../format.js";
+import { cluster, leaderOf, nameOf } from "../monitor.js";
+
+const TONES = /** @type {const} */ ({ OK: "info", WARNING: "warning", CRITICAL: "bad" });
+
+/** @type {View} */
+export async function clusterView(main, _, signal) {
+  const render = () => patch(main, heading("Cluster"), h("div", {}, connection()), ...sections());
+  cluster.updates.addEventListener("update", render, { signal });
+  render();
+}
+
+/** Reports that the member behind this page is unreachable. */
+function connection() {
+  const { overview, error, time } = cluster;
+  if (!error) return overview ? null : loading();
+  const others = overview?.members.filter(({ health }) => health.id !== overview.member_id) ?? [];
+  const links = others.flatMap((member) => {
+    const url = member.client_urls?.find((url) => /^https?:\/\//.test(url));
+    return url ? [" ", h("a", { href: `${url}/ui/` }, nameOf(member))] : [];
+  });
+  const age = overview ? ` Showing the state at ${clock(time)}.` : "";
+  return notice("bad", h("span", {}, `${error} Retrying.${age}`, links.length > 0 && " Other members:", ...links));
+}
+
+function sections() {
+  const { overview, samples } = cluster;
+  if (!overview) return [];
+  const voters = overview.members.filter(({ health }) => !health.is_learner);
+  const leader = leaderOf(overview);
+  const own = overview.members.find(({ health }) => health.id === overview.member_id);
+  return [
+    facts({
+      Leader: leader ? h("bdi", {}, nameOf(leader)) : badge("bad", "None"),
+      "Voters up": `${voters.filter((member) => member.is_up).length} of ${voters.length}`,
+      Revision: count((leader ?? own)?.health.revision),
+      Alarms: alarms(overview),
+      Backup: backup(overview),
+    }),
+    members(overview),
+    h(
+      "div",
+      { class: "columns" },
+      card("Health check", findings(overview)),
+      card("Events since this page opened", events()),
+      card("Requests per second", chart(samples, "perSecond", "/s")),
+      card("Latency, 99th percentile (ms)", chart(samples, "p99Ms", " ms")),
+    ),
+  ];
+}
+
+/** @type {(overview: Overview) => HTMLElement} */
+function members(overview) {
+  const list = table({
+    Member: "",
+    Role: "",
+    Zone: "",
+    Lag: "number",
+    Size: "number",
+    Term: "number optional",
+    Address: "code optional",
+  });
+  const committed = Math.max(...overview.members.map(({ health }) => Number(health.committed_index ?? 0)));
+  for (const member of overview.members) {
+    const { health, is_up } = member;
+    let role = badge("plain", health.is_learner ? "Learner" : "Follower");
+    if (!is_up) role = badge("bad", "Down");
+    else if (member === leaderOf(overview)) role = badge("info", "Leader");
+    const isOwn = health.id === overview.member_id;
+    const name = h("bdi", { class: "name", title: `ID ${hexId(health.id)}` }, nameOf(member));
+    const figures = [
+      count(Math.max(0, committed - Number(health.applied_index ?? 0))),
+      size(health.db_size),
+      count(health.raft_term),
+    ];
+    list.body.append(
+      list.row(
+        h("span", {}, name, isOwn && h("small", { class: "optional" }, " serves this page")),
+        role,
+        cluster.zones.get(health.id) || "–",
+        ...figures.map((figure) => (is_up ? figure : "–")),
+        member.client_urls?.join(", "),
+      ),
+    );
+  }
+  return list.element;
+}
+
+/** @type {(overview: Overview) => HTMLElement | string} */
+function alarms({ alarms = [] }) {
+  const names = new Set(alarms.map(({ alarm }) => alarm));
+  return names.size === 0 ? "None" : h("span", {}, ...Array.from(names, (name) => badge("bad", name)));
+}
+
+/** @type {(overview: Overview) => HTMLElement | string} */
+function backup({ members }) {
+  const reports = members.flatMap(({ report }) => report?.backup ?? []);
+  const active = reports.find((report) => report.is_active);
+  if (reports.length === 0) return "Off";
+  if (!active) return badge("warning", "Paused");
+  if (active.error) return badge("bad", "Failing");
+  const lag = Number(active.lag_millis ?? 0) / 1000;
+  const base = active.last_base
+    ? `Base taken ${duration(Date.now() / 1000 - Number(active.last_base))} ago`
+    : "No base yet";
+  return h("span", {}, lag < 2 ? "Up to date" : `${duration(lag)} behind`, h("small", {}, base));
+}
+
+/** @type {(overview: Overview) => HTMLElement} */
+function findings({ findings = [], summary }) {
+  const items = findings.map(({ severity, message, remedy }) => {
+    const label = severity === "OK" ? "Note" : severity === "WARNING" ? "Warning" : "Critical";
+    // A remedy has its commands between backticks.
+    const advice = remedy.split("`").map((text, index) => (index % 2 === 1 ? h("code", {}, text) : text));
+    return h("li", {}, badge(TONES[severity], label), h("span", {}, message, h("small", {}, ...advice)));
+  });
+  const isHealthy = findings.every(({ severity }) => severity === "OK");
+  return h("ul", { class: "items" }, isHealthy && h("li", {}, badge("good", "OK"), h("span", {}, summary)), ...items);
+}
+
+function events() {
+  const items = cluster.events.map(({ time, tone, text }) =>
+    h("li", {}, h("time", {}, clock(time)), h("span", { class: `dot ${tone}` }, text)),
+  );
+  return items.length > 0 ? h("ul", { class: "items" }, ...items) : h("p", { class: "muted" }, "None yet.");
+}

@@ -1,0 +1,116 @@
+// Creates or edits a key. A save is a compare-and-swap, so it never overwrites a change that the user has not seen.
+
+import { call, compareAndSwap, read } from "../api.js";
+import { escape, fromHex, fromText, fromWire, toHex, toText, unescape } from "../bytes.js";
+import { diffViewer } from "../diff.js";
+import { action, describe, empty, field, fill, h, heading, loading, notice } from "../dom.js";
+import { count } from "../format.js";
+import { breadcrumbs, go, link } from "../navigation.js";
+import { formatSwitch } from "../value.js";
+
+/**
+ * A text area turns CR into LF, so a value that has one can be edited only as hex.
+ * @type {(value: Bytes) => string | null}
+ */
+const editableText = (value) => (value.includes("\r") ? null : toText(value));
+
+/** @type {(initial: Bytes, problems: Element) => {element: HTMLElement, input: HTMLElement, value: () => Bytes}} */
+function valueInput(initial, problems) {
+  const input = h("textarea", { class: "code", rows: "10", spellcheck: "false" });
+  let isHex = false;
+  const value = () => (isHex ? fromHex(input.value) : fromText(input.value));
+  /** @type {(bytes: Bytes, asHex: boolean) => void} */
+  const show = (bytes, asHex) => {
+    const text = asHex ? toHex(bytes) : editableText(bytes);
+    if (text === null) throw new Error("This value has bytes that cannot be edited as text.");
+    [input.value, isHex] = [text, asHex];
+  };
+  show(initial, editableText(initial) === null);
+  const select = (/** @type {string} */ format) => {
+    try {
+      show(value(), format === "Hex");
+      fill(problems);
+      return true;
+    } catch (error) {
+      fill(problems, notice("bad", describe(error)));
+      return false;
+    }
+  };
+  const switcher = formatSwitch({ Text: true, Hex: true }, isHex ? "Hex" : "Text", select);
+  return { element: h("div", { class: "editor" }, switcher, field("Value", input)), input, value };
+}
+
+/** @type {View} */
+export async function newView(main, prefix) {
+  const problems = h("div");
+  const name = h("input", { class: "code", required: true, spellcheck: "false", value: escape(prefix) });
+  const ttl = h("input", { type: "number", min: "1", step: "1" });
+  const { element, value } = valueInput("", problems);
+  const submit = action(problems, async () => {
+    const key = unescape(name.value);
+    const put = { key: btoa(key), value: btoa(value()) };
+    const lease = ttl.value ? (await call("lease/grant", { TTL: ttl.valueAsNumber })).ID : undefined;
+    const { succeeded } = await compareAndSwap(key, undefined, { request_put: { ...put, lease } });
+    if (succeeded) return go("key", key, "Created.");
+    if (lease) await call("lease/revoke", { ID: lease });
+    fill(problems, notice("bad", h("span", {}, "This key already exists. ", link("key", key, "Open it", ""))));
+  });
+  const form = h(
+    "form",
+    { class: "card", submit },
+    field("Key", name, "Write \\xNN for a byte that you cannot type."),
+    element,
+    field("Time to live in seconds", ttl, "Leave it empty to keep the key."),
+    problems,
+    h("div", { class: "actions" }, link("keys", prefix, "Cancel", "button"), h("button", { class: "solid" }, "Create")),
+  );
+  fill(main, heading("New key"), form);
+  name.focus();
+  name.setSelectionRange(name.value.length, name.value.length);
+}
+
+/** @type {View} */
+export async function editView(main, key, signal) {
+  const top = [heading("Edit key"), breadcrumbs("keys", key)];
+  fill(main, ...top, loading());
+  const opened = (await read("kv/range", { key: btoa(key) }, signal)).kvs?.[0];
+  if (!opened) return fill(main, ...top, empty("This key does not exist", link("new", key, "Create it", "")));
+  const problems = h("div");
+  const { element, input, value } = valueInput(fromWire(opened.value), problems);
+
+  /** @type {(expected: KeyValue | undefined) => (event: Event) => Promise<void>} */
+  const save = (expected) =>
+    action(problems, async () => {
+      const put = { key: opened.key, value: btoa(value()), ignore_lease: expected !== undefined };
+      const { succeeded, current } = await compareAndSwap(key, expected, { request_put: put });
+      if (succeeded) return go("key", key, "Saved.");
+      const what = current ? `changed at revision ${count(current.mod_revision)}` : "was deleted";
+      const conflict = h(
+        "div",
+        { class: "conflict", role: "alert", tabindex: "-1" },
+        h("h2", {}, "Conflict: nothing was saved"),
+        h("p", {}, `The key ${what} while you were editing. Saving your value would make this change:`),
+        diffViewer(fromWire(current?.value), value()),
+        h(
+          "div",
+          { class: "actions" },
+          h("button", { type: "button", click: () => go("edit", key) }, "Discard my edit"),
+          h(
+            "button",
+            { type: "button", class: "danger", click: save(current) },
+            current ? "Overwrite" : "Create it again",
+          ),
+        ),
+      );
+      fill(problems, conflict);
+      conflict.focus();
+    });
+  const buttons = h(
+    "div",
+    { class: "actions" },
+    link("key", key, "Cancel", "button"),
+    h("button", { class: "solid" }, "Save"),
+  );
+  fill(main, ...top, h("form", { class: "card", submit: save(opened) }, element, problems, buttons));
+  input.focus();
+}

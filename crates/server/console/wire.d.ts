@@ -1,0 +1,115 @@
+// The JSON gateway's messages, as far as the console reads them. Zero values are absent, 64-bit integers are decimal
+// strings, and bytes are base64.
+
+/** Bytes, one per character, as `atob` returns them. */
+type Bytes = string;
+
+/** Fills `main` with one view. `signal` aborts when the user leaves it. */
+type View = (main: HTMLElement, argument: Bytes, signal: AbortSignal) => Promise<void>;
+
+interface KeyValue {
+  key: string;
+  value?: string;
+  create_revision?: string;
+  mod_revision: string;
+  version?: string;
+  lease?: string;
+}
+
+interface KeyEvent {
+  type?: "DELETE";
+  kv: KeyValue;
+}
+
+interface RangeResponse {
+  header: { revision: string };
+  kvs?: KeyValue[];
+  count?: string;
+}
+
+interface WatchResponse {
+  header: { revision: string };
+  events?: KeyEvent[];
+  created?: boolean;
+  canceled?: boolean;
+  fragment?: boolean;
+  cancel_reason?: string;
+  compact_revision?: string;
+}
+
+interface LeaseStatus {
+  TTL?: string;
+  grantedTTL?: string;
+  keys?: string[];
+}
+
+interface ListEntry {
+  key: string;
+  is_prefix?: boolean;
+  mod_revision?: string;
+  version?: string;
+  lease?: string;
+}
+
+interface Permission {
+  permType?: "WRITE" | "READWRITE";
+  key?: string;
+  range_end?: string;
+}
+
+interface LatencyBucket {
+  max_micros: string;
+  count: string;
+}
+
+interface Member {
+  health: {
+    id: string;
+    name?: string;
+    is_leader?: boolean;
+    is_learner?: boolean;
+    raft_term?: string;
+    applied_index?: string;
+    committed_index?: string;
+    revision?: string;
+    db_size?: string;
+  };
+  is_up?: boolean;
+  client_urls?: string[];
+  report?: {
+    zone?: string;
+    reads?: LatencyBucket[];
+    writes?: LatencyBucket[];
+    backup?: { is_active?: boolean; lag_millis?: string; last_success?: string; last_base?: string; error?: string };
+  };
+}
+
+interface Overview {
+  member_id: string;
+  members: Member[];
+  has_quorum?: boolean;
+  alarms?: { member_id?: string; alarm: string }[];
+  severity: "OK" | "WARNING" | "CRITICAL";
+  summary: string;
+  findings?: { severity: "OK" | "WARNING" | "CRITICAL"; message: string; remedy: string }[];
+}
+
+/** The response of each path under `/v3/`. */
+interface Responses {
+  "auth/authenticate": { token: string };
+  "auth/role/get": { perm?: Permission[] };
+  "auth/user/get": { roles?: string[] };
+  "kv/range": RangeResponse;
+  "kv/txn": {
+    succeeded?: boolean;
+    responses?: { response_range?: RangeResponse; response_delete_range?: { deleted?: string } }[];
+  };
+  "lease/grant": { ID: string };
+  "lease/leases": { leases?: { ID: string }[] };
+  "lease/revoke": object;
+  "lease/timetolive": LeaseStatus;
+  "quorate/history": { events?: KeyEvent[]; next?: string };
+  "quorate/list": { entries?: ListEntry[]; next?: string };
+  "quorate/overview": Overview;
+  "quorate/usage": { revision: string; prefixes?: { prefix?: string; keys: string; bytes: string }[]; next?: string };
+}

@@ -1,0 +1,75 @@
+//! This member's report on its disks, certificates, backup and requests, for clients and for the other members.
+
+use super::SharedState;
+use crate::method::Method;
+use crate::os::filesystem::Filesystem;
+use crate::status::status;
+use crate::transport::tls::expiries;
+use prost::Message;
+use quorate_proto::quorate_v1 as pb;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tonic::Status;
+
+/// Builds the report on another thread, so that a hung disk does not block the other requests of this one.
+pub async fn collect(shared: &Arc<SharedState>) -> Result<pb::MemberReportResponse, Status> {
+    let shared = Arc::clone(shared);
+    tokio::task::spawn_blocking(move || report(&shared)).await.map_err(|_| status(quorate_node::Error::Stopped))
+}
+
+/// Lets the other members request the report over the peer network.
+pub fn share_with_peers(shared: &Arc<SharedState>) {
+    // The state owns the node, so a strong reference would be a cycle.
+    let weak = Arc::downgrade(shared);
+    shared.system.set_reporter(move || weak.upgrade().map(|it| report(&it).encode_to_vec()).unwrap_or_default().into());
+}
+
+fn report(shared: &SharedState) -> pb::MemberReportResponse {
+    let node = &shared.system;
+    let quota = node.quota_usage();
+    let fsync_latency = node.recent_fsync_latency().unwrap_or_default();
+    let mut report = pb::MemberReportResponse::default();
+    report.member_id = node.member_id().get();
+    report.zone = node.zone().unwrap_or_default().to_owned();
+    report.quota_used_bytes = quota.used_bytes;
+    report.quota_bytes = quota.limit_bytes;
+    report.fsync_latency_micros = u64::try_from(fsync_latency.as_micros()).unwrap_or(u64::MAX);
+    report.reads = latency(shared, &[Method::Range]);
+    report.writes = latency(shared, &[Method::Put, Method::DeleteRange, Method::Txn]);
+    report.backup = shared.backup.get().map(|backup| backup());
+    for (directory, filesystem) in
+        [("data", Filesystem::of_data(node.config())), ("wal", Filesystem::of_wal(node.config()))]
+    {
+        let Some(filesystem) = filesystem else { continue };
+        let mut disk = pb::DiskUsage::default();
+        disk.directory = directory.to_owned();
+        disk.used_bytes = filesystem.used_bytes;
+        disk.free_bytes = filesystem.free_bytes;
+        report.disks.push(disk);
+    }
+    for (side, expiry) in expiries(&shared.security) {
+        for (is_ca, not_after) in [(false, expiry.certificate), (true, expiry.ca)] {
+            let Some(not_after) = not_after else { continue };
+            let mut certificate = pb::CertificateExpiry::default();
+            certificate.side = side.to_owned();
+            certificate.is_ca = is_ca;
+            certificate.not_after = not_after;
+            report.certificates.push(certificate);
+        }
+    }
+    report
+}
+
+/// The combined latency histogram of the successful and failed calls of `methods`.
+fn latency(shared: &SharedState, methods: &[Method]) -> Vec<pb::LatencyBucket> {
+    let mut buckets: BTreeMap<u64, pb::LatencyBucket> = BTreeMap::new();
+    for histogram in methods.iter().flat_map(|method| shared.metrics.method(*method).requests.iter().flatten()) {
+        for (seconds, count) in histogram.buckets().into_iter().filter(|(_, count)| *count > 0) {
+            let max_micros = (seconds * 1e6).round() as u64;
+            let bucket = buckets.entry(max_micros).or_default();
+            bucket.max_micros = max_micros;
+            bucket.count += count;
+        }
+    }
+    buckets.into_values().collect()
+}

@@ -1,0 +1,113 @@
+//! The `quorate.v1.Overview` service: the health check of the whole cluster, run by one member.
+
+use super::stubs::overview_server::Overview;
+use super::{Rpc, extension};
+use crate::grpc::context::RequestContext;
+use crate::grpc::report;
+use crate::status::status;
+use prost::Message;
+use quorate_client::health::{self, Finding, Liveness, MemberObservation, Observation, Report, Thresholds};
+use quorate_core::AlarmKind;
+use quorate_node::{Error, MemberHealth, Node};
+use quorate_proto::quorate_v1 as pb;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::{Request, Response};
+
+/// How long to wait for the quorum and for this member's disks. The node waits as long for each peer.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+#[tonic::async_trait]
+impl Overview for RequestContext {
+    async fn cluster_overview(&self, _: Request<pb::ClusterOverviewRequest>) -> Rpc<pb::ClusterOverviewResponse> {
+        let (peers, own_report, quorum) = tokio::join!(
+            self.node.cluster_reports(),
+            timeout(TIMEOUT, report::collect(self.shared())),
+            check_quorum(&self.node)
+        );
+        let mut peers = peers.map_err(status)?;
+        peers.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+        let members = self.node.members(false).await.map_err(status)?.body;
+        let own_report =
+            own_report.map_or_else(|_| Ok(Report::Failed("timed out".into())), |r| r.map(Report::Received))?;
+
+        let mut response = pb::ClusterOverviewResponse::default();
+        response.cluster_id = self.node.cluster_id().get();
+        response.member_id = self.node.member_id().get();
+        response.has_quorum = quorum.is_ok();
+        let mut observation = Observation::unavailable("");
+        observation.quorum_error = quorum.err().map(|error| error.to_string());
+        for (health, encoded) in peers {
+            let report = match encoded {
+                _ if health.id == self.node.member_id() => own_report.clone(),
+                _ if health.state.is_err() => Report::NotRequested,
+                Some(encoded) => {
+                    Message::decode(encoded).map_or_else(|e| Report::Failed(e.to_string()), Report::Received)
+                }
+                None => Report::Unsupported,
+            };
+            let mut member = pb::MemberOverview::default();
+            member.is_up = health.state.is_ok();
+            member.client_urls =
+                members.iter().filter(|m| m.id == health.id).flat_map(|m| m.client_urls.clone()).collect();
+            if let Report::Received(report) = &report {
+                member.report = Some(report.clone());
+            }
+            observation.members.push(observe(&health, report));
+            member.health = Some(extension::member(health));
+            response.members.push(member);
+        }
+        for alarm in self.node.alarms() {
+            let mut active = pb::ActiveAlarm::default();
+            active.member_id = alarm.member.get();
+            active.alarm = match alarm.kind {
+                AlarmKind::NoSpace => "NOSPACE".into(),
+                AlarmKind::Corrupt => "CORRUPT".into(),
+            };
+            observation.alarms.push((active.member_id, active.alarm.clone()));
+            response.alarms.push(active);
+        }
+        let assessment = health::evaluate(&observation, &Thresholds::default());
+        response.severity = assessment.severity.to_string();
+        response.summary = assessment.summary;
+        response.findings = assessment.findings.into_iter().map(finding).collect();
+        Ok(Response::new(response))
+    }
+}
+
+/// Confirms a read with a majority.
+async fn check_quorum(node: &Node) -> Result<(), Error> {
+    if !node.has_leader() {
+        return Err(Error::NoLeader);
+    }
+    timeout(TIMEOUT, node.catch_up()).await.unwrap_or(Err(Error::Timeout))
+}
+
+fn observe(health: &MemberHealth, report: Report) -> MemberObservation {
+    let mut observed = MemberObservation::default();
+    observed.id = health.id.get();
+    observed.name.clone_from(&health.name);
+    observed.is_learner = health.is_learner;
+    observed.report = report;
+    match &health.state {
+        Ok(state) => {
+            observed.liveness = Liveness::Up;
+            observed.is_leader = state.is_leader;
+            observed.committed_index = state.committed_index.get();
+            observed.applied_index = state.applied_index.get();
+            // Alarms are findings of their own.
+            observed.errors = state.errors.iter().filter(|error| !error.starts_with("alarm:")).cloned().collect();
+        }
+        Err(reason) => observed.liveness = Liveness::Down(reason.clone()),
+    }
+    observed
+}
+
+fn finding(finding: Finding) -> pb::HealthFinding {
+    let mut converted = pb::HealthFinding::default();
+    converted.severity = finding.severity.to_string();
+    converted.check = finding.check.to_string();
+    converted.message = finding.message;
+    converted.remedy = finding.remedy.to_owned();
+    converted
+}
