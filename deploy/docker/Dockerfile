@@ -13,4 +13,5 @@ VOLUME /var/lib/quorate
 EXPOSE 2379 2380
 HEALTHCHECK --interval=10s --timeout=10s --start-period=1m CMD ["quorate", "endpoint", "health"]
 ENTRYPOINT ["quorate"]
-CMD ["server", "--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=http://localhost:2379"]
+CMD ["server", "--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=http://localhost:2379", \
+     "--cors=self", "--host-whitelist=self"]

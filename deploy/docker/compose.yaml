@@ -19,6 +19,8 @@ x-member: &member
     - --join=https://quorate-1:2380,https://quorate-2:2380,https://quorate-3:2380
     - --cluster-size=3
     - --listen-client-urls=https://0.0.0.0:2379
+    - --cors=self
+    - --host-whitelist=self
     - --cert-file=/certs/member.crt
     - --key-file=/certs/member.key
     - --trusted-ca-file=/certs/ca.crt

@@ -165,6 +165,8 @@ job "quorate" {
           "--initial-cluster-state=${var.bootstrap ? "new" : "existing"}",
           "--dead-member-timeout=${var.dead_member_timeout}",
           "--listen-client-urls=https://${NOMAD_ADDR_client}",
+          "--cors=self",
+          "--host-whitelist=self",
           "--cert-file=${NOMAD_SECRETS_DIR}/member.crt",
           "--key-file=${NOMAD_SECRETS_DIR}/member.key",
           "--trusted-ca-file=${NOMAD_SECRETS_DIR}/ca.crt",

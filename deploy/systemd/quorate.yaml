@@ -9,6 +9,12 @@ listen-client-urls: http://127.0.0.1:2379
 advertise-client-urls: http://127.0.0.1:2379
 listen-peer-urls: http://127.0.0.1:2380
 
+# Reject requests from other web pages, and for host names that are not this member's.
+cors: self
+host-whitelist: self
+# The web console, at /ui/ on the client URLs.
+#enable-ui: true
+
 # Read only at the first start. For a cluster, list every member.
 initial-advertise-peer-urls: http://127.0.0.1:2380
 initial-cluster: default=http://127.0.0.1:2380

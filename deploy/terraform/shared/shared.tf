@@ -219,6 +219,8 @@ locals {
 
   default_settings = {
     auto-compaction-retention = "1h"
+    cors                      = "self"
+    host-whitelist            = "self"
     # Longer than the two failed checks, 5 s apart, that take a member out of the load balancer.
     drain-delay = "15s"
   }

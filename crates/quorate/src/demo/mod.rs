@@ -28,6 +28,9 @@ const EVENTS_MAX: usize = 64;
 /// How long to wait for the first leader before pointing the user to the logs.
 const LEADER_HINT_DELAY: Duration = Duration::from_secs(20);
 
+/// The demo has no authentication, so other web pages must not be able to reach it.
+const CONSOLE_FLAGS: [&str; 3] = ["--enable-ui=true", "--cors=self", "--host-whitelist=self"];
+
 /// Arguments of `demo`.
 #[derive(Debug, Clone, Args)]
 pub struct DemoArgs {
@@ -65,7 +68,7 @@ impl DemoArgs {
                 vec![binary.into_os_string(), "server".into()]
             }
         };
-        Demo::start(layout, command, self.storage_engine)?.run().await
+        Demo::start(layout, command, self.storage_engine, self.program.is_none())?.run().await
     }
 }
 
@@ -78,19 +81,30 @@ struct Demo {
     narrator: Narrator,
     start: Instant,
     colour: bool,
+    /// Whether the members are Quorate, which has the console.
+    has_console: bool,
     introduced: bool,
 }
 
 impl Demo {
-    fn start(layout: Layout, command: Vec<std::ffi::OsString>, engine: Option<String>) -> Result<Self, CliError> {
+    fn start(
+        layout: Layout,
+        command: Vec<std::ffi::OsString>,
+        engine: Option<String>,
+        has_console: bool,
+    ) -> Result<Self, CliError> {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let (stop, stopping) = watch::channel(false);
         let mut tasks = JoinSet::new();
         for index in 0..layout.members.len() {
+            let mut arguments = layout.server_arguments(index, engine.as_deref());
+            if has_console {
+                arguments.extend(CONSOLE_FLAGS.map(Into::into));
+            }
             let supervisor = Supervisor {
                 index,
                 command: command.clone(),
-                arguments: layout.server_arguments(index, engine.as_deref()),
+                arguments,
                 log: layout.log(index),
                 events: sender.clone(),
                 stopping: stopping.clone(),
@@ -100,7 +114,17 @@ impl Demo {
         }
         let narrator = Narrator::new(layout.members.iter().map(|member| member.name.clone()).collect());
         let colour = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Ok(Demo { layout, tasks, events, stop, narrator, start: Instant::now(), colour, introduced: false })
+        Ok(Demo {
+            layout,
+            tasks,
+            events,
+            stop,
+            narrator,
+            start: Instant::now(),
+            colour,
+            has_console,
+            introduced: false,
+        })
     }
 
     async fn run(mut self) -> Result<(), CliError> {
@@ -161,6 +185,11 @@ impl Demo {
             let pid = self.narrator.pid(index).map_or("-".to_owned(), |pid| pid.to_string());
             let (name, url, log) = (&member.name, member.client_url(), self.layout.log(index));
             print_line(format_args!("  {name}  {url}  pid {pid:<7}  log {}", log.display()))?;
+        }
+        if self.has_console {
+            // A follower's console stays up when the leader is killed.
+            let follower = (0..members.len()).find(|index| self.narrator.pid(*index) != self.narrator.leader_pid());
+            print_line(format_args!("\nOpen the console: {}/ui/", members[follower.unwrap_or(0)].client_url()))?;
         }
         let quorate = program_name();
         let kill = match self.narrator.leader_pid() {

@@ -22,6 +22,8 @@ module Quorate
       'listen-client-urls' => 'https://0.0.0.0:2379',
       'listen-peer-urls' => 'https://0.0.0.0:2380',
       'listen-metrics-urls' => 'http://0.0.0.0:2381',
+      'cors' => 'self',
+      'host-whitelist' => 'self',
       'client-transport-security' => TLS,
       # Client certificates come from the same CA, and must not open the peer port.
       'peer-transport-security' => TLS.merge('allowed-cn' => 'member')

@@ -51,6 +51,8 @@ spec:
             - --cluster-size={{ .Values.replicas }}
             - --listen-client-urls=https://0.0.0.0:2379
             - --advertise-client-urls=https://$(POD_NAME).{{ include "quorate.podDomain" . }}:2379
+            - --cors=self
+            - --host-whitelist=self
             - --cert-file=/tls/tls.crt
             - --key-file=/tls/tls.key
             - --trusted-ca-file=/tls/ca.crt

@@ -52,6 +52,8 @@ class quorate (
     'listen-peer-urls'            => 'https://0.0.0.0:2380',
     'initial-advertise-peer-urls' => "https://${address}:2380",
     'listen-metrics-urls'         => 'http://0.0.0.0:2381',
+    'cors'                        => 'self',
+    'host-whitelist'              => 'self',
     'backup-url'                  => $backup_url,
     'backup-retention'            => if $backup_url { $backup_retention },
     'encryption-key-file'         => if $encryption_key { $key_file },

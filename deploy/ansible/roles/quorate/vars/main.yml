@@ -40,6 +40,8 @@ quorate_config:
   listen-peer-urls: https://0.0.0.0:2380
   initial-advertise-peer-urls: https://{{ quorate_host }}:2380
   listen-metrics-urls: http://0.0.0.0:2381
+  cors: self
+  host-whitelist: self
   client-transport-security: "{{ quorate_tls }}"
   # Client certificates come from the same CA, and must not open the peer port.
   peer-transport-security: "{{ quorate_tls | combine({'allowed-cn': 'member'}) }}"
