@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 
 use crate::cargo::{self, array, cargo, packages, target_dir, text, workspace_root};
 use crate::step::{Steps, exec};
-use crate::{audit, dist, integration, layers, test, tools};
+use crate::{audit, console, dist, integration, layers, test, tools};
 
 /// Runs the static checks, the examples and, unless `--no-tests` is given, both test suites.
 pub fn run(args: &[String]) -> Result<()> {
@@ -25,6 +25,7 @@ pub fn run(args: &[String]) -> Result<()> {
     });
     steps.run("shellcheck", shellcheck);
     steps.run("Python lint and types", integration::check_python);
+    steps.run("JavaScript lint and types", console::check);
     if with_tests {
         steps.run("tests", || test::run(&[]));
         steps.run("slow tests", || test::run(&["--slow".to_owned()]));

@@ -10,6 +10,7 @@ mod cargo;
 mod chaos;
 mod ci;
 mod compat;
+mod console;
 mod dist;
 mod files;
 mod fuzz;
@@ -41,6 +42,7 @@ usage: cargo xtask <command>
                         test the files in deploy/ with the real tools (needs root)
   dist [--dev]          build a tarball and a .deb in target/dist
   package [--git]       install from the packaged crates (or from git) and run the demo
+  console               type-check and lint the web console (needs Node.js)
   layers                check the dependencies between workspace crates
   boundary              run clippy, which keeps clocks, I/O and entropy out of the simulated crates
   audit                 check licences, banned crates and sources with cargo-deny
@@ -81,6 +83,7 @@ fn dispatch(args: &[String]) -> Result<()> {
         "test" => test::run(rest),
         "integration" => integration::run(rest),
         "examples" => ci::examples(),
+        "console" => console::check(),
         "layers" => layers::run(),
         "boundary" => ci::clippy(),
         "audit" => audit::run(),

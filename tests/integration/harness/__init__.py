@@ -1,4 +1,4 @@
-"""Support for the tests of `deploy/`: tools, processes, hosts and clusters."""
+"""Support for the tests of `deploy/` and the console: tools, processes, hosts and clusters."""
 
 import os
 from pathlib import Path

@@ -1,0 +1,332 @@
+"""The web console in Chromium, against real members."""
+
+import base64
+import json
+import os
+import re
+import shutil
+import signal
+import urllib.request
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+
+from harness import QUORATE
+from harness.cluster import Cluster, http_get
+from harness.process import wait_for
+
+pytestmark = pytest.mark.tools(apt=["chromium", "fonts-dejavu-core"])
+
+TIMEOUT_MS = 60_000
+MARKUP = "<img src=x onerror=alert(1)>"
+FLAGS = ["--enable-ui", "--cors=self", "--host-whitelist=self"]
+QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"]
+expect.set_options(timeout=TIMEOUT_MS)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=QUIET)
+
+
+@pytest.fixture
+def page(browser):
+    """Fails the test after a script error, a dialog, a policy violation or a request to another host."""
+    context, problems = browser.new_context(viewport={"width": 1200, "height": 800}), []
+    page = context.new_page()
+    page.set_default_timeout(TIMEOUT_MS)
+    page.on("pageerror", lambda error: problems.append(error.stack))
+    page.on("dialog", lambda dialog: (problems.append(dialog.message), dialog.dismiss()))
+    page.on("console", lambda it: re.search("Content.Security|Trusted", it.text) and problems.append(it.text))
+    page.on("request", lambda it: it.url.startswith("http://127.0.0.") or problems.append(it.url))
+    yield page
+    context.close()
+    assert problems == []
+
+
+@pytest.fixture
+def member(daemons, work):
+    return Cluster(daemons, work, size=1, flags=lambda _: FLAGS)
+
+
+def visit(page, cluster, view, index=0):
+    page.goto(f"{cluster.endpoints[index]}/ui/#/{view}")
+
+
+def call(cluster, path, request):
+    with urllib.request.urlopen(f"{cluster.endpoints[0]}/v3/{path}", json.dumps(request).encode()) as response:
+        return json.load(response)
+
+
+def b64(data):
+    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
+
+
+def put(cluster, key, value):
+    call(cluster, "kv/put", {"key": b64(key), "value": b64(value)})
+
+
+def try_put(cluster, key):
+    """Fails during an election."""
+    return cluster.cli("put", key, "1", check=False).returncode == 0
+
+
+def get(cluster, key):
+    kvs = call(cluster, "kv/range", {"key": b64(key)}).get("kvs")
+    return base64.b64decode(kvs[0].get("value", "")) if kvs else None
+
+
+def button(page, name):
+    return page.get_by_role("button", name=name, exact=True)
+
+
+def link(page, name):
+    return page.get_by_role("link", name=name, exact=True)
+
+
+def fact(page, name):
+    return page.locator(f".facts div:has(dt:text-is('{name}')) dd")
+
+
+def sign_in(page, user, password):
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password").fill(password)
+    page.keyboard.press("Enter")
+
+
+def test_a_user_signs_in_and_reaches_only_their_prefix(page, member):
+    put(member, "app/mode", "fast")
+    put(member, "secret/code", "1234")
+    for line in [
+        "role add app",
+        "role grant-permission app readwrite app/ --prefix",
+        "user add ann:pw",
+        "user grant-role ann app",
+        "user add root:pw",
+        "user grant-role root root",
+        "auth enable",
+    ]:
+        member.cli(*line.split())
+
+    visit(page, member, "keys/")
+    sign_in(page, "ann", "wrong")
+    expect(page.get_by_role("alert")).to_contain_text("invalid user ID or password")
+    sign_in(page, "ann", "pw")
+    expect(page.locator("tbody tr")).to_have_text(["app/Read and write"])
+    for view in ("usage/", "changes/", "keys/secret/"):
+        visit(page, member, view)
+        expect(page.get_by_text("You do not have permission")).to_be_visible()
+    for view in ("key/secret/code", "history/secret/code"):
+        visit(page, member, view)
+        expect(page.get_by_role("alert")).to_contain_text("Permission denied")
+
+    # A token that becomes invalid during an edit does not lose the edit.
+    visit(page, member, "keys/")
+    link(page, "app/").click()
+    link(page, "mode").click()
+    link(page, "Edit").click()
+    page.get_by_label("Value").fill("slow")
+    page.evaluate("sessionStorage.token = 'expired.1'")
+    expect(page.get_by_text("Your session has expired")).to_be_visible()
+    sign_in(page, "ann", "pw")
+    button(page, "Save").click()
+    expect(page.locator("pre")).to_have_text("slow")
+
+    button(page, "Sign out").click()
+    expect(page.get_by_text("This cluster requires authentication")).to_be_visible()
+    expect(page.locator("pre")).to_have_count(0)
+
+
+def test_an_edit_does_not_overwrite_a_concurrent_change(page, member):
+    member.cli("put", "mode", "old", "--ttl", "1h")
+    visit(page, member, "edit/mode")
+    page.get_by_label("Value").fill("mine")
+    member.cli("put", "mode", "theirs", "--ignore-lease")
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("Conflict")
+    expect(page.locator(".diff > *")).to_have_text(["- theirs", "+ mine"])
+    assert get(member, "mode") == b"theirs"
+
+    button(page, "Overwrite").click()
+    expect(page.locator("pre")).to_have_text("mine")
+    expect(fact(page, "Lease")).not_to_have_text("None")
+
+    put(member, "mode", "changed again")
+    button(page, "Delete").click()
+    page.get_by_role("dialog").get_by_role("button", name="Delete").click()
+    expect(page.get_by_role("alert")).to_contain_text("not deleted")
+
+    visit(page, member, "new/mode")
+    button(page, "Create").click()
+    expect(page.get_by_role("alert")).to_contain_text("already exists")
+    assert get(member, "mode") == b"changed again"
+
+
+def test_markup_and_binary_data_stay_data(page, daemons, work):
+    name, zone = "<b>n1", "<i>zone"
+    flags = [*FLAGS, f"--name={name}", f"--zone={zone}", f"--initial-cluster={name}=http://127.0.0.11:2380"]
+    member = Cluster(daemons, work, size=1, flags=lambda _: flags)
+    visit(page, member, "cluster/")
+    expect(page.locator("tbody tr")).to_contain_text([re.compile(f"{name}.*Leader{zone}")])
+
+    visit(page, member, "changes/")
+    expect(page.get_by_text("Live", exact=True)).to_be_visible()
+    binary = b"\xff\x00#?%41 \\x41\xe2\x80\xae" + "é".encode()
+    shown = r"\xff\x00#?%41 \x5cx41\xe2\x80\xaeé"
+    member.cli("put", f"{MARKUP}/{MARKUP}", MARKUP, "--ttl", "1h")
+    put(member, binary, b"\x00\xfe\r\n")
+    for view in ("changes/", "leases/", "usage/", "keys/"):
+        visit(page, member, view)
+        expect(page.locator("tbody")).to_contain_text(MARKUP)
+        expect(page.locator("main img, main b, main i")).to_have_count(0)
+
+    link(page, shown).click()
+    expect(page.locator("pre")).to_contain_text("000000  00 fe 0d 0a")
+    link(page, "Edit").click()
+    button(page, "Text").click()
+    expect(page.get_by_role("alert")).to_contain_text("cannot be edited as text")
+    page.get_by_label("Value").fill("00 f")
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("not valid hex")
+    page.get_by_label("Value").fill("00 ff 80")
+    button(page, "Save").click()
+    expect(page.get_by_text("Saved.")).to_be_visible()
+    assert get(member, binary) == b"\x00\xff\x80"
+
+    # The displayed form of a key can be typed back in.
+    visit(page, member, "new/")
+    page.get_by_label("Key", exact=True).fill(shown + "2")
+    page.get_by_label("Value").fill('{"big":12345678901234567890123,"text":"<b> a,{ "}')
+    button(page, "Create").click()
+    expect(page.locator("pre")).to_have_js_property(
+        "textContent", '{\n  "big": 12345678901234567890123,\n  "text": "<b> a,{ "\n}'
+    )
+    assert get(member, binary + b"2") is not None
+
+
+def test_history_shows_diffs_and_restores_a_version(page, member):
+    for version in range(25):
+        put(member, "config", json.dumps({"name": "a", "replicas": version}))
+    member.cli("del", "config")
+    visit(page, member, "history/config")
+    expect(page.locator(".version").first).to_contain_text("Deleted")
+    button(page, "Show older versions").click()
+    expect(page.locator(".version")).to_have_count(26)
+    version = page.get_by_role("region", name="Revision 5", exact=True)
+    expect(version.locator("del, ins")).to_have_text(['- "replicas": 2', '+ "replicas": 3'])
+    version.get_by_role("button", name="Restore").click()
+    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
+    expect(page.get_by_text("Restored revision 5.")).to_be_visible()
+    assert get(member, "config") == b'{"name": "a", "replicas": 3}'
+
+
+def test_a_prefix_is_paged_counted_and_deleted_by_keyboard(page, member):
+    for batch in range(3):
+        puts = [{"request_put": {"key": b64(f"jobs/{batch}{index:02}"), "value": b64("v")}} for index in range(50)]
+        call(member, "kv/txn", {"success": puts})
+    put(member, "jobs0", "outside")
+    visit(page, member, "usage/")
+    expect(page.locator("tbody tr").first).to_contain_text("jobs/1501.35 kB")
+
+    visit(page, member, "keys/")
+    link(page, "jobs/").press("Enter")
+    expect(page.locator("tbody tr")).to_have_count(100)
+    button(page, "Show more").press("Enter")
+    expect(link(page, "200")).to_be_focused()
+
+    dialog = page.get_by_role("dialog")
+    for keys, confirm in ((150, False), (150, True), (151, True)):
+        button(page, "Delete prefix").press("Enter")
+        expect(dialog).to_contain_text(f"Delete {keys} keys?")
+        expect(button(page, "Cancel")).to_be_focused()
+        if confirm:
+            put(member, "jobs/late", "")
+            page.keyboard.press("Tab")
+        page.keyboard.press("Enter")
+        expect(dialog).to_have_count(0)
+        if (keys, confirm) == (150, True):
+            expect(page.get_by_role("alert")).to_contain_text("nothing was deleted")
+    expect(page.get_by_text("Deleted 151 keys.")).to_be_visible()
+    assert member.cli("ls").stdout == "jobs0\n"
+
+
+def test_no_view_overflows_a_narrow_screen(page, member):
+    key = "a/" + "long" * 40
+    member.cli("put", key, "value " * 100, "--ttl", "1h")
+    page.set_viewport_size({"width": 360, "height": 640})
+    backgrounds, lists = set(), ("changes/", "leases/", "usage/")
+    for view in ("cluster/", "keys/a/", f"key/{key}", f"edit/{key}", "new/", f"history/{key}", *lists):
+        page.emulate_media(color_scheme="dark" if len(backgrounds) % 2 else "light")
+        page.goto("about:blank")
+        visit(page, member, view)
+        expect(page.locator("main h1")).to_be_visible()
+        expect(page.locator(".loading")).to_have_count(0)
+        assert page.evaluate("document.documentElement.scrollWidth") == 360, view
+        backgrounds.add(page.evaluate("getComputedStyle(document.body).backgroundColor"))
+    assert len(backgrounds) == 2
+
+
+def test_a_failover_and_a_lost_quorum_are_shown(page, daemons, work):
+    cluster = Cluster(daemons, work, flags=lambda index: [*FLAGS, f"--zone=z{index}", f"--backup-url=file://{work}/b"])
+    wait_for("a write", lambda: try_put(cluster, "kept"))
+    leader = cluster.leader()
+    own, third = (index for index in range(3) if index != leader)
+    visit(page, cluster, "cluster/", own)
+    expect(page.locator("tbody tr")).to_contain_text(["z0", "z1", "z2"])
+    expect(fact(page, "Backup")).to_contain_text("Up to date")
+    feed = page.context.new_page()
+    visit(feed, cluster, "changes/", own)
+    expect(feed.get_by_text("Live", exact=True)).to_be_visible()
+
+    cluster.members[leader].kill()
+    expect(page.locator("tbody tr").nth(leader)).to_contain_text(f"Downz{leader}")
+    expect(fact(page, "Leader")).to_have_text(re.compile(f"n[{own + 1}{third + 1}]"))
+    expect(page.get_by_text(f"member n{leader + 1} is down")).to_be_visible()
+    latency = page.locator(".chart").nth(1).locator("path.writes")
+    wait_for("a write in the chart", lambda: try_put(cluster, "after") and latency.get_attribute("d"))
+    expect(feed.locator("tbody tr").first).to_contain_text("after")
+
+    cluster.members[third].kill()
+    expect(page.get_by_text("no quorum: 1 of 3 voters up")).to_be_visible()
+    link(page, "Keys").click()
+    expect(link(page, "kept")).to_be_visible()
+    expect(page.get_by_text("may be out of date")).to_be_visible()
+
+    link(page, "Cluster").click()
+    cluster.members[own].kill()
+    expect(page.get_by_role("alert")).to_contain_text("This member does not respond")
+    for index in range(3):
+        cluster.start(index)
+    expect(fact(page, "Voters up")).to_have_text("3 of 3")
+    wait_for("a write", lambda: try_put(cluster, "resumed"))
+    expect(feed.locator("tbody tr").first).to_contain_text("resumed")
+    expect(feed.locator("tbody tr").last).to_contain_text("after")
+
+
+def test_the_demo_links_to_its_console_and_keeps_other_pages_out(page, daemons, work):
+    demo = daemons.start("demo", QUORATE, "demo", "--dir", work / "demo", "--base-port", 4000)
+    leader_pid = wait_for("the introduction", lambda: re.search(r"kill -9 (\d+)", demo.output()))[1]
+    url = re.search(r"Open the console: (\S+)/ui/", demo.output())[1]
+
+    # Another member's pages are another origin.
+    other = next(f"http://127.0.0.1:{port}" for port in (4000, 4002) if not url.endswith(str(port)))
+    wait_for("the other member", lambda: http_get(f"{other}/version")[0] == 200)
+    page.goto(f"{other}/version")
+    with page.expect_response(f"{url}/v3/kv/put") as response:
+        request = {"method": "POST", "mode": "no-cors", "body": json.dumps({"key": b64("intruder")})}
+        page.evaluate("([url, request]) => fetch(url, request).then(() => {})", [f"{url}/v3/kv/put", request])
+    assert response.value.status == 403
+    assert page.request.get(f"{url}/ui/", headers={"Host": "rebound.example"}).status == 421
+
+    page.goto(url)
+    expect(fact(page, "Voters up")).to_have_text("3 of 3")
+    expect(fact(page, "Revision")).to_have_text("1")
+    # The demo is paused so that it does not restart the member between two polls.
+    demo.process.send_signal(signal.SIGSTOP)
+    os.kill(int(leader_pid), signal.SIGKILL)
+    expect(fact(page, "Voters up")).to_have_text("2 of 3")
+    expect(fact(page, "Leader")).to_have_text(re.compile(r"n\d"))
+    demo.process.send_signal(signal.SIGCONT)
+    expect(page.get_by_text("is back").first).to_be_visible()
+    demo.stop()
