@@ -1,4 +1,4 @@
-//! Runs a three-member cluster on loopback and reads its resource usage from `/proc`.
+//! Runs a cluster on loopback and reads its resource usage from `/proc`.
 //!
 //! Only etcd's command-line flags are used, so the same code starts either system.
 
@@ -7,9 +7,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quorate_testkit::{Member, Process};
+use quorate_testkit::{Member, Process, free_address};
 
-/// The number of members in a cluster.
+use crate::relay::{Delay, Relay};
+use crate::tls::{self, Credentials};
+
+/// The number of members in a cluster, unless a scenario needs only one.
 pub const MEMBERS: usize = 3;
 
 /// How to start a member of one system.
@@ -35,11 +38,33 @@ impl System {
         System { name, binary: binary.to_owned(), args }
     }
 
+    /// Whether this is Quorate rather than etcd.
+    pub fn is_quorate(&self) -> bool {
+        self.name.starts_with("quorate")
+    }
+
     /// Returns the first line of the binary's `--version` output, or an empty string.
     pub fn version(&self) -> String {
         let output = Command::new(&self.binary).arg("--version").stdin(Stdio::null()).output();
         let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
         text.lines().next().unwrap_or_default().to_owned()
+    }
+
+    /// Starts one member that advertises `peer_url`. It listens for peers and clients with the scheme of that URL.
+    pub fn start(&self, member: &Member, peer_url: &str, flags: &[String]) -> Result<Process> {
+        let (scheme, _) = peer_url.split_once("://").context("the peer URL has no scheme")?;
+        let client_url = format!("{scheme}://127.0.0.1:{}", member.client_port);
+        let mut command = Command::new(&self.binary);
+        command.args(&self.args).args(["--initial-cluster-token", "bench", "--log-level", "error"]).args(flags);
+        command.args([
+            format!("--name={}", member.name),
+            format!("--data-dir={}", member.data_dir.display()),
+            format!("--listen-client-urls={client_url}"),
+            format!("--advertise-client-urls={client_url}"),
+            format!("--listen-peer-urls={scheme}://127.0.0.1:{}", member.peer_port),
+            format!("--initial-advertise-peer-urls={peer_url}"),
+        ]);
+        Process::start(command, member.log_path())
     }
 }
 
@@ -69,27 +94,76 @@ impl CpuTime {
     }
 }
 
+/// How clients and members connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Network {
+    /// Plain TCP.
+    Plain,
+    /// TLS for clients, and mutual TLS between members.
+    Tls,
+    /// Plain TCP, with a relay that adds this round-trip time between members.
+    Delayed(Duration),
+}
+
 /// A running cluster. Dropping it kills the members; their data stays in the directory.
 pub struct Cluster {
     members: Vec<Process>,
     client_ports: Vec<u16>,
+    data_dirs: Vec<PathBuf>,
+    _relays: Vec<Relay>,
+    /// What clients need to connect, if the cluster uses TLS.
+    pub credentials: Option<Credentials>,
 }
 
 impl Cluster {
-    /// Starts the members with their data and logs under `dir`. Does not wait for them to become ready.
+    /// Starts [`MEMBERS`] members with their data and logs under `dir`. Does not wait for them to become ready.
     ///
     /// # Errors
     /// If the directory cannot be created or the binary cannot be started.
     pub fn start(system: &System, dir: &Path) -> Result<Cluster> {
+        Cluster::start_with(system, dir, MEMBERS, Network::Plain)
+    }
+
+    /// Like [`Cluster::start`], with `size` members on `network`.
+    pub fn start_with(system: &System, dir: &Path, size: usize, network: Network) -> Result<Cluster> {
         std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
-        let members = Member::start_cluster(dir, MEMBERS, || {
-            let mut command = Command::new(&system.binary);
-            command.args(&system.args).args(["--initial-cluster-token", "bench", "--log-level", "error"]);
-            command
-        })?;
-        let (client_ports, members) =
-            members.into_iter().map(|(member, process)| (member.client_port, process)).unzip();
-        Ok(Cluster { members, client_ports })
+        let members: Vec<_> = (0..size).map(|index| Member::new(dir, &format!("m{index}"))).collect::<Result<_>>()?;
+        let (credentials, mut flags) = if network == Network::Tls {
+            tls::generate(dir).map(|(credentials, flags)| (Some(credentials), flags))?
+        } else {
+            (None, Vec::new())
+        };
+        let scheme = if credentials.is_some() { "https" } else { "http" };
+        let (mut relays, mut peer_urls) = (Vec::new(), Vec::new());
+        for member in &members {
+            let mut address = format!("127.0.0.1:{}", member.peer_port);
+            if let Network::Delayed(round_trip) = network {
+                let relay;
+                (relay, address) = delay(address, round_trip)?;
+                relays.push(relay);
+            }
+            peer_urls.push(format!("{scheme}://{address}"));
+        }
+        let peers: Vec<_> = members.iter().zip(&peer_urls).map(|(it, url)| format!("{}={url}", it.name)).collect();
+        flags.push(format!("--initial-cluster={}", peers.join(",")));
+        let processes = members.iter().zip(&peer_urls).map(|(member, url)| system.start(member, url, &flags));
+        Ok(Cluster {
+            members: processes.collect::<Result<_>>()?,
+            client_ports: members.iter().map(|member| member.client_port).collect(),
+            data_dirs: members.into_iter().map(|member| member.data_dir).collect(),
+            _relays: relays,
+            credentials,
+        })
+    }
+
+    /// Kills every member with SIGKILL and starts it again. Does not wait for the members to become ready.
+    pub fn restart(&mut self) {
+        self.members.iter_mut().for_each(Process::restart);
+    }
+
+    /// The members' data directories.
+    pub fn data_dirs(&self) -> &[PathBuf] {
+        &self.data_dirs
     }
 
     /// Ports of the members' client listeners on 127.0.0.1.
@@ -128,6 +202,14 @@ impl Cluster {
         }
         Ok(peak)
     }
+}
+
+/// Starts a relay to `target` that adds about `round_trip`, and returns it with its own address.
+pub fn delay(target: String, round_trip: Duration) -> Result<(Relay, String)> {
+    let (address, one_way) = (free_address(), Delay::default());
+    // The relay's timer fires about a millisecond late.
+    one_way.set((round_trip / 2).saturating_sub(Duration::from_millis(1)));
+    Ok((Relay::start(&address, target, one_way)?, address))
 }
 
 /// `utime + stime` of a `/proc/PID/stat` line.

@@ -4,6 +4,7 @@
 //! its cores with the servers, so that overhead would distort the results. A connection that fails under load should
 //! also be reported instead of reopened.
 
+use std::net::Ipv4Addr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,16 +14,21 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::tls::Credentials;
 
 /// A shared connection; clones use the same one.
 #[derive(Clone)]
 pub struct Connection {
     sender: SendRequest<tonic::body::Body>,
     origin: http::Uri,
+    token: Option<http::HeaderValue>,
 }
 
 impl Connection {
@@ -31,17 +37,19 @@ impl Connection {
     /// # Errors
     /// If the TCP connection or the HTTP/2 handshake fails.
     pub async fn open(port: u16) -> Result<Connection> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+        Connection::open_with(port, None).await
+    }
+
+    /// Like [`Connection::open`], but with `credentials` it uses TLS and sends their token with every request.
+    pub async fn open_with(port: u16, credentials: Option<&Credentials>) -> Result<Connection> {
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         stream.set_nodelay(true)?;
-        let (sender, connection) = Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .initial_stream_window_size(1 << 20)
-            .initial_connection_window_size(4 << 20)
-            .handshake(TokioIo::new(stream))
-            .await?;
-        // If the connection fails, each request reports its own error.
-        tokio::spawn(connection);
-        Ok(Connection { sender, origin: format!("http://127.0.0.1:{port}").parse()? })
+        let (scheme, sender) = match credentials {
+            Some(tls) => ("https", handshake(tls.connector.connect(Ipv4Addr::LOCALHOST.into(), stream).await?).await?),
+            None => ("http", handshake(stream).await?),
+        };
+        let token = credentials.and_then(|credentials| credentials.token.clone());
+        Ok(Connection { sender, origin: format!("{scheme}://127.0.0.1:{port}").parse()?, token })
     }
 
     /// The scheme and authority that requests on this connection carry.
@@ -51,8 +59,32 @@ impl Connection {
 
     /// A key-value client on this connection.
     pub fn kv(&self) -> KvClient<Connection> {
-        KvClient::with_origin(self.clone(), self.origin())
+        KvClient::with_origin(self.clone(), self.origin()).max_decoding_message_size(usize::MAX)
     }
+
+    /// A lease client on this connection.
+    pub fn lease(&self) -> LeaseClient<Connection> {
+        LeaseClient::with_origin(self.clone(), self.origin())
+    }
+
+    /// A maintenance client on this connection.
+    pub fn maintenance(&self) -> MaintenanceClient<Connection> {
+        MaintenanceClient::with_origin(self.clone(), self.origin())
+    }
+}
+
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> Result<SendRequest<tonic::body::Body>> {
+    let (sender, connection) = Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(1 << 20)
+        .initial_connection_window_size(4 << 20)
+        .handshake(TokioIo::new(stream))
+        .await?;
+    // If the connection fails, each request reports its own error.
+    tokio::spawn(connection);
+    Ok(sender)
 }
 
 impl tower::Service<http::Request<tonic::body::Body>> for Connection {
@@ -64,7 +96,10 @@ impl tower::Service<http::Request<tonic::body::Body>> for Connection {
         self.sender.poll_ready(context)
     }
 
-    fn call(&mut self, request: http::Request<tonic::body::Body>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
+        if let Some(token) = &self.token {
+            request.headers_mut().insert("token", token.clone());
+        }
         Box::pin(self.sender.send_request(request))
     }
 }
@@ -78,7 +113,7 @@ pub async fn wait_until_serving(cluster: &Cluster, timeout: Duration) -> Result<
     for port in cluster.client_ports() {
         loop {
             cluster.check_alive()?;
-            let probe = tokio::time::timeout(Duration::from_secs(2), probe(*port)).await;
+            let probe = tokio::time::timeout(Duration::from_secs(2), probe(cluster, *port)).await;
             let error = match probe {
                 Ok(Ok(())) => break,
                 Ok(Err(error)) => error,
@@ -87,14 +122,14 @@ pub async fn wait_until_serving(cluster: &Cluster, timeout: Duration) -> Result<
             if Instant::now() >= deadline {
                 return Err(error.context(format!("the member on port {port} is not ready after {timeout:?}")));
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
     Ok(())
 }
 
-async fn probe(port: u16) -> Result<()> {
-    let connection = Connection::open(port).await?;
+async fn probe(cluster: &Cluster, port: u16) -> Result<()> {
+    let connection = Connection::open_with(port, cluster.credentials.as_ref()).await?;
     connection.kv().range(RangeRequest { key: "probe".into(), ..Default::default() }).await?;
     Ok(())
 }

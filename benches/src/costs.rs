@@ -17,6 +17,7 @@ use tonic::Streaming;
 
 use crate::cluster::{Cluster, MEMBERS, System};
 use crate::connection::{Connection, wait_until_serving};
+use crate::report::median;
 
 /// Clients with many watchers multiplex them over streams.
 const WATCHERS_PER_STREAM: usize = 100;
@@ -158,7 +159,7 @@ async fn leases(system: &System, amounts: Amounts, dir: &Path, report: &mut impl
     }
     let idle = measured.idle_cpu(amounts.idle).await?;
     report(format!(
-        "{} leases: {:.0} to {:.0} bytes run_concurrently per member; {:.0} us of CPU per grant; \
+        "{} leases: {:.0} to {:.0} bytes each per member; {:.0} us of CPU per grant; \
          {:.2} % of a core for {MEMBERS} members",
         amounts.leases,
         bytes.iter().copied().fold(f64::INFINITY, f64::min),
@@ -222,7 +223,7 @@ async fn audit(system: &System, amounts: Amounts, dir: &Path, report: &mut impl 
             micros.push(measured.cluster.cpu_time()?.since(before).as_secs_f64() * 1e6 / amounts.puts as f64);
         }
     }
-    let [without, with] = micros.map(median);
+    let [without, with] = micros.map(|micros| median(micros).unwrap_or_default());
     let bytes = std::fs::metadata(&path).map_or(0, |file| file.len());
     report(format!(
         "put of 256 bytes: {without:.0} us of CPU on {MEMBERS} members; {with:.0} us with the audit log, \
@@ -230,11 +231,6 @@ async fn audit(system: &System, amounts: Amounts, dir: &Path, report: &mut impl 
         bytes as f64 / (amounts.puts * ROUNDS) as f64
     ));
     Ok(())
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
 /// Makes `count` calls, [`CLIENTS`] at a time.

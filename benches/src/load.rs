@@ -16,8 +16,10 @@ use tonic::Status;
 
 use crate::cluster::{Cluster, CpuTime};
 use crate::connection::Connection;
+use crate::data::Data;
 use crate::streams::Watchers;
-use crate::workload::{Client, Data, Workload};
+use crate::tls::Credentials;
+use crate::workload::{Client, Workload};
 
 /// The resolution of tokio's timers. A delay up to this long is not attributed to the server.
 const TIMER_TICK: Duration = Duration::from_millis(1);
@@ -128,14 +130,15 @@ pub struct Measurement {
 ///
 /// # Errors
 /// If a member has exited or the clients cannot be opened. Failed calls are only counted.
-pub fn run(load: &Load, cluster: &mut Cluster) -> Result<Measurement> {
+pub fn run(load: &Load, cluster: &Cluster) -> Result<Measurement> {
     cluster.check_alive()?;
     let mut threads = Vec::new();
     for share in shares(load, cluster.client_ports()) {
         let (ready_sender, ready) = oneshot::channel();
         let (start, start_receiver) = oneshot::channel();
-        let load = load.clone();
-        let handle = std::thread::spawn(move || thread(&load, &share, ready_sender, start_receiver));
+        let (load, credentials) = (load.clone(), cluster.credentials.clone());
+        let handle =
+            std::thread::spawn(move || thread(&load, &share, credentials.as_ref(), ready_sender, start_receiver));
         threads.push((handle, ready, start));
     }
 
@@ -185,10 +188,7 @@ struct Cpu {
 }
 
 fn measurement(load: &Load, tally: &Tally, cpu: Cpu, peak_rss_bytes: u64) -> Measurement {
-    let histogram = match load.workload {
-        Workload::Watch { .. } => &tally.events,
-        Workload::Put | Workload::GetLinearizable | Workload::GetSerializable | Workload::KeepAlive => &tally.calls,
-    };
+    let histogram = if matches!(load.workload, Workload::Watch { .. }) { &tally.events } else { &tally.calls };
     let count = histogram.len();
     let per_op = |time: Duration| time.as_secs_f64() * 1e6 / (count.max(1) as f64);
     Measurement {
@@ -218,10 +218,7 @@ struct Share {
 
 fn shares(load: &Load, ports: &[u16]) -> Vec<Share> {
     let threads = load.threads.clamp(1, load.clients.max(1));
-    let watchers = match load.workload {
-        Workload::Watch { watchers } => watchers,
-        Workload::Put | Workload::GetLinearizable | Workload::GetSerializable | Workload::KeepAlive => 0,
-    };
+    let watchers = load.workload.watchers();
     let part = |all: usize, thread: usize| all * thread / threads..all * (thread + 1) / threads;
     let connections = load.connections.max(threads);
     (0..threads)
@@ -234,11 +231,17 @@ fn shares(load: &Load, ports: &[u16]) -> Vec<Share> {
         .collect()
 }
 
-fn thread(load: &Load, share: &Share, ready: oneshot::Sender<()>, start: oneshot::Receiver<Window>) -> Result<Tally> {
+fn thread(
+    load: &Load,
+    share: &Share,
+    credentials: Option<&Credentials>,
+    ready: oneshot::Sender<()>,
+    start: oneshot::Receiver<Window>,
+) -> Result<Tally> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = LocalSet::new();
     let tally = Rc::new(RefCell::new(Tally::new()?));
-    local.block_on(&runtime, thread_main(load, share, ready, start, tally.clone()))?;
+    local.block_on(&runtime, thread_main(load, share, credentials, ready, start, tally.clone()))?;
     // Abandoned tasks still hold references to the tally, so drop them first.
     drop(local);
     drop(runtime);
@@ -249,13 +252,15 @@ fn thread(load: &Load, share: &Share, ready: oneshot::Sender<()>, start: oneshot
 async fn thread_main(
     load: &Load,
     share: &Share,
+    credentials: Option<&Credentials>,
     ready: oneshot::Sender<()>,
     start: oneshot::Receiver<Window>,
     tally: Rc<RefCell<Tally>>,
 ) -> Result<()> {
     let mut connections = Vec::new();
     for port in &share.ports {
-        connections.push(Connection::open(*port).await.with_context(|| format!("connect to port {port}"))?);
+        connections
+            .push(Connection::open_with(*port, credentials).await.with_context(|| format!("connect to port {port}"))?);
     }
     let opened = share.clients.clone().map(|index| Client::open(load.workload, &load.data, &connections, index));
     let clients = futures::future::try_join_all(opened).await?;
@@ -263,7 +268,7 @@ async fn thread_main(
     for (i, connection) in connections.iter().enumerate() {
         let count = share.watchers * (i + 1) / connections.len() - share.watchers * i / connections.len();
         if count > 0 {
-            watchers.push(Watchers::open(connection, count).await?);
+            watchers.push(Watchers::open(connection, load.data.range(), count).await?);
         }
     }
     if ready.send(()).is_err() {
@@ -335,11 +340,12 @@ async fn call_until_end(mut client: Client, schedule: Rc<Schedule>, window: Wind
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::Layout;
 
     fn load(clients: usize, connections: usize, threads: usize) -> Load {
         Load {
             workload: Workload::Watch { watchers: 7 },
-            data: Data { keys: 1, value_bytes: 8 },
+            data: Data { keys: 1, value_bytes: 8, layout: Layout::Short },
             clients,
             connections,
             threads,

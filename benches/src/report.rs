@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use serde_json::{Value, json};
 
+use crate::cluster::System;
 use crate::load::Measurement;
 use crate::rounds::{Outcome, Plan};
 
@@ -65,7 +66,8 @@ pub fn ratio(outcome: &Outcome, metric: Metric) -> Option<f64> {
     median(ratios.filter(|ratio| ratio.is_finite() && *ratio > 0.0).collect())
 }
 
-fn median(mut values: Vec<f64>) -> Option<f64> {
+/// The median, or `None` if there are no values.
+pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     match values.len() {
@@ -145,17 +147,22 @@ pub fn json(plan: &Plan, outcomes: &[Outcome]) -> Value {
             })
         })
         .collect();
+    let mut report = header(&plan.systems);
+    report["measure_s"] = json!(plan.measure.as_secs_f64());
+    report["warm_up_s"] = json!(plan.warm_up.as_secs_f64());
+    report["keys"] = json!(plan.data.keys);
+    report["value_bytes"] = json!(plan.data.value_bytes);
+    report["threads"] = json!(plan.threads);
+    report["points"] = json!(points);
+    report
+}
+
+/// Returns the part of the JSON report that describes the systems and the machine.
+pub fn header(systems: &[System]) -> Value {
+    let describe = |system: &System| json!({ "name": system.name, "version": system.version(), "args": system.args });
     json!({
-        "systems": plan.systems.each_ref().map(|system| json!({
-            "name": system.name, "version": system.version(), "args": system.args,
-        })),
+        "systems": systems.iter().map(describe).collect::<Vec<_>>(),
         "cores": std::thread::available_parallelism().map_or(0, usize::from),
-        "measure_s": plan.measure.as_secs_f64(),
-        "warm_up_s": plan.warm_up.as_secs_f64(),
-        "keys": plan.data.keys,
-        "value_bytes": plan.data.value_bytes,
-        "threads": plan.threads,
-        "points": points,
     })
 }
 

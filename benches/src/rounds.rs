@@ -7,8 +7,9 @@ use anyhow::{Context, Result};
 
 use crate::cluster::{Cluster, System};
 use crate::connection::wait_until_serving;
+use crate::data::Data;
 use crate::load::{self, Load, Measurement};
-use crate::workload::{self, Data, Workload};
+use crate::workload::{self, Workload};
 
 /// How long a cluster may take to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,7 +80,7 @@ pub fn run(plan: &Plan, dir: &Path, mut progress: impl FnMut(&str)) -> Result<Ve
         prepare(plan, &cluster).with_context(|| format!("{}; logs are in {}", system.name, dir.display()))?;
         Ok(cluster)
     };
-    let mut clusters = [start(0)?, start(1)?];
+    let clusters = [start(0)?, start(1)?];
     let mut outcomes: Vec<Outcome> = plan.points.iter().map(|&point| Outcome { point, rounds: Vec::new() }).collect();
     for round in 0..plan.rounds {
         for outcome in &mut outcomes {
@@ -88,7 +89,7 @@ pub fn run(plan: &Plan, dir: &Path, mut progress: impl FnMut(&str)) -> Result<Ve
             let order = if round % 2 == 0 { [0, 1] } else { [1, 0] };
             let mut measured = [None, None];
             for system in order {
-                let measurement = load::run(&load, &mut clusters[system])
+                let measurement = load::run(&load, &clusters[system])
                     .with_context(|| format!("{} on {}", outcome.point.label(), plan.systems[system].name))?;
                 progress(&format!(
                     "round {}/{}  {:<38} {:<10} {:>9.0} /s  p99 {:>8.2} ms  {:>7.1} CPU µs/op (+{:.1} generator){}",

@@ -1,10 +1,12 @@
 //! Watchers that count events and measure the latency from put to delivery.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
 use anyhow::{Context, Result, bail};
+use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -15,7 +17,6 @@ use tonic::Streaming;
 
 use crate::connection::Connection;
 use crate::load::{Tally, Window};
-use crate::workload::KEY_PREFIX;
 
 /// The size of the timestamp at the start of every value.
 pub const STAMP_BYTES: usize = 8;
@@ -42,17 +43,16 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    /// Opens one stream with `count` watchers, and waits until the server has created them all.
+    /// Opens one stream with `count` watchers of `range`, and waits until the server has created them all.
     ///
     /// # Errors
     /// If the stream fails or the server rejects a watch.
-    pub async fn open(connection: &Connection, count: usize) -> Result<Watchers> {
+    pub async fn open(connection: &Connection, range: Range<Bytes>, count: usize) -> Result<Watchers> {
         let (requests, receiver) = mpsc::channel(count.max(1));
-        let end = KEY_PREFIX.as_bytes().iter().map(|byte| byte + 1).collect::<Vec<u8>>();
         for _ in 0..count {
             let create = WatchCreateRequest {
-                key: KEY_PREFIX.into(),
-                range_end: end.clone().into(),
+                key: range.start.clone(),
+                range_end: range.end.clone(),
                 ..WatchCreateRequest::default()
             };
             requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;

@@ -1,9 +1,7 @@
-//! The requests that a benchmark client sends: puts, gets and lease keep-alives.
+//! The requests that a benchmark client sends: puts, gets, transactions and lease keep-alives.
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest,
 };
@@ -14,10 +12,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::connection::Connection;
-use crate::streams::stamp;
+use crate::data::{Data, put_all};
+use crate::kubernetes;
 
 /// Long enough that no lease expires during a measurement.
 const LEASE_TTL_SECONDS: i64 = 600;
+
+/// The number of puts in a transaction of [`Workload::Txn`].
+pub const TXN_PUTS: u64 = 8;
 
 /// The type of requests that clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +37,10 @@ pub enum Workload {
     },
     /// Lease renewals, with one lease and one stream per client.
     KeepAlive,
+    /// Transactions that each put [`TXN_PUTS`] random keys.
+    Txn,
+    /// The requests of a Kubernetes API server; see [`kubernetes`].
+    Kubernetes,
 }
 
 impl Workload {
@@ -46,40 +52,25 @@ impl Workload {
             Workload::GetSerializable => "get serializable",
             Workload::Watch { .. } => "watch",
             Workload::KeepAlive => "lease keep-alive",
+            Workload::Txn => "txn of 8 puts",
+            Workload::Kubernetes => "kubernetes",
         }
     }
-}
 
-/// The keys and values of a run.
-#[derive(Clone, Debug)]
-pub struct Data {
-    /// The number of distinct keys.
-    pub keys: u64,
-    /// The value size in bytes, at least [`STAMP_BYTES`](crate::streams::STAMP_BYTES).
-    pub value_bytes: usize,
-}
-
-/// Every key starts with this.
-pub const KEY_PREFIX: &str = "k";
-
-impl Data {
-    /// Returns the 24-byte key with this number.
-    pub fn key(&self, number: u64) -> Bytes {
-        format!("{KEY_PREFIX}{number:023}").into()
-    }
-
-    /// Returns the current timestamp followed by bytes from `random`.
-    fn value(&self, random: &[u8]) -> Bytes {
-        let mut value = Vec::with_capacity(self.value_bytes);
-        value.extend_from_slice(&stamp());
-        value.extend_from_slice(&random[value.len()..]);
-        value.into()
+    /// The number of watchers of all keys.
+    pub fn watchers(self) -> usize {
+        match self {
+            Workload::Watch { watchers } => watchers,
+            Workload::Kubernetes => kubernetes::WATCHERS,
+            Workload::Put | Workload::GetLinearizable | Workload::GetSerializable => 0,
+            Workload::KeepAlive | Workload::Txn => 0,
+        }
     }
 }
 
 /// One client. It has one call in flight at a time.
 pub enum Client {
-    /// Sends puts and gets over the connections in round-robin order, like etcd's balancer.
+    /// Sends puts, gets and transactions over the connections in round-robin order, like etcd's balancer.
     Kv {
         /// A client on each connection.
         connections: Vec<KvClient<Connection>>,
@@ -94,6 +85,8 @@ pub enum Client {
         /// Random bytes that make the values incompressible.
         filling: Vec<u8>,
     },
+    /// Sends the Kubernetes mix on one connection.
+    Kubernetes(kubernetes::Client),
     /// Renews its own lease on its own stream.
     KeepAlive {
         /// The lease id.
@@ -111,14 +104,19 @@ impl Client {
     /// # Errors
     /// If a lease cannot be granted or renewed.
     pub async fn open(workload: Workload, data: &Data, connections: &[Connection], index: usize) -> Result<Client> {
+        let connection = &connections[index % connections.len()];
         if workload == Workload::KeepAlive {
-            let connection = &connections[index % connections.len()];
             return Client::open_keep_alive(connection).await;
         }
         // A fixed seed per client gives both systems the same sequence of keys.
         let mut random = SmallRng::seed_from_u64(index as u64);
         let mut filling = vec![0; data.value_bytes];
         random.fill_bytes(&mut filling);
+        if workload == Workload::Kubernetes {
+            let lease = connection.lease().lease_grant(LeaseGrantRequest { ttl: LEASE_TTL_SECONDS, id: 0 }).await?;
+            let lease = lease.into_inner().id;
+            return Ok(Client::Kubernetes(kubernetes::Client::new(connection, data.clone(), lease, random, filling)));
+        }
         Ok(Client::Kv {
             connections: connections.iter().map(Connection::kv).collect(),
             next: index,
@@ -130,7 +128,7 @@ impl Client {
     }
 
     async fn open_keep_alive(connection: &Connection) -> Result<Client> {
-        let mut lease = LeaseClient::with_origin(connection.clone(), connection.origin());
+        let mut lease = connection.lease();
         let grant = LeaseGrantRequest { ttl: LEASE_TTL_SECONDS, id: 0 };
         let id = lease.lease_grant(grant).await.context("lease grant")?.into_inner().id;
         let (requests, receiver) = mpsc::channel(1);
@@ -144,7 +142,7 @@ impl Client {
         Ok(Client::KeepAlive { id, requests, answers })
     }
 
-    /// Sends one request and waits for the complete response.
+    /// Executes one operation and waits for the complete response.
     ///
     /// # Errors
     /// The server's status, or a transport error.
@@ -153,19 +151,29 @@ impl Client {
             Client::Kv { connections, next, workload, data, random, filling } => {
                 *next = (*next + 1) % connections.len();
                 let kv = &mut connections[*next];
-                let key = data.key(random.random_range(0..data.keys));
+                let number = random.random_range(0..data.keys);
+                let key = data.key(number);
                 match workload {
                     Workload::Put | Workload::Watch { .. } => {
                         let value = data.value(filling);
                         kv.put(PutRequest { key, value, ..Default::default() }).await?;
                     }
-                    Workload::GetLinearizable | Workload::GetSerializable | Workload::KeepAlive => {
+                    Workload::Txn => {
+                        // A transaction must not put a key twice.
+                        let keys = (number..number + TXN_PUTS.min(data.keys)).map(|it| data.key(it % data.keys));
+                        kv.txn(put_all(keys.map(|key| (key, data.value(filling))), 0)).await?;
+                    }
+                    Workload::GetLinearizable
+                    | Workload::GetSerializable
+                    | Workload::KeepAlive
+                    | Workload::Kubernetes => {
                         let serializable = *workload == Workload::GetSerializable;
                         kv.range(RangeRequest { key, serializable, ..Default::default() }).await?;
                     }
                 }
                 Ok(())
             }
+            Client::Kubernetes(client) => client.call().await,
             Client::KeepAlive { id, requests, answers } => {
                 let closed = || Status::unavailable("the keep-alive stream ended");
                 requests.send(LeaseKeepAliveRequest { id: *id }).await.map_err(|_| closed())?;

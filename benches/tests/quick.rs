@@ -1,32 +1,43 @@
-//! Checks that the benchmark runs to completion and writes its reports. The measured values are not checked.
+//! Checks that the benchmark runs to completion and writes its reports. Speed is not checked.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_testkit::{bundled, in_path, skip};
+use quorate_testkit::{Server, bundled, in_path, skip};
+use serde_json::Value;
 
-/// Runs every workload with `args`, checks the reports, and returns the points of the JSON report. Returns no points if
-/// the test is skipped.
-fn run(args: &[&str]) -> Vec<serde_json::Value> {
+/// Returns the server under evaluation and its peer, or `None` if the test is skipped.
+fn servers() -> Option<[PathBuf; 2]> {
     let Some(etcd) = bundled("etcd").or_else(|| in_path("etcd")) else {
         skip("etcd (cargo xtask install-tools)");
-        return Vec::new();
+        return None;
     };
     // `cargo xtask test` sets this to the server that it built. Otherwise, compare etcd with itself.
-    let candidate = std::env::var_os("QUORATE_BIN").map_or_else(|| etcd.clone(), PathBuf::from);
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    Some([std::env::var_os("QUORATE_BIN").map_or_else(|| etcd.clone(), PathBuf::from), etcd])
+}
+
+/// Runs the benchmark in `dir`, and returns its output and its JSON report.
+fn bench(dir: &Path, [candidate, peer]: &[PathBuf; 2], args: &[&str], succeeds: bool) -> (String, Value) {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-bench"))
-        .current_dir(dir.path())
+        .current_dir(dir)
         .args(args)
-        .args(["--json", "out.json", "--svg", "out.svg"])
-        .args(["--a-bin".as_ref(), candidate.as_os_str(), "--b-bin".as_ref(), etcd.as_os_str()])
+        .args(["--json", "out.json"])
+        .args(["--a-bin".as_ref(), candidate.as_os_str(), "--b-bin".as_ref(), peer.as_os_str()])
         .output()
         .expect("the load test starts");
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{stdout}\n{stderr}");
+    assert_eq!(output.status.success(), succeeds, "{stdout}\n{stderr}");
+    let json = std::fs::read_to_string(dir.join("out.json")).expect("a JSON report");
+    (format!("{stdout}\n{stderr}"), serde_json::from_str(&json).expect("JSON"))
+}
 
-    let json = std::fs::read_to_string(dir.path().join("out.json")).expect("a JSON report");
-    let report: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+/// Runs every workload with `args`, checks the reports, and returns the points of the JSON report. Returns no points if
+/// the test is skipped.
+fn run(args: &[&str]) -> Vec<Value> {
+    let Some(servers) = servers() else { return Vec::new() };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (stdout, report) = bench(dir.path(), &servers, &[args, &["--svg", "out.svg"]].concat(), true);
     let points = report["points"].as_array().expect("points");
     assert_eq!(points.len(), 6, "{stdout}");
     for point in points {
@@ -49,4 +60,86 @@ fn every_workload_counts_its_operations() {
         let throughput = point["ratios"]["throughput"].as_f64();
         assert!(throughput.is_some_and(|ratio| ratio > 0.0), "nothing was counted: {point}");
     }
+}
+
+/// Runs scenarios at tiny sizes, and returns the figures of the JSON report.
+fn scenarios(servers: &[PathBuf; 2], args: &str) -> Vec<Value> {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut args: Vec<_> = args.split(' ').chain(["--quick"]).collect();
+    if Server::at(&servers[0]).is_quorate() {
+        // Filling segments of the default size with zeros would take most of the test's time.
+        args.push("--a-arg=--wal-segment-bytes=1048576");
+    }
+    let (_, report) = bench(dir.path(), servers, &args, true);
+    report["scenarios"]["figures"].as_array().expect("figures").clone()
+}
+
+/// Checks what holds at any speed. A short window may complete no call and see no CPU tick, so those figures may be 0.
+fn assert_sane(figure: &Value) {
+    let name = figure["name"].as_str().expect("a name");
+    let windowed = ["clients", "connection", "CPU", "throughput", "is level"].iter().any(|part| name.contains(part));
+    for size in figure["sizes"].as_array().expect("sizes") {
+        let values: Vec<f64> = serde_json::from_value(size["values"].clone()).expect("a value for each system");
+        if name.ends_with("errors") || name == "timeouts" {
+            assert_eq!(values, [0.0, 0.0], "{figure}");
+        } else if !windowed {
+            assert!(values.iter().all(|value| *value > 0.0), "{figure}");
+            let ratio = size["ratio"].as_f64().expect("a ratio");
+            assert!((ratio * values[1] / values[0] - 1.0).abs() < 1e-9, "{figure}");
+        }
+    }
+}
+
+#[test]
+fn every_scenario_reports_its_figures_for_both_systems() {
+    let Some(servers) = &servers() else { return };
+    // The runs mostly wait for elections, so they overlap.
+    let runs = [
+        "--sizes=200,1000 --scenarios=memory,snapshot,lists",
+        "--sizes=600 --scenarios=restart,catch-up,cold,multiplex",
+        "--sizes=200 --scenarios=compaction,floor,txn,kubernetes,delete",
+        "--sizes=200 --scenarios=revoke,tls",
+        "--sizes=200 --scenarios=wan,soak",
+    ];
+    let figures = std::thread::scope(|scope| {
+        runs.map(|args| scope.spawn(move || scenarios(servers, args))).map(|run| run.join().expect("a run")).concat()
+    });
+    figures.iter().for_each(assert_sane);
+
+    let mut counts = BTreeMap::<_, usize>::new();
+    for figure in &figures {
+        *counts.entry(figure["scenario"].as_str().expect("a scenario")).or_default() += 1;
+    }
+    let counts: Vec<_> = counts.iter().map(|(scenario, count)| format!("{scenario} {count}")).collect();
+    assert_eq!(
+        counts.join(", "),
+        "catch-up 1, cold 6, compaction 8, delete 4, floor 6, kubernetes 5, lists 13, memory 4, multiplex 14, \
+         restart 2, revoke 4, snapshot 2, soak 9, tls 15, txn 5, wan 21"
+    );
+
+    let find = |scenario: &str, name: &str| {
+        figures.iter().find(|figure| figure["scenario"] == scenario && figure["name"] == name).expect(name)
+    };
+    for system in 0..2 {
+        // A put cannot be faster than the relay, unless the members bypass it. It adds 8 ms even if its timer is exact.
+        for name in ["peer round trip", "lone put at the leader: p50"] {
+            let figure = find("wan", name);
+            assert!(figure["sizes"][0]["values"][system].as_f64() >= Some(8.0), "{figure}");
+        }
+        // A snapshot holds the keys and values.
+        let size = find("snapshot", "size");
+        assert!(size["sizes"][1]["values"][system].as_f64() >= Some(1000.0 * 256.0 / 1_048_576.0), "{size}");
+        assert!(size["growth"][system].is_number() && size["bytes_per_added_key"][system].is_number(), "{size}");
+    }
+}
+
+#[test]
+fn a_server_that_fails_is_reported_and_its_peer_is_still_measured() {
+    let Some(servers) = servers() else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let args = ["--quick", "--scenarios=memory", "--a-arg=--no-such-flag"];
+    let (output, report) = bench(dir.path(), &servers, &args, false);
+    assert_eq!(report["scenarios"]["failures"].as_array().map(Vec::len), Some(1), "{output}");
+    let values = &report["scenarios"]["figures"][0]["sizes"][0]["values"];
+    assert!(values[0].is_null() && values[1].is_number(), "{output}");
 }

@@ -1,18 +1,23 @@
 //! `quorate-bench`: runs the same load against two systems and prints a comparison.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use quorate_benches::chart;
 use quorate_benches::cluster::System;
+use quorate_benches::data::{Data, Layout};
 use quorate_benches::report;
 use quorate_benches::rounds::{self, Plan, Point};
+use quorate_benches::scenarios::{self, Scenario};
 use quorate_benches::streams::STAMP_BYTES;
-use quorate_benches::workload::{Data, Workload};
+use quorate_benches::workload::Workload;
 
-/// Benchmark two etcd-compatible servers against each other, with three members each on loopback.
+/// Benchmark two etcd-compatible servers against each other on loopback.
+///
+/// Workloads measure the cost of a request on three members with little data. Scenarios measure large data sets.
 #[derive(Parser)]
 #[command(version)]
 struct Args {
@@ -31,13 +36,37 @@ struct Args {
     /// Directory for server data and logs [default: a temporary subdirectory of the current directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Workloads: any of put, get, get-serializable, watch, lease
-    #[arg(long, value_delimiter = ',', default_value = "put,get,get-serializable,watch,lease")]
+    /// Workloads: any of put, get, get-serializable, watch, lease, txn [default: all but txn; none with --scenarios]
+    #[arg(long, value_delimiter = ',')]
     workloads: Vec<String>,
+    /// Scenarios to run at each of --sizes
+    #[arg(long, value_delimiter = ',')]
+    scenarios: Vec<Scenario>,
+    /// Run the default workloads, and every scenario except soak
+    #[arg(long)]
+    all: bool,
+    /// Numbers of 60-byte keys for the scenarios
+    #[arg(long, value_delimiter = ',', default_value = "100000,1000000", value_parser = clap::value_parser!(u64).range(1..))]
+    sizes: Vec<u64>,
+    /// Run the scenarios only on the server under evaluation
+    #[arg(long, conflicts_with_all = ["all", "workloads"], requires = "scenarios")]
+    no_peer: bool,
+    /// Number of times that each scenario runs at each size on each system
+    #[arg(long, default_value_t = 1)]
+    scenario_rounds: usize,
+    /// Idle time in seconds before a scenario reads memory and disk usage
+    #[arg(long, default_value_t = 10.0)]
+    settle: f64,
+    /// Round-trip time between members in the wan scenario, in milliseconds
+    #[arg(long, default_value_t = 10)]
+    peer_rtt_ms: u64,
+    /// Duration of the soak scenario in minutes, for each size and system
+    #[arg(long, default_value_t = 60.0)]
+    soak_minutes: f64,
     /// Client counts for puts and gets [default: 1,16,64,256,1000 for puts, 1,64,1000 for gets]
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
-    /// Send this many requests per second (open loop) instead of running a closed loop
+    /// Send this many requests per second (open loop) instead of running a closed loop [default for soak: 1000]
     #[arg(long)]
     rate: Option<f64>,
     /// Number of HTTP/2 connections; 0 uses one per client, at least 3 and at most 100
@@ -46,7 +75,7 @@ struct Args {
     /// Number of load generator threads
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Number of distinct keys
+    /// Number of distinct keys for the workloads
     #[arg(long, default_value_t = 10_000)]
     keys: u64,
     /// Value size in bytes
@@ -67,66 +96,134 @@ struct Args {
     /// Warm-up before each measurement in seconds
     #[arg(long, default_value_t = 1.0)]
     warm_up: f64,
-    /// Run a smoke test: one short round of a few configurations
+    /// Run a smoke test: one short round of a few configurations, with at most 1,000 keys
     #[arg(long)]
     quick: bool,
     /// Write all measurements as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Write the ratios as an SVG chart
+    /// Write the workloads' ratios as an SVG chart
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
 }
 
 fn main() -> Result<()> {
     let args = Args::parse();
-    let plan = plan(&args)?;
+    validate(&args)?;
+    let systems = systems(&args)?;
+    let (plan, scenario_plan) = (plan(&args, &systems)?, scenario_plan(&args, &systems));
+    if args.svg.is_some() && plan.is_none() {
+        bail!("--svg draws the workloads; add --workloads or --all");
+    }
     let dir = Workspace::new(args.dir.as_deref())?;
-    for system in &plan.systems {
+    for system in &systems {
         println!("{}: {} ({})", system.name, system.version(), system.binary.display());
     }
-    let outcomes = rounds::run(&plan, &dir.path, |line| println!("{line}"))?;
-    println!("\n{}", report::table(&plan, &outcomes));
+    let mut json = report::header(&systems);
+    if let Some(plan) = &plan {
+        let outcomes = rounds::run(plan, &dir.path, |line| println!("{line}"))?;
+        println!("\n{}", report::table(plan, &outcomes));
+        json = report::json(plan, &outcomes);
+        if let Some(path) = &args.svg {
+            let title = format!("{} / {}: three members on loopback", plan.systems[0].name, plan.systems[1].name);
+            std::fs::write(path, chart::svg(&title, &outcomes)).with_context(|| path.display().to_string())?;
+        }
+    }
+    let mut failures = Vec::new();
+    if !scenario_plan.scenarios.is_empty() {
+        let results = scenarios::run(&scenario_plan, &dir.path, |line| println!("{line}"));
+        println!("\n{}", results.table(&scenario_plan));
+        json["scenarios"] = results.json(&scenario_plan);
+        failures = results.failures;
+    }
     if let Some(path) = &args.json {
-        let text = serde_json::to_string_pretty(&report::json(&plan, &outcomes))?;
+        let text = serde_json::to_string_pretty(&json)?;
         std::fs::write(path, text + "\n").with_context(|| path.display().to_string())?;
     }
-    if let Some(path) = &args.svg {
-        let title = format!("{} / {}: three members on loopback", plan.systems[0].name, plan.systems[1].name);
-        std::fs::write(path, chart::svg(&title, &outcomes)).with_context(|| path.display().to_string())?;
+    if !failures.is_empty() {
+        bail!("some scenarios did not complete:\n{}", failures.join("\n"));
     }
     Ok(())
 }
 
-fn plan(args: &Args) -> Result<Plan> {
+fn validate(args: &Args) -> Result<()> {
     if args.value_bytes < STAMP_BYTES {
         bail!("--value-bytes must be at least {STAMP_BYTES}: each value starts with a timestamp");
     }
     if args.keys == 0 || args.rate.is_some_and(|rate| rate <= 0.0) || args.watch_rate <= 0.0 {
         bail!("--keys, --rate and --watch-rate must be positive");
     }
-    let a = args.a_bin.clone().map_or_else(find_quorate, Ok)?;
-    let b = args.b_bin.clone().map_or_else(find_etcd, Ok)?;
-    let mut systems = [System::new(&a, &args.a_arg), System::new(&b, &args.b_arg)];
-    if systems[0].name == systems[1].name {
-        systems[0].name.push_str("-a");
-        systems[1].name.push_str("-b");
+    let durations = [args.seconds, args.warm_up, args.settle, args.soak_minutes * 60.0];
+    if durations.iter().any(|seconds| Duration::try_from_secs_f64(*seconds).is_err()) {
+        bail!("--seconds, --warm-up, --settle and --soak-minutes must be finite and not negative");
     }
+    Ok(())
+}
+
+/// The system under evaluation and, unless `--no-peer` is set, the baseline.
+fn systems(args: &Args) -> Result<Vec<System>> {
+    let mut a = System::new(&args.a_bin.clone().map_or_else(find_quorate, Ok)?, &args.a_arg);
+    if args.no_peer {
+        return Ok(vec![a]);
+    }
+    let mut b = System::new(&args.b_bin.clone().map_or_else(find_etcd, Ok)?, &args.b_arg);
+    if a.name == b.name {
+        a.name.push_str("-a");
+        b.name.push_str("-b");
+    }
+    Ok(vec![a, b])
+}
+
+impl Args {
+    fn duration(&self, seconds: f64, quick_seconds: f64) -> Duration {
+        Duration::from_secs_f64(if self.quick { quick_seconds } else { seconds })
+    }
+}
+
+/// The plan for the workloads, or `None` if only scenarios run.
+fn plan(args: &Args, systems: &[System]) -> Result<Option<Plan>> {
+    let mut workloads: Vec<&str> = args.workloads.iter().map(String::as_str).collect();
+    if workloads.is_empty() && (args.all || args.scenarios.is_empty()) {
+        workloads = vec!["put", "get", "get-serializable", "watch", "lease"];
+    }
+    let ([a, b], false) = (systems, workloads.is_empty()) else { return Ok(None) };
     let mut points = Vec::new();
-    for workload in &args.workloads {
+    for workload in workloads {
         points.extend(points_of(workload, args)?);
     }
-    let seconds = |full: f64, quick: f64| Duration::from_secs_f64(if args.quick { quick } else { full });
-    Ok(Plan {
-        systems,
+    let keys = if args.quick { args.keys.min(500) } else { args.keys };
+    Ok(Some(Plan {
+        systems: [a.clone(), b.clone()],
         points,
         rounds: if args.quick { 1 } else { args.rounds.max(1) },
-        data: Data { keys: if args.quick { args.keys.min(500) } else { args.keys }, value_bytes: args.value_bytes },
+        data: Data { keys, value_bytes: args.value_bytes, layout: Layout::Short },
         connections: args.conns,
         threads: args.threads,
-        warm_up: seconds(args.warm_up, 0.1),
-        measure: seconds(args.seconds, 0.4),
-    })
+        warm_up: args.duration(args.warm_up, 0.1),
+        measure: args.duration(args.seconds, 0.4),
+    }))
+}
+
+fn scenario_plan(args: &Args, systems: &[System]) -> scenarios::Plan {
+    let selected = |scenario: &Scenario| args.scenarios.contains(scenario) || args.all && *scenario != Scenario::Soak;
+    let sizes: BTreeSet<u64> = args.sizes.iter().map(|&keys| if args.quick { keys.min(1000) } else { keys }).collect();
+    scenarios::Plan {
+        systems: systems.to_vec(),
+        scenarios: Scenario::value_variants().iter().copied().filter(selected).collect(),
+        sizes: sizes.into_iter().collect(),
+        rounds: args.scenario_rounds.max(1),
+        options: scenarios::Options {
+            value_bytes: args.value_bytes,
+            max_clients: if args.quick { 8 } else { usize::MAX },
+            threads: args.threads,
+            warm_up: args.duration(args.warm_up, 0.0),
+            measure: args.duration(args.seconds, 0.1),
+            settle: args.duration(args.settle, 0.0),
+            peer_round_trip: Duration::from_millis(args.peer_rtt_ms),
+            soak: args.duration(args.soak_minutes * 60.0, 0.4),
+            soak_rate: args.rate.unwrap_or(1000.0),
+        },
+    }
 }
 
 fn points_of(workload: &str, args: &Args) -> Result<Vec<Point>> {
@@ -134,6 +231,7 @@ fn points_of(workload: &str, args: &Args) -> Result<Vec<Point>> {
         "put" => (Workload::Put, &[1, 16, 64, 256, 1000]),
         "get" => (Workload::GetLinearizable, &[1, 64, 1000]),
         "get-serializable" => (Workload::GetSerializable, &[1, 64, 1000]),
+        "txn" => (Workload::Txn, &[64]),
         "watch" => {
             let workload = Workload::Watch { watchers: args.watchers };
             // The fixed rate compares latency, and the closed loop compares event throughput.

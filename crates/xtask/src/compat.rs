@@ -54,6 +54,13 @@ pub fn api(args: &[String]) -> Result<()> {
     steps.finish()
 }
 
+/// Builds the last release with optimizations, and returns its binary.
+pub fn build_release() -> Result<PathBuf> {
+    let baseline = Baseline::extract(&[])?;
+    exec(baseline.cargo().args(["build", "--locked", "--release", "--package", "quorate"]))?;
+    Ok(baseline.target().join("release").join("quorate"))
+}
+
 /// The source tree of an earlier commit.
 struct Baseline(PathBuf);
 

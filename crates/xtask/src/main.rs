@@ -45,7 +45,9 @@ usage: cargo xtask <command>
   boundary              run clippy, which keeps clocks, I/O and entropy out of the simulated crates
   audit                 check licences, banned crates and sources with cargo-deny
   examples              run every example in the workspace
-  bench [ARGS...]       benchmark Quorate against etcd; ARGS go to `quorate-bench`
+  bench [--baseline] [ARGS...]
+                        benchmark Quorate against etcd, or with --baseline against the last release;
+                        ARGS go to `quorate-bench` (--help lists them)
   sim [--rare] [ARGS...]
                         run the deterministic simulation; --rare enables failpoints;
                         ARGS go to `quorate-sim` (--help lists them)
