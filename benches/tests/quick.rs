@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_testkit::{Server, bundled, in_path, skip};
+use quorate_testkit::{bundled, in_path, skip};
 use serde_json::Value;
 
 /// Returns the server under evaluation and its peer, or `None` if the test is skipped.
@@ -65,11 +65,7 @@ fn every_workload_counts_its_operations() {
 /// Runs scenarios at tiny sizes, and returns the figures of the JSON report.
 fn scenarios(servers: &[PathBuf; 2], args: &str) -> Vec<Value> {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut args: Vec<_> = args.split(' ').chain(["--quick"]).collect();
-    if Server::at(&servers[0]).is_quorate() {
-        // Filling segments of the default size with zeros would take most of the test's time.
-        args.push("--a-arg=--wal-segment-bytes=1048576");
-    }
+    let args: Vec<_> = args.split(' ').chain(["--quick"]).collect();
     let (_, report) = bench(dir.path(), servers, &args, true);
     report["scenarios"]["figures"].as_array().expect("figures").clone()
 }

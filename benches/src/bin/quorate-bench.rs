@@ -46,7 +46,7 @@ struct Args {
     #[arg(long)]
     all: bool,
     /// Numbers of 60-byte keys for the scenarios
-    #[arg(long, value_delimiter = ',', default_value = "100000,1000000", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
     sizes: Vec<u64>,
     /// Run the scenarios only on the server under evaluation
     #[arg(long, conflicts_with_all = ["all", "workloads"], requires = "scenarios")]
@@ -150,8 +150,9 @@ fn validate(args: &Args) -> Result<()> {
     if args.value_bytes < STAMP_BYTES {
         bail!("--value-bytes must be at least {STAMP_BYTES}: each value starts with a timestamp");
     }
-    if args.keys == 0 || args.rate.is_some_and(|rate| rate <= 0.0) || args.watch_rate <= 0.0 {
-        bail!("--keys, --rate and --watch-rate must be positive");
+    if args.keys == 0 || args.sizes.contains(&0) || args.rate.is_some_and(|rate| rate <= 0.0) || args.watch_rate <= 0.0
+    {
+        bail!("--keys, --sizes, --rate and --watch-rate must be positive");
     }
     let durations = [args.seconds, args.warm_up, args.settle, args.soak_minutes * 60.0];
     if durations.iter().any(|seconds| Duration::try_from_secs_f64(*seconds).is_err()) {
