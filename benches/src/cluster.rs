@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quorate_testkit::relay::{Delay, Relay};
 use quorate_testkit::{Member, Process, free_address};
 
-use crate::relay::{Delay, Relay};
 use crate::tls::{self, Credentials};
 
 /// The number of members in a cluster, unless a scenario needs only one.

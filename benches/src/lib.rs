@@ -16,8 +16,6 @@ pub mod costs;
 pub mod data;
 pub mod kubernetes;
 pub mod load;
-#[path = "../../tests/src/relay.rs"]
-pub mod relay;
 pub mod report;
 pub mod rounds;
 pub mod scenarios;

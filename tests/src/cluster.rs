@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use quorate_proto::etcdserverpb::{HashKvRequest, MemberListRequest};
+use quorate_testkit::relay::{Delay, Relay};
 use quorate_testkit::{Process, Server, Signal, log_tail, read_log};
 use tempfile::TempDir;
 
@@ -19,7 +20,6 @@ use crate::engines::Engines;
 use crate::http;
 use crate::memory::MemoryGroup;
 use crate::network::{Namespaces, Network, NetworkKind};
-use crate::relay::{Delay, Relay};
 use crate::tools::{scratch_dir, skip};
 
 /// How long a test waits for a running cluster to react.

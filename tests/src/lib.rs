@@ -6,7 +6,7 @@
 //! - [`client`] calls etcd's API on one member, and [`http`] sends plain HTTP requests.
 //! - [`engines`] selects storage engines. `engine_tests!` runs a test on several selections.
 //! - [`load`] runs concurrent clients and records a [`history`], which `quorate-checker` checks for linearizability.
-//! - [`burst`] sends thousands of messages at once, framed as grpc-go does; [`relay`] delays the links between members.
+//! - [`burst`] sends thousands of messages at once, framed as grpc-go does.
 //! - [`chaos`] implements `cargo xtask chaos`, which combines all of these under a seeded fault schedule.
 //! - [`manual`] extracts the recipes from the manual.
 //! - [`quorate`] runs the CLI of the binary under test, unless that is etcd.
@@ -32,7 +32,6 @@ pub mod memory;
 pub mod network;
 pub mod programs;
 pub mod quorate;
-pub mod relay;
 pub mod secure;
 pub mod syncs;
 pub mod tools;

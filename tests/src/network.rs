@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail};
 use quorate_testkit::free_address;
+use quorate_testkit::relay::{Delay, Relay};
 
-use crate::relay::{Delay, Relay};
 use crate::tools::wrap_command;
 
 const UNUSED_MAC: &str = "02:00:00:00:00:ff";

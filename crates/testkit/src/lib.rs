@@ -1,10 +1,11 @@
-//! Helpers shared by the tests and benchmarks of all crates: finding programs, reserving ports and running processes.
+//! Helpers shared by the tests and benchmarks of all crates: programs, ports, processes and delayed links.
 
 mod layers;
 mod member;
 mod ports;
 mod process;
 mod programs;
+pub mod relay;
 mod server;
 
 pub use layers::assert_layers;

@@ -80,6 +80,7 @@ pub enum Liveness {
 /// The result of requesting a member's report.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "there is one per member, and boxing would break callers")]
 pub enum Report {
     /// The member was not contacted directly.
     #[default]
