@@ -65,6 +65,7 @@ async fn dispatch(call: Box<Call>) -> Result<Body, Status> {
                 .layer_fn(layer::receive)
                 .layer_fn(layer::audit)
                 .layer_fn(layer::size_limits)
+                .layer_fn(layer::offload)
                 .service(service_fn(|call: UnaryCall| service::call(call)));
             service.oneshot(call).await.map(Body::Unary)
         }

@@ -1,5 +1,6 @@
 //! Server state shared by all connections.
 
+use super::layer::ListRuntime;
 use crate::auth::{Passwords, Tokens};
 use crate::config::{Access, ServerConfig};
 use crate::limits::Limiter;
@@ -57,6 +58,8 @@ pub struct SharedState {
     pub stopping: CancellationToken,
     /// Tasks that outlive the call that spawned them. Each counts as a request and ends soon after `stopping`.
     pub detached: TaskTracker,
+    /// Executes lists.
+    pub lists: ListRuntime,
     /// Whether the JSON gateway is enabled.
     pub gateway: bool,
     /// Reports on the continuous backup, if one is running.
@@ -100,6 +103,7 @@ impl SharedState {
             pprof: config.pprof,
             stopping,
             detached: TaskTracker::new(),
+            lists: ListRuntime::default(),
             gateway: config.gateway,
             backup: OnceLock::new(),
             slow_requests: AtomicU64::new(0),
