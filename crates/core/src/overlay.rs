@@ -7,6 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::cmp::Ordering;
 use core::ops::{Bound, ControlFlow};
 
 /// A view plus the writes of the command being executed.
@@ -58,7 +59,10 @@ impl<'a, V: View> Overlay<'a, V> {
     }
 
     /// The keys in `range` with pending writes, in key order, each with its new state (`None` if deleted).
-    fn pending<'b>(&'b self, range: &KeyRange) -> impl Iterator<Item = (&'b Bytes, Option<KeyMeta>)> + use<'b, 'a, V> {
+    fn pending<'b>(
+        &'b self,
+        range: &KeyRange,
+    ) -> impl DoubleEndedIterator<Item = (&'b Bytes, Option<KeyMeta>)> + use<'b, 'a, V> {
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) = match range {
             KeyRange::Single(key) => (Bound::Included(key), Bound::Included(key)),
             // `BTreeMap::range` panics on inverted bounds, so substitute a valid empty range.
@@ -67,6 +71,42 @@ impl<'a, V: View> Overlay<'a, V> {
             KeyRange::From { start } => (Bound::Included(start), Bound::Unbounded),
         };
         self.latest.range::<[u8], _>(bounds).map(|(key, &index)| (key, self.records[index].meta()))
+    }
+}
+
+type Visit<'a> = &'a mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>;
+
+/// Visits the keys of `scan` and the `pending` writes together. In both, each key compares as `later` to the one before.
+fn merge<'a>(
+    pending: impl Iterator<Item = (&'a Bytes, Option<KeyMeta>)>,
+    later: Ordering,
+    scan: impl FnOnce(Visit<'_>),
+    visit: Visit<'_>,
+) {
+    let mut pending = pending.peekable();
+    let mut flow = ControlFlow::Continue(());
+    scan(&mut |key, meta| {
+        // Visit pending keys up to this one first. A pending write shadows the same key in the view.
+        let mut shadowed = false;
+        while let Some((pending_key, state)) = pending.next_if(|(pending_key, _)| pending_key[..].cmp(key) != later) {
+            shadowed = pending_key.as_ref() == key;
+            if let Some(state) = state {
+                flow = visit(pending_key, state);
+                flow?;
+            }
+        }
+        if !shadowed {
+            flow = visit(key, meta);
+        }
+        flow
+    });
+    for (key, state) in pending {
+        if flow.is_break() {
+            return;
+        }
+        if let Some(state) = state {
+            flow = visit(key, state);
+        }
     }
 }
 
@@ -94,31 +134,20 @@ impl<V: View> View for Overlay<'_, V> {
         if !self.sees_pending(at) {
             return self.view.keys(range, at.min(self.before), visit);
         }
-        let mut pending = self.pending(range).peekable();
-        let mut flow = ControlFlow::Continue(());
-        self.view.keys(range, self.before, &mut |key, meta| {
-            // Visit pending keys up to this one first. A pending write shadows the same key in the view.
-            let mut shadowed = false;
-            while let Some((pending_key, state)) = pending.next_if(|(pending_key, _)| pending_key.as_ref() <= key) {
-                shadowed = pending_key.as_ref() == key;
-                if let Some(state) = state {
-                    flow = visit(pending_key, state);
-                    flow?;
-                }
-            }
-            if !shadowed {
-                flow = visit(key, meta);
-            }
-            flow
-        });
-        for (key, state) in pending {
-            if flow.is_break() {
-                return;
-            }
-            if let Some(state) = state {
-                flow = visit(key, state);
-            }
+        merge(self.pending(range), Ordering::Greater, |visit| self.view.keys(range, self.before, visit), visit);
+    }
+
+    fn keys_descending(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    ) {
+        if !self.sees_pending(at) {
+            return self.view.keys_descending(range, at.min(self.before), visit);
         }
+        let pending = self.pending(range).rev();
+        merge(pending, Ordering::Less, |visit| self.view.keys_descending(range, self.before, visit), visit);
     }
 
     fn count(&self, range: &KeyRange, at: Revision) -> i64 {

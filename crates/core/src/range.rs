@@ -4,7 +4,7 @@ use crate::{
     KeyMeta, KeyRange, KeyValue, RangeReply, RangeRequest, Rejection, Rev, Revision, SortOrder, SortTarget, View,
 };
 use alloc::vec::Vec;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use core::cmp::Ordering;
 use core::ops::ControlFlow;
 
@@ -42,13 +42,11 @@ fn read<V: View>(view: &V, request: &RangeRequest, at: Revision) -> Result<Range
     }
     let limit = limit(request);
     let sort = Sort::of(request);
-    // Sorting and filtering need the whole range. Otherwise one key past the limit is enough to compute `more`.
-    let whole = request.sort_order == SortOrder::Descend
-        || (request.sort_order == SortOrder::Ascend && request.sort_target != SortTarget::Key)
-        || has_filters(request);
+    // Sorting by anything but the key needs the whole range. Otherwise one hit past the limit is enough for `more`.
+    let whole = sort.is_some() && (request.sort_order != SortOrder::None || has_filters(request));
     let hits_max = if whole { usize::MAX } else { limit.saturating_add(1) };
     let Hits { mut hits, seen } = collect(view, request, at, hits_max)?;
-    let count = if seen < hits_max { seen as i64 } else { view.count(&request.range, at) };
+    let count = if hits.len() < hits_max { seen as i64 } else { view.count(&request.range, at) };
     let more = hits.len() > limit;
 
     let kvs = match sort {
@@ -102,26 +100,51 @@ struct Hit {
     meta: KeyMeta,
 }
 
+/// Copies the keys of a `keys_only` read into shared buffers, to avoid an allocation for each.
+#[derive(Default)]
+struct KeyCopier {
+    buffer: BytesMut,
+    copied_bytes: usize,
+}
+
+impl KeyCopier {
+    const BUFFER_BYTES_MAX: usize = 16 << 10;
+
+    /// Returns the value for [`Hit::key`].
+    fn copy(&mut self, request: &RangeRequest, key: &[u8]) -> Bytes {
+        if !request.keys_only {
+            return Bytes::new();
+        }
+        if self.buffer.capacity() < key.len() {
+            self.buffer = BytesMut::with_capacity(self.copied_bytes.min(Self::BUFFER_BYTES_MAX).max(key.len()));
+        }
+        self.copied_bytes += key.len();
+        self.buffer.extend_from_slice(key);
+        self.buffer.split().freeze()
+    }
+}
+
 struct Hits {
-    /// The keys that passed the filters, in key order.
+    /// The keys that passed the filters, in the order of the scan.
     hits: Vec<Hit>,
     /// Number of keys scanned.
     seen: usize,
 }
 
-/// Scans at most `seen_max` keys from the start of the range.
-fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, seen_max: usize) -> Result<Hits, V::Error> {
+/// Scans the range until it has `hits_max` hits: backwards if the request is in descending key order.
+fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, hits_max: usize) -> Result<Hits, V::Error> {
     let mut hits = Vec::new();
     let mut seen = 0;
+    let mut copier = KeyCopier::default();
     let mut charged = Ok(());
     let mut take = |key: &[u8], meta: KeyMeta| {
         seen += 1;
         if passes_filters(request, &meta) {
-            let key = if request.keys_only { Bytes::copy_from_slice(key) } else { Bytes::new() };
+            let key = copier.copy(request, key);
             charged = view.keep(size_of::<Hit>() + key.len());
             hits.push(Hit { key, meta });
         }
-        if seen == seen_max || charged.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if hits.len() == hits_max || charged.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     match &request.range {
         KeyRange::Single(key) => {
@@ -130,7 +153,13 @@ fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, seen_max: us
                 let _ = take(key, meta);
             }
         }
-        range @ (KeyRange::Interval { .. } | KeyRange::From { .. }) => view.keys(range, at, &mut take),
+        range @ (KeyRange::Interval { .. } | KeyRange::From { .. }) => {
+            if request.sort_target == SortTarget::Key && request.sort_order == SortOrder::Descend {
+                view.keys_descending(range, at, &mut take);
+            } else {
+                view.keys(range, at, &mut take);
+            }
+        }
     }
     charged.map(|()| Hits { hits, seen })
 }
@@ -171,7 +200,7 @@ impl Hit {
     }
 }
 
-/// A sort order other than ascending by key.
+/// A sort order other than by key.
 struct Sort {
     target: SortTarget,
     descend: bool,
@@ -183,7 +212,7 @@ impl Sort {
             SortOrder::None | SortOrder::Ascend => false,
             SortOrder::Descend => true,
         };
-        if request.sort_target == SortTarget::Key && !descend {
+        if request.sort_target == SortTarget::Key {
             return None;
         }
         Some(Self { target: request.sort_target, descend })
@@ -192,13 +221,8 @@ impl Sort {
     /// Sorts hits that are in key order. The sort is stable, so ties stay in key order.
     fn apply(&self, hits: &mut [Hit]) {
         let field: fn(&KeyMeta) -> i64 = match self.target {
-            // Values are not in the index, so `read` sorts by value after loading the records.
-            SortTarget::Key | SortTarget::Value => {
-                if self.descend {
-                    hits.reverse();
-                }
-                return;
-            }
+            // The scan gives the key order. Values are not in the index, so `read` sorts by them after loading records.
+            SortTarget::Key | SortTarget::Value => return,
             SortTarget::Version => |meta| meta.version,
             SortTarget::Create => |meta| meta.create_revision.get(),
             SortTarget::Mod => |meta| meta.modified.main.get(),
@@ -291,16 +315,23 @@ impl RangeCursor {
         while self.left > 0 {
             let wanted = (keys_max - kvs.len()).min(self.left).min(KEYS_PER_LOOKUP);
             let (found, more) = self.look_ahead(view, wanted);
+            let (found_len, before) = (found.len(), kvs.len());
             for (key, meta) in found {
                 if !kvs.is_empty() && bytes >= bytes_max {
-                    return Ok(Ok(RangeChunk { kvs, totals: None }));
+                    break;
                 }
                 let kv = self.read(view, key, meta)?;
                 bytes += kv.key.len() + kv.value.len();
-                self.rest = self.rest.clone().after(&kv.key);
-                self.left -= 1;
-                self.count += 1;
                 kvs.push(kv);
+            }
+            let read = &kvs[before..];
+            if let Some(last) = read.last() {
+                self.rest = self.rest.clone().after(&last.key);
+            }
+            self.left -= read.len();
+            self.count += read.len() as i64;
+            if read.len() < found_len {
+                return Ok(Ok(RangeChunk { kvs, totals: None }));
             }
             if !more {
                 return Ok(Ok(RangeChunk { kvs, totals: Some(RangeTotals { more: false, count: self.count }) }));
@@ -328,16 +359,17 @@ impl RangeCursor {
         if self.request.keys_only { Ok(Hit { key, meta }.without_value()) } else { value(view, meta.modified) }
     }
 
-    /// Returns the next `wanted` keys and whether more follow.
+    /// Returns the next `wanted` keys and whether more follow. As in [`Hit`], only `keys_only` reads copy the key.
     fn look_ahead<V: View>(&self, view: &V, wanted: usize) -> (Vec<(Bytes, KeyMeta)>, bool) {
         let mut found = Vec::new();
+        let mut copier = KeyCopier::default();
         let mut more = false;
         view.keys(&self.rest, self.at, &mut |key, meta| {
             if found.len() == wanted {
                 more = true;
                 return ControlFlow::Break(());
             }
-            found.push((Bytes::copy_from_slice(key), meta));
+            found.push((copier.copy(&self.request, key), meta));
             ControlFlow::Continue(())
         });
         (found, more)

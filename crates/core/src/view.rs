@@ -23,6 +23,21 @@ pub trait View {
     /// Visits the keys of `range` that were live at `at`, in key order, until `visit` breaks.
     fn keys(&self, range: &KeyRange, at: Revision, visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>);
 
+    /// Like [`View::keys`], from the last key to the first. The default collects the whole range first.
+    fn keys_descending(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    ) {
+        let mut keys = Vec::new();
+        self.keys(range, at, &mut |key, meta| {
+            keys.push((key.to_vec(), meta));
+            ControlFlow::Continue(())
+        });
+        let _ = keys.into_iter().rev().try_for_each(|(key, meta)| visit(&key, meta));
+    }
+
     /// Counts the keys of `range` that were live at `at`.
     fn count(&self, range: &KeyRange, at: Revision) -> i64 {
         let mut count = 0;

@@ -220,12 +220,10 @@ impl Check<'_> {
         self.seen.index_rows += 1;
         group.index.add(row);
         let mut history = decoded?;
-        if history.newest().main > group.state.revision.get() {
+        if history.is_newer_than(group.state.revision) {
             return Err(rows::corrupt(key, "the key's history is newer than the state row"));
         }
-        if !history.prune(group.state.compacted) {
-            return Ok(());
-        }
+        history.prune(group.state.compacted);
         let user_key = plain_name(self.engine, row_key.rest);
         for version in history.versions() {
             let name = row_key.keys().record(version.rev());

@@ -7,14 +7,13 @@
 //! sorted by key, so that rows that share a page are written together.
 
 use crate::engine::{Batch, stored_name, stored_order};
-use crate::index::RowUpdate;
+use crate::index::{KeyQueue, RowUpdate};
 use crate::maintenance::Persistence;
 use crate::rows::{self, TableDigest};
 use crate::store::Generation;
 use crate::{Progress, Result, Store, StoreConfig};
 use quorate_core::Revision;
 use quorate_sabotage::rarely;
-use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
@@ -33,10 +32,26 @@ const KEYS_PER_LAG_RECORD: usize = 4;
 
 /// A set of dirty keys that is written over one or more steps.
 pub(crate) struct Round {
-    /// The keys still to write, in descending order of their rows because steps take them from the end.
-    keys: Vec<Box<[u8]>>,
+    /// The keys still to write, in the order of their rows.
+    keys: KeyQueue,
     /// The checkpoint's revision once all keys are written.
     through: Revision,
+}
+
+impl Round {
+    /// Copies the keys for one step.
+    fn next_keys(&self, keys_max: usize) -> Vec<Box<[u8]>> {
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        self.keys.peek(|key| {
+            if keys.len() == keys_max || bytes >= BYTES_PER_STEP {
+                return ControlFlow::Break(());
+            }
+            bytes += key.len();
+            keys.push(key.into());
+            ControlFlow::Continue(())
+        });
+        keys
+    }
 }
 
 /// Counts the records in the engine that are newer than the checkpoint.
@@ -132,8 +147,8 @@ impl Store {
         // Compaction cannot free space until the checkpoint advances.
         let mut batch = Batch::reclaiming();
         let (mut written, mut replaced) = (Vec::new(), Vec::new());
-        let keys = &round.keys[left.saturating_sub(keys_max)..];
-        generation.index.visit_row_updates(keys, state.revision, |key, update| {
+        let keys = round.next_keys(keys_max);
+        generation.index.visit_row_updates(&keys, state.revision, |key, update| {
             if batch.bytes() >= BYTES_PER_STEP {
                 return ControlFlow::Break(());
             }
@@ -154,11 +169,11 @@ impl Store {
             state.checkpoint = through;
         }
         if batch.is_empty() && state == persistence.state {
-            self.finish_step(persistence, generation, left, &written);
+            self.finish_step(persistence, generation, &keys, &written);
             return Ok(self.progress(persistence, generation));
         }
         self.write(persistence, batch, state)?;
-        self.finish_step(persistence, generation, left, &written);
+        self.finish_step(persistence, generation, &keys, &written);
         persistence.lag.advance(persistence.state.checkpoint);
         self.publish_lag(persistence);
         Ok(self.progress(persistence, generation))
@@ -175,25 +190,31 @@ impl Store {
         let max = LagLimit::of(&self.config, generation.index.stats().total_keys).half().records;
         let max = if rarely!(SmallPortion) { 1 } else { max };
         let with_unpruned = !rarely!(LooseKeysLater);
-        let (mut keys, through) = generation.index.take_dirty(upto, max, with_unpruned);
-        keys.sort_unstable_by(|a, b| b.cmp(a));
-        // A key may have been in two queues, but the table digest must count its row only once.
-        keys.dedup();
-        if let Some(cipher) = self.engine.cipher() {
-            keys.sort_by_cached_key(|key| Reverse(stored_order(cipher, key)));
-        }
-        Round { keys, through }
+        let (keys, through) = generation.index.take_dirty(upto, max, with_unpruned);
+        // Sorting also removes duplicates. A key may have been in two queues, but the table digest must count its row
+        // only once.
+        let cipher = self.engine.cipher();
+        Round { keys: keys.into_sorted(|key| cipher.map_or(0, |cipher| stored_order(cipher, key))), through }
     }
 
-    /// Marks all but the first `left` keys of the round as checkpointed at the engine's revision. `written` has one
-    /// flag per key, in ascending order, for whether the key now has a row.
-    fn finish_step(&self, persistence: &mut Persistence, generation: &Generation, left: usize, written: &[bool]) {
+    /// Marks the round's first keys as checkpointed at the engine's revision. `written` has a flag for each of `keys`
+    /// that the step got to, for whether the key now has a row.
+    fn finish_step(
+        &self,
+        persistence: &mut Persistence,
+        generation: &Generation,
+        keys: &[Box<[u8]>],
+        written: &[bool],
+    ) {
         let Some(round) = &mut persistence.round else { return };
-        let done = round.keys.split_off(left);
+        for _ in written {
+            round.keys.pop(|_, _| ());
+        }
+        let left = round.keys.len();
         if left == 0 {
             persistence.round = None;
         }
-        let done: Vec<_> = done.iter().rev().map(|key| &**key).zip(written.iter().copied()).collect();
+        let done: Vec<_> = keys.iter().map(|key| &**key).zip(written.iter().copied()).collect();
         generation.index.mark_checkpointed(&done, persistence.state.revision, left);
     }
 

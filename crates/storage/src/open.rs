@@ -3,8 +3,7 @@
 use crate::cache::RecordCache;
 use crate::checkpoint::Lag;
 use crate::engine::{Batch, Engine, Visit, plain_name};
-use crate::index::{DirtyKeys, RowState};
-use crate::index::{History, IndexTree, KeyIndex, Version};
+use crate::index::{IndexTree, KeyIndex};
 use crate::keys::{self, Keys};
 use crate::maintenance::Persistence;
 use crate::rows::{self, FORMAT_ENCRYPTED, FORMAT_V1, FORMAT_VERSION, GroupState, TableDigest};
@@ -20,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 impl Store {
-    /// Opens the group's state in `engine`, or creates an empty one. Blocks on disk I/O for about half a second per
-    /// million keys.
+    /// Opens the group's state in `engine`, or creates an empty one. Blocks on disk I/O for about a second per million
+    /// keys.
     pub fn open(engine: Arc<dyn Engine>, group: GroupId, config: StoreConfig) -> Result<Self> {
         let format = load_format(engine.as_ref())?;
         let state_key = keys::state_key(group);
@@ -39,16 +38,15 @@ impl Store {
         let keys = Keys { group, generation: state.generation };
         let (tables, system) = load_system(engine.as_ref(), keys)?;
         system.check(state.system, format, &keys.system_start())?;
-        let (rows, dirty, index) = load_rows(engine.as_ref(), keys, &state)?;
+        let (mut tree, index) = load_rows(engine.as_ref(), keys, &state)?;
         index.check(state.index, format, &keys.index_start())?;
         // This only changes anything for format 1, which computed the digests differently.
         (state.system, state.index) = (system, index);
         let generation = Arc::new(Generation::new(engine.clone(), keys, IndexTree::default(), tables, &state, config));
-        let (changes, bytes) = generation.changes_since_checkpoint(&state)?;
+        let (records, bytes) = generation.replay_since_checkpoint(&state, &mut tree)?;
         let mut lag = Lag::default();
-        let records = changes.len();
         lag.add(state.revision, records, bytes);
-        generation.index.replace(IndexTree::build(rows, dirty, changes, state.compacted));
+        generation.index.replace(tree);
         generation.rebuild_attachments();
         let newest = WriterState {
             revision: state.revision,
@@ -118,42 +116,22 @@ fn load_system(engine: &dyn Engine, keys: Keys) -> Result<(SystemTables, TableDi
     Ok((tables, seen))
 }
 
-/// The checkpoint's keys and histories, in key order.
-type Rows = Vec<(Box<[u8]>, History)>;
-
-/// Changes to keys, in revision order.
-type Changes = Vec<(Box<[u8]>, Version)>;
-
-/// Returns the checkpoint's rows, the keys whose rows must be rewritten, and the digest of the rows read.
-fn load_rows(engine: &dyn Engine, keys: Keys, state: &GroupState) -> Result<(Rows, DirtyKeys, TableDigest)> {
-    let mut entries: Rows = Vec::with_capacity(usize::try_from(state.index.rows).unwrap_or(0).min(1 << 24));
-    let mut dirty = DirtyKeys::default();
+/// Returns the index as of the checkpoint, and the digest of the rows read.
+fn load_rows(engine: &dyn Engine, keys: Keys, state: &GroupState) -> Result<(IndexTree, TableDigest)> {
+    let mut tree = IndexTree::default();
     let mut seen = TableDigest::default();
     try_scan(engine, &keys.index_start(), &keys.index_end(), &mut |key, row| {
-        let mut history = rows::decode_history(key, row)?;
+        let history = rows::decode_history(key, row)?;
         let name = Keys::rest(key).and_then(|rest| plain_name(engine, rest));
         let name = name.ok_or_else(|| rows::corrupt(key, "the row key is not a valid index key"))?;
         seen.add(row);
-        if history.newest().main > state.revision.get() {
+        if history.is_newer_than(state.revision) {
             return Err(rows::corrupt(key, "the key's history is newer than the state row"));
         }
-        // The row may predate the last compaction.
-        let versions = history.versions().len();
-        if !history.prune(state.compacted) {
-            dirty.push_orphan(&name);
-            return Ok(());
-        }
-        if history.versions().len() < versions {
-            history.set_row_state(RowState::Unpruned);
-            dirty.push_unpruned(&name);
-        }
-        entries.push((Box::from(name), history));
+        tree.load_row(&name, history, state.compacted);
         Ok(())
     })?;
-    if engine.cipher().is_some() {
-        entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-    }
-    Ok((entries, dirty, seen))
+    Ok((tree, seen))
 }
 
 /// Like [`Engine::scan`], with a fallible visitor.
@@ -195,18 +173,17 @@ impl Generation {
         }
     }
 
-    /// Returns the changes since the checkpoint in order, and the size of their records in bytes. Compaction never
-    /// passes the checkpoint, so any gap is reported as corruption.
-    fn changes_since_checkpoint(&self, state: &GroupState) -> Result<(Changes, usize)> {
-        let mut changes = Vec::new();
-        let mut bytes = 0;
+    /// Adds the records since the checkpoint to `tree`, and returns their number and their size in bytes. Compaction
+    /// never passes the checkpoint, so any gap is reported as corruption.
+    fn replay_since_checkpoint(&self, state: &GroupState, tree: &mut IndexTree) -> Result<(usize, usize)> {
+        let (mut records, mut bytes) = (0, 0);
         self.scan(state.checkpoint.next(), state.revision, state.checkpoint, &mut |record| {
+            records += 1;
             bytes += record.payload_bytes();
-            let version = Version::of(&record);
-            changes.push((Box::from(record.key.as_ref()), version));
+            tree.replay(&record, state.compacted);
             ControlFlow::Continue(())
         })?;
-        Ok((changes, bytes))
+        Ok((records, bytes))
     }
 
     /// Rebuilds the map from leases to their keys by scanning the index.

@@ -12,7 +12,6 @@
 //! - system: see [`crate::system_tables`]
 
 use crate::codec::{Decoder, Encoder};
-use crate::index::RowState;
 use crate::index::{History, Kind, Version};
 use crate::keys::FORMAT_KEY;
 use crate::{Applied, Result, StorageError};
@@ -118,22 +117,14 @@ pub(crate) fn encode_history(versions: &[Version]) -> Vec<u8> {
 pub(crate) fn decode_history(key: &[u8], row: &[u8]) -> Result<History> {
     let content = open(key, row)?;
     let bad = || corrupt(key, "the history cannot be decoded");
-    if content.len() == VERSION_BYTES {
-        return Ok(History::One(parse_version(content).ok_or_else(bad)?, RowState::Clean));
+    let mut history = History::vacant();
+    for bytes in content.chunks(VERSION_BYTES) {
+        history.push(parse_version(bytes).ok_or_else(bad)?);
     }
-    let mut versions = Vec::with_capacity(content.len() / VERSION_BYTES);
-    let mut rest = content;
-    while let Some((version, tail)) = rest.split_at_checked(VERSION_BYTES) {
-        versions.push(parse_version(version).ok_or_else(bad)?);
-        rest = tail;
-        if rest.is_empty() {
-            break;
-        }
-    }
-    if !rest.is_empty() || !versions.is_sorted_by(|a: &Version, b: &Version| a.rev() < b.rev()) {
+    if content.is_empty() || !history.versions().is_sorted_by(|a, b| a.rev() < b.rev()) {
         return Err(bad());
     }
-    History::from_versions(versions).ok_or_else(bad)
+    Ok(history)
 }
 
 fn parse_version(bytes: &[u8]) -> Option<Version> {

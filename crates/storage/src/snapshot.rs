@@ -5,7 +5,7 @@
 
 use crate::codec::{Decoder, Encoder};
 use crate::engine::{Batch, stored_name, stored_order};
-use crate::index::{History, IndexTree, Kind, Version};
+use crate::index::{Entry, IndexTree, NEWEST};
 use crate::keys::Keys;
 use crate::rows::{self, CompactionState, GroupState, TableDigest};
 use crate::store::{Generation, WriterState};
@@ -322,8 +322,7 @@ impl Installer {
 
     /// Like [`Installer::push`], but fills in [`Record::replaces`], which imported records lack.
     pub fn push_foreign(&mut self, mut record: Record) -> Result<()> {
-        let newest = self.index.history(&record.key).map(History::newest);
-        record.replaces = newest.filter(|version| version.kind == Kind::Put).map(Version::rev);
+        record.replaces = self.index.meta(&record.key, NEWEST).map(|meta| meta.modified);
         self.push(record)
     }
 
@@ -422,17 +421,17 @@ impl Installer {
     fn write_index(&mut self) -> Result<TableDigest> {
         let (engine, index) = (self.store.engine.clone(), std::mem::take(&mut self.index));
         let mut digest = TableDigest::default();
-        let mut write_row = |(key, history): (&[u8], &History)| {
-            let row_key = self.keys.index(&stored_name(engine.as_ref(), key));
-            let row = rows::seal(&row_key, &rows::encode_history(history.versions()));
+        let mut write_row = |entry: Entry<'_>| {
+            let row_key = self.keys.index(&stored_name(engine.as_ref(), &entry.key()));
+            let row = rows::seal(&row_key, &rows::encode_history(&entry.versions()));
             digest.add(&row);
             self.batch.put(row_key, row);
             if self.batch.bytes() >= BATCH_BYTES { self.write() } else { Ok(()) }
         };
         if let Some(cipher) = engine.cipher() {
-            let mut keys: Vec<_> = index.iter().collect();
-            keys.sort_by_cached_key(|(key, _)| stored_order(cipher, key));
-            keys.into_iter().try_for_each(&mut write_row)?;
+            let mut keys: Vec<_> = index.iter().map(|entry| (stored_order(cipher, &entry.key()), entry)).collect();
+            keys.sort_unstable_by_key(|(order, _)| *order);
+            keys.into_iter().try_for_each(|(_, entry)| write_row(entry))?;
         } else {
             index.iter().try_for_each(&mut write_row)?;
         }

@@ -515,6 +515,15 @@ impl View for Writer<'_> {
         self.generation.index.range(range, at, visit);
     }
 
+    fn keys_descending(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    ) {
+        self.generation.index.range_descending(range, at, visit);
+    }
+
     fn count(&self, range: &KeyRange, at: Revision) -> i64 {
         self.generation.index.count(range, at)
     }

@@ -79,12 +79,21 @@ impl View for ReadView {
         self.generation.index.range(range, at, visit);
     }
 
+    fn keys_descending(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    ) {
+        self.generation.index.range_descending(range, at, visit);
+    }
+
     fn count(&self, range: &KeyRange, at: Revision) -> i64 {
         self.generation.index.count(range, at)
     }
 
     fn count_some(&self, range: &KeyRange, at: Revision) -> (i64, Option<Vec<u8>>) {
-        self.generation.index.count_chunk(range, None, at)
+        self.generation.index.count_chunk(range, at)
     }
 
     fn record(&self, rev: Rev) -> Result<Record> {

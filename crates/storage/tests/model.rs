@@ -491,12 +491,18 @@ fn range_scan_spans_chunks_and_stops_on_break() {
 }
 
 #[test]
-fn keys_beyond_the_limit_are_counted_in_steps() {
+fn keys_beyond_the_limit_are_counted_in_steps_if_many_were_deleted_since() {
     let store = Backend::Memory(MemoryEngine::default()).open();
     let mut model = Model::default();
     let puts: Vec<_> = (0..5000).map(|i| (Bytes::from(format!("{i:05}")), 0, 0)).collect();
     model.run(&store, model.write(&puts, &[]));
     let view = store.view();
+    assert_eq!(view.count_some(&all(), view.revision()), (5000, None));
+    // Twice, because the index remembers each page's count from before its latest change.
+    for first in [0, 1] {
+        let deletes: Vec<_> = puts[first..].iter().step_by(10).map(|(key, ..)| key.clone()).collect();
+        model.run(&store, model.write(&[], &deletes));
+    }
     for (count_only, keys) in [(false, 1), (true, 0)] {
         let request = RangeRequest { limit: 1, count_only, ..RangeRequest::new(all()) };
         let mut cursor = RangeCursor::new(&view, &request).unwrap();

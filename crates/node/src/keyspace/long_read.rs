@@ -165,6 +165,10 @@ impl BoundedView<'_> {
             self.aborted.get_or_init(|| error.clone());
         })
     }
+
+    fn spend_key(&self) -> ControlFlow<()> {
+        if self.spend(1, 0).is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
 }
 
 impl View for BoundedView<'_> {
@@ -185,9 +189,19 @@ impl View for BoundedView<'_> {
 
     fn keys(&self, range: &KeyRange, at: Revision, visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>) {
         self.view.keys(range, at, &mut |key, meta| {
-            if self.spend(1, 0).is_err() {
-                return ControlFlow::Break(());
-            }
+            self.spend_key()?;
+            visit(key, meta)
+        });
+    }
+
+    fn keys_descending(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    ) {
+        self.view.keys_descending(range, at, &mut |key, meta| {
+            self.spend_key()?;
             visit(key, meta)
         });
     }
@@ -233,5 +247,41 @@ impl View for BoundedView<'_> {
 
     fn auth(&self) -> Arc<AuthState> {
         self.view.auth()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::{Change, Delta, GroupId, SortOrder};
+    use quorate_storage::engine::MemoryEngine;
+    use quorate_storage::{Applied, Store, StoreConfig};
+
+    #[test]
+    fn either_end_of_a_large_range_is_read_and_counted_inline() {
+        let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
+        let revision = Revision::INITIAL.next();
+        let change = Change::Put { create_revision: revision, version: 1, lease: LeaseId::NONE, value: Bytes::new() };
+        let records = (0..10_000).map(|sub| Record {
+            rev: Rev::new(revision, sub),
+            key: format!("{sub:04}").into(),
+            change: change.clone(),
+            replaces: None,
+        });
+        let mut writer = store.writer();
+        writer.commit(Delta { records: records.collect(), ..Delta::default() }, Applied { term: 1, index: 1 });
+        writer.publish();
+
+        let all =
+            RangeRequest { min_mod_revision: revision, ..RangeRequest::new(KeyRange::From { start: "0".into() }) };
+        let read = |sort_order, limit| {
+            let request = RangeRequest { sort_order, limit, ..all.clone() };
+            try_inline(&store.view(), &|view| Ok(quorate_core::range(view, &request)??))
+        };
+        for (order, key) in [(SortOrder::Ascend, "0000"), (SortOrder::Descend, "9999")] {
+            let reply = read(order, 1).expect("the read fits in one step").unwrap();
+            assert_eq!((&reply.kvs[0].key[..], reply.more, reply.count), (key.as_bytes(), true, 10_000));
+            assert!(read(order, 0).is_none(), "reading everything exceeds one step");
+        }
     }
 }

@@ -4,16 +4,16 @@
 //! constant writes. A key may be queued more than once. Its [`RowState`] in the index decides whether there is anything
 //! left to write.
 
+use super::queue::KeyQueue;
 use quorate_core::Revision;
-use std::collections::{BTreeSet, VecDeque};
+use std::ops::ControlFlow;
 
 /// The state of a key's row in the index checkpoint.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowState {
     /// The row is up to date.
-    #[default]
     Clean,
-    /// The row has every version, but also some that compaction has removed.
+    /// The row has every version, but also some that compaction has removed. It is deleted if none remain.
     Unpruned,
     /// The row lacks the newest versions.
     Behind,
@@ -30,22 +30,15 @@ impl RowState {
     }
 }
 
-/// A dirty key. `since` is a lower bound on the revision of its oldest change that the checkpoint lacks.
-struct Changed {
-    since: Revision,
-    key: Box<[u8]>,
-}
-
+/// The tag of a changed key, `since`, is a lower bound on the revision of its oldest change that the checkpoint lacks.
 #[derive(Default)]
-pub(crate) struct DirtyKeys {
+pub(super) struct DirtyKeys {
     /// Keys that changed while the checkpoint had all their earlier versions, ordered by `since`.
-    changed: VecDeque<Changed>,
+    changed: KeyQueue,
     /// Keys that were checkpointed while their newest versions were still in the write buffer, ordered by `since`.
-    requeued: VecDeque<Changed>,
+    requeued: KeyQueue,
     /// Keys whose row only needs pruning. They do not hold the checkpoint back, so they are written last.
-    unpruned: VecDeque<Box<[u8]>>,
-    /// Keys that were compacted out of the index but still have a row. Each is also in `unpruned` or the current round.
-    orphans: BTreeSet<Box<[u8]>>,
+    unpruned: KeyQueue,
     /// The number of keys that were taken but are not written yet.
     pub taken: usize,
 }
@@ -56,83 +49,65 @@ impl DirtyKeys {
         self.changed.len() + self.requeued.len() + self.unpruned.len() + self.taken
     }
 
-    /// The keys with changes that the checkpoint lacks.
-    pub fn changed(&self) -> impl Iterator<Item = &[u8]> {
-        self.changed.iter().chain(&self.requeued).map(|changed| &*changed.key)
+    /// Visits up to `keys_max` of the keys with changes that the checkpoint lacks.
+    pub fn peek_changed(&self, mut keys_max: usize, mut visit: impl FnMut(&[u8])) {
+        for queue in [&self.changed, &self.requeued] {
+            queue.peek(|key| {
+                let Some(left) = keys_max.checked_sub(1) else { return ControlFlow::Break(()) };
+                keys_max = left;
+                visit(key);
+                ControlFlow::Continue(())
+            });
+        }
     }
 
     /// Queues a clean, unpruned or new key that changed at `since`. `since` must not decrease between calls.
-    pub fn push_changed(&mut self, since: Revision, key: Box<[u8]>) {
-        self.changed.push_back(Changed { since, key });
+    pub fn push_changed(&mut self, since: Revision, key: &[u8]) {
+        self.changed.push(since.get().cast_unsigned(), key);
     }
 
     /// Queues a key that was checkpointed up to `since - 1` and has newer changes. `since` must not decrease between
     /// calls.
     pub fn push_requeued(&mut self, since: Revision, key: &[u8]) {
-        self.requeued.push_back(Changed { since, key: key.into() });
+        self.requeued.push(since.get().cast_unsigned(), key);
     }
 
     /// Queues a key whose row contains compacted versions.
     pub fn push_unpruned(&mut self, key: &[u8]) {
-        self.unpruned.push_back(key.into());
+        self.unpruned.push(0, key);
     }
 
-    /// Queues a key whose row must be deleted.
-    pub fn push_orphan(&mut self, key: &[u8]) {
-        self.orphans.insert(key.into());
-        self.push_unpruned(key);
-    }
-
-    /// Whether `key` has a row although it is not in the index.
-    pub fn is_orphan(&self, key: &[u8]) -> bool {
-        self.orphans.contains(key)
-    }
-
-    /// Call when `key` re-enters the index or its row is deleted. Returns whether it was an orphan.
-    pub fn remove_orphan(&mut self, key: &[u8]) -> bool {
-        self.orphans.remove(key)
-    }
-
-    /// Moves up to `count` keys into `keys`: first those that changed at or before `upto`, oldest first, and then
-    /// unpruned ones if `with_unpruned` is set.
-    pub fn take(&mut self, upto: Revision, count: usize, with_unpruned: bool, keys: &mut Vec<Box<[u8]>>) {
-        let before = keys.len();
-        while keys.len() - before < count {
-            let key = match self.oldest() {
-                Some(queue) if queue.front().is_some_and(|changed| changed.since <= upto) => {
-                    queue.pop_front().map(|changed| changed.key)
-                }
-                Some(_) | None if with_unpruned => self.unpruned.pop_front(),
-                Some(_) | None => None,
-            };
-            let Some(key) = key else { break };
-            keys.push(key);
-        }
-        self.taken = keys.len();
+    /// Moves one key to `keys`: the oldest that changed at or before `upto`, or else an unpruned one if `with_unpruned`
+    /// is set. Returns its length, or `None` if there is no such key.
+    pub fn take(&mut self, upto: Revision, with_unpruned: bool, keys: &mut KeyQueue) -> Option<usize> {
+        let queue = match self.oldest().filter(|since| *since <= upto) {
+            Some(since) if first_since(&self.changed) == Some(since) => &mut self.changed,
+            Some(_) => &mut self.requeued,
+            None if with_unpruned => &mut self.unpruned,
+            None => return None,
+        };
+        queue.pop(|_, key| {
+            keys.push(0, key);
+            key.len()
+        })
     }
 
     /// The revision, at most `upto`, that the checkpoint reaches once all taken keys are written.
-    pub fn through(&mut self, upto: Revision) -> Revision {
-        let oldest = self.oldest().and_then(|queue| queue.front()).map(|changed| changed.since);
-        oldest.map_or(upto, |since| upto.min(Revision::new(since.get() - 1)))
+    pub fn through(&self, upto: Revision) -> Revision {
+        self.oldest().map_or(upto, |since| upto.min(Revision::new(since.get() - 1)))
     }
 
     /// Whether [`DirtyKeys::take`] would return any keys.
-    pub fn has_work(&mut self, upto: Revision) -> bool {
-        let oldest = self.oldest().and_then(|queue| queue.front()).map(|changed| changed.since);
-        !self.unpruned.is_empty() || oldest.is_some_and(|since| since <= upto)
+    pub fn has_work(&self, upto: Revision) -> bool {
+        !self.unpruned.is_empty() || self.oldest().is_some_and(|since| since <= upto)
     }
 
-    /// The queue whose head has the oldest change.
-    fn oldest(&mut self) -> Option<&mut VecDeque<Changed>> {
-        let front = |queue: &VecDeque<Changed>| queue.front().map(|changed| changed.since);
-        match (front(&self.changed), front(&self.requeued)) {
-            (None, None) => None,
-            (Some(_), None) => Some(&mut self.changed),
-            (None, Some(_)) => Some(&mut self.requeued),
-            (Some(changed), Some(requeued)) => {
-                Some(if changed <= requeued { &mut self.changed } else { &mut self.requeued })
-            }
-        }
+    /// The oldest `since` of any changed key.
+    fn oldest(&self) -> Option<Revision> {
+        first_since(&self.changed).into_iter().chain(first_since(&self.requeued)).min()
     }
+}
+
+fn first_since(queue: &KeyQueue) -> Option<Revision> {
+    queue.first_tag().map(|tag| Revision::new(tag.cast_signed()))
 }

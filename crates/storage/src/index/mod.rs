@@ -5,23 +5,35 @@
 //! consistent across chunks because they read at a fixed revision.
 
 mod dirty;
+mod encoding;
+mod history;
+mod pages;
+mod queue;
+#[cfg(test)]
+mod tests;
 mod tree;
 
-pub(crate) use dirty::{DirtyKeys, RowState};
-pub(crate) use tree::{History, IndexTree, Kind, Version};
+pub(crate) use history::{History, Kind, Version};
+pub(crate) use pages::{Entry, NEWEST};
+pub(crate) use queue::KeyQueue;
+pub(crate) use tree::IndexTree;
 
 use bytes::Bytes;
+use dirty::RowState;
+use pages::{Order, Span};
 use parking_lot::RwLock;
 use quorate_core::{KeyMeta, KeyRange, LeaseId, Record, Rev, Revision};
 use std::ops::ControlFlow;
 
 /// Keys that a commit or a checkpoint step processes per lock acquisition.
 const KEYS_PER_LOCK: usize = 512;
-/// Keys that a scan copies per lock acquisition. Most reads are short, so the chunk starts small and doubles.
-const SCAN_KEYS_MIN: usize = 32;
+/// Keys that a scan copies per lock acquisition. Most reads are short, so the chunk starts small and grows.
+const SCAN_KEYS_MIN: usize = 4;
 const SCAN_KEYS_MAX: usize = 512;
-/// Keys counted per lock acquisition.
-const COUNT_KEYS: usize = 4096;
+/// Keys that a scan or a count looks at per lock acquisition. Subtrees that it does not enter are free.
+const EXAMINED_KEYS_MAX: usize = 4096;
+/// Bytes of keys copied per lock acquisition, give or take one key.
+const BYTES_PER_LOCK: usize = 256 << 10;
 
 /// The index of one generation, shared by the writer, readers and background maintenance.
 pub(crate) struct KeyIndex {
@@ -68,11 +80,11 @@ impl KeyIndex {
     pub fn leased_keys(&self) -> Vec<(LeaseId, Bytes)> {
         let tree = self.tree.read();
         let mut leased = Vec::new();
-        for (key, history) in tree.iter() {
-            if let Some(meta) = history.newest().meta()
+        for entry in tree.iter() {
+            if let Some(meta) = entry.meta(NEWEST)
                 && meta.lease.is_some()
             {
-                leased.push((meta.lease, Bytes::copy_from_slice(key)));
+                leased.push((meta.lease, entry.key().into()));
             }
         }
         leased
@@ -84,11 +96,11 @@ impl KeyIndex {
     pub fn stats(&self) -> IndexStats {
         let tree = self.tree.read();
         IndexStats {
-            live_keys: tree.live(),
-            total_keys: tree.len(),
-            versions: tree.versions(),
-            bytes: tree.bytes(),
-            dirty_keys: tree.dirty_len() as u64,
+            live_keys: tree.pages.live(),
+            total_keys: tree.totals.keys,
+            versions: tree.totals.versions as u64,
+            bytes: tree.totals.bytes as u64,
+            dirty_keys: tree.dirty.len() as u64,
         }
     }
 
@@ -99,101 +111,115 @@ impl KeyIndex {
 
     /// Visits the keys in `range` that are live at revision `at`, in order. `visit` runs outside the lock.
     pub fn range(&self, range: &KeyRange, at: Revision, visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>) {
-        if let KeyRange::Single(key) = range {
-            if let Some(meta) = self.get(key, at) {
-                let _ = visit(key, meta);
-            }
-            return;
+        self.live_keys(range, Order::Ascending, at, visit);
+    }
+
+    /// Like [`KeyIndex::range`], from the last key to the first.
+    pub fn range_descending(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    ) {
+        self.live_keys(range, Order::Descending, at, visit);
+    }
+
+    fn live_keys(
+        &self,
+        range: &KeyRange,
+        order: Order,
+        at: Revision,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    ) {
+        if let Some(span) = span(range) {
+            self.scan(span, order, Some(at), |entry| entry.meta(at), visit);
+        } else if let Some(meta) = self.get(range.start(), at) {
+            let _ = visit(range.start(), meta);
         }
-        self.scan(range, &mut |history| history.at(at).and_then(|version| version.meta()), visit);
     }
 
     /// Returns up to `limit` versions of `key` at or below `at` that survive a compaction to `compacted`, newest first.
     pub fn versions(&self, key: &[u8], compacted: Revision, at: Revision, limit: usize) -> Vec<Rev> {
         let tree = self.tree.read();
-        let versions = tree.history(key).map_or(&[][..], |history| history.retained(compacted, at));
-        versions.iter().rev().take(limit).map(Version::rev).collect()
+        let Some(entry) = tree.pages.get(key) else { return Vec::new() };
+        history::retained(&entry.versions(), compacted, at).iter().rev().take(limit).map(Version::rev).collect()
     }
 
     /// Counts the keys in `range` that are live at revision `at`.
     pub fn count(&self, range: &KeyRange, at: Revision) -> i64 {
-        let (mut live, mut after) = self.count_chunk(range, None, at);
+        let (mut live, mut after) = self.count_chunk(range, at);
         while let Some(key) = after {
-            let (more, last) = self.count_chunk(range, Some(&key), at);
+            let (more, last) = self.count_chunk(&range.clone().after(&key), at);
             live += more;
             after = last;
         }
         live
     }
 
-    /// Counts the live keys in one chunk, resuming after `after`. If more may remain, also returns the last key seen.
-    pub fn count_chunk(&self, range: &KeyRange, after: Option<&[u8]>, at: Revision) -> (i64, Option<Vec<u8>>) {
+    /// Counts the live keys in one chunk at the start of `range`. If more may remain, also returns the key to resume
+    /// after. One chunk covers any range unless many of its keys were created or deleted after `at`.
+    pub fn count_chunk(&self, range: &KeyRange, at: Revision) -> (i64, Option<Vec<u8>>) {
+        let Some(span) = span(range) else { return (self.get(range.start(), at).is_some().into(), None) };
         let tree = self.tree.read();
-        let (mut live, mut seen, mut last) = (0, 0, None);
-        for (key, history) in tree.range(range, after).take(COUNT_KEYS) {
-            seen += 1;
-            last = Some(key);
-            live += i64::from(history.at(at).is_some_and(|version| version.meta().is_some()));
-        }
-        (live, last.filter(|_| seen == COUNT_KEYS).map(<[u8]>::to_vec))
+        let (live, last) = tree.pages.count(span, at, EXAMINED_KEYS_MAX);
+        (live, last.map(Entry::key))
     }
 
     /// Counts the versions at or below `revision` that survive a compaction to `compacted`.
     pub fn count_retained(&self, compacted: Revision, revision: Revision) -> u64 {
         let mut versions = 0;
-        self.scan::<()>(
-            &KeyRange::From { start: Bytes::new() },
-            &mut |history| {
-                versions += history.retained(compacted, revision).len() as u64;
-                None
-            },
-            &mut |_, ()| ControlFlow::Continue(()),
-        );
+        let count = |entry: Entry<'_>| {
+            versions += history::retained(&entry.versions(), compacted, revision).len() as u64;
+            None
+        };
+        self.scan(Span::default(), Order::Ascending, None, count, &mut |_, ()| ControlFlow::Continue(()));
         versions
     }
 
     /// Whether `record` is at or below `revision` and survives a compaction to `compacted`.
     pub fn retains(&self, record: &Record, compacted: Revision, revision: Revision) -> bool {
-        self.tree.read().history(&record.key).is_some_and(|history| {
-            history.retained(compacted, revision).iter().any(|version| version.rev() == record.rev)
+        self.tree.read().pages.get(&record.key).is_some_and(|entry| {
+            let versions = entry.versions();
+            history::retained(&versions, compacted, revision).binary_search_by_key(&record.rev, Version::rev).is_ok()
         })
     }
 
     /// Whether `record` is the newest version of its key at revision `at`.
     pub fn is_current(&self, record: &Record, at: Revision) -> bool {
         let tree = self.tree.read();
-        tree.history(&record.key).and_then(|history| history.at(at)).is_some_and(|version| version.rev() == record.rev)
+        tree.pages.get(&record.key).and_then(|entry| entry.at(at)).is_some_and(|version| version.rev() == record.rev)
     }
 
-    /// Runs `extract` on each history in `range` under the lock, and visits the results outside it. Writers only wait
-    /// for one chunk to be copied, and `visit` may read the index again.
+    /// Runs `extract` on the keys in `span` under the lock, and visits the results outside it. Writers only wait for one
+    /// chunk to be copied, and `visit` may read the index again. Keys that are not live at `live_at` may be skipped.
     fn scan<T>(
         &self,
-        range: &KeyRange,
-        extract: &mut dyn FnMut(&History) -> Option<T>,
+        span: Span<'_>,
+        order: Order,
+        live_at: Option<Revision>,
+        mut extract: impl FnMut(Entry<'_>) -> Option<T>,
         visit: &mut dyn FnMut(&[u8], T) -> ControlFlow<()>,
     ) {
-        let mut keys = Vec::new();
-        let mut found = Vec::new();
-        let mut after: Option<Vec<u8>> = None;
-        let mut count = SCAN_KEYS_MIN;
+        let (mut keys, mut found) = (Vec::with_capacity(512), Vec::new());
+        let mut resume: Option<Vec<u8>> = None;
+        let mut found_max = SCAN_KEYS_MIN;
         loop {
-            keys.clear();
-            let mut seen = 0;
-            let mut last = None;
-            {
-                let tree = self.tree.read();
-                for (key, history) in tree.range(range, after.as_deref()).take(count) {
-                    seen += 1;
-                    last = Some(key);
-                    if let Some(value) = extract(history) {
-                        keys.extend_from_slice(key);
-                        found.push((keys.len(), value));
-                    }
+            let rest = match (resume.as_deref(), order) {
+                (None, _) => span,
+                (start, Order::Ascending) => Span { start, ..span },
+                (end, Order::Descending) => Span { end, ..span },
+            };
+            let mut examined = 0;
+            let copy = |entry: Entry<'_>| {
+                if let Some(value) = extract(entry) {
+                    entry.key_parts().iter().for_each(|part| keys.extend_from_slice(part));
+                    found.push((keys.len(), value));
                 }
-                let last = last.map(<[u8]>::to_vec);
-                after = last.or(after);
-            }
+                examined += 1;
+                let is_full = found.len() == found_max || examined == EXAMINED_KEYS_MAX || keys.len() >= BYTES_PER_LOCK;
+                if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            };
+            let last = self.tree.read().pages.scan(rest, order, live_at, copy).map(Entry::key);
             let mut start = 0;
             for (end, value) in found.drain(..) {
                 if visit(&keys[start..end], value).is_break() {
@@ -201,11 +227,24 @@ impl KeyIndex {
                 }
                 start = end;
             }
-            if seen < count {
-                return;
+            keys.clear();
+            let Some(mut last) = last else { return };
+            if order == Order::Ascending {
+                // The start of a span is inclusive, and this gives the key's immediate successor.
+                last.push(0);
             }
-            count = (count * 2).min(SCAN_KEYS_MAX);
+            resume = Some(last);
+            found_max = (found_max * 4).min(SCAN_KEYS_MAX);
         }
+    }
+}
+
+/// Returns `None` for a single key.
+fn span(range: &KeyRange) -> Option<Span<'_>> {
+    match range {
+        KeyRange::Single(_) => None,
+        KeyRange::Interval { start, end } => Some(Span { start: Some(start), end: Some(end) }),
+        KeyRange::From { start } => Some(Span { start: Some(start), end: None }),
     }
 }
 
@@ -231,41 +270,58 @@ impl KeyIndex {
 impl KeyIndex {
     /// Whether [`KeyIndex::take_dirty`] has any keys to return for `upto`.
     pub fn has_dirty(&self, upto: Revision) -> bool {
-        self.tree.write().dirty().has_work(upto)
+        self.tree.read().dirty.has_work(upto)
     }
 
     pub fn sample_dirty(&self, keys_max: usize) -> DirtySample {
         let tree = self.tree.read();
-        let (keys, versions) = tree.sample_dirty(keys_max);
-        DirtySample { keys, versions, total_dirty_keys: tree.dirty_len() as u64 }
+        let mut sample = DirtySample { keys: 0, versions: 0, total_dirty_keys: tree.dirty.len() as u64 };
+        tree.dirty.peek_changed(keys_max, |key| {
+            sample.keys += 1;
+            sample.versions += tree.pages.get(key).map_or(0, |entry| entry.versions().len() as u64);
+        });
+        sample
     }
 
-    /// Dequeues up to `keys_max` keys, as [`DirtyKeys::take`] does; they may contain duplicates. Also returns the
-    /// revision that the checkpoint reaches once they are written.
-    pub fn take_dirty(&self, upto: Revision, keys_max: usize, with_unpruned: bool) -> (Vec<Box<[u8]>>, Revision) {
-        let mut keys = Vec::new();
+    /// Dequeues up to `keys_max` keys: first those that changed at or before `upto`, oldest first, and then unpruned
+    /// ones if `with_unpruned` is set. They may contain duplicates. Also returns the revision that the checkpoint
+    /// reaches once they are written.
+    pub fn take_dirty(&self, upto: Revision, keys_max: usize, with_unpruned: bool) -> (KeyQueue, Revision) {
+        let mut keys = KeyQueue::default();
         loop {
-            let before = keys.len();
-            let mut tree = self.tree.write();
-            tree.dirty().take(upto, KEYS_PER_LOCK.min(keys_max - before), with_unpruned, &mut keys);
+            let (before, mut bytes) = (keys.len(), 0);
+            let dirty = &mut self.tree.write().dirty;
+            while keys.len() < keys_max.min(before + KEYS_PER_LOCK)
+                && bytes < BYTES_PER_LOCK
+                && let Some(len) = dirty.take(upto, with_unpruned, &mut keys)
+            {
+                bytes += len;
+            }
+            dirty.taken = keys.len();
             if keys.len() == before || keys.len() == keys_max {
-                return (keys, tree.dirty().through(upto));
+                return (keys, dirty.through(upto));
             }
         }
     }
 
-    /// Visits `keys` from last to first, each with the update that its checkpoint row needs as of `revision`, or `None`
-    /// if the row is clean. `visit` runs under the read lock, so it must not block or use the index.
+    /// Visits `keys` in order, each with the update that its checkpoint row needs as of `revision`, or `None` if the row
+    /// is clean. `visit` runs under the read lock, so it must not block or use the index.
     pub fn visit_row_updates(
         &self,
         keys: &[Box<[u8]>],
         revision: Revision,
         mut visit: impl FnMut(&[u8], Option<RowUpdate<'_>>) -> ControlFlow<()>,
     ) {
-        for keys in keys.rchunks(KEYS_PER_LOCK) {
+        for keys in keys.chunks(KEYS_PER_LOCK) {
             let tree = self.tree.read();
-            for key in keys.iter().rev() {
-                if visit(key, row_update(&tree, key, revision)).is_break() {
+            for key in keys {
+                let entry = tree.pages.get(key);
+                let (row, versions) = (entry.map_or(RowState::Missing, Entry::row_state), entry.map(Entry::versions));
+                // Newer versions are still in the write buffer, and a row must not refer to records that the engine
+                // lacks.
+                let versions = history::until(versions.as_deref().unwrap_or_default(), revision);
+                let update = (row != RowState::Clean).then_some(RowUpdate { had_row: row.exists(), versions });
+                if visit(key, update).is_break() {
                     return;
                 }
             }
@@ -281,19 +337,6 @@ impl KeyIndex {
                 tree.mark_checkpointed(key, has_row, revision);
             }
         }
-        self.tree.write().dirty().taken = remaining;
+        self.tree.write().dirty.taken = remaining;
     }
-}
-
-fn row_update<'a>(tree: &'a IndexTree, key: &[u8], revision: Revision) -> Option<RowUpdate<'a>> {
-    let versions = match tree.history(key) {
-        Some(history) if history.row_state() == RowState::Clean => return None,
-        Some(history) => {
-            // Newer versions are still in the write buffer, and a row must not refer to records that the engine lacks.
-            let versions = history.versions();
-            &versions[..versions.partition_point(|version| version.main <= revision.get())]
-        }
-        None => &[],
-    };
-    Some(RowUpdate { had_row: tree.has_row(key), versions })
 }

@@ -272,6 +272,12 @@ impl Model {
             });
             assert_eq!(found, live, "keys at {at}");
             assert_eq!(view.count(&all(), at), live.len() as i64);
+            view.keys_descending(&all(), at, &mut |key, meta| {
+                let (last, record) = found.pop_last().expect("a key remains");
+                assert_eq!((key, Some(meta)), (&last[..], record.meta()));
+                ControlFlow::Continue(())
+            });
+            assert!(found.is_empty(), "the descending scan at {at} missed keys");
         }
         let from = oldest.max(1);
         let mut scanned = Vec::new();

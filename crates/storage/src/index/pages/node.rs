@@ -1,0 +1,217 @@
+//! The nodes of the page tree, and the splits and merges that keep it balanced.
+
+use super::keys::KeyColumn;
+use super::leaf::Leaf;
+use super::summary::{Count, Summary};
+use super::{Limits, NEWEST, Span, buffer};
+use crate::index::history::History;
+use quorate_core::Revision;
+
+pub(super) enum Node {
+    Leaf(Leaf),
+    Branch(Branch),
+}
+
+/// An inner node. Its children are all leaves or all branches, and none is empty.
+pub(super) struct Branch {
+    pub children: Vec<Node>,
+    /// One per child. They are kept apart so that a count reads few cache lines.
+    pub summaries: Vec<Summary>,
+    /// One between each two children: greater than the keys to its left, and not greater than those to its right.
+    pub separators: KeyColumn<usize>,
+}
+
+/// What an update did to a subtree, for its parent to account for.
+#[derive(Default)]
+pub(super) struct Effect {
+    /// The difference to merge into its summary, if a key was created or deleted.
+    pub change: Option<Summary>,
+    pub removed_key: bool,
+    /// The nodes that were split off to the right, each after its separator.
+    pub siblings: Vec<(Vec<u8>, Node)>,
+}
+
+impl Node {
+    /// See [`super::PageTree::update`].
+    pub fn update<T>(
+        &mut self,
+        key: &[u8],
+        limits: Limits,
+        effect: &mut Effect,
+        change: impl FnOnce(&mut History) -> T,
+    ) -> T {
+        let branch = match self {
+            Self::Leaf(leaf) => return update_leaf(leaf, key, limits, effect, change),
+            Self::Branch(branch) => branch,
+        };
+        let index = branch.child_index(key);
+        let result = branch.children[index].update(key, limits, effect, change);
+        if let Some(change) = effect.change {
+            branch.summaries[index] = branch.summaries[index].merge(change);
+        }
+        if !effect.siblings.is_empty() {
+            branch.adopt(index, std::mem::take(&mut effect.siblings));
+            if branch.children.len() > limits.children {
+                effect.siblings.push(branch.split());
+            }
+        } else if effect.removed_key {
+            branch.rebalance(index, limits);
+        }
+        result
+    }
+
+    /// Summarizes a part of the node that `whole` described. A leaf's counts hold at least as long as those did.
+    fn summarize(&self, whole: Summary) -> Summary {
+        match self {
+            Self::Leaf(leaf) => {
+                let count = |at, since| Count { live: leaf.count(0..leaf.len(), at), since };
+                let before = Revision::new(whole.current.since.get() - 1);
+                Summary { current: count(NEWEST, whole.current.since), previous: count(before, whole.previous.since) }
+            }
+            Self::Branch(branch) => branch.summaries.iter().copied().fold(Summary::default(), Summary::merge),
+        }
+    }
+
+    /// The number of keys or children, and the limit on it.
+    fn fill(&self, limits: Limits) -> (usize, usize) {
+        match self {
+            Self::Leaf(leaf) => (leaf.len(), limits.keys),
+            Self::Branch(branch) => (branch.children.len(), limits.children),
+        }
+    }
+
+    /// Whether the two nodes would fill at most three quarters of one, so that it would not split again at once.
+    fn can_merge(&self, next: &Self, limits: Limits) -> bool {
+        let ((len, len_max), (next_len, _)) = (self.fill(limits), next.fill(limits));
+        len + next_len <= len_max * 3 / 4
+            && match (self, next) {
+                (Self::Leaf(leaf), Self::Leaf(next)) => {
+                    leaf.keys.suffix_bytes_merged(&next.keys) <= limits.suffix_bytes * 3 / 4
+                }
+                (Self::Branch(_), _) | (_, Self::Branch(_)) => true,
+            }
+    }
+
+    fn append(&mut self, separator: &[u8], next: Self) {
+        match (self, next) {
+            (Self::Leaf(leaf), Self::Leaf(next)) => leaf.append(next),
+            (Self::Branch(branch), Self::Branch(next)) => {
+                buffer::append(&mut branch.children, next.children);
+                buffer::append(&mut branch.summaries, next.summaries);
+                branch.separators.insert(branch.separators.len(), separator);
+                branch.separators.append(&next.separators);
+            }
+            (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {
+                unreachable!("siblings have the same height")
+            }
+        }
+    }
+}
+
+fn update_leaf<T>(
+    leaf: &mut Leaf,
+    key: &[u8],
+    limits: Limits,
+    effect: &mut Effect,
+    change: impl FnOnce(&mut History) -> T,
+) -> T {
+    let position = leaf.search(key);
+    let mut history = position.map_or_else(|_| History::vacant(), |index| leaf.histories.take(index));
+    let (was_empty, was_live) = (history.versions().is_empty(), history.is_live());
+    let result = change(&mut history);
+    let live = i64::from(history.is_live()) - i64::from(was_live);
+    let since = history.versions().last().map_or(Revision::ZERO, |newest| newest.rev().main);
+    let current = Count { live, since };
+    if was_empty && history.versions().len() > 1 {
+        // A whole history was loaded, so the key may have come and gone at any earlier revision.
+        effect.change = Some(Summary { current, previous: current });
+    } else if live != 0 {
+        effect.change = Some(Summary { current, previous: Count::default() });
+    }
+    match (position, history.is_vacant()) {
+        (Ok(index), false) => leaf.histories.replace(index, history),
+        (Ok(index), true) => {
+            leaf.remove(index);
+            effect.removed_key = true;
+        }
+        (Err(index), false) => {
+            let mut siblings = leaf.insert(index, key, history, limits);
+            while let Some(sibling) = siblings.pop() {
+                let separator = siblings.last().unwrap_or(leaf).separator(&sibling);
+                effect.siblings.insert(0, (separator, Node::Leaf(sibling)));
+            }
+        }
+        (Err(_), true) => {}
+    }
+    result
+}
+
+impl Branch {
+    /// The child that holds `key` if it exists.
+    pub fn child_index(&self, key: &[u8]) -> usize {
+        self.separators.prefetch();
+        self.separators.search(key).map_or_else(|index| index, |equal| equal + 1)
+    }
+
+    /// The children that may have keys in `span`, each with its summary and the bounds that still apply to it.
+    pub fn overlap<'a>(&self, span: Span<'a>) -> impl DoubleEndedIterator<Item = (&Node, &Summary, Span<'a>)> {
+        let first = span.start.map_or(0, |start| self.child_index(start));
+        let last = span.end.map_or(self.separators.len(), |end| self.separators.rank(end));
+        (first..last + 1).map(move |index| {
+            let span = Span { start: span.start.filter(|_| index == first), end: span.end.filter(|_| index == last) };
+            (&self.children[index], &self.summaries[index], span)
+        })
+    }
+
+    /// Inserts the nodes that were split off the child at `index`.
+    pub fn adopt(&mut self, index: usize, siblings: Vec<(Vec<u8>, Node)>) {
+        let whole = self.summaries[index];
+        self.summaries[index] = self.children[index].summarize(whole);
+        for (index, (separator, sibling)) in (index..).zip(siblings) {
+            self.separators.insert(index, &separator);
+            buffer::insert(&mut self.summaries, index + 1, sibling.summarize(whole));
+            buffer::insert(&mut self.children, index + 1, sibling);
+        }
+    }
+
+    fn split(&mut self) -> (Vec<u8>, Node) {
+        let middle = self.children.len() / 2;
+        let right = Self {
+            children: buffer::split_off(&mut self.children, middle),
+            summaries: buffer::split_off(&mut self.summaries, middle),
+            separators: self.separators.split_off(middle),
+        };
+        (self.take_separator(middle - 1), Node::Branch(right))
+    }
+
+    /// Removes the child at `index` if it is empty, and merges it with a neighbor if it is sparse.
+    fn rebalance(&mut self, index: usize, limits: Limits) {
+        let (len, len_max) = self.children[index].fill(limits);
+        if len == 0 {
+            self.remove(index);
+        } else if len <= len_max * 3 / 8 {
+            let mut candidates = index.max(1)..self.children.len().min(index + 2);
+            let can_merge = |right: &usize| self.children[right - 1].can_merge(&self.children[*right], limits);
+            if let Some(right) = candidates.find(can_merge) {
+                let (separator, summary, node) = self.remove(right);
+                self.summaries[right - 1] = self.summaries[right - 1].merge(summary);
+                self.children[right - 1].append(&separator, node);
+            }
+        }
+    }
+
+    /// Removes a child and an adjacent separator: the one to its left, if there is one.
+    fn remove(&mut self, index: usize) -> (Vec<u8>, Summary, Node) {
+        let separator = match self.separators.len() {
+            0 => Vec::new(),
+            _ => self.take_separator(index.saturating_sub(1)),
+        };
+        (separator, buffer::remove(&mut self.summaries, index), buffer::remove(&mut self.children, index))
+    }
+
+    fn take_separator(&mut self, index: usize) -> Vec<u8> {
+        let separator = self.separators.key(index);
+        self.separators.remove(index);
+        separator
+    }
+}
