@@ -11,7 +11,9 @@ use quorate_core::{
     ClusterVersion, ClusterVersions, GroupId, KeyRange, Lease, LeaseId, MemberAttributes, MemberId, RangeCursor,
     RangeRequest, RangeTotals, Rejection, Revision, SystemChange, View,
 };
-use quorate_storage::engine::{Engine, EngineConfig, EngineKind, MemoryEngine, open_engine};
+use quorate_storage::engine::{
+    EncryptedEngine, Engine, EngineConfig, EngineKind, MemoryEngine, RowCipher, open_engine,
+};
 use quorate_storage::{Progress, ReadView, SnapshotMeta, StorageError, Store, StoreConfig};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -84,9 +86,31 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Reverses names, so that index rows are out of key order as with a real cipher.
+struct ReversingCipher;
+
+impl RowCipher for ReversingCipher {
+    fn seal_value(&self, _: &[u8], value: &[u8]) -> Vec<u8> {
+        value.to_vec()
+    }
+
+    fn open_value(&self, _: &[u8], sealed: &[u8], out: &mut Vec<u8>) {
+        out.extend_from_slice(sealed);
+    }
+
+    fn seal_name(&self, name: &[u8]) -> Vec<u8> {
+        name.iter().rev().chain(&[0; 8]).copied().collect()
+    }
+
+    fn open_name(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+        Some(sealed.strip_suffix(&[0; 8])?.iter().rev().copied().collect())
+    }
+}
+
 /// Where a test's engine keeps its data.
 enum Backend<'a> {
     Memory(MemoryEngine),
+    Encrypted(MemoryEngine),
     Dir(EngineKind, &'a Path),
 }
 
@@ -94,6 +118,9 @@ impl Backend<'_> {
     fn engine(&self) -> Arc<dyn Engine> {
         match self {
             Self::Memory(engine) => Arc::new(engine.clone()),
+            Self::Encrypted(engine) => {
+                Arc::new(EncryptedEngine::new(Arc::new(engine.clone()), Arc::new(ReversingCipher)))
+            }
             Self::Dir(kind, dir) => open_engine(*kind, dir, EngineConfig::with_cache(1 << 20)).unwrap(),
         }
     }
@@ -250,7 +277,7 @@ impl Run<'_> {
             Step::Restart => self.restart(store),
             Step::Crash => {
                 self.restart_after(store, |backend| {
-                    if let Backend::Memory(engine) = backend {
+                    if let Backend::Memory(engine) | Backend::Encrypted(engine) = backend {
                         engine.lose_unflushed();
                     }
                 });
@@ -392,6 +419,11 @@ proptest! {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+
+    #[test]
+    fn encrypted_rows_match_the_model(steps in steps()) {
+        run(Backend::Encrypted(MemoryEngine::default()), steps);
+    }
 
     #[test]
     fn redb_matches_the_model(steps in steps()) {

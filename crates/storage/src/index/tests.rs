@@ -148,7 +148,7 @@ impl Fixture {
         self.checkpoint();
         let stats = self.index.stats();
         assert_eq!((stats.total_keys, stats.versions, stats.dirty_keys), (0, 0, 0));
-        assert!(self.heap_bytes() < 200, "{} bytes remain", self.heap_bytes());
+        assert_eq!(self.heap_bytes(), 0);
     }
 }
 
@@ -299,8 +299,8 @@ fn reads_examine_only_the_leaves_that_matter() {
     (10_000..10_040).for_each(|i| fixture.put([pod(i)], 0));
     let range = KeyRange::Interval { start: "/registry/".into(), end: "/registry0".into() };
     let span = span(&range).unwrap();
-    // The two edges, and the few leaves that gained more than one key.
-    assert!(matches!(fixture.index.tree.read().pages.count(span, loaded, 8 * 64), (10_000, None)));
+    // The two edges and the few leaves that gained more than one key. Entering every changed leaf exceeds this.
+    assert!(matches!(fixture.index.tree.read().pages.count(span, loaded, 1000), (10_000, None)));
 
     fixture.delete(&KeyRange::Interval { start: Bytes::new(), end: "/registry/pods/namespace-019".into() });
     let mut examined = 0;

@@ -75,6 +75,10 @@ impl Leaf {
     pub fn remove(&mut self, index: usize) {
         self.keys.remove(index);
         self.histories.remove(index);
+        if self.len() == 0 {
+            // The root is the one leaf that outlives its keys, and its prefix may be huge.
+            *self = Self::default();
+        }
     }
 
     /// Adds the keys of the next leaf.
