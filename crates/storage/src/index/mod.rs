@@ -27,7 +27,7 @@ use std::ops::ControlFlow;
 
 /// Keys that a commit or a checkpoint step processes per lock acquisition.
 const KEYS_PER_LOCK: usize = 512;
-/// Keys that a scan copies per lock acquisition. Most reads are short, so the chunk starts small and grows.
+/// Keys that a scan copies per lock acquisition. Most reads are short, so the chunk starts small and doubles.
 const SCAN_KEYS_MIN: usize = 4;
 const SCAN_KEYS_MAX: usize = 512;
 /// Keys that a scan or a count looks at per lock acquisition. Subtrees that it does not enter are free.
@@ -234,7 +234,7 @@ impl KeyIndex {
                 last.push(0);
             }
             resume = Some(last);
-            found_max = (found_max * 4).min(SCAN_KEYS_MAX);
+            found_max = (found_max * 2).min(SCAN_KEYS_MAX);
         }
     }
 }
