@@ -32,6 +32,11 @@ impl<'a, V: View> Overlay<'a, V> {
         self.before.next()
     }
 
+    /// Allocates for `count` more changes at once.
+    pub(crate) fn reserve(&mut self, count: usize) {
+        self.records.reserve(count);
+    }
+
     /// Adds a change. `replaces` is the put that it supersedes, if the key was live.
     pub(crate) fn push(&mut self, key: Bytes, change: Change, replaces: Option<Rev>) {
         // A command's records are all in memory, so there are far fewer than 2^32.

@@ -14,10 +14,13 @@ use crate::{
     RangeRequest, Rejection, Reply, Rev, Revision, Txn, TxnReply, View, range,
 };
 use alloc::vec::Vec;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use core::cmp::Ordering;
 use core::ops::ControlFlow;
 use core::slice;
+
+/// The size of the buffers that the keys of a range delete share. An allocation per key would slow down a large delete.
+const KEY_BUFFER_BYTES: usize = 4 << 10;
 
 pub(crate) fn apply<V: View>(view: &V, txn: &Txn, mode: ReplyMode) -> Outcome<(Reply, Delta), V> {
     let plan = Plan::new(view, txn)?;
@@ -221,8 +224,13 @@ fn run_put<V: View>(overlay: &mut Overlay<'_, V>, put: &Put, mode: ReplyMode) ->
 
 fn run_delete<V: View>(overlay: &mut Overlay<'_, V>, delete: &DeleteRange, mode: ReplyMode) -> Outcome<OpReply, V> {
     let mut targets: Vec<(Bytes, Rev)> = Vec::new();
+    let mut buffer = BytesMut::new();
     overlay.keys(&delete.range, overlay.revision(), &mut |key, meta| {
-        targets.push((Bytes::copy_from_slice(key), meta.modified));
+        if buffer.capacity() < key.len() && !targets.is_empty() {
+            buffer = BytesMut::with_capacity(KEY_BUFFER_BYTES.max(key.len()));
+        }
+        buffer.extend_from_slice(key);
+        targets.push((buffer.split().freeze(), meta.modified));
         ControlFlow::Continue(())
     });
     let mut prev_kvs = Vec::new();
@@ -232,6 +240,7 @@ fn run_delete<V: View>(overlay: &mut Overlay<'_, V>, delete: &DeleteRange, mode:
         }
     }
     let deleted = targets.len() as i64;
+    overlay.reserve(targets.len());
     for (key, rev) in targets {
         overlay.push(key, Change::Delete, Some(rev));
     }

@@ -187,7 +187,7 @@ impl<H: ApplyHooks> StateMachine<H> {
                     (delta.is_ok(), None, delta.unwrap_or_default())
                 };
                 system.extend(delta.system.iter().cloned());
-                records.extend(writer.commit(delta, applied));
+                append(&mut records, writer.commit(delta, applied));
                 let finished = Instant::now();
                 self.hooks.on_command(command, succeeded, finished - started);
                 started = finished;
@@ -252,6 +252,16 @@ impl<H: ApplyHooks> StateMachine<H> {
             meta: SnapshotMeta { last_log_id, last_membership },
             snapshot: SnapshotHandle::Export { store: self.store.clone(), floor },
         })
+    }
+}
+
+/// Appends `new` to `records`, and reuses the larger allocation. One delete can produce millions of records.
+fn append(records: &mut Vec<Record>, mut new: Vec<Record>) {
+    if new.len() > records.len() {
+        new.splice(..0, std::mem::take(records));
+        *records = new;
+    } else {
+        records.append(&mut new);
     }
 }
 
