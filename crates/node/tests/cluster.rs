@@ -167,6 +167,29 @@ async fn compaction_keeps_up_with_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_engine_file_shrinks_after_a_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { wal_segment_bytes: 16 << 20, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
+    let node = start(&[config]).await.remove(0);
+    let large = "x".repeat(1_000_000);
+    for number in 0..80 {
+        node.put(put(&format!("old/{number}"), &large)).await.unwrap();
+    }
+    let range = KeyRange::From { start: "old/".into() };
+    let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();
+    node.put(put("kept", "v")).await.unwrap();
+    node.compact(deleted.header.revision, true).await.unwrap();
+    let shrunk = async {
+        while node.status().db_size_bytes > 8 << 20 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), shrunk).await.expect("the file shrinks");
+    assert_eq!(value(&node, "kept").await.as_deref(), Some("v"));
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn writes_are_rejected_at_the_index_memory_limit_until_keys_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { index_bytes_max: 20_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };

@@ -59,6 +59,10 @@ impl RecordCache {
         self.records.insert(record.rev, record);
     }
 
+    pub fn remove(&self, rev: Rev) {
+        self.records.remove(&rev);
+    }
+
     pub fn bytes(&self) -> u64 {
         self.records.weight()
     }

@@ -1,7 +1,8 @@
 //! The index checkpoint: one engine row per key, so that startup only replays the records that are newer.
 //!
 //! The lag of the checkpoint behind the records stays within [`LagLimit`] under any workload. A write-back that exceeds
-//! the limit also writes checkpoint rows, which slows apply and, through it, the clients.
+//! the limit also writes checkpoint rows, which slows apply and, through it, the clients. The tombstones of a bulk
+//! delete are exempt, and are left to [`Store::deferred_checkpoint_step`].
 //!
 //! Dirty keys are written in rounds, oldest change first, and each round advances the checkpoint. Rounds are large and
 //! sorted by key, so that rows that share a page are written together.
@@ -46,10 +47,13 @@ pub(crate) struct Lag {
     batches: VecDeque<LagBatch>,
     records: usize,
     bytes: usize,
+    /// The part of `records` that does not count towards the limit.
+    bulk_records: usize,
 }
 
 struct LagBatch {
     newest: Revision,
+    bulk_records: usize,
     records: usize,
     bytes: usize,
 }
@@ -59,7 +63,14 @@ impl Lag {
     pub fn add(&mut self, newest: Revision, records: usize, bytes: usize) {
         self.records += records;
         self.bytes += bytes;
-        self.batches.push_back(LagBatch { newest, records, bytes });
+        self.batches.push_back(LagBatch { newest, records, bytes, bulk_records: 0 });
+    }
+
+    /// Counts the tombstones of a bulk delete. They are exempt from the limit, since there is at most one per live key.
+    pub fn add_bulk_delete(&mut self, newest: Revision, records: usize) {
+        self.records += records;
+        self.bulk_records += records;
+        self.batches.push_back(LagBatch { newest, records, bytes: 0, bulk_records: records });
     }
 
     /// Discounts the write-backs that a checkpoint at `revision` covers.
@@ -67,6 +78,7 @@ impl Lag {
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.newest <= revision) {
             self.records -= batch.records;
             self.bytes -= batch.bytes;
+            self.bulk_records -= batch.bulk_records;
         }
     }
 
@@ -95,7 +107,7 @@ impl LagLimit {
     }
 
     fn is_exceeded_by(self, lag: &Lag) -> bool {
-        lag.records > self.records || lag.bytes > self.bytes
+        lag.records - lag.bulk_records > self.records || lag.bytes > self.bytes
     }
 }
 

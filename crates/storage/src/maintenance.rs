@@ -1,31 +1,27 @@
-//! Background maintenance in bounded steps: write-back, flush, compaction and cleanup. See also `checkpoint.rs`.
+//! Background maintenance in bounded steps: write-back, flush and cleanup. See also `checkpoint` and `compaction`.
 //!
 //! The owner calls these from a thread that may block. Steps exclude each other, but hold up readers and the writer
 //! only for short critical sections. Each step writes atomically, and the group's state row changes in the same batch
 //! as the rows it describes, so a crash between steps is safe.
 
 use crate::checkpoint::{Lag, Round};
+use crate::compaction::Sweep;
 use crate::engine::{Batch, stored_name};
 use crate::keys;
 use crate::rows::{self, FORMAT_VERSION, GroupState, TableDigest};
 use crate::snapshot::bumped;
 use crate::store::Generation;
 use crate::system_tables;
-use crate::write_buffer::WriteBackBatch;
+use crate::write_buffer::{BULK_DELETE_KEYS, WriteBackBatch};
 use crate::{Applied, Result, Store};
-use quorate_core::{Change, Rev, Revision};
+use quorate_core::{Change, Revision};
 use quorate_sabotage::rarely;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-/// Checkpoint keys that a compaction step may write per record of its budget. Keys are cheaper than records because
-/// they are written in order and share pages.
-const CHECKPOINT_KEYS_PER_RECORD: usize = 4;
-
 /// Bytes of records per write-back during a flush or compaction. The engine needs twice this much free space.
-const WRITE_BACK_BYTES: usize = 4 << 20;
+pub(crate) const WRITE_BACK_BYTES: usize = 4 << 20;
 
 /// Keys per checkpoint step before a revision bump.
 const BUMP_KEYS_PER_STEP: usize = 4096;
@@ -64,6 +60,10 @@ pub(crate) struct Persistence {
     pub round: Option<Round>,
     /// The records that are newer than the checkpoint.
     pub lag: Lag,
+    /// The number of keys that [`Store::deferred_checkpoint_step`] may still write.
+    deferred_keys: usize,
+    /// The part of a compaction that is in progress.
+    pub sweep: Option<Sweep>,
     /// The generations that snapshot installs are writing.
     pub installing: BTreeSet<u32>,
     /// Replaced generations that views may still be reading.
@@ -76,7 +76,12 @@ impl Persistence {
     pub fn new(state: GroupState, format: u32, lag: Lag) -> Self {
         let (installing, retired) = (BTreeSet::new(), Vec::new());
         // Not clean until cleanup has checked, because a crash may have interrupted an install.
-        Self { state, format, round: None, lag, installing, retired, is_clean: false }
+        Self { state, format, round: None, lag, deferred_keys: 0, sweep: None, installing, retired, is_clean: false }
+    }
+
+    /// Schedules the keys that are dirty now for [`Store::deferred_checkpoint_step`].
+    pub fn defer_checkpoint(&mut self, generation: &Generation) {
+        self.deferred_keys = usize::try_from(generation.index.stats().dirty_keys).unwrap_or(usize::MAX);
     }
 
     /// Call after an install has replaced `old` as the active generation.
@@ -98,8 +103,11 @@ impl Store {
         }
         self.engine.write(&batch)?;
         persistence.format = FORMAT_VERSION;
-        *self.compaction.lock() = state.compaction;
+        if state.generation != persistence.state.generation {
+            (persistence.sweep, persistence.deferred_keys) = (None, 0);
+        }
         persistence.state = state;
+        self.publish_compaction(persistence);
         Ok(batch.bytes())
     }
 
@@ -112,7 +120,7 @@ impl Store {
     }
 
     /// Falls back to the oldest log entry alone if the disk has no space for `bytes_max`.
-    fn write_back_locked(
+    pub(crate) fn write_back_locked(
         &self,
         persistence: &mut Persistence,
         generation: &Generation,
@@ -142,9 +150,13 @@ impl Store {
         // Deletes and compactions cannot free space until they reach the engine, so they may use the last of it.
         let reclaims_space = puts * 2 < pending.records.len().max(1);
         let mut batch = if reclaims_space { Batch::reclaiming() } else { Batch::default() };
+        let mut tombstone_bytes = 0;
         for entry in &pending.records {
             let key = generation.keys.record(entry.record.rev);
             let row = rows::seal(&key, &rows::encode_record(&entry.record, entry.last));
+            if entry.record.change == Change::Delete {
+                tombstone_bytes += key.len() + row.len();
+            }
             batch.put(key, row);
         }
         let mut state = persistence.state.clone();
@@ -163,7 +175,14 @@ impl Store {
         };
         let (entries, records) = (pending.entries.len(), pending.records.len());
         drop(pending);
-        if records > 0 {
+        let tombstones = records - puts;
+        if tombstones >= BULK_DELETE_KEYS {
+            // Checkpointing these keys now would hold up write-back for seconds.
+            persistence.lag.add_bulk_delete(persistence.state.revision, tombstones);
+            persistence.lag.add(persistence.state.revision, puts, bytes - tombstone_bytes);
+            persistence.defer_checkpoint(generation);
+            self.limit_checkpoint_lag(persistence, generation, puts)?;
+        } else if records > 0 {
             persistence.lag.add(persistence.state.revision, records, bytes);
             self.limit_checkpoint_lag(persistence, generation, records)?;
         }
@@ -209,108 +228,18 @@ impl Store {
         Ok(revision)
     }
 
-    /// Processes up to `records_max` records and removes those that the compacted revision made unreadable. The first
-    /// steps bring write-back and the checkpoint up to the compacted revision. Blocks on disk I/O.
-    pub fn compaction_step(&self, records_max: usize) -> Result<Progress> {
+    /// Writes up to `keys_max` of the checkpoint rows that a bulk delete, or the compaction of many deleted keys, left
+    /// out of date. Until then, those keys slow down a restart and take up memory and disk space. Blocks on disk I/O.
+    pub fn deferred_checkpoint_step(&self, keys_max: usize) -> Result<Progress> {
         let mut persistence = self.persistence.lock();
-        let generation = self.generation();
-        let compaction = persistence.state.compaction;
-        let target = if compaction.target > compaction.done {
-            compaction.target
-        } else {
-            let published = generation.published.lock();
-            if published.compacted <= compaction.done {
-                return Ok(Progress::Idle);
-            }
-            // Views created from now on cannot read below `compacted`, so only existing pins matter.
-            let pinned = published.pins.keys().next().is_some_and(|oldest| *oldest < published.compacted);
-            if pinned {
-                return Ok(Progress::Blocked);
-            }
-            published.compacted
-        };
-        if persistence.state.compacted < target {
-            self.write_back_locked(&mut persistence, &generation, WRITE_BACK_BYTES)?;
-            return Ok(Progress::Working);
+        if persistence.deferred_keys == 0 {
+            return Ok(Progress::Idle);
         }
-        // INVARIANT(compaction-behind-checkpoint): every record above the checkpoint exists. Removing a tombstone that
-        // the checkpoint lacks would resurrect its key at the next startup.
-        if persistence.state.checkpoint < target {
-            if rarely!(FlushBeforeCheckpoint) {
-                self.engine.flush()?;
-            }
-            self.checkpoint_locked(&mut persistence, &generation, records_max * CHECKPOINT_KEYS_PER_RECORD)?;
-            return Ok(Progress::Working);
-        }
-        self.compact_records(&mut persistence, &generation, target, records_max)
-    }
-
-    /// For each record, deletes the record that it replaced. Also deletes tombstones older than `target`.
-    fn compact_records(
-        &self,
-        persistence: &mut Persistence,
-        generation: &Generation,
-        target: Revision,
-        records_max: usize,
-    ) -> Result<Progress> {
-        let mut state = persistence.state.clone();
-        if state.compaction.target != target {
-            // Start at `done`, not after it: the previous compaction kept the tombstones at exactly that revision.
-            state.compaction.target = target;
-            state.compaction.next = Rev::new(state.compaction.done, 0);
-        }
-        // Even a batch that deletes nothing must get through on a full disk, so that later ones can free space.
-        let mut batch = Batch::reclaiming();
-        let mut keys = BTreeSet::new();
-        let (mut seen, mut removed) = (0, 0);
-        let mut finished = false;
-        while seen < records_max && !finished {
-            let chunk = generation.read_engine_chunk(state.compaction.next, target)?;
-            finished = chunk.is_empty();
-            for entry in chunk.into_iter().take(records_max - seen) {
-                let record = entry.record;
-                generation.digest_record(&record);
-                if let Some(replaced) = record.replaces {
-                    batch.delete(generation.keys.record(replaced));
-                    removed += 1;
-                }
-                if record.change == Change::Delete && record.rev.main < target {
-                    batch.delete(generation.keys.record(record.rev));
-                    removed += 1;
-                }
-                state.compaction.next = Rev::new(record.rev.main, record.rev.sub + 1);
-                keys.insert(record.key);
-                seen += 1;
-            }
-        }
-        if finished {
-            state.compaction.done = target;
-        }
-        // Prune the index first, so that it never refers to a deleted record.
-        for key in keys {
-            generation.index.prune(&key, target);
-        }
-        self.write(persistence, batch, state)?;
-        self.records_compacted.fetch_add(removed, Ordering::Relaxed);
-        if finished && rarely!(FlushAfterCompaction) {
-            self.engine.flush()?;
-        }
-        Ok(if finished && generation.published.lock().compacted <= target { Progress::Idle } else { Progress::Working })
-    }
-
-    /// Whether the engine has finished compacting up to `revision`.
-    pub fn compaction_done(&self, revision: Revision) -> bool {
-        self.compaction.lock().done >= revision
-    }
-
-    /// Returns the revisions processed and the total for the pending compaction, or `None` if there is none.
-    pub fn compaction_progress(&self) -> Option<(u64, u64)> {
-        let compaction = *self.compaction.lock();
-        let due = self.generation().published.lock().compacted;
-        let target = if compaction.target > compaction.done { compaction.target } else { due };
-        let revisions = |until: Revision| u64::try_from(until.get() - compaction.done.get()).unwrap_or_default();
-        let done = if compaction.target == target { revisions(compaction.next.main) } else { 0 };
-        (target > compaction.done).then(|| (done, revisions(target)))
+        let progress = self.checkpoint_locked(&mut persistence, &self.generation(), keys_max)?;
+        // The checkpoint advances only at the end of a round, so never stop in the middle of one.
+        let left = persistence.deferred_keys.saturating_sub(keys_max).max(usize::from(persistence.round.is_some()));
+        persistence.deferred_keys = if progress == Progress::Idle { 0 } else { left };
+        Ok(Progress::Working)
     }
 
     /// Deletes up to `rows_max` rows of generations that are no longer read or written. Blocks on disk I/O.

@@ -13,8 +13,8 @@ use crate::keys::Keys;
 use crate::maintenance::Persistence;
 use crate::rows::CompactionState;
 use crate::system_tables::{Attachments, SystemTables};
-use crate::write_buffer::{Entry, WriteBuffer};
-use crate::{ReadView, Result, ScrubReport, Scrubber, StorageError};
+use crate::write_buffer::{Entry, WriteBuffer, is_bulk_delete};
+use crate::{Progress, ReadView, Result, ScrubReport, Scrubber, StorageError};
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorate_core::{
@@ -43,7 +43,7 @@ pub struct StoreConfig {
     /// Capacity of the record cache, in bytes.
     pub cache_bytes_max: usize,
     /// Maximum number of records newer than the index checkpoint, all of which a restart must read. The effective limit
-    /// is at least a quarter of the number of keys.
+    /// is at least a quarter of the number of keys, and the tombstones of a bulk delete do not count.
     pub lag_records_max: usize,
     /// Maximum size, in bytes, of the records newer than the index checkpoint.
     pub lag_bytes_max: usize,
@@ -146,9 +146,7 @@ impl Generation {
     pub fn apply(&self, records: &[Record], changes: &[quorate_core::SystemChange]) {
         let before = self.index.apply(records);
         let mut system = self.system.write();
-        for (record, before) in records.iter().zip(before) {
-            system.attachments.update(record, before);
-        }
+        system.attachments.update_all(records, before);
         for change in changes {
             system.tables.apply(change);
         }
@@ -174,7 +172,7 @@ pub struct Store {
     /// The checkpoint lag in records, as of the last maintenance step that changed it.
     pub(crate) lag_records: AtomicU64,
     pub(crate) records_compacted: AtomicU64,
-    /// A copy of the persisted compaction state, for callers that must not wait for the `persistence` lock.
+    /// The state and progress of compaction, for callers that must not wait for the `persistence` lock.
     pub(crate) compaction: Mutex<CompactionState>,
 }
 
@@ -333,9 +331,10 @@ impl Store {
         self.generation().write_buffer.read().bytes()
     }
 
-    /// Whether the writer should wait for [`Store::write_back`] before committing more.
+    /// Whether the writer should wait for [`Store::write_back`] before committing more. The largest buffered delete of
+    /// tens of thousands of keys does not count, so that it cannot block other writes.
     pub fn write_buffer_is_full(&self) -> bool {
-        self.write_buffer_bytes() >= self.config.tail_bytes_max
+        self.generation().write_buffer.read().limited_bytes() >= self.config.tail_bytes_max
     }
 
     /// Returns the current metrics.
@@ -371,6 +370,15 @@ impl Store {
     /// if the engine reports them. Blocks on disk I/O.
     pub fn defragment(&self, progress: ProgressFn<'_>) -> Result<()> {
         Ok(self.engine.compact(progress)?)
+    }
+
+    /// Performs one short step of a defragmentation, and starts one if none is running. Call it until it returns
+    /// [`Progress::Idle`] or fails, because writes cost more meanwhile. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// Gives up, without harm to the data, if the disk runs low on space.
+    pub fn defragment_step(&self) -> Result<Progress> {
+        Ok(if self.engine.compact_step()? { Progress::Working } else { Progress::Idle })
     }
 
     /// The size and free space of the engine's file system, or `None` if the engine has no files.
@@ -412,6 +420,7 @@ impl Writer<'_> {
     /// [`Writer::publish`].
     ///
     /// Returns the records, copied into their own buffers so that holding one does not keep the log entry in memory.
+    /// The tombstones of a bulk delete are not copied, because their keys come from the index.
     ///
     /// # Panics
     /// If the records do not form the next revision, or the compacted revision is out of range. Both are bugs in the
@@ -435,25 +444,33 @@ impl Writer<'_> {
             *self.generation.compaction_digest.lock() = Some(CompactionDigest::new(self.newest.compacted, compacted));
             self.newest.compacted = compacted;
         }
-        let records: Vec<Record> = records.into_iter().map(detach).collect();
-        for record in &records {
-            self.generation.cache.insert(record.clone());
-        }
+        let is_bulk = is_bulk_delete(&records);
+        let own = |record: Record| match record.change {
+            Change::Put { .. } => {
+                let record = detach(record);
+                self.generation.cache.insert(record.clone());
+                record
+            }
+            // Reads rarely need a tombstone, so caching them would only evict values.
+            Change::Delete if is_bulk => record,
+            Change::Delete => detach(record),
+        };
+        let records: Vec<Record> = records.into_iter().map(own).collect();
         self.generation.apply(&records, &system);
-        self.push(applied, records.clone(), system, None);
+        self.push(applied, &records, system, None);
         records
     }
 
     /// Commits a membership entry.
     pub fn set_membership(&mut self, membership: Bytes, applied: Applied) {
         self.newest.membership = membership.clone();
-        self.push(applied, Vec::new(), Vec::new(), Some(membership));
+        self.push(applied, &[], Vec::new(), Some(membership));
     }
 
     fn push(
         &mut self,
         applied: Applied,
-        records: Vec<Record>,
+        records: &[Record],
         system: Vec<quorate_core::SystemChange>,
         membership: Option<Bytes>,
     ) {

@@ -257,8 +257,24 @@ fn encode_role(role: &Role) -> Vec<u8> {
 pub(crate) struct Attachments(BTreeMap<LeaseId, BTreeSet<Bytes>>);
 
 impl Attachments {
+    /// Updates the attachments for the records of one commit. `before` has each key's previous metadata.
+    pub fn update_all(&mut self, records: &[Record], before: Vec<Option<KeyMeta>>) {
+        let lease_of = |meta: &Option<KeyMeta>| meta.map_or(LeaseId::NONE, |meta| meta.lease);
+        let lease = before.first().map_or(LeaseId::NONE, lease_of);
+        // A revocation deletes every key of its lease. Dropping the set is much faster than removing each key.
+        let empties_lease = self.0.get(&lease).is_some_and(|keys| keys.len() == records.len())
+            && records.iter().zip(&before).all(|(record, before)| record.meta().is_none() && lease_of(before) == lease);
+        if empties_lease {
+            self.0.remove(&lease);
+            return;
+        }
+        for (record, before) in records.iter().zip(before) {
+            self.update(record, before);
+        }
+    }
+
     /// Updates the attachments for one record. `before` is the key's previous metadata.
-    pub fn update(&mut self, record: &Record, before: Option<KeyMeta>) {
+    fn update(&mut self, record: &Record, before: Option<KeyMeta>) {
         let old = before.map_or(LeaseId::NONE, |meta| meta.lease);
         let new = record.meta().map_or(LeaseId::NONE, |meta| meta.lease);
         if old == new {

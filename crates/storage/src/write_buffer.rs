@@ -1,16 +1,23 @@
 //! The write buffer: committed changes that are not in the engine yet, in log order.
 //!
 //! Write-back removes only whole log entries, so the engine never holds part of one.
+//!
+//! One bulk delete can exceed the buffer's limit many times over. Its memory is already allocated, so blocking other
+//! writes until it reaches the engine would save nothing. The largest one therefore does not count towards the limit.
 
 use crate::Applied;
 use bytes::Bytes;
-use quorate_core::{Record, Rev, Revision, SystemChange};
+use quorate_core::{Change, Record, Rev, Revision, SystemChange};
 use std::collections::VecDeque;
 
 /// Estimated memory per record, excluding its key and value.
 const RECORD_BYTES: usize = size_of::<StoredRecord>() + 32;
 /// Estimated memory per entry.
 const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
+/// The number of keys from which a delete counts as a bulk delete. No write-back batch of small commands has as many.
+pub(crate) const BULK_DELETE_KEYS: usize = 1 << 15;
+/// Record slots that stay allocated in a mostly empty buffer.
+const RECORD_SLOTS_KEPT: usize = 1 << 16;
 
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRecord {
@@ -40,6 +47,8 @@ pub(crate) struct WriteBuffer {
     /// time. If write-back split it, a crash in between would lose the remaining commands.
     sealed: usize,
     bytes: usize,
+    /// The revision of each buffered bulk delete, and the size of its tombstones.
+    bulk_deletes: VecDeque<(Revision, usize)>,
 }
 
 /// The oldest entries, copied for write-back. They stay readable in the buffer until [`WriteBuffer::pop`].
@@ -52,14 +61,25 @@ fn record_bytes(record: &Record) -> usize {
     RECORD_BYTES + record.payload_bytes()
 }
 
+fn tombstones(records: &[Record]) -> impl Iterator<Item = &Record> {
+    records.iter().filter(|record| record.change == Change::Delete)
+}
+
+pub(crate) fn is_bulk_delete(records: &[Record]) -> bool {
+    records.len() >= BULK_DELETE_KEYS && tombstones(records).nth(BULK_DELETE_KEYS - 1).is_some()
+}
+
 impl WriteBuffer {
-    pub fn push(&mut self, entry: Entry, records: Vec<Record>) {
+    pub fn push(&mut self, entry: Entry, records: &[Record]) {
         debug_assert_eq!(entry.records, records.len());
         self.bytes += ENTRY_BYTES + records.iter().map(record_bytes).sum::<usize>();
+        if is_bulk_delete(records) {
+            self.bulk_deletes.push_back((entry.revision, tombstones(records).map(record_bytes).sum()));
+        }
         self.entries.push_back(entry);
         let count = records.len();
-        self.records
-            .extend(records.into_iter().enumerate().map(|(i, record)| StoredRecord { record, last: i + 1 == count }));
+        let stored = |(i, record): (usize, &Record)| StoredRecord { record: record.clone(), last: i + 1 == count };
+        self.records.extend(records.iter().enumerate().map(stored));
     }
 
     /// Makes everything pushed so far eligible for write-back.
@@ -69,6 +89,11 @@ impl WriteBuffer {
 
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The bytes that count towards the buffer's limit.
+    pub fn limited_bytes(&self) -> usize {
+        self.bytes - self.bulk_deletes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0)
     }
 
     /// Whether there is nothing to write back.
@@ -119,5 +144,11 @@ impl WriteBuffer {
         self.sealed -= batch.entries.len();
         self.records.drain(..batch.records.len());
         self.entries.drain(..batch.entries.len());
+        if let Some(newest) = batch.entries.last() {
+            self.bulk_deletes.retain(|(revision, _)| *revision > newest.revision);
+        }
+        if self.records.capacity() > 4 * self.records.len().max(RECORD_SLOTS_KEPT) {
+            self.records.shrink_to(RECORD_SLOTS_KEPT);
+        }
     }
 }

@@ -143,6 +143,37 @@ fn concurrent_second_defragmentation_copies_nothing() {
 }
 
 #[test]
+fn writes_between_steps_are_not_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let mut model = sparse(&engine);
+    let before = engine.usage().unwrap();
+    let mut steps = 0;
+    while engine.compact_step().unwrap() {
+        steps += 1;
+        // On both sides of the copy's position.
+        write(&engine, &mut model, [(steps, Some(vec![1; 300])), (steps * 10, None), (20_000 + steps, Some(vec![2]))]);
+    }
+    assert!(steps >= 3, "{steps} steps");
+    let after = engine.usage().unwrap();
+    assert!(after.file_bytes < before.file_bytes / 2, "{before:?} became {after:?}");
+    drop(engine);
+    assert!(rows(&open(dir.path())) == model, "the rows survive reopening");
+}
+
+#[test]
+fn a_full_defragmentation_takes_over_from_steps() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let mut model = sparse(&engine);
+    assert!(engine.compact_step().unwrap());
+    write(&engine, &mut model, [(0, None)]);
+    engine.compact(&mut |_, _| assert!(!engine.compact_step().unwrap())).unwrap();
+    assert!(!dir.path().join("engine.redb.new").exists());
+    assert!(rows(&engine) == model, "the rows match the model");
+}
+
+#[test]
 fn trimmed_file_has_no_large_sparse_regions() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());

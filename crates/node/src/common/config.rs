@@ -128,7 +128,7 @@ pub struct Config {
     pub watch_queues_bytes_max: usize,
     /// Maximum keys deleted in one step of background compaction.
     pub compaction_batch: usize,
-    /// Delay between steps of background compaction.
+    /// Time from the start of one step of background compaction to the start of the next.
     pub compaction_pause: Duration,
     /// How long an unused auth token stays valid.
     pub auth_token_ttl: Duration,

@@ -580,7 +580,7 @@ pub const FLAGS: &[Flag] = &[
         Features,
         "Maximum number of keys deleted in each compaction batch",
     ),
-    used("compaction-sleep-interval", "10ms", Duration, Features, "Delay between compaction batches"),
+    used("compaction-sleep-interval", "10ms", Duration, Features, "Interval between compaction batches"),
     used("max-learners", "1", Integer, Features, "Maximum number of learners in the cluster"),
     inert(
         "bootstrap-defrag-threshold-megabytes",

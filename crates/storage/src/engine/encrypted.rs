@@ -96,6 +96,10 @@ impl Engine for EncryptedEngine {
         self.inner.compact(progress)
     }
 
+    fn compact_step(&self) -> Result<bool, EngineError> {
+        self.inner.compact_step()
+    }
+
     fn trim(&self) -> Result<(), EngineError> {
         self.inner.trim()
     }

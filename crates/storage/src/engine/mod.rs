@@ -75,6 +75,13 @@ pub trait Engine: Send + Sync {
     /// rows, if known. Fails harmlessly with [`EngineError::NoSpace`] if there is too little free disk space.
     fn compact(&self, progress: ProgressFn<'_>) -> Result<(), EngineError>;
 
+    /// Performs one short step of a defragmentation, and starts one if none is running. Returns whether more steps
+    /// remain. Gives up harmlessly with [`EngineError::NoSpace`] if the disk runs low. An engine that wraps another
+    /// must forward this.
+    fn compact_step(&self) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+
     /// Releases as much file space as possible right away, for use when the disk is nearly full. Briefly stalls writes
     /// and possibly reads. Fails harmlessly with [`EngineError::NoSpace`] if there is no space to write at all.
     fn trim(&self) -> Result<(), EngineError> {

@@ -139,6 +139,10 @@ impl<E: Engine> Engine for PanicGuard<E> {
         self.call(|engine| engine.compact(&mut |done, total| unguarded(|| progress(done, total))))
     }
 
+    fn compact_step(&self) -> Result<bool, EngineError> {
+        self.call(E::compact_step)
+    }
+
     fn trim(&self) -> Result<(), EngineError> {
         self.call(E::trim)
     }

@@ -1,5 +1,7 @@
-//! Removes compacted history and replaced state from the engine, in steps short enough not to delay write-back.
+//! Removes compacted history and replaced state from the engine and then shrinks its files, in steps short enough not
+//! to delay write-back.
 
+use super::defragmenter::Defragmenter;
 use super::space_monitor::SpaceMonitor;
 use super::write_back::WriteBack;
 use super::{IDLE_INTERVAL, MaintenanceOptions};
@@ -12,9 +14,14 @@ use tokio::time::Instant;
 /// How long compaction may delay write-back and flushes in one run. The last step may overrun it.
 const COMPACTION_TIME_MAX: Duration = Duration::from_millis(50);
 
+/// Keys per step of the checkpoint that follows a bulk delete.
+const CHECKPOINT_KEYS: usize = 4096;
+
 pub(super) struct Compactor {
     store: Arc<Store>,
+    defragmenter: Defragmenter,
     batch_size: usize,
+    /// The time from the start of one step to the start of the next.
     step_interval: Duration,
     next_step: Instant,
     /// The store's compacted revision at the last run.
@@ -24,7 +31,8 @@ pub(super) struct Compactor {
 impl Compactor {
     pub(super) fn new(store: Arc<Store>, options: &MaintenanceOptions, now: Instant) -> Self {
         let (batch_size, step_interval) = (options.compaction_batch, options.compaction_pause);
-        Self { store, batch_size, step_interval, next_step: now, compacted: Revision::ZERO }
+        let defragmenter = Defragmenter::new(store.clone());
+        Self { store, defragmenter, batch_size, step_interval, next_step: now, compacted: Revision::ZERO }
     }
 
     /// How long the maintenance loop may sleep.
@@ -45,15 +53,33 @@ impl Compactor {
         // falling behind the writes.
         let mut late = began.saturating_duration_since(self.next_step);
         loop {
-            let cleaning = self.store.cleanup_step(self.batch_size)?;
-            let progress = self.store.compaction_step(self.batch_size)?;
-            let busy = cleaning == Progress::Working || progress == Progress::Working;
-            write_back.dirty |= busy;
+            let step_began = Instant::now();
+            let busy = self.step()?;
+            if busy {
+                write_back.record_background_work(step_began.elapsed());
+            }
             if !busy || late <= self.step_interval || began.elapsed() >= COMPACTION_TIME_MAX {
-                self.next_step = Instant::now() + if busy { self.step_interval } else { IDLE_INTERVAL };
+                self.next_step = step_began + if busy { self.step_interval } else { IDLE_INTERVAL };
                 return Ok(());
             }
             late -= self.step_interval;
         }
+    }
+
+    /// Returns whether there was any work.
+    fn step(&mut self) -> Result<bool, StorageError> {
+        // First, so that a defragmentation releases its copy even if the other steps fail on a full disk.
+        let is_defragmenting = self.defragmenter.step();
+        let cleaning = self.store.cleanup_step(self.batch_size)?;
+        let was_compacted = self.store.compaction_done(self.store.compacted());
+        let compacting = self.store.compaction_step(self.batch_size)?;
+        let is_deleting = cleaning == Progress::Working
+            || compacting == Progress::Working
+            || self.store.deferred_checkpoint_step(CHECKPOINT_KEYS)? == Progress::Working;
+        // The last step of a compaction reports `Idle`.
+        if is_deleting || !was_compacted && compacting == Progress::Idle {
+            self.defragmenter.request_check();
+        }
+        Ok(is_defragmenting || is_deleting || self.defragmenter.start_if_due()?)
     }
 }

@@ -1,8 +1,10 @@
-//! Background maintenance of one group: write-back, flushing, log purging, compaction and space monitoring.
+//! Background maintenance of one group: write-back, flushing, log purging, compaction, defragmentation and space
+//! monitoring.
 //!
 //! All of it runs in one loop, on a thread that may block. The log is purged only up to what is durable in the engine.
 
 mod compactor;
+mod defragmenter;
 mod disk_capacity;
 mod space_monitor;
 mod write_back;
@@ -82,7 +84,7 @@ impl Maintenance {
                 () = self.stop.notified() => true,
                 () = self.state.write_back_wanted.notified() => {
                     if !self.state.store.write_buffer_is_full() {
-                        tokio::time::sleep(WRITE_BACK_DELAY).await;
+                        tokio::time::sleep(WRITE_BACK_DELAY.min(self.compactor.delay())).await;
                     }
                     false
                 }

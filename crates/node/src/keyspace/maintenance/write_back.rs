@@ -7,6 +7,7 @@ use crate::keyspace::GroupState;
 use crate::raft::last_of;
 use quorate_storage::{Progress, StorageError, Store};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// The size of the records in one engine batch.
@@ -18,6 +19,10 @@ const CHECKPOINT_KEYS: usize = 4096;
 /// The most checkpoint steps between two flushes.
 const CHECKPOINT_STEPS_MAX: usize = 32;
 
+/// The most compaction work between two flushes. The pages that it dirties cannot be counted, and flushing too many at
+/// once delays the fsyncs of the WAL.
+const UNFLUSHED_WORK_MAX: Duration = Duration::from_millis(100);
+
 pub(super) struct WriteBack {
     state: Arc<GroupState>,
     store: Arc<Store>,
@@ -26,14 +31,30 @@ pub(super) struct WriteBack {
     /// The last applied log index, and when it was first observed.
     applied: (u64, Instant),
     unflushed_bytes: usize,
+    unflushed_work: Duration,
     /// Whether the engine has changes that are not yet durable.
-    pub dirty: bool,
+    dirty: bool,
 }
 
 impl WriteBack {
     pub(super) fn new(state: Arc<GroupState>, options: MaintenanceOptions, now: Instant) -> Self {
         let (store, applied) = (state.store.clone(), (state.applied().index, now));
-        Self { state, store, options, last_flush: now, applied, unflushed_bytes: 0, dirty: false }
+        Self {
+            state,
+            store,
+            options,
+            last_flush: now,
+            applied,
+            unflushed_bytes: 0,
+            unflushed_work: Duration::ZERO,
+            dirty: false,
+        }
+    }
+
+    /// Records that other maintenance has changed the engine, and how long that took.
+    pub(super) fn record_background_work(&mut self, took: Duration) {
+        self.dirty = true;
+        self.unflushed_work += took;
     }
 
     /// Writes back, and flushes if due. After a flush, returns the last log index that is durable in the engine.
@@ -106,6 +127,7 @@ impl WriteBack {
         let is_quiet = self.applied.1.elapsed() >= self.options.quiet;
         since >= self.options.flush_interval
             || self.unflushed_bytes >= self.options.flush_bytes
+            || self.unflushed_work >= UNFLUSHED_WORK_MAX
             // Flush sooner on a low disk, so that the log can be purged.
             || space.is_low() && self.unflushed_bytes >= self.options.flush_bytes / 4
             || is_quiet && since >= self.options.quiet
@@ -120,6 +142,7 @@ impl WriteBack {
             observe(self.last_flush - began);
         }
         self.unflushed_bytes = 0;
+        self.unflushed_work = Duration::ZERO;
         self.dirty = false;
         Ok(last_of(durable).map_or(0, |last| last.index))
     }

@@ -21,6 +21,8 @@ pub(super) struct FileCopy {
     copied: Option<Vec<u8>>,
     /// The first failed mirror write, which makes the copy unusable.
     failure: Option<EngineError>,
+    /// Bytes appended since the last fsync.
+    pub unsynced_bytes: usize,
 }
 
 impl FileCopy {
@@ -29,7 +31,7 @@ impl FileCopy {
         remove(&path)?;
         let config = EngineConfig::with_cache(CACHE_BYTES);
         let database = builder(config).create(&path).map_err(|error| open_error(&path, error))?;
-        let copy = Self { path, database, copied: None, failure: None };
+        let copy = Self { path, database, copied: None, failure: None, unsynced_bytes: 0 };
         // Create the tables, so that they exist even if no rows are copied.
         copy.apply(Durability::Immediate, &Batch::default(), |_| true)?;
         Ok(copy)

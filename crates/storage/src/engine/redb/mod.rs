@@ -43,8 +43,8 @@ const BLOCK_BYTES: u64 = 512;
 const CHECK_CONFIG: EngineConfig = EngineConfig::with_cache(64 << 20);
 /// Bytes of rows per copied chunk. Writes wait while a chunk is copied.
 const COPY_BYTES: usize = 1 << 20;
-/// Chunks copied per fsync.
-const COPIES_PER_SYNC: usize = 32;
+/// Bytes copied per fsync. A larger fsync delays those of the WAL.
+const COPY_SYNC_BYTES: usize = 8 << 20;
 
 /// The default engine.
 pub struct RedbEngine {
@@ -52,7 +52,7 @@ pub struct RedbEngine {
     config: EngineConfig,
     /// Write-locked only to reopen or replace the file. `None` if reopening failed.
     database: RwLock<Option<Database>>,
-    /// The copy that [`Engine::compact`] is building. Every write holds this lock, so the copy misses none. Lock it
+    /// The copy that a defragmentation is building. Every write holds this lock, so the copy misses none. Lock it
     /// before `database`.
     copy: Mutex<Option<FileCopy>>,
     /// Serializes compactions.
@@ -357,6 +357,7 @@ impl Engine for RedbEngine {
     fn compact(&self, progress: ProgressFn<'_>) -> Result<(), EngineError> {
         // Lock first, so that a caller that waited for another compaction finds nothing left to do.
         let _compacting = self.compacting.lock();
+        self.discard_copy()?;
         if !self.is_sparse()? {
             return Ok(());
         }
@@ -366,6 +367,16 @@ impl Engine for RedbEngine {
         }
     }
 
+    fn compact_step(&self) -> Result<bool, EngineError> {
+        // Any other holder of the lock discards the copy that earlier steps began.
+        let (Some(space), Some(_compacting)) = (&self.space, self.compacting.try_lock()) else { return Ok(false) };
+        let result = self.copy_step(space);
+        if result.is_err() {
+            self.discard_copy()?;
+        }
+        result
+    }
+
     /// The file doubles when it grows, and redb may put new pages in its sparse part, which needs more disk space. A
     /// fresh copy has no such holes. If there is no space for a copy, this at least truncates the free pages at the
     /// end.
@@ -373,6 +384,7 @@ impl Engine for RedbEngine {
         let Some(space) = &self.space else { return Ok(()) };
         // A running compaction is already building a new file.
         let Some(_compacting) = self.compacting.try_lock() else { return Ok(()) };
+        self.discard_copy()?;
         if self.is_sparse()? {
             match self.replace_file(space, &mut |_, _| ()) {
                 // The copy was removed, and nothing else changed.
@@ -393,18 +405,51 @@ impl RedbEngine {
 
     /// Copies all rows to a new file that replaces the current one. The caller must hold `compacting`.
     fn replace_file(&self, space: &Space, progress: ProgressFn<'_>) -> Result<(), EngineError> {
-        let used_bytes = self.usage()?.used_bytes;
-        if space.disk()?.free_bytes < used_bytes * 2 {
-            return Err(EngineError::NoSpace { path: self.path.clone() });
-        }
-        let copy_path = self.path.with_file_name(COPY_NAME);
-        *self.copy.lock() = Some(FileCopy::create(copy_path.clone())?);
-        let result = self.copy_rows(space, used_bytes, progress).and_then(|()| self.switch());
+        let result = self
+            .begin_copy(space.disk()?.free_bytes)
+            .and_then(|used_bytes| self.copy_rows(space, used_bytes, progress))
+            .and_then(|()| self.switch());
         if result.is_err() {
-            self.copy.lock().take();
-            copy::remove(&copy_path)?;
+            self.discard_copy()?;
         }
         result
+    }
+
+    /// Performs one step of [`Self::replace_file`], and returns whether more remain. No caller is waiting for the
+    /// space, so the copy stays well clear of the reserve. The caller must hold `compacting`.
+    fn copy_step(&self, space: &Space) -> Result<bool, EngineError> {
+        let disk = space.disk()?;
+        let Some(spare_bytes) = disk.free_bytes.checked_sub(2 * disk.reserve_bytes()) else {
+            return Err(EngineError::NoSpace { path: self.path.clone() });
+        };
+        if self.copy.lock().is_none() {
+            if !self.is_sparse()? {
+                return Ok(false);
+            }
+            self.begin_copy(spare_bytes)?;
+        }
+        if self.copy_chunk(space)? < COPY_BYTES {
+            self.switch()?;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Creates an empty copy if the rows are sure to fit in `free_bytes`, and returns their size.
+    fn begin_copy(&self, free_bytes: u64) -> Result<u64, EngineError> {
+        let used_bytes = self.usage()?.used_bytes;
+        if free_bytes < used_bytes * 2 {
+            return Err(EngineError::NoSpace { path: self.path.clone() });
+        }
+        *self.copy.lock() = Some(FileCopy::create(self.path.with_file_name(COPY_NAME))?);
+        Ok(used_bytes)
+    }
+
+    /// Removes an unfinished copy, if any. The caller must hold `compacting`.
+    fn discard_copy(&self) -> Result<(), EngineError> {
+        let unfinished = self.copy.lock().take();
+        drop(unfinished);
+        copy::remove(&self.path.with_file_name(COPY_NAME))
     }
 
     /// Closes and reopens the database, which makes redb truncate trailing free pages. Blocks all reads and writes.
@@ -436,28 +481,33 @@ impl RedbEngine {
 
     /// Copies all rows. Writes wait for at most one chunk, and reads do not wait.
     fn copy_rows(&self, space: &Space, total: u64, progress: ProgressFn<'_>) -> Result<(), EngineError> {
-        let (mut copied_bytes, mut unsynced_bytes) = (0, 0);
-        for chunk in 1.. {
-            let mut guard = self.copy.lock();
-            // Only the holder of `compacting` removes the copy.
-            let Some(copy) = guard.as_mut() else { break };
-            let rows = self.rows_after(copy.copied())?;
-            if rows.is_empty() {
-                break;
-            }
-            space.admit(&rows, || Ok(()))?;
-            let is_due = chunk % COPIES_PER_SYNC == 0;
-            copy.append(&rows, if is_due { Durability::Immediate } else { Durability::None })?;
-            MutexGuard::unlock_fair(guard);
-            copied_bytes += rows.bytes() as u64;
-            unsynced_bytes += rows.bytes();
-            if is_due {
-                space.mark_allocated(std::mem::take(&mut unsynced_bytes));
-            }
+        let mut copied_bytes = 0;
+        while let bytes @ 1.. = self.copy_chunk(space)? {
+            copied_bytes += bytes as u64;
             // Concurrent writes may push the total above the initial estimate.
             progress(copied_bytes, total.max(copied_bytes));
         }
         Ok(())
+    }
+
+    /// Copies the next rows and returns their size, which is below [`COPY_BYTES`] only at the end of the table.
+    fn copy_chunk(&self, space: &Space) -> Result<usize, EngineError> {
+        let mut guard = self.copy.lock();
+        // Only the holder of `compacting` removes the copy.
+        let Some(copy) = guard.as_mut() else { return Ok(0) };
+        let rows = self.rows_after(copy.copied())?;
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        space.admit(&rows, || Ok(()))?;
+        copy.unsynced_bytes += rows.bytes();
+        let is_due = copy.unsynced_bytes >= COPY_SYNC_BYTES;
+        copy.append(&rows, if is_due { Durability::Immediate } else { Durability::None })?;
+        if is_due {
+            space.mark_allocated(std::mem::take(&mut copy.unsynced_bytes));
+        }
+        MutexGuard::unlock_fair(guard);
+        Ok(rows.bytes())
     }
 
     fn rows_after(&self, copied: Option<&[u8]>) -> Result<Batch, EngineError> {

@@ -419,6 +419,10 @@ impl Engine for SledEngine {
         progress(total, total);
         Ok(())
     }
+
+    fn compact_step(&self) -> Result<bool, EngineError> {
+        self.flush().map(|()| false)
+    }
 }
 
 #[cfg(test)]

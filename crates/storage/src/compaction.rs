@@ -1,0 +1,238 @@
+//! Physical compaction: deletes the records that the compacted revision made unreadable.
+//!
+//! Each record names the put that it replaced, so only the records since the previous compaction are read. The replaced
+//! puts are scattered over the table, and deleting them as they are found would rewrite a page for each. A [`Sweep`]
+//! therefore collects many and deletes them in revision order.
+//!
+//! That order also makes a crash safe. The stored cursor advances only at the end of a sweep, and a restart repeats the
+//! search. It may no longer find a record, but then the older put that the record replaced is already gone too.
+
+use crate::engine::Batch;
+use crate::maintenance::{Persistence, WRITE_BACK_BYTES};
+use crate::rows::CompactionState;
+use crate::store::Generation;
+use crate::write_buffer::BULK_DELETE_KEYS;
+use crate::{Progress, Result, Store};
+use quorate_core::{Change, Rev, Revision};
+use quorate_sabotage::rarely;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+/// Checkpoint keys that a step may write per record of its budget. Keys are cheaper than records because they are
+/// written in order and share pages.
+const CHECKPOINT_KEYS_PER_RECORD: usize = 4;
+/// Records that a step may read per record of its budget.
+const READS_PER_RECORD: usize = 16;
+/// Bytes of keys and values after which a step stops reading.
+const READ_BYTES_MAX: usize = 16 << 20;
+/// Steps that a sweep may search for, so that space is freed soon even in a very long history.
+const SEARCH_STEPS_MAX: usize = 128;
+/// Records that a sweep may collect, at 16 bytes each.
+const GARBAGE_MAX: usize = 1 << 21;
+
+/// Compacts a range of the records: first searches it for garbage, and then deletes that.
+pub(crate) struct Sweep {
+    target: Revision,
+    /// The revision at which the range starts.
+    start: Revision,
+    /// The next record to read.
+    next: Rev,
+    /// The records to delete. Sorted once the search is complete.
+    garbage: Vec<Rev>,
+    /// The number of tombstones read.
+    tombstones: usize,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    Searching {
+        steps: usize,
+    },
+    /// `is_last` is set if the range ends at the target.
+    Deleting {
+        deleted: usize,
+        is_last: bool,
+    },
+}
+
+impl Sweep {
+    fn new(compaction: CompactionState, target: Revision) -> Self {
+        // Start at `done`, not after it: the previous compaction kept the tombstones at exactly that revision.
+        let next = if compaction.target == target { compaction.next } else { Rev::new(compaction.done, 0) };
+        Self {
+            target,
+            start: next.main,
+            next,
+            garbage: Vec::new(),
+            tombstones: 0,
+            phase: Phase::Searching { steps: 0 },
+        }
+    }
+
+    /// Reads up to `records_max` records, and collects the puts that they replaced and the tombstones older than the
+    /// target. Removes those from the index, so that it never refers to a deleted record.
+    fn search(&mut self, generation: &Generation, records_max: usize) -> Result<()> {
+        let Phase::Searching { steps } = self.phase else { return Ok(()) };
+        let (mut records, mut bytes, mut is_last) = (0, 0, false);
+        while records < records_max && bytes < READ_BYTES_MAX && self.garbage.len() < GARBAGE_MAX && !is_last {
+            let chunk = generation.read_engine_chunk(self.next, self.target)?;
+            is_last = chunk.is_empty();
+            let mut keys = BTreeSet::new();
+            for record in chunk.iter().take(records_max - records).map(|entry| &entry.record) {
+                generation.digest_record(record);
+                self.garbage.extend(record.replaces);
+                let is_tombstone = record.change == Change::Delete;
+                if is_tombstone && record.rev.main < self.target {
+                    self.garbage.push(record.rev);
+                }
+                self.tombstones += usize::from(is_tombstone);
+                if is_tombstone || record.replaces.is_some() {
+                    keys.insert(&record.key);
+                }
+                self.next = Rev::new(record.rev.main, record.rev.sub + 1);
+                records += 1;
+                bytes += record.payload_bytes();
+            }
+            for key in keys {
+                generation.index.prune(key, self.target);
+            }
+        }
+        self.phase = if is_last || steps + 1 >= SEARCH_STEPS_MAX || self.garbage.len() >= GARBAGE_MAX {
+            self.garbage.sort_unstable();
+            Phase::Deleting { deleted: 0, is_last }
+        } else {
+            Phase::Searching { steps: steps + 1 }
+        };
+        Ok(())
+    }
+
+    /// The revision to report as progress. The search and the deletion each count for half of the range.
+    fn progress(&self) -> Revision {
+        let share = match self.phase {
+            Phase::Searching { .. } => 0.5,
+            Phase::Deleting { deleted, .. } => 0.5 + 0.5 * deleted as f64 / self.garbage.len().max(1) as f64,
+        };
+        Revision::new(self.start.get() + ((self.next.main.get() - self.start.get()) as f64 * share) as i64)
+    }
+}
+
+impl Store {
+    /// Removes up to twice `records_max` of the records that the compacted revision made unreadable: a deleted key has
+    /// a put and a tombstone. Earlier steps bring write-back and the checkpoint up to the compacted revision, and
+    /// search for those records. Blocks on disk I/O.
+    pub fn compaction_step(&self, records_max: usize) -> Result<Progress> {
+        let mut persistence = self.persistence.lock();
+        let generation = self.generation();
+        let compaction = persistence.state.compaction;
+        let target = if let Some(sweep) = &persistence.sweep {
+            sweep.target
+        } else if compaction.target > compaction.done {
+            compaction.target
+        } else {
+            let published = generation.published.lock();
+            if published.compacted <= compaction.done {
+                return Ok(Progress::Idle);
+            }
+            // Views created from now on cannot read below `compacted`, so only existing pins matter.
+            let pinned = published.pins.keys().next().is_some_and(|oldest| *oldest < published.compacted);
+            if pinned {
+                return Ok(Progress::Blocked);
+            }
+            published.compacted
+        };
+        if persistence.state.compacted < target {
+            self.write_back_locked(&mut persistence, &generation, WRITE_BACK_BYTES)?;
+            return Ok(Progress::Working);
+        }
+        // INVARIANT(compaction-behind-checkpoint): every record above the checkpoint exists. Removing a tombstone that
+        // the checkpoint lacks would resurrect its key at the next startup.
+        if persistence.state.checkpoint < target {
+            if rarely!(FlushBeforeCheckpoint) {
+                self.engine.flush()?;
+            }
+            self.checkpoint_locked(&mut persistence, &generation, records_max * CHECKPOINT_KEYS_PER_RECORD)?;
+            return Ok(Progress::Working);
+        }
+        self.compact_records(&mut persistence, &generation, target, records_max)
+    }
+
+    fn compact_records(
+        &self,
+        persistence: &mut Persistence,
+        generation: &Generation,
+        target: Revision,
+        records_max: usize,
+    ) -> Result<Progress> {
+        let mut state = persistence.state.clone();
+        // The sweep stays in `persistence` throughout, so that a step that fails can be repeated.
+        let sweep = persistence.sweep.get_or_insert_with(|| Sweep::new(state.compaction, target));
+        sweep.search(generation, records_max.saturating_mul(READS_PER_RECORD))?;
+        let Phase::Deleting { deleted, is_last } = sweep.phase else {
+            self.publish_compaction(persistence);
+            return Ok(Progress::Working);
+        };
+        let is_bulk = sweep.tombstones >= BULK_DELETE_KEYS;
+        // Even a batch that deletes nothing must get through on a full disk, so that later ones can free space.
+        let mut batch = Batch::reclaiming();
+        for rev in sweep.garbage[deleted..].iter().take(records_max.saturating_mul(2)) {
+            batch.delete(generation.keys.record(*rev));
+            // After a bulk delete, there may be too little new data to evict these.
+            if is_bulk {
+                generation.cache.remove(*rev);
+            }
+        }
+        let removed = batch.len();
+        let ends_sweep = deleted + removed == sweep.garbage.len();
+        let finished = ends_sweep && is_last;
+        if state.compaction.target != target {
+            state.compaction.target = target;
+            state.compaction.next = Rev::new(sweep.start, 0);
+        }
+        if ends_sweep {
+            state.compaction.next = sweep.next;
+        }
+        if finished {
+            state.compaction.done = target;
+        }
+        self.write(persistence, batch, state)?;
+        if ends_sweep {
+            persistence.sweep = None;
+            if is_bulk {
+                persistence.defer_checkpoint(generation);
+            }
+        } else if let Some(sweep) = &mut persistence.sweep {
+            sweep.phase = Phase::Deleting { deleted: deleted + removed, is_last };
+        }
+        self.publish_compaction(persistence);
+        self.records_compacted.fetch_add(removed as u64, Ordering::Relaxed);
+        if finished && rarely!(FlushAfterCompaction) {
+            self.engine.flush()?;
+        }
+        Ok(if finished && generation.published.lock().compacted <= target { Progress::Idle } else { Progress::Working })
+    }
+
+    /// Publishes the state of compaction for callers that must not wait for the `persistence` lock.
+    pub(crate) fn publish_compaction(&self, persistence: &Persistence) {
+        let mut compaction = persistence.state.compaction;
+        if let Some(sweep) = &persistence.sweep {
+            (compaction.target, compaction.next) = (sweep.target, Rev::new(sweep.progress(), 0));
+        }
+        *self.compaction.lock() = compaction;
+    }
+
+    /// Whether the engine has finished compacting up to `revision`.
+    pub fn compaction_done(&self, revision: Revision) -> bool {
+        self.compaction.lock().done >= revision
+    }
+
+    /// Returns the revisions processed and the total for the pending compaction, or `None` if there is none.
+    pub fn compaction_progress(&self) -> Option<(u64, u64)> {
+        let compaction = *self.compaction.lock();
+        let due = self.generation().published.lock().compacted;
+        let target = if compaction.target > compaction.done { compaction.target } else { due };
+        let revisions = |until: Revision| u64::try_from(until.get() - compaction.done.get()).unwrap_or_default();
+        let done = if compaction.target == target { revisions(compaction.next.main) } else { 0 };
+        (target > compaction.done).then(|| (done, revisions(target)))
+    }
+}
