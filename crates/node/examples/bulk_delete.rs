@@ -32,10 +32,20 @@ const PUT_INTERVAL: Duration = Duration::from_millis(5);
 /// How long the other client continues after an operation returns, because write-back follows the response.
 const AFTERMATH: Duration = Duration::from_secs(3);
 
+/// As in the `quorate` binary.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 #[tokio::main]
 async fn main() -> Outcome<()> {
+    std::thread::spawn(|| {
+        loop {
+            std::thread::sleep(Duration::from_secs(5));
+            mimalloc::collect(false);
+        }
+    });
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: BTreeMap<&str, &str> = arguments.iter().filter_map(|argument| argument.split_once('=')).collect();
     let number = |name: &str, default: u64| arguments.get(name).map_or(Ok(default), |value| value.parse());

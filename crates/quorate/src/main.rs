@@ -11,6 +11,7 @@ macro_rules! eprintln {
     }};
 }
 
+mod allocator;
 mod cli;
 mod commands;
 mod context;
@@ -55,6 +56,10 @@ fn main() -> ExitCode {
 fn serve(arguments: Vec<OsString>) -> ExitCode {
     if let Err(message) = demo::exit_with_parent() {
         eprintln!("Error: {message}");
+        return ExitCode::FAILURE;
+    }
+    if let Err(error) = allocator::purge_in_background() {
+        eprintln!("Error: cannot start a thread: {error}");
         return ExitCode::FAILURE;
     }
     let arguments: Result<Vec<String>, OsString> = arguments.into_iter().skip(2).map(OsString::into_string).collect();
