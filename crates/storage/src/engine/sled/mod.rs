@@ -174,7 +174,7 @@ impl SledEngine {
     }
 
     /// Runs a call that modifies the database or its files. A failure poisons the engine.
-    fn mutate(&self, call: impl FnOnce(&Tree) -> io::Result<()>) -> Result<(), EngineError> {
+    fn mutate<T>(&self, call: impl FnOnce(&Tree) -> io::Result<T>) -> Result<T, EngineError> {
         self.with_tree(|tree| {
             let mut attempt = FailureGuard { failed: &self.failed, succeeded: false };
             let result = call(tree);
@@ -298,9 +298,9 @@ impl Handle {
     }
 }
 
-/// Returns the total size of all rows after `batch`, given the size `before`, and the estimated memory that it pins.
+/// Returns the total size of all rows after `batch`, given the size `before`, and the memory that its deletes may pin.
 fn batch_cost(tree: &Tree, before: u64, batch: &Batch) -> io::Result<(u64, usize)> {
-    let (mut used, mut pinned) = (before, batch.bytes());
+    let (mut used, mut pinned) = (before, 0);
     let mut written: HashMap<&[u8], usize> = HashMap::new();
     for (key, value) in batch.operations() {
         let new = value.map_or(0, |value| key.len() + value.len());
@@ -317,13 +317,15 @@ fn batch_cost(tree: &Tree, before: u64, batch: &Batch) -> io::Result<(u64, usize
 }
 
 /// A compare-and-swap from `None` to `None` changes no row, but makes sled merge the key's leaf if it is empty. A merge
-/// locks two leaves, so there must be no concurrent writes.
-fn merge_emptied_leaves(tree: &Tree, batch: &Batch) -> io::Result<()> {
+/// locks two leaves, so there must be no concurrent writes. Returns the number of leaves merged.
+fn merge_emptied_leaves(tree: &Tree, batch: &Batch) -> io::Result<usize> {
+    let merged = || tree.storage_stats().cache.tree_leaves_merged;
+    let before = merged();
     for (key, _) in batch.operations().filter(|(_, value)| value.is_none()) {
         // The comparison fails harmlessly if the same batch put the row again.
         let _ = tree.compare_and_swap(key, None::<&[u8]>, None::<&[u8]>)?;
     }
-    Ok(())
+    Ok((merged() - before) as usize)
 }
 
 fn error(path: &Path, source: io::Error) -> EngineError {
@@ -364,7 +366,7 @@ impl Engine for SledEngine {
     fn write(&self, batch: &Batch) -> Result<(), EngineError> {
         self.space.admit(batch, || self.flush())?;
         let mut used_bytes = self.used_bytes.lock();
-        let (after, pinned) = self.with_tree(|tree| batch_cost(tree, *used_bytes, batch))?;
+        let (after, pinned_by_deletes) = self.with_tree(|tree| batch_cost(tree, *used_bytes, batch))?;
         let mut writes = sled::Batch::default();
         for (key, value) in batch.operations() {
             match value {
@@ -373,11 +375,14 @@ impl Engine for SledEngine {
             }
         }
         writes.insert(BYTES_KEY, after.to_le_bytes().as_slice());
-        self.mutate(|tree| {
+        let merged = self.mutate(|tree| {
             tree.apply_batch(writes)?;
             merge_emptied_leaves(tree, batch)
         })?;
         *used_bytes = after;
+        // A merged leaf is freed, so the deletes that emptied it pin nothing. Assume that it was half full.
+        let pinning_deletes = batch.deletes.saturating_sub(merged * LEAF_FANOUT / 2);
+        let pinned = batch.bytes() + pinned_by_deletes / batch.deletes.max(1) * pinning_deletes;
         self.pinned_bytes.fetch_add(pinned, Ordering::Relaxed);
         drop(used_bytes);
         self.recycle_if_due()
@@ -437,7 +442,7 @@ mod tests {
             let first = engine.flushing.lock();
             let second = threads.spawn(|| engine.flush());
             std::thread::sleep(Duration::from_millis(100));
-            assert!(engine.mutate(|_| Err(io::Error::other("the disk is gone"))).is_err());
+            assert!(engine.mutate::<()>(|_| Err(io::Error::other("the disk is gone"))).is_err());
             assert!(second.join().unwrap().is_err(), "the second flush must not wait forever");
             drop(first);
         });
@@ -449,7 +454,7 @@ mod tests {
     fn handle_is_not_closed_after_a_panic() {
         let dir = tempfile::tempdir().unwrap();
         let engine = SledEngine::open(dir.path(), EngineConfig::with_cache(1 << 20)).unwrap();
-        let flush = || engine.mutate(|_| panic!("half done"));
+        let flush = || engine.mutate::<()>(|_| panic!("half done"));
         assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(flush)).is_err());
         assert!(engine.reopen().is_err());
     }
@@ -492,6 +497,20 @@ mod tests {
         });
         assert!(first > 0);
         assert_eq!(first, second);
+    }
+
+    #[test]
+    fn deletes_that_empty_their_leaves_count_less_towards_reopening() {
+        let [whole_leaves, scattered] = [1, 4].map(|stride| {
+            let dir = tempfile::tempdir().unwrap();
+            let engine = cold_engine(dir.path(), 4000, 100);
+            let mut deletes = Batch::default();
+            (0..1000_u32).for_each(|row| deletes.delete((row * stride).to_be_bytes().to_vec()));
+            engine.write(&deletes).unwrap();
+            engine.pinned_bytes.load(Ordering::Relaxed)
+        });
+        assert!(scattered >= 1000 * DELETE_BYTES_MIN, "{scattered}");
+        assert!(whole_leaves < scattered / 2, "{whole_leaves} of {scattered}");
     }
 
     #[test]
