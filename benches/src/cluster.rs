@@ -35,7 +35,9 @@ impl System {
             args.push("server".to_owned());
         }
         args.extend_from_slice(extra_args);
-        System { name, binary: binary.to_owned(), args }
+        // Members run in their own directories. A bare name is looked up in PATH instead.
+        let absolute = std::path::absolute(binary).ok().filter(|_| binary.components().count() > 1);
+        System { name, binary: absolute.unwrap_or_else(|| binary.to_owned()), args }
     }
 
     /// Whether this is Quorate rather than etcd.
