@@ -98,6 +98,11 @@ impl Access {
         is_same_origin || self.admits(origin)
     }
 
+    /// Whether requests that only read are rejected too if their origin is not allowed. etcd serves them.
+    pub(crate) fn checks_reads(&self) -> bool {
+        matches!(&self.origins, Allowed::Only(origins) if origins.iter().any(|origin| origin == SELF))
+    }
+
     /// Adds CORS headers to the response if the origin is allowed.
     pub fn allow_origin<B>(&self, origin: Option<&HeaderValue>, response: &mut Response<B>) {
         let allowed = match (&self.origins, origin) {

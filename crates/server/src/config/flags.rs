@@ -688,14 +688,14 @@ pub const FLAGS: &[Flag] = &[
         "*",
         List,
         Security,
-        "Origins allowed to make cross-origin HTTP requests (CORS); * allows all, self none",
+        "Origins allowed to make cross-origin HTTP requests (CORS); * allows all, self only the member's own",
     ),
     used(
         "host-whitelist",
         "*",
         List,
         Security,
-        "Hostnames accepted in HTTP requests without TLS; * allows all, self the member's own",
+        "Hostnames accepted in HTTP requests without TLS; * allows all, self only the member's own",
     ),
     used("key-file", "", Text, Security, "Private key (PEM) for --cert-file"),
     used(

@@ -67,10 +67,11 @@ pub async fn check_host(State(access): State<Arc<Access>>, request: Request, nex
     next.run(request).await
 }
 
-/// Rejects a request that may change data if its origin is not allowed. CORS headers alone only hide the response: a
-/// browser sends a plain POST to any origin without a preflight request.
+/// Rejects a request whose origin is not allowed. CORS headers alone only hide the response: a browser sends a plain
+/// POST to any origin without a preflight request.
 pub async fn check_origin(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    if !request.method().is_safe() && !access.admits_request(request.uri(), request.headers()) {
+    let is_checked = !request.method().is_safe() || access.checks_reads();
+    if is_checked && !access.admits_request(request.uri(), request.headers()) {
         discard_body(request).await;
         return failure(StatusCode::FORBIDDEN, "cross-origin request rejected; see --cors").into_response();
     }

@@ -32,11 +32,15 @@ fn the_console_needs_the_gateway() {
     assert!(error.to_string().contains("--enable-ui needs the JSON gateway"), "{error}");
 }
 
-/// Sends the kind of put that a page can send to any origin without a preflight request. Returns the status code.
+/// The kind of put that a page can send to any origin without a preflight request.
 async fn put(server: &TestServer, host: &str, origin: &str) -> String {
+    status(server, "POST /v3/kv/put", host, origin).await
+}
+
+async fn status(server: &TestServer, line: &str, host: &str, origin: &str) -> String {
     let mut stream = TcpStream::connect(&server.address).await.unwrap();
     let request = format!(
-        "POST /v3/kv/put HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nContent-Type: text/plain\r\n\
+        "{line} HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nContent-Type: text/plain\r\n\
          Content-Length: 14\r\nConnection: close\r\n\r\n{{\"key\":\"aw==\"}}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -55,4 +59,16 @@ async fn other_origins_and_unknown_hosts_cannot_write() {
     assert_eq!(put(&server, "localhost:1", "http://localhost:1").await, "200");
     assert_eq!(put(&server, "127.0.0.1:1", "http://tool.example").await, "200");
     server.server.shutdown().await;
+}
+
+#[tokio::test]
+async fn only_self_also_rejects_requests_that_change_nothing() {
+    for (flag, expected) in [("--cors=self", "403"), ("--cors=http://tool.example", "200")] {
+        let server = start(&[flag]).await;
+        for line in ["GET /version", "OPTIONS /v3/kv/put"] {
+            assert_eq!(status(&server, line, "localhost:1", "http://page.example").await, expected, "{flag} {line}");
+        }
+        assert_eq!(put(&server, "localhost:1", "http://page.example").await, "403", "{flag}");
+        server.server.shutdown().await;
+    }
 }

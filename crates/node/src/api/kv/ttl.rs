@@ -38,7 +38,7 @@ impl Keyspace {
         let seconds = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
         let (lease, ttl_seconds) = self.lease_grant(LeaseId::NONE, seconds).await?.body;
         let outcome = self.put_with(key, value, options.lease(lease)).await;
-        if matches!(outcome, Err(Error::Rejected(_))) {
+        if matches!(outcome, Err(Error::Rejected(_) | Error::TooManyWaiting | Error::TooManyProposalBytes)) {
             // The caller's credentials may be why the put failed. If this fails too, the lease expires by itself.
             let system = Keyspace { running: self.running.clone(), caller: Caller::System };
             let _ = system.lease_revoke(lease).await;
