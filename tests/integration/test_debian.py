@@ -78,7 +78,7 @@ def test_upgrade_keeps_the_process_and_the_configuration(host, work):
 @pytest.mark.slow
 def test_boot_does_not_wait_for_a_quorum(machines, host):
     config = host.path("/etc/quorate.yaml")
-    config.write_text(config.read_text().rstrip() + ",absent=http://127.0.0.2:2380\n")
+    config.write_text(config.read_text().replace("initial-cluster: ", "initial-cluster: absent=http://127.0.0.2:2380,"))
     host.run("systemctl", "enable", "quorate")
 
     machines.reboot(host)
