@@ -17,14 +17,17 @@ use core::ops::ControlFlow;
 /// The outer error is the view's, if a record could not be read. The inner error is [`Rejection::FutureRevision`] or
 /// [`Rejection::Compacted`].
 pub fn range<V: View>(view: &V, request: &RangeRequest) -> Result<Result<RangeReply, Rejection>, V::Error> {
-    match resolve(view, request.revision) {
+    match resolve_revision(view, request.revision) {
         Ok(at) => read(view, request, at).map(Ok),
         Err(rejection) => Ok(Err(rejection)),
     }
 }
 
-/// Resolves a requested revision to the revision to read at.
-fn resolve<V: View>(view: &V, wanted: Revision) -> Result<Revision, Rejection> {
+/// Resolves a requested revision to the revision to read at. 0 or less means the latest.
+///
+/// # Errors
+/// [`Rejection::FutureRevision`] and [`Rejection::Compacted`].
+pub fn resolve_revision<V: View>(view: &V, wanted: Revision) -> Result<Revision, Rejection> {
     if wanted > view.revision() {
         Err(Rejection::FutureRevision)
     } else if wanted <= Revision::ZERO {
@@ -279,7 +282,7 @@ impl RangeCursor {
     /// # Errors
     /// [`Rejection::FutureRevision`] and [`Rejection::Compacted`].
     pub fn new<V: View>(view: &V, request: &RangeRequest) -> Result<Self, Rejection> {
-        let at = resolve(view, request.revision)?;
+        let at = resolve_revision(view, request.revision)?;
         let left = if request.count_only { 0 } else { limit(request) };
         Ok(Self { request: request.clone(), at, rest: request.range.clone(), left, count: 0 })
     }

@@ -7,7 +7,7 @@ use crate::{Error, Header, Keyspace, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
 use quorate_core::{KeyRange, RangeCursor, RangeReply, RangeRequest, View};
-use quorate_storage::Store;
+use quorate_storage::{ReadView, Store};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -59,16 +59,22 @@ impl Keyspace {
     /// As [`Keyspace::range`].
     pub async fn range_chunks(&self, request: RangeRequest) -> Result<RangeReader, Error> {
         validate::range(&request)?;
-        if !request.serializable {
+        let view = self.read_view(&request.range, request.serializable).await?;
+        let header = self.header_at(view.revision());
+        let cursor = RangeCursor::new(&view, &request)?;
+        Ok(RangeReader { header, store: self.group().state.store.clone(), cursor })
+    }
+
+    /// Opens a view in which the caller may read `range`.
+    pub(super) async fn read_view(&self, range: &KeyRange, serializable: bool) -> Result<ReadView, Error> {
+        if !serializable {
             self.reject_on_learner()?;
             self.group().linearize().await?;
         }
         self.check_running()?;
         let view = self.group().state.store.view();
-        view.auth().check_read(&self.caller, &request.range)?;
-        let header = self.header_at(view.revision());
-        let cursor = RangeCursor::new(&view, &request)?;
-        Ok(RangeReader { header, store: self.group().state.store.clone(), cursor })
+        view.auth().check_read(&self.caller, range)?;
+        Ok(view)
     }
 
     /// Executes a read that cannot be split into steps: inline if it is short, otherwise on a dedicated thread.

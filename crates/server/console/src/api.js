@@ -9,7 +9,7 @@ const UNAVAILABLE = 14;
 /** The errors after which signing in again helps. None of them has changed anything. */
 const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old|^CommonName of client/;
 
-export class ApiError extends Error {
+class ApiError extends Error {
   /**
    * @param {string} message
    * @param {number} code The gRPC status code, or 0 if there is none.

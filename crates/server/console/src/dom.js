@@ -53,6 +53,12 @@ export function patch(parent, ...children) {
 /** @type {(tone: Tone, text: string) => HTMLElement} */
 export const badge = (tone, text) => h("span", { class: `badge ${tone}` }, text);
 
+/** @type {(event: KeyEvent) => HTMLElement} */
+export function changeBadge({ type, kv }) {
+  if (type) return badge("bad", "Deleted");
+  return kv.version === "1" ? badge("good", "Created") : badge("info", "Updated");
+}
+
 /** @type {(tone: Tone, ...children: Child[]) => HTMLElement} */
 export const notice = (tone, ...children) =>
   h("div", { class: `notice ${tone}`, role: tone === "bad" ? "alert" : undefined }, ...children);

@@ -44,7 +44,7 @@ impl Access {
     pub(super) fn new(mut hosts: Vec<String>, origins: Vec<String>, advertised: &[String]) -> Self {
         if hosts.iter().any(|host| host == SELF) {
             let uris = advertised.iter().filter_map(|url| url.parse::<Uri>().ok());
-            hosts.extend(uris.filter_map(|uri| Some(host_of(uri.authority()?.as_str()).to_ascii_lowercase())));
+            hosts.extend(uris.filter_map(|uri| Some(host_of(uri.authority()?.as_str()).to_owned())));
         }
         Self { hosts: Allowed::of(hosts), origins: Allowed::of(origins) }
     }
@@ -177,7 +177,7 @@ mod tests {
             ("*", Some("http://b:1"), Some("cross-site"), true),
             ("self", None, None, true),
             ("self", Some("http://a:1"), None, true),
-            ("self", Some("https://proxy"), Some("same-origin"), true),
+            ("self", Some("https://console.example"), Some("same-origin"), true),
             ("self", Some("http://a:2"), None, false),
             ("self", Some("http://a:2"), Some("same-site"), false),
             ("self", Some("null"), None, false),

@@ -3,7 +3,7 @@
 use crate::keyspace::browse::{self, Items, KeyChange, ListEntry, PAGE_BYTES, PAGE_ITEMS_MAX, PrefixUsage, Query};
 use crate::{Error, Header, Keyspace};
 use bytes::Bytes;
-use quorate_core::{KeyRange, KeyValue, Rejection, Revision, View, check_embedded_key};
+use quorate_core::{KeyRange, KeyValue, Rejection, Revision, View, check_embedded_key, resolve_revision};
 use quorate_storage::ReadView;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -118,7 +118,7 @@ impl Keyspace {
     /// As [`Keyspace::range`] for the whole prefix.
     pub async fn list(&self, prefix: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Page<ListEntry>, Error> {
         let prefix = Bytes::from(prefix.into());
-        let view = self.browse_view(&browse::prefix_range(&prefix), &options).await?;
+        let view = self.read_view(&browse::prefix_range(&prefix), options.serializable).await?;
         let query = query(&view, prefix, &options)?;
         Ok(self.page(&view, query.revision, browse::list(&view, &query), options))
     }
@@ -130,8 +130,8 @@ impl Keyspace {
     pub async fn history(&self, key: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Page<KeyVersion>, Error> {
         let range = KeyRange::Single(key.into().into());
         check_embedded_key(&range)?;
-        let view = self.browse_view(&range, &options).await?;
-        let revision = resolve(&view, options.revision)?;
+        let view = self.read_view(&range, options.serializable).await?;
+        let revision = resolve_revision(&view, options.revision)?;
         let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
         for rev in view.key_history(range.start(), revision, options.items_max() + 1) {
             // A transaction can write a key twice, and a page cannot start in the middle of a revision.
@@ -161,7 +161,7 @@ impl Keyspace {
         from: Revision,
         options: BrowseOptions,
     ) -> Result<Page<KeyChange>, Error> {
-        let read = move |view: &ReadView, query: &Query| Ok(browse::diff(view, query, resolve(view, from)?)?);
+        let read = move |view: &ReadView, query: &Query| Ok(browse::diff(view, query, resolve_revision(view, from)?)?);
         self.scan(prefix.into().into(), options, read).await
     }
 
@@ -207,9 +207,9 @@ impl Keyspace {
     ) -> Result<Page<T>, Error> {
         // Hold no view while waiting for a permit, and no permit while waiting for the leader.
         let range = browse::prefix_range(&prefix);
-        drop(self.browse_view(&range, &options).await?);
+        drop(self.read_view(&range, options.serializable).await?);
         let permit = self.running.long_reads.acquire().await?;
-        let view = self.browse_view(&range, &options.clone().serializable()).await?;
+        let view = self.read_view(&range, true).await?;
         let query = query(&view, prefix, &options)?;
         let revision = query.revision;
         let work = move |_: &dyn Fn() -> bool| {
@@ -218,18 +218,6 @@ impl Keyspace {
         };
         let (view, items) = self.spawn_blocking("quorate-read", work).await??;
         Ok(self.page(&view, revision, items, options))
-    }
-
-    /// Opens a view in which the caller may read `range`.
-    async fn browse_view(&self, range: &KeyRange, options: &BrowseOptions) -> Result<ReadView, Error> {
-        if !options.serializable {
-            self.reject_on_learner()?;
-            self.group().linearize().await?;
-        }
-        self.check_running()?;
-        let view = self.group().state.store.view();
-        view.auth().check_read(&self.caller, range)?;
-        Ok(view)
     }
 
     fn page<T>(&self, view: &ReadView, revision: Revision, page: Items<T>, options: BrowseOptions) -> Page<T> {
@@ -244,19 +232,6 @@ fn query(view: &ReadView, prefix: Bytes, options: &BrowseOptions) -> Result<Quer
         separator: if options.separator.is_empty() { "/".into() } else { options.separator.clone() },
         start: options.start.clone(),
         limit: options.items_max(),
-        revision: resolve(view, options.revision)?,
+        revision: resolve_revision(view, options.revision)?,
     })
-}
-
-/// The revision to read at, by the rules of a range read.
-fn resolve(view: &ReadView, wanted: Revision) -> Result<Revision, Rejection> {
-    if wanted <= Revision::ZERO {
-        Ok(view.revision())
-    } else if wanted > view.revision() {
-        Err(Rejection::FutureRevision)
-    } else if wanted < view.compacted() {
-        Err(Rejection::Compacted)
-    } else {
-        Ok(wanted)
-    }
 }

@@ -2,7 +2,7 @@
 
 import { isDenied, watch } from "../api.js";
 import { fromWire, prefixRange, preview } from "../bytes.js";
-import { badge, describe, empty, fill, h, heading, notice, patch, sleep, table } from "../dom.js";
+import { badge, changeBadge, describe, empty, fill, h, heading, notice, patch, sleep, table } from "../dom.js";
 import { clock, count, plural } from "../format.js";
 import { breadcrumbs, jumpForm, link, permissions } from "../navigation.js";
 
@@ -78,16 +78,12 @@ export async function changesView(main, prefix, signal) {
 }
 
 /** @type {(event: KeyEvent) => import("../dom.js").Child[]} */
-function cells({ type, kv }) {
-  const change = type
-    ? badge("bad", "Deleted")
-    : kv.version === "1"
-      ? badge("good", "Created")
-      : badge("info", "Updated");
+function cells(event) {
+  const { kv } = event;
   return [
     clock(Date.now()),
     count(kv.mod_revision),
-    change,
+    changeBadge(event),
     link("history", fromWire(kv.key)),
     preview(fromWire(kv.value), 80),
   ];

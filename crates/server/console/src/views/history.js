@@ -3,7 +3,7 @@
 import { compareAndSwap, read } from "../api.js";
 import { fromWire } from "../bytes.js";
 import { diffViewer } from "../diff.js";
-import { action, badge, confirm, empty, fill, h, heading, loading } from "../dom.js";
+import { action, badge, changeBadge, confirm, empty, fill, h, heading, loading } from "../dom.js";
 import { count, size } from "../format.js";
 import { breadcrumbs, go, link } from "../navigation.js";
 
@@ -60,7 +60,7 @@ function version(key, event, previous, newest) {
       "div",
       { class: "bar" },
       h("h2", {}, `Revision ${revision}`),
-      type ? badge("bad", "Deleted") : isCreation ? badge("good", "Created") : badge("info", "Updated"),
+      changeBadge(event),
       h("span", { class: "muted" }, !type && `Version ${count(kv.version)}, ${size(value.length)}`),
       !type && (event === newest ? badge("plain", "Current") : h("button", { click: restore }, "Restore")),
     ),
