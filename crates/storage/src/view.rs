@@ -44,9 +44,11 @@ impl ReadView {
     }
 
     /// Returns the records that changed `key` at or before revision `at` and are not compacted: at most `limit`,
-    /// newest first, deletions included.
+    /// newest first, deletions included, and only the last of each revision.
     pub fn key_history(&self, key: &[u8], at: Revision, limit: usize) -> Vec<Rev> {
-        self.generation.index.versions(key, self.oldest, at.min(self.revision), limit)
+        let mut revs = self.generation.index.versions(key, self.oldest, at.min(self.revision), limit);
+        revs.dedup_by_key(|rev| rev.main);
+        revs
     }
 
     pub(crate) fn generation(&self) -> &Generation {

@@ -128,6 +128,17 @@ async fn history_and_diff_follow_changes_until_compaction() {
 }
 
 #[tokio::test]
+async fn history_continues_after_a_revision_that_wrote_the_key_twice() {
+    let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
+    site.put_all(&[("k", "1")]).await;
+    // As in etcd, an open-ended delete does not count as a duplicate of a put.
+    let twice = [Op::put("k", "2", None), Op::delete("k", DeleteOptions::new().from_key())];
+    site.client.txn(Txn::new().then(twice)).await.unwrap();
+    assert_eq!(site.run("history k"), "3\tDELETE\n2\tPUT\t1\n");
+    assert_eq!(site.json("history k --limit 1")["more"], true);
+}
+
+#[tokio::test]
 async fn all_pages_come_from_one_revision() {
     let Some(site) = Site::start(ClusterSpec::new(1)).await else { return };
     for batch in 0..25 {

@@ -138,11 +138,14 @@ impl KeyIndex {
         }
     }
 
-    /// Returns up to `limit` versions of `key` at or below `at` that survive a compaction to `compacted`, newest first.
+    /// Returns the versions of `key` at or below `at` that survive a compaction to `compacted`, newest first. `limit`
+    /// counts revisions, each of which can write the key more than once.
     pub fn versions(&self, key: &[u8], compacted: Revision, at: Revision, limit: usize) -> Vec<Rev> {
         let tree = self.tree.read();
         let Some(entry) = tree.pages.get(key) else { return Vec::new() };
-        history::retained(&entry.versions(), compacted, at).iter().rev().take(limit).map(Version::rev).collect()
+        let versions = entry.versions();
+        let revisions = history::retained(&versions, compacted, at).chunk_by(|a, b| a.rev().main == b.rev().main);
+        revisions.rev().take(limit).flat_map(|writes| writes.iter().rev()).map(Version::rev).collect()
     }
 
     /// Counts the keys in `range` that are live at revision `at`.

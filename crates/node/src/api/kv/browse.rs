@@ -134,10 +134,6 @@ impl Keyspace {
         let revision = resolve_revision(&view, options.revision)?;
         let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
         for rev in view.key_history(range.start(), revision, options.items_max() + 1) {
-            // A transaction can write a key twice, and a page cannot start in the middle of a revision.
-            if items.last().is_some_and(|last: &KeyVersion| last.revision == rev.main) {
-                continue;
-            }
             if items.len() == options.items_max() || bytes >= PAGE_BYTES {
                 // The oldest version can predate the compaction, which is the oldest revision that can be requested.
                 next = Some(options.clone().revision(rev.main.max(view.compacted())));
