@@ -67,8 +67,15 @@ impl Catalog {
     pub(crate) async fn load(location: &Location, timeline: TimelineId) -> Result<Self> {
         // In this order, uploads and deletions between the listings never look like missing objects.
         let heads = list(location, timeline, None).await?.into_iter().map(|(head, _)| head).collect();
-        let segments = list(location, timeline, None).await?;
-        let bases = list(location, timeline, None).await?;
+        let mut segments = list::<Segment>(location, timeline, None).await?;
+        let bases = list::<Base>(location, timeline, None).await?;
+        // A base that was uploaded between the two listings follows segments that the first one missed.
+        let end_index = segments.iter().map(|(segment, _)| segment.next).max().unwrap_or(0);
+        if bases.last().is_some_and(|(base, _)| base.next > end_index) {
+            let newer = list::<Segment>(location, timeline, None).await?;
+            segments.extend(newer.into_iter().filter(|(segment, _)| segment.next > end_index));
+            segments.sort();
+        }
         Ok(Self { timeline, bases, segments, heads })
     }
 

@@ -2,6 +2,7 @@
 
 use super::context::{Context, now_ms};
 use super::status::Task;
+use super::until;
 use crate::Upload;
 use crate::catalog::Catalog;
 use crate::error::Result;
@@ -18,6 +19,8 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_hours(1);
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_mins(5);
+/// How long a base waits for the log before it. After that, a base behind a gap is better than none.
+const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks the timeline periodically, and whenever `runs` announces it.
 pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> Infallible {
@@ -100,6 +103,7 @@ async fn upload(context: &Context, timeline: TimelineId, export: BaseExport, tim
 async fn stream(context: &Context, name: &str, mut export: BaseExport, upload: &mut Upload) -> Result<()> {
     let mut frames = FrameWriter::new(name, context.source.keyring())?;
     frames.push(&export.header())?;
+    let next_index = export.position().next_index;
     let mut has_more = true;
     while has_more {
         let step = move |_: &ArchiveSource| {
@@ -114,6 +118,10 @@ async fn stream(context: &Context, name: &str, mut export: BaseExport, upload: &
     }
     drop(export);
     write(context, upload, &frames.finish()?).await?;
+    // A base that is ahead of the archived log would split the restorable window until the next segment.
+    if timeout(LOG_TIMEOUT, until(|| context.status.archived_index() >= next_index)).await.is_err() {
+        tracing::warn!(object = name, "the log before this base snapshot is not archived yet");
+    }
     upload.finish().await
 }
 

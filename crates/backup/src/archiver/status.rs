@@ -101,6 +101,11 @@ impl StatusReader {
         state.pending_since_ms = state.pending_since_ms.filter(|_| is_pending).map(|since_ms| since_ms.max(time_ms));
     }
 
+    /// The index after the last archived entry.
+    pub(super) fn archived_index(&self) -> u64 {
+        self.0.lock().archived_index
+    }
+
     pub(super) fn uploaded(&self, bytes: usize) {
         self.0.lock().status.uploaded_bytes += bytes as u64;
     }

@@ -67,6 +67,21 @@ async fn a_revision_inside_a_batch_is_exact_from_any_base() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_base_does_not_split_the_window() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start(archive.spec(1).flag("--backup-base-interval=1s")).await.unwrap();
+    archive.wait_for(put(&cluster, "key", "value").await).await;
+    // The writes keep every new base ahead of the last segment.
+    wait("three more bases", async || {
+        put(&cluster, "key", "value").await;
+        let windows = archive.windows();
+        assert_eq!(windows.len(), 1, "{windows:?}");
+        (archive.objects("base").len() > 3).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_starts_a_timeline_that_succeeds_the_old_one() {
     let Some(archive) = Archive::new() else { return };
     let mut cluster = Cluster::start(archive.spec(1)).await.unwrap();
