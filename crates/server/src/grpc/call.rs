@@ -25,7 +25,7 @@ pub struct Call {
     pub deadline: Option<Instant>,
     pub encoding: Encoding,
     pub requester: Requester,
-    /// Runs tasks on the client's connection. `None` for calls that the server makes internally.
+    /// Runs tasks on the client's connection. `None` if the body is complete, or the server makes the call internally.
     pub executor: Option<InlineExecutor>,
     pub span: Option<CallSpan>,
     pub body: Source,

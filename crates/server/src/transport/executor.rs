@@ -2,7 +2,8 @@
 //!
 //! With a task per request, the connection's task often runs concurrently and sends each part of a response separately,
 //! at a measured 1.8 socket writes per request. Here, requests that arrive together are polled together, and all ready
-//! output goes out in one write. Different connections still run in parallel.
+//! output goes out in one write. Different connections still run in parallel, and a busy one
+//! [overflows](super::overflow) to other tasks.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

@@ -5,13 +5,15 @@
 //! and new streams and DATA frames are taken out of h2 after each batch. hyper exposes neither the settings nor the
 //! flow control that this needs.
 
+use super::coalescer::Coalescer;
 use super::error::Error;
 use super::keepalive::Keepalive;
+use super::overflow::Overflow;
 use super::request_body::{Pump, RequestBody};
 use super::wire::{Wire, WireState};
 use super::{Handler, Socket, Transport};
 use crate::config::Limits;
-use crate::limits::Limiter;
+use crate::limits::{Limiter, Reservation};
 use crate::transport::executor::InlineTasks;
 use crate::transport::send_progress::ChunkedBody;
 use crate::transport::{Body, InlineExecutor, SendProgress};
@@ -28,6 +30,8 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Unread request bytes per stream.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
@@ -37,17 +41,21 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 const RESERVED_REQUESTS: usize = 16_384;
 /// The lowest stream limit that RFC 9113 recommends.
 const ADVERTISED_STREAMS_MIN: u32 = 100;
+/// How long a failed connection waits to send its last frames.
+const LAST_FRAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Request extension: the connection has used up its share of `--max-concurrent-requests`, so the handler must reject
 /// the request.
 #[derive(Clone, Copy)]
 pub struct TooManyStreams;
 
-pub async fn serve(transport: &Transport<'_>, mut socket: Socket, handler: Arc<impl Handler>, stop: impl Future) {
-    let state = WireState::default();
-    let result = drive(transport, &mut socket, &state, handler, stop).await;
+pub async fn serve(transport: &Transport<'_>, socket: Socket, handler: Arc<impl Handler>, stop: impl Future) {
+    let (socket, state) = (Coalescer::new(socket), WireState::default());
+    let result = drive(transport, &socket, &state, handler, stop).await;
     transport.report(state.into_violation().map_or(result, Err));
-    socket.linger().await;
+    // The client may be gone.
+    let _ = tokio::time::timeout(LAST_FRAMES_TIMEOUT, poll_fn(|context| socket.poll_send(context))).await;
+    socket.into_inner().linger().await;
 }
 
 fn request_share(limits: &Limits) -> usize {
@@ -67,7 +75,7 @@ fn advertised_streams(limits: &Limits) -> u32 {
 
 async fn drive(
     transport: &Transport<'_>,
-    socket: &mut Socket,
+    socket: &Coalescer<Socket>,
     state: &WireState,
     handler: Arc<impl Handler>,
     stop: impl Future,
@@ -87,12 +95,12 @@ async fn drive(
     let mut keepalive = Keepalive::new(connection.ping_pong().expect("taken only once"), limits);
     let streams = Arc::new(Streams {
         handler,
-        open: Limiter::new(request_share(limits)),
+        open: Arc::new(Limiter::new(request_share(limits))),
         progress: Arc::clone(transport.progress),
         executor: InlineExecutor::default(),
     });
     let mut requests = InlineTasks::new(streams.executor.clone());
-    let mut pumps = FuturesUnordered::new();
+    let (mut pumps, mut overflow) = (FuturesUnordered::new(), Overflow::new());
     let (mut stop, mut is_stopping) = (pin!(stop), false);
     let mut batches = pin!(poll_fn(|context| {
         if !is_stopping && stop.as_mut().poll(context).is_ready() {
@@ -101,7 +109,11 @@ async fn drive(
         }
         while let Poll::Ready(accepted) = connection.poll_accept(context) {
             let Some((request, sender)) = accepted.transpose().map_err(broken)? else { return Poll::Ready(Ok(())) };
-            pumps.extend(streams.start(request, sender, context));
+            pumps.extend(streams.start(request, sender, &mut overflow, context));
+        }
+        overflow.finish_batch();
+        if let Poll::Ready(Err(error)) = socket.poll_send(context) {
+            return Poll::Ready(Err(Error::Broken(error.into())));
         }
         while let Poll::Ready(Some(())) = pumps.poll_next_unpin(context) {}
         if state.finish_batch(context) > 0 {
@@ -115,9 +127,17 @@ async fn drive(
 /// State shared by the streams of one connection.
 struct Streams<H> {
     handler: Arc<H>,
-    open: Limiter,
+    open: Arc<Limiter>,
     progress: Arc<SendProgress>,
     executor: InlineExecutor,
+}
+
+/// Where a request is handled.
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
+enum Placement {
+    /// On the connection's task.
+    Inline(Request<RequestBody>),
+    Spawned(oneshot::Receiver<Response<Body>>),
 }
 
 impl<H: Handler> Streams<H> {
@@ -125,6 +145,7 @@ impl<H: Handler> Streams<H> {
         self: &Arc<Self>,
         request: Request<RecvStream>,
         mut sender: SendResponse<Bytes>,
+        overflow: &mut Overflow,
         context: &mut Context<'_>,
     ) -> Option<Pump> {
         // After a stall, the socket is full of calls that have already timed out.
@@ -132,12 +153,26 @@ impl<H: Handler> Streams<H> {
             return None;
         }
         let (mut head, stream) = request.into_parts();
-        head.extensions.insert(self.executor.clone());
+        let permit = Limiter::try_reserve(Arc::clone(&self.open), 1);
+        if permit.is_none() {
+            head.extensions.insert(TooManyStreams);
+        }
+        let is_head = head.method == Method::HEAD;
         let content_length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         let (body, pump) = RequestBody::http2(stream, content_length, context);
+        // A body that is still arriving needs the connection's executor.
+        let placement = if pump.is_none() && overflow.is_excess() {
+            let (handler, request) = (Arc::clone(&self.handler), Request::from_parts(head, body));
+            Placement::Spawned(overflow.spawn(async move { handler.handle(request).await }))
+        } else {
+            if pump.is_some() {
+                head.extensions.insert(self.executor.clone());
+            }
+            Placement::Inline(Request::from_parts(head, body))
+        };
         let streams = Arc::clone(self);
         self.executor.execute(async move {
-            if let Err(error) = streams.respond(Request::from_parts(head, body), sender).await {
+            if let Err(error) = streams.respond(placement, is_head, sender, permit).await {
                 tracing::trace!(%error, "stream ended early");
             }
         });
@@ -146,17 +181,20 @@ impl<H: Handler> Streams<H> {
 
     async fn respond(
         &self,
-        mut request: Request<RequestBody>,
+        placement: Placement,
+        is_head: bool,
         mut sender: SendResponse<Bytes>,
+        _permit: Option<Reservation<Arc<Limiter>>>,
     ) -> Result<(), h2::Error> {
-        let permit = Limiter::try_reserve(&self.open, 1);
-        if permit.is_none() {
-            request.extensions_mut().insert(TooManyStreams);
-        }
-        let is_head = request.method() == Method::HEAD;
+        let response = async {
+            match placement {
+                Placement::Inline(request) => Ok(self.handler.handle(request).await),
+                Placement::Spawned(response) => response.await.map_err(|_| Reason::INTERNAL_ERROR),
+            }
+        };
         let (mut head, body) = tokio::select! {
             biased;
-            response = self.handler.handle(request) => response.into_parts(),
+            response = response => response?.into_parts(),
             reset = poll_fn(|context| sender.poll_reset(context)) => return Err(reset?.into()),
         };
         if let Body::Full(bytes) = &body {

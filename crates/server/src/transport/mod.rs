@@ -4,6 +4,7 @@
 //! is logged and counted.
 
 mod authority;
+mod coalescer;
 mod error;
 mod executor;
 mod frame;
@@ -13,6 +14,7 @@ mod huffman;
 mod inbound;
 mod keepalive;
 pub mod listener;
+mod overflow;
 mod permit;
 mod pings;
 mod request_body;

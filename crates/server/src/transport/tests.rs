@@ -27,7 +27,11 @@ impl Handler for Stalled {
 /// The task returns the close reasons that were counted.
 fn start(stop_after: Duration) -> (DuplexStream, Receiver<RequestBody>, JoinHandle<Vec<&'static str>>) {
     let ((client, server), (sender, bodies)) = (tokio::io::duplex(1 << 20), channel(1));
-    let task = tokio::spawn(async move {
+    (client, bodies, serve(server, Stalled(sender), stop_after))
+}
+
+fn serve(server: impl Stream + 'static, handler: impl Handler, stop_after: Duration) -> JoinHandle<Vec<&'static str>> {
+    tokio::spawn(async move {
         let limits = Limits { keepalive_interval: HOUR, ..Limits::default() };
         let (closes, progress) = (CloseCounters::default(), Arc::default());
         let transport = Transport {
@@ -37,10 +41,9 @@ fn start(stop_after: Duration) -> (DuplexStream, Receiver<RequestBody>, JoinHand
             closes: &closes,
             progress: &progress,
         };
-        transport.serve(Box::new(server), Stalled(sender), sleep(stop_after)).await;
+        transport.serve(Box::new(server), handler, sleep(stop_after)).await;
         closes.iter().filter(|(_, count)| *count > 0).map(|(reason, _)| reason).collect()
-    });
-    (client, bodies, task)
+    })
 }
 
 async fn http2_client(stream: DuplexStream) -> SendRequest<Bytes> {
@@ -127,4 +130,63 @@ async fn a_request_that_races_with_shutdown_is_served() {
     sleep(HANDSHAKE_GRACE / 2).await;
     client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     assert!(bodies.recv().await.is_some());
+}
+
+/// Responds with 1 KiB, or never to `/stall`. Reports the task of each request, and `None` when a stalled one ends.
+struct Tasks(Sender<Option<tokio::task::Id>>);
+
+impl Handler for Tasks {
+    async fn handle(&self, request: Request<RequestBody>) -> Response<Body> {
+        self.0.try_send(Some(tokio::task::id())).unwrap();
+        if request.uri().path() == "/stall" {
+            let _report = Canceled(&self.0);
+            std::future::pending::<()>().await;
+        }
+        Response::new(Body::Full(vec![7; 1024].into()))
+    }
+
+    fn is_long_running(&self, _: &str) -> bool {
+        true
+    }
+}
+
+struct Canceled<'a>(&'a Sender<Option<tokio::task::Id>>);
+
+impl Drop for Canceled<'_> {
+    fn drop(&mut self) {
+        self.0.try_send(None).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_batch_runs_on_several_tasks_and_stays_cancelable() {
+    const REQUESTS: usize = 3 * overflow::GROUP_REQUESTS;
+    for path in ["/", "/stall"] {
+        let ((client, server), (sender, mut reports)) = (tokio::io::duplex(1 << 20), channel(2 * REQUESTS));
+        // All requests are in the pipe before the server starts, so they arrive as one batch.
+        let (mut client, mut connection) = h2::client::handshake(client).await.unwrap();
+        let mut responses = Vec::new();
+        for _ in 0..REQUESTS {
+            client = client.ready().await.unwrap();
+            let request = Request::get(format!("http://x{path}")).body(()).unwrap();
+            responses.push(client.send_request(request, true).unwrap().0);
+            assert!(futures::FutureExt::now_or_never(tokio::task::unconstrained(&mut connection)).is_none());
+        }
+        tokio::spawn(connection);
+        serve(server, Tasks(sender), Duration::MAX);
+
+        let mut tasks = std::collections::HashSet::new();
+        for _ in 0..REQUESTS {
+            tasks.insert(reports.recv().await.unwrap().unwrap());
+        }
+        assert_eq!(tasks.len(), 3);
+        for response in responses {
+            if path == "/" {
+                assert_eq!(response.await.unwrap().body_mut().data().await.unwrap().unwrap()[0], 7);
+            } else {
+                drop(response);
+                assert_eq!(reports.recv().await.unwrap(), None);
+            }
+        }
+    }
 }
