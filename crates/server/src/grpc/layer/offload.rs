@@ -4,6 +4,7 @@
 //! others. On separate threads it delays none, and the lists of one connection can use several cores.
 
 use super::Handler;
+use crate::grpc::SharedState;
 use crate::grpc::call::{Reply, UnaryCall};
 use crate::method::Method;
 use crate::status::status;
@@ -38,6 +39,14 @@ impl ListRuntime {
     }
 }
 
+impl SharedState {
+    /// Runs one step of a large read on the threads for lists. Dropping the handle cancels it.
+    pub fn spawn_list<F: Future<Output: Send> + Send + 'static>(&self, step: F) -> AbortOnDropHandle<F::Output> {
+        let runtime = self.lists.handle().cloned().unwrap_or_else(Handle::current);
+        AbortOnDropHandle::new(self.detached.spawn_on(step, &runtime))
+    }
+}
+
 impl Drop for ListRuntime {
     fn drop(&mut self) {
         // A plain drop would block, which is not allowed in a task.
@@ -50,23 +59,19 @@ impl Drop for ListRuntime {
 pub fn offload(inner: impl Handler<UnaryCall, Reply> + 'static) -> impl Handler<UnaryCall, Reply> {
     service_fn(move |call: UnaryCall| {
         let is_list = call.message.as_ref().is_ok_and(|message| is_list(call.method, message));
-        match is_list.then(|| call.ctx.lists.handle().cloned()).flatten() {
-            None => inner.oneshot(call).left_future(),
+        if is_list && call.ctx.lists.handle().is_some() {
             // Boxed so that it does not enlarge the future of every call.
-            Some(runtime) => Box::pin(run_on(runtime, inner, call)).right_future(),
+            Box::pin(run_list(inner, call)).right_future()
+        } else {
+            inner.oneshot(call).left_future()
         }
     })
 }
 
-async fn run_on(
-    runtime: Handle,
-    inner: impl Handler<UnaryCall, Reply> + 'static,
-    call: UnaryCall,
-) -> Result<Reply, Status> {
+async fn run_list(inner: impl Handler<UnaryCall, Reply> + 'static, call: UnaryCall) -> Result<Reply, Status> {
     let shared = Arc::clone(call.ctx.shared());
     let list = stages::scope(async move { (inner.oneshot(call).await, stages::recorded()) });
-    let finished = AbortOnDropHandle::new(shared.detached.spawn_on(list, &runtime)).await;
-    let (reply, recorded) = finished.map_err(|_| status(quorate_node::Error::Stopped))?;
+    let (reply, recorded) = shared.spawn_list(list).await.map_err(|_| status(quorate_node::Error::Stopped))?;
     recorded.passed().for_each(|(stage, took)| stages::record(stage, took));
     reply
 }

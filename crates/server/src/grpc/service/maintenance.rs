@@ -10,11 +10,13 @@ use crate::status::status as failure;
 use crate::telemetry::metrics::Counter;
 use crate::transport::Body;
 use crate::version;
+use bytes::Bytes;
 use quorate_core::{Alarm, MemberId, Revision};
 use quorate_node::{Downgrade, Error, SnapshotReader};
 use quorate_proto::etcdserverpb as pb;
 use sha2::{Digest, Sha256};
 use std::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status};
 
 /// etcd's error for a malformed downgrade target.
@@ -160,7 +162,10 @@ impl Drop for CountOnDrop<'_> {
 /// Sends a snapshot of the keyspace, and its SHA-256 at the end.
 pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, (Session, Status)> {
     match session.ctx.node.snapshot().await {
-        Ok(reader) => Ok(body(SnapshotResponses { session, reader, hash: Some(Sha256::new()), start: Instant::now() })),
+        Ok(reader) => {
+            let next = Some(read_ahead(&session.ctx, reader));
+            Ok(body(SnapshotResponses { session, next, hash: Sha256::new(), start: Instant::now() }))
+        }
         Err(error) => Err((session, snapshot_error(&error))),
     }
 }
@@ -173,11 +178,19 @@ fn snapshot_error(error: &Error) -> Status {
     Status::data_loss(format!("the data of this member cannot be read; try another member: {what}"))
 }
 
+type NextChunk = AbortOnDropHandle<(Result<Option<Bytes>, Error>, SnapshotReader)>;
+
+/// Reads the next chunk on another thread, while the connection hashes and sends the previous one.
+fn read_ahead(ctx: &RequestContext, mut reader: SnapshotReader) -> NextChunk {
+    ctx.spawn_list(async move { (reader.next().await, reader) })
+}
+
 struct SnapshotResponses {
     session: Session,
-    reader: SnapshotReader,
-    /// The hash of the data sent so far. `None` once the digest has been sent.
-    hash: Option<Sha256>,
+    /// `None` once the digest has been sent.
+    next: Option<NextChunk>,
+    /// The hash of the data sent so far.
+    hash: Sha256,
     start: Instant,
 }
 
@@ -187,22 +200,20 @@ impl ResponseStream for SnapshotResponses {
     }
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
-        let blob = match (self.reader.next().await.map_err(|error| snapshot_error(&error))?, &mut self.hash) {
-            (_, None) => return Ok(false),
-            (Some(blob), Some(hash)) => {
-                hash.update(&blob);
-                blob
-            }
-            (None, Some(hash)) => {
-                let digest = hash.finalize_reset();
-                self.hash = None;
-                self.session.ctx.metrics.snapshots.observe(self.start.elapsed());
-                bytes::Bytes::copy_from_slice(&digest)
-            }
+        let Some(next) = self.next.take() else { return Ok(false) };
+        let (chunk, reader) = next.await.map_err(|_| failure(Error::Stopped))?;
+        let remaining_bytes = reader.remaining_bytes();
+        let blob = if let Some(blob) = chunk.map_err(|error| snapshot_error(&error))? {
+            self.next = Some(read_ahead(&self.session.ctx, reader));
+            self.hash.update(&blob);
+            blob
+        } else {
+            self.session.ctx.metrics.snapshots.observe(self.start.elapsed());
+            Bytes::copy_from_slice(&self.hash.finalize_reset())
         };
         out.push(&pb::SnapshotResponse {
             header: None,
-            remaining_bytes: self.reader.remaining_bytes(),
+            remaining_bytes,
             blob,
             version: version::ETCD_STORAGE.to_owned(),
         });
