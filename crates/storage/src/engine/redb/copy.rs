@@ -3,7 +3,7 @@
 //! Rows are copied in key order. Concurrent writes to keys that were already copied are mirrored to the copy, and the
 //! copy picks up the others when it reaches them.
 
-use super::{apply, builder, engine_error, open_error};
+use super::{apply, builder, engine_error, file, open_error};
 use crate::EngineError;
 use crate::engine::{Batch, EngineConfig};
 use redb::{Database, Durability};
@@ -65,7 +65,7 @@ impl FileCopy {
         self.append(&Batch::default(), Durability::Immediate)?;
         let Self { path, database, .. } = self;
         drop(database);
-        let database = builder(config).open(&path).map_err(|error| open_error(&path, error))?;
+        let database = file::open(&builder(config), &path).map_err(|error| open_error(&path, error))?;
         Ok((path, database))
     }
 

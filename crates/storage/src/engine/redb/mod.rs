@@ -7,6 +7,7 @@
 //! checksums detect corrupt content, and the index and table digests detect missing or stale rows.
 
 mod copy;
+mod file;
 
 use self::copy::FileCopy;
 use super::overlay::Overlay;
@@ -14,7 +15,7 @@ use super::space::Space;
 use super::{Batch, DiskSpace, Engine, EngineConfig, EngineUsage, ProgressFn, Visit};
 use crate::EngineError;
 use bytes::Bytes;
-use parking_lot::{MappedRwLockReadGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use parking_lot::{MappedRwLockReadGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
     Builder, CompactionError, CursorError, Database, DatabaseError, Durability, ReadableDatabase, ReadableTable,
     StorageBackend, Table, TableDefinition, TableError,
@@ -25,6 +26,7 @@ use std::iter::Peekable;
 use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 pub(super) const FILE_NAME: &str = "engine.redb";
 /// The temporary name of a new or defragmented file until it is complete.
@@ -46,10 +48,15 @@ const COPY_BYTES: usize = 1 << 20;
 /// Bytes copied per fsync. A larger fsync delays those of the WAL.
 const COPY_SYNC_BYTES: usize = 8 << 20;
 
+type Rows = redb::ReadOnlyTable<&'static [u8], &'static [u8]>;
+
 /// The default engine.
 pub struct RedbEngine {
     path: PathBuf,
     config: EngineConfig,
+    /// A read transaction that all reads share until the next write, because opening one costs more than a lookup. Use
+    /// it only while holding `database`. Declared first, so that it ends before the database closes.
+    rows: Mutex<Option<Arc<Rows>>>,
     /// Write-locked only to reopen or replace the file. `None` if reopening failed.
     database: RwLock<Option<Database>>,
     /// The copy that a defragmentation is building. Every write holds this lock, so the copy misses none. Lock it
@@ -71,7 +78,7 @@ impl RedbEngine {
         let database = match fs::symlink_metadata(&path) {
             Ok(_) => {
                 let len = path.metadata().map(|file| file.len());
-                verifying_builder(config, len).open(&path).map_err(|error| open_error(&path, error))?
+                file::open(&verifying_builder(config, len), &path).map_err(|error| open_error(&path, error))?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Rename the file only once it is complete. redb cannot open one whose creation was cut off by power
@@ -119,6 +126,7 @@ impl RedbEngine {
         Self {
             path,
             config,
+            rows: Mutex::default(),
             database: RwLock::new(Some(database)),
             copy: Mutex::default(),
             compacting: Mutex::default(),
@@ -159,24 +167,54 @@ impl RedbEngine {
     fn commit(&self, durability: Durability, batch: &Batch) -> Result<(), EngineError> {
         let mut copy = self.copy.lock();
         let database = self.database()?;
-        apply(&database, durability, batch.operations()).map_err(|error| self.error(error))?;
+        // An open transaction would keep the write from reusing the pages that earlier ones freed.
+        self.end_read();
+        let result = file::write(|| apply(&database, durability, batch.operations()));
+        self.end_read();
+        result.map_err(|error| self.error(error))?;
         if let Some(copy) = copy.as_mut() {
             copy.mirror(batch);
         }
         Ok(())
     }
 
-    fn read<T>(
-        &self,
-        read_table: impl FnOnce(&redb::ReadOnlyTable<&'static [u8], &'static [u8]>) -> Result<T, redb::StorageError>,
-    ) -> Result<T, EngineError> {
-        let database = self.database()?;
-        let run = || -> Result<T, redb::Error> {
-            let read = database.begin_read()?;
-            let table = read.open_table(TABLE)?;
-            Ok(read_table(&table)?)
+    /// Commits a transaction that changes nothing.
+    ///
+    /// redb follows a durable commit that freed pages with a non-durable one. Until the next durable commit, each
+    /// eviction from its cache then locks every stripe of the write buffer, which makes cache misses much slower.
+    fn settle(&self) -> Result<(), EngineError> {
+        let (_no_writes, database) = (self.copy.lock(), self.database()?);
+        let run = || -> Result<(), redb::Error> {
+            let mut write = database.begin_write()?;
+            write.set_quick_repair(true);
+            Ok(write.commit()?)
         };
         run().map_err(|error| self.error(error))
+    }
+
+    fn read<T>(&self, read_table: impl FnOnce(&Rows) -> Result<T, redb::StorageError>) -> Result<T, EngineError> {
+        let database = self.database()?;
+        let run = || -> Result<T, redb::Error> {
+            // Opening under the lock ensures that a write either precedes the transaction or ends it.
+            let rows = match &mut *self.rows.lock() {
+                Some(rows) => rows.clone(),
+                none => none.insert(Arc::new(database.begin_read()?.open_table(TABLE)?)).clone(),
+            };
+            Ok(read_table(&rows)?)
+        };
+        run().map_err(|error| self.error(error))
+    }
+
+    /// Makes later reads open a new transaction.
+    fn end_read(&self) {
+        self.rows.lock().take();
+    }
+
+    /// Blocks reads and writes, so that the database can be closed or replaced.
+    fn database_mut(&self) -> RwLockWriteGuard<'_, Option<Database>> {
+        let database = self.database.write();
+        self.end_read();
+        database
     }
 
     fn error(&self, error: redb::Error) -> EngineError {
@@ -326,6 +364,9 @@ impl Engine for RedbEngine {
 
     fn flush(&self) -> Result<(), EngineError> {
         self.commit(Durability::Immediate, &Batch::default())?;
+        if self.usage()?.file_bytes > self.config.cache_bytes as u64 {
+            self.settle()?;
+        }
         // The data is not durable until the rename is. Hold the lock, or a rename during the fsync could be missed.
         let mut rename_unsynced = self.rename_unsynced.lock();
         if *rename_unsynced {
@@ -463,15 +504,15 @@ impl RedbEngine {
             apply(&database, Durability::Immediate, Batch::default().operations())
                 .map_err(|error| self.error(error))?;
         }
-        let mut database = self.database.write();
+        let mut database = self.database_mut();
         drop(database.take());
-        *database = Some(builder(self.config).open(&self.path).map_err(|error| open_error(&self.path, error))?);
+        *database = Some(file::open(&builder(self.config), &self.path).map_err(|error| open_error(&self.path, error))?);
         Ok(())
     }
 
     /// Compacts a backend that is not a file. Blocks all reads and writes.
     fn compact_in_place(&self) -> Result<(), EngineError> {
-        match self.database.write().as_mut().map_or(Ok(false), Database::compact) {
+        match self.database_mut().as_mut().map_or(Ok(false), Database::compact) {
             Ok(_) => Ok(()),
             Err(CompactionError::Storage(error)) => Err(self.error(error.into())),
             // Unreachable in practice: every transaction holds the lock, and savepoints are never used.
@@ -540,7 +581,7 @@ impl RedbEngine {
         let (path, database) = copy.finish(self.config)?;
         fs::rename(&path, &self.path).map_err(|source| EngineError::Io { path, source })?;
         *self.rename_unsynced.lock() = true;
-        let old = self.database.write().replace(database);
+        let old = self.database_mut().replace(database);
         drop(guard);
         // Closing the unlinked file is slow, so do it outside the lock.
         drop(old);
