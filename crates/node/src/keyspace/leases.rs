@@ -42,29 +42,11 @@ impl Group {
     /// Every attempt renews all of `ids`, so a lease awaiting revocation does not starve those behind it, and no TTL is
     /// reported long after its renewal.
     pub(crate) async fn lease_renew(&self, ids: &[LeaseId]) -> Result<Vec<i64>, Error> {
-        self.retry_at_leader(|leader, is_local| async move {
-            let ttls = if is_local { self.renew_as_leader(ids).await? } else { self.renew_at(leader, ids).await? };
+        self.retry_at_leader(|_, is_local| async move {
+            let ttls = if is_local { self.renew_as_leader(ids).await? } else { self.lease_forwarder.renew(ids).await };
             (!ttls.is_empty()).then_some(ttls)
         })
         .await
-    }
-
-    /// Forwards one request per lease, which leaders of every version understand. Returns `None` if the leader changes
-    /// first.
-    async fn renew_at(&self, leader: u64, ids: &[LeaseId]) -> Option<Vec<i64>> {
-        let request = |id: LeaseId| PeerRequest::LeaseRenew(pb::LeaseRenew { id: id.get() });
-        let (group, timeout) = (self.state.group, self.options.read_timeout);
-        let mut role = self.watch_role();
-        let responses = tokio::select! {
-            biased;
-            responses = self.peers.call_bulk(leader, group, ids, request, timeout) => responses,
-            _ = role.wait_for(|role| role.leader != Some(leader)) => return None,
-        };
-        let ttls = responses.into_iter().map_while(|response| match response {
-            Ok(PeerResponse::LeaseRenew(reply)) => Some(reply.ttl_seconds),
-            Ok(_) | Err(_) => None,
-        });
-        Some(ttls.collect())
     }
 
     /// Renews `ids` after one quorum round. The TTLs stop before the first lease that has expired but is not yet

@@ -5,6 +5,7 @@ mod archive_hold;
 pub(crate) mod browse;
 mod cluster_version;
 pub mod lease_clock;
+mod lease_forwarder;
 mod leases;
 pub(crate) mod long_read;
 mod maintenance;
@@ -31,6 +32,7 @@ use crate::peer::Peers;
 use crate::raft::{ProposeError, RaftGroup, RaftOptions, Role, entry_body, last_of};
 use archive_hold::ArchiveHold;
 use bytes::Bytes;
+use lease_forwarder::LeaseForwarder;
 use proposer::{Forwarded, Proposal, Proposer};
 use quorate_core::{Caller, Command, GroupId, MemberId, Record, Rejection, Reply, Rev, Revision, Term};
 use quorate_sabotage::rarely;
@@ -81,6 +83,7 @@ pub(crate) struct Group {
     proposals: mpsc::Sender<Proposal>,
     forwarded: mpsc::Sender<Forwarded>,
     reads: ReadIndex,
+    lease_forwarder: LeaseForwarder,
     admission: Arc<Semaphore>,
     space: Space,
     pub(crate) log: GroupLog,
@@ -152,6 +155,7 @@ impl Group {
         };
         tokio::spawn(proposer.run());
         let reads = ReadIndex::spawn(state.clone(), raft.clone(), peers.clone(), role.clone(), &options);
+        let lease_forwarder = LeaseForwarder::spawn(peers.clone(), group, role.clone(), options.read_timeout);
         let admission = Arc::new(Semaphore::new(options.inflight_bytes_max));
         let space = Space::new(options.quota_bytes, options.alarm_sticky);
         let group = Arc::new(Self {
@@ -163,6 +167,7 @@ impl Group {
             proposals,
             forwarded,
             reads,
+            lease_forwarder,
             admission,
             space,
             log,

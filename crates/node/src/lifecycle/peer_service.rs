@@ -134,6 +134,7 @@ impl Service {
         }
     }
 
+    /// Rare requests with large futures are boxed, because every request copies the largest.
     async fn dispatch(&self, group: &Arc<Group>, request: PeerRequest) -> Result<PeerResponse, Error> {
         match request {
             PeerRequest::Vote(request) => {
@@ -170,7 +171,7 @@ impl Service {
                 if !group.role().is_leader {
                     return Err(Error::NotLeader);
                 }
-                let ChangeOutcome { added, index } = membership::change(group, &self.config, change).await?;
+                let ChangeOutcome { added, index } = Box::pin(membership::change(group, &self.config, change)).await?;
                 Ok(PeerResponse::MemberChange(pb::MemberChangeReply { added: added.map_or(0, MemberId::get), index }))
             }
             PeerRequest::ClusterInfo(request) => {
@@ -178,14 +179,15 @@ impl Service {
                     && matches!(tokio::time::timeout(CONFIRM_TIMEOUT, group.linearize()).await, Ok(Ok(())));
                 self.cluster_info(confirmed).map(PeerResponse::ClusterInfo)
             }
-            PeerRequest::Hash(request) => self.hash(group, request).await.map(PeerResponse::Hash),
+            PeerRequest::Hash(request) => Box::pin(self.hash(group, request)).await.map(PeerResponse::Hash),
             // Reading the engine's size can block while it writes, and that must not stall Raft.
             PeerRequest::Status(request) => Ok(PeerResponse::Status(blocking(|| {
                 let report = self.reporter.get().filter(|_| request.with_report).map(|reporter| reporter());
                 pb::MemberStatus { report: report.unwrap_or_default(), ..health::local(group, &self.config) }
             }))),
             PeerRequest::Rebuild(request) => {
-                let rebuild_permit = self.rebuild_permit.request(group, request.member_id, &self.config).await;
+                let rebuild_permit =
+                    Box::pin(self.rebuild_permit.request(group, request.member_id, &self.config)).await;
                 Ok(PeerResponse::Rebuild(pb::RebuildReply { refusal: rebuild_permit.err().unwrap_or_default() }))
             }
             PeerRequest::MemberChange(_)
