@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Size of the in-memory cache of log entries, which serves slightly lagging followers.
-const WAL_CACHE_BYTES: u64 = 16 << 20;
+const WAL_CACHE_BYTES: u64 = 8 << 20;
 
 /// The directory of the write-ahead log.
 pub(crate) fn wal_dir(config: &Config) -> PathBuf {
