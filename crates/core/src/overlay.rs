@@ -35,14 +35,27 @@ impl<'a, V: View> Overlay<'a, V> {
 
     /// Allocates for `count` more changes at once.
     pub(crate) fn reserve(&mut self, count: usize) {
-        self.records.reserve(count);
+        self.records.reserve_exact(count);
+    }
+
+    /// The position of the next change.
+    pub(crate) fn next_rev(&self) -> Rev {
+        // A command's records are all in memory, so there are far fewer than 2^32.
+        Rev::new(self.next_revision(), self.records.len() as u32)
     }
 
     /// Adds a change. `replaces` is the put that it supersedes, if the key was live.
     pub(crate) fn push(&mut self, key: Bytes, change: Change, replaces: Option<Rev>) {
-        // A command's records are all in memory, so there are far fewer than 2^32.
-        let rev = Rev::new(self.next_revision(), self.records.len() as u32);
-        self.records.push(Record { rev, key, change, replaces });
+        self.records.push(Record { rev: self.next_rev(), key, change, replaces });
+    }
+
+    /// Adds changes that are numbered from [`Overlay::next_rev`]. The first ones are not copied.
+    pub(crate) fn append(&mut self, mut records: Vec<Record>) {
+        if self.records.is_empty() && !records.is_empty() {
+            self.records = records;
+        } else {
+            self.records.append(&mut records);
+        }
     }
 
     /// Makes everything pushed so far readable.

@@ -1,10 +1,11 @@
 //! Range reads: [`range`] returns the whole result, and [`RangeCursor`] streams it in bounded chunks.
 
+use crate::key_copier::KeyCopier;
 use crate::{
     KeyMeta, KeyRange, KeyValue, RangeReply, RangeRequest, Rejection, Rev, Revision, SortOrder, SortTarget, View,
 };
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use core::cmp::Ordering;
 use core::ops::ControlFlow;
 
@@ -103,28 +104,9 @@ struct Hit {
     meta: KeyMeta,
 }
 
-/// Copies the keys of a `keys_only` read into shared buffers, to avoid an allocation for each.
-#[derive(Default)]
-struct KeyCopier {
-    buffer: BytesMut,
-    copied_bytes: usize,
-}
-
-impl KeyCopier {
-    const BUFFER_BYTES_MAX: usize = 16 << 10;
-
-    /// Returns the value for [`Hit::key`].
-    fn copy(&mut self, request: &RangeRequest, key: &[u8]) -> Bytes {
-        if !request.keys_only {
-            return Bytes::new();
-        }
-        if self.buffer.capacity() < key.len() {
-            self.buffer = BytesMut::with_capacity(self.copied_bytes.min(Self::BUFFER_BYTES_MAX).max(key.len()));
-        }
-        self.copied_bytes += key.len();
-        self.buffer.extend_from_slice(key);
-        self.buffer.split().freeze()
-    }
+/// Returns the value for [`Hit::key`].
+fn hit_key(request: &RangeRequest, copier: &mut KeyCopier, key: &[u8]) -> Bytes {
+    if request.keys_only { copier.copy(key) } else { Bytes::new() }
 }
 
 struct Hits {
@@ -143,7 +125,7 @@ fn collect<V: View>(view: &V, request: &RangeRequest, at: Revision, hits_max: us
     let mut take = |key: &[u8], meta: KeyMeta| {
         seen += 1;
         if passes_filters(request, &meta) {
-            let key = copier.copy(request, key);
+            let key = hit_key(request, &mut copier, key);
             charged = view.keep(size_of::<Hit>() + key.len());
             hits.push(Hit { key, meta });
         }
@@ -346,6 +328,32 @@ impl RangeCursor {
         Ok(Ok(RangeChunk { kvs, totals: self.count_remaining(view) }))
     }
 
+    /// Skips exactly `keys` keys and returns the revisions of their records, for a caller that loads those itself.
+    /// Returns `None` and skips nothing unless more keys follow, or if the request needs no values. Read the rest with
+    /// [`next_chunk`](Self::next_chunk).
+    pub fn skip_records<V: View>(&mut self, view: &V, keys: usize) -> Option<Vec<Rev>> {
+        if self.request.keys_only || self.left <= keys || self.at < view.compacted() {
+            return None;
+        }
+        let (mut revs, mut rest) = (Vec::with_capacity(keys), None);
+        let mut last_key = Vec::new();
+        view.keys(&self.rest, self.at, &mut |key, meta| {
+            if revs.len() == keys {
+                rest = Some(self.rest.clone().after(&last_key));
+                return ControlFlow::Break(());
+            }
+            revs.push(meta.modified);
+            if revs.len() == keys {
+                last_key = key.to_vec();
+            }
+            ControlFlow::Continue(())
+        });
+        self.rest = rest.filter(|_| keys > 0)?;
+        self.left -= keys;
+        self.count += keys as i64;
+        Some(revs)
+    }
+
     /// Counts one batch of the keys beyond the limit. Returns the totals after the last batch.
     fn count_remaining<V: View>(&mut self, view: &V) -> Option<RangeTotals> {
         let (count, last) = view.count_some(&self.rest, self.at);
@@ -372,7 +380,7 @@ impl RangeCursor {
                 more = true;
                 return ControlFlow::Break(());
             }
-            found.push((copier.copy(&self.request, key), meta));
+            found.push((hit_key(&self.request, &mut copier, key), meta));
             ControlFlow::Continue(())
         });
         (found, more)

@@ -7,25 +7,24 @@
 //! 3. Run the ops in order. Each sees the writes of the ops before it.
 
 use crate::apply::{Abort, Outcome, ReplyMode};
+use crate::key_copier::KeyCopier;
 use crate::overlay::Overlay;
 use crate::range::value;
 use crate::{
     Change, Compare, CompareResult, CompareTarget, DeleteRange, Delta, KeyMeta, LeaseId, Op, OpReply, Put, RangeReply,
-    RangeRequest, Rejection, Reply, Rev, Revision, Txn, TxnReply, View, range,
+    RangeRequest, Record, Rejection, Reply, Rev, Revision, Txn, TxnReply, View, range,
 };
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use core::cmp::Ordering;
 use core::ops::ControlFlow;
 use core::slice;
-
-/// The size of the buffers that the keys of a range delete share. An allocation per key would slow down a large delete.
-const KEY_BUFFER_BYTES: usize = 4 << 10;
 
 pub(crate) fn apply<V: View>(view: &V, txn: &Txn, mode: ReplyMode) -> Outcome<(Reply, Delta), V> {
     let plan = Plan::new(view, txn)?;
     check(view, &plan)?;
     let mut overlay = Overlay::new(view);
+    overlay.reserve(plan.branch.iter().filter(|op| matches!(op, Op::Put(_))).count());
     let reply = run(&mut overlay, &plan, mode)?;
     Ok((Reply::Txn(reply), Delta { records: overlay.into_records(), ..Delta::default() }))
 }
@@ -223,27 +222,22 @@ fn run_put<V: View>(overlay: &mut Overlay<'_, V>, put: &Put, mode: ReplyMode) ->
 }
 
 fn run_delete<V: View>(overlay: &mut Overlay<'_, V>, delete: &DeleteRange, mode: ReplyMode) -> Outcome<OpReply, V> {
-    let mut targets: Vec<(Bytes, Rev)> = Vec::new();
-    let mut buffer = BytesMut::new();
+    // Other writes wait while a large delete is applied, and most of that time goes into touching new memory.
+    let mut records = Vec::with_capacity(overlay.count(&delete.range, overlay.revision()) as usize);
+    let (first, mut copier) = (overlay.next_rev(), KeyCopier::default());
     overlay.keys(&delete.range, overlay.revision(), &mut |key, meta| {
-        if buffer.capacity() < key.len() && !targets.is_empty() {
-            buffer = BytesMut::with_capacity(KEY_BUFFER_BYTES.max(key.len()));
-        }
-        buffer.extend_from_slice(key);
-        targets.push((buffer.split().freeze(), meta.modified));
+        let rev = Rev::new(first.main, first.sub + records.len() as u32);
+        records.push(Record { rev, key: copier.copy(key), change: Change::Delete, replaces: Some(meta.modified) });
         ControlFlow::Continue(())
     });
     let mut prev_kvs = Vec::new();
     if delete.prev_kv && mode == ReplyMode::Full {
-        for (_, rev) in &targets {
-            prev_kvs.push(value(overlay, *rev).map_err(Abort::View)?);
+        for rev in records.iter().filter_map(|record| record.replaces) {
+            prev_kvs.push(value(overlay, rev).map_err(Abort::View)?);
         }
     }
-    let deleted = targets.len() as i64;
-    overlay.reserve(targets.len());
-    for (key, rev) in targets {
-        overlay.push(key, Change::Delete, Some(rev));
-    }
+    let deleted = records.len() as i64;
+    overlay.append(records);
     // A delete that matches no keys adds no revision, but reports the transaction's if an earlier op wrote.
     Ok(OpReply::DeleteRange { revision: overlay.revision(), deleted, prev_kvs })
 }

@@ -2,7 +2,7 @@
 
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
-use quorate_core::{Record, Rev};
+use quorate_core::{Change, Record, Rev};
 use std::hash::BuildHasherDefault;
 use std::hash::DefaultHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,8 +59,23 @@ impl RecordCache {
         self.records.insert(record.rev, record);
     }
 
-    pub fn remove(&self, rev: Rev) {
-        self.records.remove(&rev);
+    /// Inserts a record unless that would evict another.
+    pub fn insert_if_free(&self, record: &Record) {
+        // Shards fill unevenly, so stop a little early.
+        if self.records.weight() < self.records.capacity() / 8 * 7 {
+            self.insert(record.clone());
+        }
+    }
+
+    /// Caches a record that leaves the write buffer, in place of the one that it replaced. Watchers have usually read
+    /// the old value by now, and few others do. Tombstones are rarely read at all.
+    pub fn record_write(&self, record: &Record) {
+        if let Some(replaced) = record.replaces {
+            self.records.remove(&replaced);
+        }
+        if record.change != Change::Delete {
+            self.insert(record.clone());
+        }
     }
 
     pub fn bytes(&self) -> u64 {
@@ -70,5 +85,32 @@ impl RecordCache {
     /// Hits and misses so far.
     pub fn counts(&self) -> (u64, u64) {
         (self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::{LeaseId, Revision};
+
+    fn put(main: i64, replaces: Option<Rev>) -> Record {
+        let main = Revision::new(main);
+        let change = Change::Put { create_revision: main, version: 1, lease: LeaseId::NONE, value: "value".into() };
+        Record { rev: Rev::new(main, 0), key: "key".into(), change, replaces }
+    }
+
+    #[test]
+    fn overwrites_do_not_fill_the_cache_and_lists_evict_nothing() {
+        let cache = RecordCache::new(1 << 20);
+        let mut newest = None;
+        for main in 1..100 {
+            let record = put(main, newest);
+            cache.record_write(&record);
+            newest = Some(record.rev);
+        }
+        assert_eq!(cache.records.len(), 1);
+        (100..100_000).for_each(|main| cache.insert_if_free(&put(main, None)));
+        assert!(cache.get(newest.unwrap()).is_some() && cache.get(put(100, None).rev).is_some());
+        assert!(cache.get(put(99_999, None).rev).is_none());
     }
 }

@@ -177,10 +177,6 @@ impl Store {
         let mut batch = Batch::reclaiming();
         for rev in sweep.garbage[deleted..].iter().take(records_max.saturating_mul(2)) {
             batch.delete(generation.keys.record(*rev));
-            // After a bulk delete, there may be too little new data to evict these.
-            if is_bulk {
-                generation.cache.remove(*rev);
-            }
         }
         let removed = batch.len();
         let ends_sweep = deleted + removed == sweep.garbage.len();

@@ -48,6 +48,7 @@ pub use maintenance::{Progress, WriteBackReport};
 pub use snapshot::{Exporter, Installer, NewCluster, SnapshotMeta};
 pub use store::{Applied, Metrics, Store, StoreConfig, Writer};
 pub use view::ReadView;
+pub use write_buffer::SharedRecords;
 
 /// The result type of store operations.
 pub type Result<T> = std::result::Result<T, StorageError>;

@@ -146,15 +146,16 @@ impl Store {
         let Some(newest) = pending.entries.last() else {
             return Ok(WriteBackReport { empty: true, ..WriteBackReport::default() });
         };
-        let puts = pending.records.iter().filter(|entry| entry.record.change != Change::Delete).count();
+        let records = pending.entries.iter().map(|entry| entry.records).sum::<usize>();
+        let puts = pending.records().filter(|(record, _)| record.change != Change::Delete).count();
         // Deletes and compactions cannot free space until they reach the engine, so they may use the last of it.
-        let reclaims_space = puts * 2 < pending.records.len().max(1);
+        let reclaims_space = puts * 2 < records.max(1);
         let mut batch = if reclaims_space { Batch::reclaiming() } else { Batch::default() };
         let mut tombstone_bytes = 0;
-        for entry in &pending.records {
-            let key = generation.keys.record(entry.record.rev);
-            let row = rows::seal(&key, &rows::encode_record(&entry.record, entry.last));
-            if entry.record.change == Change::Delete {
+        for (record, last) in pending.records() {
+            let key = generation.keys.record(record.rev);
+            let row = rows::seal(&key, &rows::encode_record(record, last));
+            if record.change == Change::Delete {
                 tombstone_bytes += key.len() + row.len();
             }
             batch.put(key, row);
@@ -168,13 +169,16 @@ impl Store {
             state.membership = membership;
         }
         let bytes = self.write(persistence, batch, state)?;
+        pending.records().for_each(|(record, _)| generation.cache.record_write(record));
         let empty = {
             let mut buffer = generation.write_buffer.write();
             buffer.pop(&pending);
             buffer.is_empty()
         };
-        let (entries, records) = (pending.entries.len(), pending.records.len());
+        let entries = pending.entries.len();
         drop(pending);
+        let revoked = generation.system.write().attachments.take_revoked();
+        drop(revoked);
         let tombstones = records - puts;
         if tombstones >= BULK_DELETE_KEYS {
             // Checkpointing these keys now would hold up write-back for seconds.

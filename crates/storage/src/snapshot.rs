@@ -244,7 +244,7 @@ impl Store {
         let (view, mut meta) = {
             let newest = self.newest.lock();
             let generation = self.generation();
-            *generation.published.lock().pins.entry(newest.compacted).or_default() += 1;
+            generation.pin(newest.compacted);
             let meta = SnapshotMeta {
                 applied: newest.applied,
                 revision: newest.revision,

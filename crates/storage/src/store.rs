@@ -13,7 +13,7 @@ use crate::keys::Keys;
 use crate::maintenance::Persistence;
 use crate::rows::CompactionState;
 use crate::system_tables::{Attachments, SystemTables};
-use crate::write_buffer::{Entry, WriteBuffer, is_bulk_delete};
+use crate::write_buffer::{Entry, SharedRecords, WriteBuffer, is_bulk_delete};
 use crate::{Progress, ReadView, Result, ScrubReport, Scrubber, StorageError};
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -132,6 +132,10 @@ impl Generation {
         result
     }
 
+    pub fn pin(&self, oldest: Revision) {
+        *self.published.lock().pins.entry(oldest).or_default() += 1;
+    }
+
     pub fn unpin(&self, oldest: Revision) {
         let mut published = self.published.lock();
         if let Some(count) = published.pins.get_mut(&oldest) {
@@ -144,9 +148,10 @@ impl Generation {
 
     /// Applies one commit to the index and the system tables.
     pub fn apply(&self, records: &[Record], changes: &[quorate_core::SystemChange]) {
-        let before = self.index.apply(records);
+        let mut leases = Vec::with_capacity(records.len());
+        self.index.apply(records, |before| leases.push(before.map_or(LeaseId::NONE, |meta| meta.lease)));
         let mut system = self.system.write();
-        system.attachments.update_all(records, before);
+        system.attachments.update_all(records, &leases);
         for change in changes {
             system.tables.apply(change);
         }
@@ -426,7 +431,12 @@ impl Writer<'_> {
     /// If the records do not form the next revision, or the compacted revision is out of range. Both are bugs in the
     /// caller.
     pub fn commit(&mut self, delta: Delta, applied: Applied) -> Vec<Record> {
-        let Delta { records, compacted, system } = delta;
+        self.commit_shared(delta, applied).to_vec()
+    }
+
+    /// Like [`Writer::commit`], but shares the records with the write buffer instead of cloning each.
+    pub fn commit_shared(&mut self, delta: Delta, applied: Applied) -> SharedRecords {
+        let Delta { mut records, compacted, system } = delta;
         if !records.is_empty() {
             let next = self.newest.revision.next();
             // INVARIANT(revision-step): a command adds 0 or 1.
@@ -445,17 +455,9 @@ impl Writer<'_> {
             self.newest.compacted = compacted;
         }
         let is_bulk = is_bulk_delete(&records);
-        let own = |record: Record| match record.change {
-            Change::Put { .. } => {
-                let record = detach(record);
-                self.generation.cache.insert(record.clone());
-                record
-            }
-            // Reads rarely need a tombstone, so caching them would only evict values.
-            Change::Delete if is_bulk => record,
-            Change::Delete => detach(record),
-        };
-        let records: Vec<Record> = records.into_iter().map(own).collect();
+        records.iter_mut().filter(|record| !is_bulk || record.change != Change::Delete).for_each(detach);
+        records.shrink_to_fit();
+        let records = Arc::new(records);
         self.generation.apply(&records, &system);
         self.push(applied, &records, system, None);
         records
@@ -464,13 +466,13 @@ impl Writer<'_> {
     /// Commits a membership entry.
     pub fn set_membership(&mut self, membership: Bytes, applied: Applied) {
         self.newest.membership = membership.clone();
-        self.push(applied, &[], Vec::new(), Some(membership));
+        self.push(applied, &SharedRecords::default(), Vec::new(), Some(membership));
     }
 
     fn push(
         &mut self,
         applied: Applied,
-        records: &[Record],
+        records: &SharedRecords,
         system: Vec<quorate_core::SystemChange>,
         membership: Option<Bytes>,
     ) {
@@ -498,19 +500,14 @@ impl Writer<'_> {
 }
 
 /// Copies a record into its own buffer, so that it does not keep its whole log entry in memory.
-fn detach(record: Record) -> Record {
+fn detach(record: &mut Record) {
     let mut buffer = BytesMut::with_capacity(record.payload_bytes());
     buffer.put_slice(&record.key);
-    let change = match record.change {
-        Change::Put { create_revision, version, lease, value } => {
-            buffer.put_slice(&value);
-            let buffer = buffer.freeze();
-            let (key, value) = (buffer.slice(..record.key.len()), buffer.slice(record.key.len()..));
-            return Record { key, change: Change::Put { create_revision, version, lease, value }, ..record };
-        }
-        Change::Delete => Change::Delete,
-    };
-    Record { key: buffer.freeze(), change, ..record }
+    if let Change::Put { value, .. } = &mut record.change {
+        buffer.put_slice(value);
+        *value = buffer.split_off(record.key.len()).freeze();
+    }
+    record.key = buffer.freeze();
 }
 
 impl View for Writer<'_> {

@@ -17,10 +17,11 @@
 //! before auth existed.
 
 use bytes::Bytes;
+use quorate_core::KeyCopier;
 use quorate_core::auth::{Role, User};
 use quorate_core::{
-    Alarm, AlarmKind, AuthState, ClusterVersions, KeyMeta, Lease, LeaseId, MemberAttributes, MemberId, Record,
-    SystemChange, codec,
+    Alarm, AlarmKind, AuthState, ClusterVersions, Lease, LeaseId, MemberAttributes, MemberId, Record, SystemChange,
+    codec,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -254,52 +255,63 @@ fn encode_role(role: &Role) -> Vec<u8> {
 
 /// The keys attached to each lease.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Attachments(BTreeMap<LeaseId, BTreeSet<Bytes>>);
+pub(crate) struct Attachments {
+    leases: BTreeMap<LeaseId, KeySet>,
+    /// The keys of revoked leases. Freeing very many takes long, so write-back does it.
+    revoked: Vec<KeySet>,
+}
+
+type KeySet = BTreeSet<Box<[u8]>>;
 
 impl Attachments {
-    /// Updates the attachments for the records of one commit. `before` has each key's previous metadata.
-    pub fn update_all(&mut self, records: &[Record], before: Vec<Option<KeyMeta>>) {
-        let lease_of = |meta: &Option<KeyMeta>| meta.map_or(LeaseId::NONE, |meta| meta.lease);
-        let lease = before.first().map_or(LeaseId::NONE, lease_of);
+    /// Updates the attachments for the records of one commit. `before` has each key's previous lease.
+    pub fn update_all(&mut self, records: &[Record], before: &[LeaseId]) {
+        let lease = before.first().copied().unwrap_or(LeaseId::NONE);
         // A revocation deletes every key of its lease. Dropping the set is much faster than removing each key.
-        let empties_lease = self.0.get(&lease).is_some_and(|keys| keys.len() == records.len())
-            && records.iter().zip(&before).all(|(record, before)| record.meta().is_none() && lease_of(before) == lease);
+        let empties_lease = self.leases.get(&lease).is_some_and(|keys| keys.len() == records.len())
+            && records.iter().zip(before).all(|(record, before)| record.meta().is_none() && *before == lease);
         if empties_lease {
-            self.0.remove(&lease);
+            self.revoked.extend(self.leases.remove(&lease));
             return;
         }
         for (record, before) in records.iter().zip(before) {
-            self.update(record, before);
+            self.update(record, *before);
         }
     }
 
-    /// Updates the attachments for one record. `before` is the key's previous metadata.
-    fn update(&mut self, record: &Record, before: Option<KeyMeta>) {
-        let old = before.map_or(LeaseId::NONE, |meta| meta.lease);
+    /// Updates the attachments for one record. `old` is the key's previous lease.
+    fn update(&mut self, record: &Record, old: LeaseId) {
         let new = record.meta().map_or(LeaseId::NONE, |meta| meta.lease);
         if old == new {
             return;
         }
         if old.is_some()
-            && let Some(keys) = self.0.get_mut(&old)
+            && let Some(keys) = self.leases.get_mut(&old)
         {
-            keys.remove(&record.key);
+            keys.remove(&record.key[..]);
             if keys.is_empty() {
-                self.0.remove(&old);
+                self.leases.remove(&old);
             }
         }
         if new.is_some() {
             // Copy the key, because the record's buffer also holds the value.
-            self.attach(new, Bytes::copy_from_slice(&record.key));
+            self.attach(new, record.key[..].into());
         }
     }
 
-    pub fn attach(&mut self, lease: LeaseId, key: Bytes) {
-        self.0.entry(lease).or_default().insert(key);
+    pub fn attach(&mut self, lease: LeaseId, key: Box<[u8]>) {
+        self.leases.entry(lease).or_default().insert(key);
     }
 
+    /// Copies the keys into shared buffers, in which a revocation reads them much faster than from all over the heap.
     pub fn keys(&self, lease: LeaseId) -> Vec<Bytes> {
-        self.0.get(&lease).map_or_else(Vec::new, |keys| keys.iter().cloned().collect())
+        let mut copier = KeyCopier::default();
+        self.leases.get(&lease).map_or_else(Vec::new, |keys| keys.iter().map(|key| copier.copy(key)).collect())
+    }
+
+    /// Returns the memory that revocations left, to be dropped outside the lock.
+    pub fn take_revoked(&mut self) -> impl Sized + use<> {
+        std::mem::take(&mut self.revoked)
     }
 }
 
@@ -319,7 +331,7 @@ mod tests {
             quorate_core::Change::Put { create_revision: rev.main, version: 1, lease, value: entry.slice(3..) };
         let record = Record { rev, key: entry.slice(..3), change, replaces: None };
         let mut attachments = Attachments::default();
-        attachments.update(&record, None);
+        attachments.update(&record, LeaseId::NONE);
         drop(record);
         assert!(entry.is_unique());
         assert_eq!(attachments.keys(lease), ["key"]);

@@ -51,8 +51,21 @@ impl ReadView {
         revs
     }
 
+    /// Like [`View::record`], for a large list: the record does not evict another from the cache.
+    pub fn listed_record(&self, rev: Rev) -> Result<Record> {
+        let generation = &self.generation;
+        generation.require(rev, generation.find_with(rev, |record| generation.cache.insert_if_free(record))?)
+    }
+
     pub(crate) fn generation(&self) -> &Generation {
         &self.generation
+    }
+}
+
+impl Clone for ReadView {
+    fn clone(&self) -> Self {
+        self.generation.pin(self.oldest);
+        Self::new(self.generation.clone(), self.revision, self.oldest)
     }
 }
 
@@ -155,13 +168,20 @@ impl GapDetector {
 impl Generation {
     /// Reads a record that the index refers to. A missing record is corruption.
     pub(crate) fn record(&self, rev: Rev) -> Result<Record> {
-        let missing = || rows::corrupt(&self.keys.record(rev), "the record is missing");
-        let found = self.find(rev)?;
-        self.track_corruption(found.ok_or_else(missing))
+        self.require(rev, self.find(rev)?)
+    }
+
+    fn require(&self, rev: Rev, found: Option<Record>) -> Result<Record> {
+        self.track_corruption(found.ok_or_else(|| rows::corrupt(&self.keys.record(rev), "the record is missing")))
     }
 
     /// Reads a record if it exists.
     pub(crate) fn find(&self, rev: Rev) -> Result<Option<Record>> {
+        self.find_with(rev, |record| self.cache.insert(record.clone()))
+    }
+
+    /// Like [`Generation::find`]. Calls `on_miss` if the record came from the engine.
+    fn find_with(&self, rev: Rev, on_miss: impl FnOnce(&Record)) -> Result<Option<Record>> {
         // Check the write buffer first. Write-back adds a record to the engine before removing it from the buffer.
         if let Some(record) = self.write_buffer.read().get(rev) {
             return Ok(Some(record));
@@ -172,7 +192,7 @@ impl Generation {
         let key = self.keys.record(rev);
         let Some(row) = self.track_corruption(self.engine.get(&key).map_err(Into::into))? else { return Ok(None) };
         let (record, _) = self.track_corruption(rows::decode_record(&key, rev, &row))?;
-        self.cache.insert(record.clone());
+        on_miss(&record);
         Ok(Some(record))
     }
 

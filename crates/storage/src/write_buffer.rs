@@ -9,6 +9,7 @@ use crate::Applied;
 use bytes::Bytes;
 use quorate_core::{Change, Record, Rev, Revision, SystemChange};
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// Estimated memory per record, excluding its key and value.
 const RECORD_BYTES: usize = size_of::<StoredRecord>() + 32;
@@ -16,8 +17,9 @@ const RECORD_BYTES: usize = size_of::<StoredRecord>() + 32;
 const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 /// The number of keys from which a delete counts as a bulk delete. No write-back batch of small commands has as many.
 pub(crate) const BULK_DELETE_KEYS: usize = 1 << 15;
-/// Record slots that stay allocated in a mostly empty buffer.
-const RECORD_SLOTS_KEPT: usize = 1 << 16;
+
+/// The records of one command, in order. Clones share them.
+pub type SharedRecords = Arc<Vec<Record>>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRecord {
@@ -41,7 +43,8 @@ pub(crate) struct Entry {
 
 #[derive(Debug, Default)]
 pub(crate) struct WriteBuffer {
-    records: VecDeque<StoredRecord>,
+    /// The records of consecutive revisions. None is empty.
+    revisions: VecDeque<SharedRecords>,
     entries: VecDeque<Entry>,
     /// The number of entries eligible for write-back. A log entry with several commands is committed one command at a
     /// time. If write-back split it, a crash in between would lose the remaining commands.
@@ -51,10 +54,22 @@ pub(crate) struct WriteBuffer {
     bulk_deletes: VecDeque<(Revision, usize)>,
 }
 
-/// The oldest entries, copied for write-back. They stay readable in the buffer until [`WriteBuffer::pop`].
+/// The oldest entries, for write-back. They stay readable in the buffer until [`WriteBuffer::pop`].
 pub(crate) struct WriteBackBatch {
-    pub records: Vec<StoredRecord>,
+    revisions: Vec<SharedRecords>,
     pub entries: Vec<Entry>,
+    record_bytes: usize,
+}
+
+impl WriteBackBatch {
+    /// The records, each with whether it is the last of its revision.
+    pub fn records(&self) -> impl Iterator<Item = (&Record, bool)> {
+        self.revisions.iter().flat_map(|records| with_last(records))
+    }
+}
+
+fn with_last(records: &[Record]) -> impl Iterator<Item = (&Record, bool)> {
+    records.iter().enumerate().map(|(index, record)| (record, index + 1 == records.len()))
 }
 
 fn record_bytes(record: &Record) -> usize {
@@ -70,16 +85,16 @@ pub(crate) fn is_bulk_delete(records: &[Record]) -> bool {
 }
 
 impl WriteBuffer {
-    pub fn push(&mut self, entry: Entry, records: &[Record]) {
+    pub fn push(&mut self, entry: Entry, records: &SharedRecords) {
         debug_assert_eq!(entry.records, records.len());
         self.bytes += ENTRY_BYTES + records.iter().map(record_bytes).sum::<usize>();
         if is_bulk_delete(records) {
             self.bulk_deletes.push_back((entry.revision, tombstones(records).map(record_bytes).sum()));
         }
         self.entries.push_back(entry);
-        let count = records.len();
-        let stored = |(i, record): (usize, &Record)| StoredRecord { record: record.clone(), last: i + 1 == count };
-        self.records.extend(records.iter().enumerate().map(stored));
+        if !records.is_empty() {
+            self.revisions.push_back(records.clone());
+        }
     }
 
     /// Makes everything pushed so far eligible for write-back.
@@ -102,53 +117,51 @@ impl WriteBuffer {
     }
 
     pub fn get(&self, rev: Rev) -> Option<Record> {
-        let i = self.records.binary_search_by_key(&rev, |entry| entry.record.rev).ok()?;
-        Some(self.records[i].record.clone())
+        self.revisions.get(self.index_of(rev.main)?)?.get(rev.sub as usize).cloned()
+    }
+
+    /// Where `revision` is or will be in `revisions`, unless it is older than all of them.
+    fn index_of(&self, revision: Revision) -> Option<usize> {
+        usize::try_from(revision.get() - self.first_rev()?.main.get()).ok()
     }
 
     /// The revision of the oldest record.
     pub fn first_rev(&self) -> Option<Rev> {
-        self.records.front().map(|entry| entry.record.rev)
+        self.revisions.front().map(|records| records[0].rev)
     }
 
     /// Returns up to `count` records, starting at `from` and ending with revision `to`.
     pub fn range(&self, from: Rev, to: Revision, count: usize) -> Vec<StoredRecord> {
-        let start = self.records.partition_point(|entry| entry.record.rev < from);
-        self.records.range(start..).take_while(|entry| entry.record.rev.main <= to).take(count).cloned().collect()
+        let start = self.index_of(from.main).unwrap_or(0).min(self.revisions.len());
+        let revisions = self.revisions.range(start..).take_while(|records| records[0].rev.main <= to);
+        let records = revisions.flat_map(|records| with_last(&records[records.partition_point(|it| it.rev < from)..]));
+        records.take(count).map(|(record, last)| StoredRecord { record: record.clone(), last }).collect()
     }
 
-    /// Copies as many of the oldest log entries as fit in `bytes_max`, but at least one unless the buffer is empty.
+    /// Returns as many of the oldest log entries as fit in `bytes_max`, but at least one unless the buffer is empty.
     pub fn peek(&self, bytes_max: usize) -> WriteBackBatch {
-        let (mut records, mut entries, mut bytes) = (0, 0, 0);
-        let mut previous = None;
+        let mut batch = WriteBackBatch { revisions: Vec::new(), entries: Vec::new(), record_bytes: 0 };
         for entry in self.entries.range(..self.sealed) {
-            bytes +=
-                self.records.range(records..records + entry.records).map(|r| record_bytes(&r.record)).sum::<usize>();
-            if entries > 0 && bytes > bytes_max && previous != Some(entry.applied) {
+            let records = (entry.records > 0).then(|| &self.revisions[batch.revisions.len()]);
+            let bytes = batch.record_bytes + records.map_or(0, |records| records.iter().map(record_bytes).sum());
+            if bytes > bytes_max && batch.entries.last().is_some_and(|previous| previous.applied != entry.applied) {
                 break;
             }
-            previous = Some(entry.applied);
-            records += entry.records;
-            entries += 1;
+            batch.revisions.extend(records.cloned());
+            batch.entries.push(entry.clone());
+            batch.record_bytes = bytes;
         }
-        WriteBackBatch {
-            records: self.records.range(..records).cloned().collect(),
-            entries: self.entries.range(..entries).cloned().collect(),
-        }
+        batch
     }
 
     /// Removes the entries that [`WriteBuffer::peek`] returned.
     pub fn pop(&mut self, batch: &WriteBackBatch) {
-        let bytes = batch.records.iter().map(|entry| record_bytes(&entry.record)).sum::<usize>();
-        self.bytes -= bytes + batch.entries.len() * ENTRY_BYTES;
+        self.bytes -= batch.record_bytes + batch.entries.len() * ENTRY_BYTES;
         self.sealed -= batch.entries.len();
-        self.records.drain(..batch.records.len());
+        self.revisions.drain(..batch.revisions.len());
         self.entries.drain(..batch.entries.len());
         if let Some(newest) = batch.entries.last() {
             self.bulk_deletes.retain(|(revision, _)| *revision > newest.revision);
-        }
-        if self.records.capacity() > 4 * self.records.len().max(RECORD_SLOTS_KEPT) {
-            self.records.shrink_to(RECORD_SLOTS_KEPT);
         }
     }
 }

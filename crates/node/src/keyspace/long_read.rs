@@ -4,6 +4,7 @@
 
 use crate::Error;
 use bytes::Bytes;
+use futures::stream::{FuturesOrdered, StreamExt};
 use quorate_core::{
     Alarm, AuthState, ClusterVersions, KeyMeta, KeyRange, KeyValue, Lease, LeaseId, RangeCursor, RangeReply,
     RangeRequest, Record, Rev, Revision, View,
@@ -13,11 +14,16 @@ use std::cell::{Cell, OnceCell};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The keys and bytes read before yielding to other requests.
 const KEYS_PER_STEP: usize = 1000;
 const BYTES_PER_STEP: usize = 1 << 20;
+
+/// After its first step, a range is read in parts of this many keys, each by a task of its own.
+const KEYS_PER_PART: usize = 250;
+const PARTS_IN_FLIGHT_MAX: usize = 8;
 
 /// Each long read holds its whole response in memory, and running more at once would not make them faster.
 const CONCURRENT_READS_MAX: usize = 4;
@@ -50,22 +56,21 @@ impl LongReads {
     }
 
     fn begin(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> ReadPermit {
-        ReadPermit { reads: self.clone(), bytes: Cell::new(0), _permit: permit }
+        ReadPermit { reads: self.clone(), bytes: AtomicUsize::new(0), _permit: permit }
     }
 }
 
 /// Permission to run one long read. Tracks the read's memory until dropped.
 pub(crate) struct ReadPermit {
     reads: Arc<LongReads>,
-    bytes: Cell<usize>,
+    bytes: AtomicUsize,
     _permit: OwnedSemaphorePermit,
 }
 
 impl ReadPermit {
     /// Charges `bytes` to the memory budget.
     fn charge(&self, bytes: usize) -> Result<(), Error> {
-        let (own, bytes_max) = (self.bytes.get() + bytes, self.reads.bytes_max);
-        self.bytes.set(own);
+        let (own, bytes_max) = (self.bytes.fetch_add(bytes, Relaxed) + bytes, self.reads.bytes_max);
         let all = self.reads.bytes.fetch_add(bytes, Relaxed) + bytes;
         if own > bytes_max {
             Err(Error::AnswerTooLarge { bytes: own, bytes_max })
@@ -79,7 +84,7 @@ impl ReadPermit {
 
 impl Drop for ReadPermit {
     fn drop(&mut self) {
-        self.reads.bytes.fetch_sub(self.bytes.get(), Relaxed);
+        self.reads.bytes.fetch_sub(*self.bytes.get_mut(), Relaxed);
     }
 }
 
@@ -88,31 +93,61 @@ pub(crate) async fn range(
     view: &ReadView,
     request: &RangeRequest,
     reads: &Arc<LongReads>,
-    mut read_permit: Option<ReadPermit>,
+    read_permit: Option<ReadPermit>,
 ) -> Result<Option<RangeReply>, Error> {
     if matches!(request.range, KeyRange::Single(_)) {
         return Ok(Some(quorate_core::range(view, request)??));
     }
     let mut cursor = RangeCursor::new(view, request)?;
-    let mut reply = RangeReply::default();
+    let (mut reply, mut read_permit) = (RangeReply::default(), read_permit.map(Arc::new));
     loop {
         let chunk = cursor.next_chunk(view, KEYS_PER_STEP, BYTES_PER_STEP)??;
         // Counting takes time but no memory, so it needs no permit.
         if read_permit.is_none() && chunk.totals.is_none() && !cursor.is_counting() {
             let Ok(permit) = reads.permits.clone().try_acquire_owned() else { return Ok(None) };
-            read_permit = Some(reads.begin(permit));
+            read_permit = Some(Arc::new(reads.begin(permit)));
         }
         if let Some(read_permit) = &read_permit {
-            read_permit
-                .charge(chunk.kvs.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + kv.value.len()).sum())?;
+            read_permit.charge(chunk.kvs.iter().map(held_bytes).sum())?;
         }
         reply.kvs.extend(chunk.kvs);
         if let Some(totals) = chunk.totals {
             (reply.more, reply.count) = (totals.more, totals.count);
             return Ok(Some(reply));
         }
+        if let (Some(read_permit), Ok(runtime)) = (&read_permit, Handle::try_current()) {
+            let mut parts = FuturesOrdered::new();
+            loop {
+                while parts.len() < PARTS_IN_FLIGHT_MAX
+                    && let Some(revs) = cursor.skip_records(view, KEYS_PER_PART)
+                {
+                    parts.push_back(runtime.spawn(load_part(view.clone(), revs, read_permit.clone())));
+                }
+                let Some(part) = parts.next().await else { break };
+                reply.kvs.extend(part.map_err(|_| Error::Stopped)??);
+            }
+        }
         tokio::task::yield_now().await;
     }
+}
+
+/// Loads the values of a part of a large range. They are scattered over the disk, so several threads share the work.
+async fn load_part(view: ReadView, revs: Vec<Rev>, read_permit: Arc<ReadPermit>) -> Result<Vec<KeyValue>, Error> {
+    let (mut kvs, mut step_bytes) = (Vec::with_capacity(revs.len()), 0);
+    for rev in revs {
+        let kv = view.listed_record(rev)?.into_key_value().expect("the index points to puts");
+        step_bytes += held_bytes(&kv);
+        kvs.push(kv);
+        if step_bytes >= BYTES_PER_STEP {
+            read_permit.charge(std::mem::take(&mut step_bytes))?;
+            tokio::task::yield_now().await;
+        }
+    }
+    read_permit.charge(step_bytes).map(|()| kvs)
+}
+
+fn held_bytes(kv: &KeyValue) -> usize {
+    size_of::<KeyValue>() + kv.key.len() + kv.value.len()
 }
 
 /// Runs a read that cannot be split into steps on the current thread. Returns `None` if it exceeds one step's budget.
@@ -257,8 +292,8 @@ mod tests {
     use quorate_storage::engine::MemoryEngine;
     use quorate_storage::{Applied, Store, StoreConfig};
 
-    #[test]
-    fn either_end_of_a_large_range_is_read_and_counted_inline() {
+    /// A store with the keys `0000` to `9999`.
+    fn store() -> Store {
         let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
         let revision = Revision::INITIAL.next();
         let change = Change::Put { create_revision: revision, version: 1, lease: LeaseId::NONE, value: Bytes::new() };
@@ -271,7 +306,31 @@ mod tests {
         let mut writer = store.writer();
         writer.commit(Delta { records: records.collect(), ..Delta::default() }, Applied { term: 1, index: 1 });
         writer.publish();
+        drop(writer);
+        store
+    }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_range_that_is_read_in_parts_equals_one_that_is_not() {
+        let (store, reads) = (store(), LongReads::new(usize::MAX));
+        store.flush().unwrap();
+        let view = store.view();
+        for start in ["0000", "0001", "8749", "8750", "8751"] {
+            for limit in [0, 1000, 1001, 1250, 1251, 9999, 10_000, 10_001] {
+                let request = RangeRequest { limit, ..RangeRequest::new(KeyRange::From { start: start.into() }) };
+                let reply = range(&view, &request, &reads, None).await.unwrap().unwrap();
+                assert!(reply == quorate_core::range(&view, &request).unwrap().unwrap(), "{start}, limit {limit}");
+            }
+        }
+        let all = RangeRequest::new(KeyRange::From { start: "0".into() });
+        let small = LongReads::new(5000 * size_of::<KeyValue>());
+        let result = range(&view, &all, &small, None).await;
+        assert!(matches!(result, Err(Error::AnswerTooLarge { .. } | Error::TooManyAnswerBytes)));
+    }
+
+    #[test]
+    fn either_end_of_a_large_range_is_read_and_counted_inline() {
+        let (store, revision) = (store(), Revision::INITIAL.next());
         let all =
             RangeRequest { min_mod_revision: revision, ..RangeRequest::new(KeyRange::From { start: "0".into() }) };
         let read = |sort_order, limit| {

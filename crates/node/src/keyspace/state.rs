@@ -14,7 +14,7 @@ use crate::keyspace::watch::WatchHub;
 use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, LogId};
 use parking_lot::Mutex;
 use quorate_core::{Change, Command, GroupId, MemberId, Record, Revision, SystemChange, Term};
-use quorate_storage::{StorageError, Store};
+use quorate_storage::{SharedRecords, StorageError, Store};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -24,6 +24,9 @@ use tokio::time::Instant;
 
 /// The delay before proposing a revocation again if it has not been applied.
 const LEASE_RETRY: Duration = Duration::from_secs(3);
+
+/// The most records of a revision that is published together with others.
+const PUBLISH_TOGETHER_RECORDS_MAX: usize = 1024;
 
 /// The shared state of one group.
 pub(crate) struct GroupState {
@@ -345,6 +348,17 @@ impl GroupState {
         }
     }
 
+    /// Publishes the revisions of one entry, which end with `newest`. Small ones go together, so that each watcher is
+    /// woken once. Large ones go separately, so that they are not copied.
+    fn publish(&self, newest: Revision, revisions: &[SharedRecords]) {
+        if revisions.len() > 1 && revisions.iter().all(|records| records.len() <= PUBLISH_TOGETHER_RECORDS_MAX) {
+            let records: Vec<Record> = revisions.iter().flat_map(|records| records.iter().cloned()).collect();
+            self.hub.publish(newest, &records);
+        } else {
+            revisions.iter().for_each(|records| self.hub.publish(records[0].rev.main, records));
+        }
+    }
+
     fn count(&self, records: &[Record]) {
         let (mut puts, mut put_bytes) = (0, 0);
         for record in records {
@@ -367,7 +381,7 @@ impl ApplyHooks for GroupState {
     fn on_applied(
         &self,
         revision: Revision,
-        records: &[Record],
+        records: &[SharedRecords],
         system: &[SystemChange],
         batches: Vec<AppliedBatch>,
         log_id: LogId,
@@ -376,12 +390,10 @@ impl ApplyHooks for GroupState {
         self.apply_leases(system);
         self.apply_tokens(system);
         self.record_applied(log_id);
-        if !records.is_empty() {
-            self.count(records);
-            // Publish after commit, so that a read triggered by an event sees the change.
-            self.hub.publish(revision, records);
-        }
-        self.warn_if_slow(log_id, records.len(), times.buffer_ready.elapsed());
+        records.iter().for_each(|records| self.count(records));
+        // Publish after commit, so that a read triggered by an event sees the change.
+        self.publish(revision, records);
+        self.warn_if_slow(log_id, records.iter().map(|records| records.len()).sum(), times.buffer_ready.elapsed());
         for batch in batches {
             self.waiters.resolve(batch.first_seq, batch.commands, times);
         }

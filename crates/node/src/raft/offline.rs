@@ -6,7 +6,7 @@ use super::log_store::{LogStore, READ_BYTES_MAX};
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::LogId;
 use crate::common::error::FatalError;
-use quorate_core::{MemberId, Record, Revision, SystemChange};
+use quorate_core::{MemberId, Revision, SystemChange};
 use quorate_storage::Store;
 use quorate_wal::GroupLog;
 use std::io;
@@ -40,7 +40,15 @@ impl ApplyHooks for NoHooks {
         false
     }
 
-    fn on_applied(&self, _: Revision, _: &[Record], _: &[SystemChange], _: Vec<AppliedBatch>, _: LogId, _: ApplyTimes) {
+    fn on_applied(
+        &self,
+        _: Revision,
+        _: &[quorate_storage::SharedRecords],
+        _: &[SystemChange],
+        _: Vec<AppliedBatch>,
+        _: LogId,
+        _: ApplyTimes,
+    ) {
     }
 
     fn on_membership(&self, _: LogId) {}

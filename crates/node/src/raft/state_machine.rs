@@ -14,10 +14,9 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
 use quorate_core::codec::{Entry as Commands, decode_entry};
 use quorate_core::{
-    Command, Delta, Effects, KeyRange, MemberId, Op, Record, Rejection, Reply, Request, Revision, SystemChange, Txn,
-    View,
+    Command, Delta, Effects, KeyRange, MemberId, Op, Rejection, Reply, Request, Revision, SystemChange, Txn, View,
 };
-use quorate_storage::{Applied, Installer, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
+use quorate_storage::{Applied, Installer, SharedRecords, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,12 +40,13 @@ pub(crate) trait ApplyHooks: Send + Sync + 'static {
     /// Whether this member needs the replies to commands that `origin` proposed.
     fn wants_replies(&self, origin: MemberId) -> bool;
 
-    /// Called once the entry's effects are visible to readers, to publish events and then reply. `records` and `system`
-    /// are all of the entry's changes, in order. `batches` holds only the replies that this member needs.
+    /// Called once the entry's effects are visible to readers, to publish events and then reply. `records`, which has
+    /// one item per revision, and `system` are all of the entry's changes, in order. `batches` holds only the replies
+    /// that this member needs.
     fn on_applied(
         &self,
         revision: Revision,
-        records: &[Record],
+        records: &[SharedRecords],
         system: &[SystemChange],
         batches: Vec<AppliedBatch>,
         log_id: LogId,
@@ -168,7 +168,7 @@ impl<H: ApplyHooks> StateMachine<H> {
     }
 
     fn apply_commands(&self, entry: Commands, applied: Applied, log_id: LogId, times: ApplyTimes) -> io::Result<()> {
-        let mut records: Vec<Record> = Vec::new();
+        let mut records: Vec<SharedRecords> = Vec::new();
         let mut system: Vec<SystemChange> = Vec::new();
         let mut batches = Vec::with_capacity(entry.batches.len());
         let mut writer = self.store.writer();
@@ -187,7 +187,7 @@ impl<H: ApplyHooks> StateMachine<H> {
                     (delta.is_ok(), None, delta.unwrap_or_default())
                 };
                 system.extend(delta.system.iter().cloned());
-                append(&mut records, writer.commit(delta, applied));
+                records.extend(Some(writer.commit_shared(delta, applied)).filter(|records| !records.is_empty()));
                 let finished = Instant::now();
                 self.hooks.on_command(command, succeeded, finished - started);
                 started = finished;
@@ -252,16 +252,6 @@ impl<H: ApplyHooks> StateMachine<H> {
             meta: SnapshotMeta { last_log_id, last_membership },
             snapshot: SnapshotHandle::Export { store: self.store.clone(), floor },
         })
-    }
-}
-
-/// Appends `new` to `records`, and reuses the larger allocation. One delete can produce millions of records.
-fn append(records: &mut Vec<Record>, mut new: Vec<Record>) {
-    if new.len() > records.len() {
-        new.splice(..0, std::mem::take(records));
-        *records = new;
-    } else {
-        records.append(&mut new);
     }
 }
 

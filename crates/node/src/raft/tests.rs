@@ -11,9 +11,7 @@ use openraft::StorageError;
 use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
 use quorate_core::codec::{BatchEncoder, encode_entry};
-use quorate_core::{
-    Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Record, Revision, SystemChange, Txn,
-};
+use quorate_core::{Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Revision, SystemChange, Txn};
 use quorate_proto::peer as pb;
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{Store, StoreConfig};
@@ -33,7 +31,15 @@ impl ApplyHooks for TestHooks {
         false
     }
 
-    fn on_applied(&self, _: Revision, _: &[Record], _: &[SystemChange], _: Vec<AppliedBatch>, _: LogId, _: ApplyTimes) {
+    fn on_applied(
+        &self,
+        _: Revision,
+        _: &[quorate_storage::SharedRecords],
+        _: &[SystemChange],
+        _: Vec<AppliedBatch>,
+        _: LogId,
+        _: ApplyTimes,
+    ) {
         if let Some(other_task) = &self.other_task {
             other_task.lock().unwrap().recv_timeout(Duration::from_secs(10)).expect("the other task should run");
         }

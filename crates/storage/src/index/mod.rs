@@ -18,7 +18,6 @@ pub(crate) use pages::{Entry, NEWEST};
 pub(crate) use queue::KeyQueue;
 pub(crate) use tree::IndexTree;
 
-use bytes::Bytes;
 use dirty::RowState;
 use pages::{Order, Span};
 use parking_lot::RwLock;
@@ -77,7 +76,7 @@ impl KeyIndex {
     }
 
     /// Returns every live key that has a lease. Holds the lock for the whole scan, so call it only before serving.
-    pub fn leased_keys(&self) -> Vec<(LeaseId, Bytes)> {
+    pub fn leased_keys(&self) -> Vec<(LeaseId, Box<[u8]>)> {
         let tree = self.tree.read();
         let mut leased = Vec::new();
         for entry in tree.iter() {
@@ -253,14 +252,12 @@ fn span(range: &KeyRange) -> Option<Span<'_>> {
 
 // Writes.
 impl KeyIndex {
-    /// Adds the records of one commit. Returns the previous metadata of each record's key.
-    pub fn apply(&self, records: &[Record]) -> Vec<Option<KeyMeta>> {
-        let mut before = Vec::with_capacity(records.len());
+    /// Adds the records of one commit. Calls `replaced`, under the lock, with the previous metadata of each one's key.
+    pub fn apply(&self, records: &[Record], mut replaced: impl FnMut(Option<KeyMeta>)) {
         for records in records.chunks(KEYS_PER_LOCK) {
             let mut tree = self.tree.write();
-            before.extend(records.iter().map(|record| tree.apply(record)));
+            records.iter().for_each(|record| replaced(tree.apply(record)));
         }
-        before
     }
 
     /// Removes the versions of `key` that a compaction to `compacted` removes.

@@ -2,6 +2,7 @@
 
 use super::pages::PageTree;
 use super::*;
+use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_core::Change;
 use std::collections::BTreeMap;
@@ -51,7 +52,9 @@ impl Fixture {
             before.push(old);
             records.push(record);
         }
-        assert_eq!(self.index.apply(&records), before);
+        let mut replaced = Vec::new();
+        self.index.apply(&records, |meta| replaced.push(meta));
+        assert_eq!(replaced, before);
     }
 
     fn compact(&mut self, revision: Revision) {
