@@ -57,6 +57,7 @@ fn scan_neighbors<V: View>(view: &V, keys: &[Bytes]) -> Vec<Rev> {
     if keys.len() < SCAN_KEYS_MIN {
         return found;
     }
+    found.reserve_exact(keys.len());
     let range = KeyRange::Interval { start: keys[0].clone(), end: keys[keys.len() - 1].clone() };
     let mut visited = 0;
     view.keys(&range, view.revision(), &mut |key, meta| {

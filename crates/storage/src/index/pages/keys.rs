@@ -31,6 +31,10 @@ pub(super) struct KeyColumn<O> {
     prefix_len: usize,
     /// Where each suffix ends, counted from the end of the prefix.
     ends: Vec<O>,
+    /// The index that the last update found. Only a hint, so other changes need not maintain it.
+    last_update: u32,
+    /// Whether the last two updates were at the same or adjacent indexes.
+    is_sequential: bool,
 }
 
 impl<O: Offset> KeyColumn<O> {
@@ -75,6 +79,35 @@ impl<O: Offset> KeyColumn<O> {
             }
         }
         Err(low)
+    }
+
+    /// Like [`KeyColumn::search`], but faster if updates come in key order, as they do in a bulk delete or at startup.
+    /// Calls `prefetch` before any other search.
+    pub fn search_to_update(&mut self, key: &[u8], prefetch: impl FnOnce()) -> Result<usize, usize> {
+        let last = self.last_update as usize;
+        let found = self.is_sequential.then(|| self.search_from(last, key)).flatten().unwrap_or_else(|| {
+            self.prefetch();
+            prefetch();
+            self.search(key)
+        });
+        let (Ok(index) | Err(index)) = found;
+        (self.last_update, self.is_sequential) = (index as u32, index.wrapping_sub(last) <= 1);
+        found
+    }
+
+    /// The result of [`KeyColumn::search`], if its index is `first` or the next.
+    fn search_from(&self, first: usize, key: &[u8]) -> Option<Result<usize, usize>> {
+        let suffix = key.strip_prefix(self.prefix())?;
+        let order = |index| if index < self.len() { compare(self.suffix(index), suffix) } else { Ordering::Greater };
+        match order(first) {
+            Ordering::Equal => Some(Ok(first)),
+            Ordering::Greater => (first == 0 || order(first - 1).is_lt()).then_some(Err(first)),
+            Ordering::Less => match order(first + 1) {
+                Ordering::Equal => Some(Ok(first + 1)),
+                Ordering::Greater => Some(Err(first + 1)),
+                Ordering::Less => None,
+            },
+        }
     }
 
     /// The number of keys that are less than `key`.
@@ -160,7 +193,7 @@ impl<O: Offset> KeyColumn<O> {
                 ends.push(O::wrap(bytes.len() - prefix.len()));
             }
         }
-        Self { bytes, prefix_len: prefix.len(), ends }
+        Self { bytes, prefix_len: prefix.len(), ends, ..Self::default() }
     }
 
     #[cfg(test)]

@@ -44,7 +44,7 @@ impl Node {
             Self::Leaf(leaf) => return update_leaf(leaf, key, limits, effect, change),
             Self::Branch(branch) => branch,
         };
-        let index = branch.child_index(key);
+        let index = child_index(branch.separators.search_to_update(key, || ()));
         let result = branch.children[index].update(key, limits, effect, change);
         if let Some(change) = effect.change {
             branch.summaries[index] = branch.summaries[index].merge(change);
@@ -115,7 +115,7 @@ fn update_leaf<T>(
     effect: &mut Effect,
     change: impl FnOnce(&mut History) -> T,
 ) -> T {
-    let position = leaf.search(key);
+    let position = leaf.keys.search_to_update(key, || leaf.histories.prefetch());
     let mut history = position.map_or_else(|_| History::vacant(), |index| leaf.histories.take(index));
     let (was_empty, was_live) = (history.versions().is_empty(), history.is_live());
     let result = change(&mut history);
@@ -146,11 +146,16 @@ fn update_leaf<T>(
     result
 }
 
+/// Converts the result of a search among the separators.
+fn child_index(found: Result<usize, usize>) -> usize {
+    found.map_or_else(|index| index, |equal| equal + 1)
+}
+
 impl Branch {
     /// The child that holds `key` if it exists.
     pub fn child_index(&self, key: &[u8]) -> usize {
         self.separators.prefetch();
-        self.separators.search(key).map_or_else(|index| index, |equal| equal + 1)
+        child_index(self.separators.search(key))
     }
 
     /// The children that may have keys in `span`, each with its summary and the bounds that still apply to it.
