@@ -121,11 +121,12 @@ async fn the_leader_detects_a_diverged_member() {
     assert_eq!((rejection.code(), rejection.message()), (Code::DataLoss, "etcdserver: corrupt cluster"));
     assert!(client.get("key42", false).await.is_ok(), "reads still work");
 
-    // The alarm is replicated, so it survives a restart.
-    cluster.kill9(1);
-    cluster.restart(1);
+    // The alarm is replicated, so it survives a restart. With a sound member down instead, a check would find no
+    // majority and raise another alarm.
+    cluster.kill9(0);
+    cluster.restart(0);
     cluster.wait_serving().await;
-    assert_eq!(corrupt_alarms(&cluster.client(1)).await, [diverged]);
+    assert_eq!(corrupt_alarms(&cluster.client(0)).await, [diverged]);
 
     let action = AlarmAction::Deactivate.into();
     let request = AlarmRequest { action, member_id: diverged, alarm: AlarmType::Corrupt.into() };
