@@ -199,7 +199,7 @@ tls_client_key_file = "{key}"
     );
     std::fs::write(cluster.dir().join("filer.toml"), text).expect("a file");
 
-    let port = free_port().expect("a port");
+    let [port, master_port] = [(); 2].map(|()| free_port().expect("a port"));
     let mut arguments = vec![
         "server".to_owned(),
         "-filer".to_owned(),
@@ -207,24 +207,28 @@ tls_client_key_file = "{key}"
         "-ip=127.0.0.1".to_owned(),
         format!("-dir={}", cluster.dir().display()),
         format!("-filer.port={port}"),
+        format!("-master.port={master_port}"),
         // By default the socket would be left behind in `/tmp`.
         "-filer.localSocket=filer.sock".to_owned(),
     ];
-    for option in ["filer.port.grpc", "master.port", "master.port.grpc", "volume.port", "volume.port.grpc"] {
+    for option in ["filer.port.grpc", "master.port.grpc", "volume.port", "volume.port.grpc"] {
         arguments.push(format!("-{option}={}", free_port().expect("a port")));
     }
     let _process = start(&binary, &cluster, "weed", &arguments);
+    // An earlier upload would time out, and the filer might still complete it after the files are deleted.
+    expect(&format!("127.0.0.1:{master_port}"), "GET /dir/assign", r#""fid""#).await;
     let filer = format!("127.0.0.1:{port}");
     for number in 0..20 {
         expect(&filer, &format!("PUT /files/{number} file {number}"), "").await;
     }
     let list = expect(&filer, "GET /files/ @Accept=application/json", "").await;
     assert_eq!(list.matches(r#""FullPath""#).count(), 20, "{list}");
-    let stored = async || client.get("seaweedfs./files", GetOptions::new().prefix()).await.expect("a read").count;
-    assert_eq!(stored().await, 20);
+    let stored = async || client.get("seaweedfs./files", GetOptions::new().prefix()).await.expect("a read");
+    assert_eq!(stored().await.count, 20);
 
     kill_leader(&mut cluster).await;
     expect(&filer, "GET /files/7", "file 7").await;
     expect(&filer, "DELETE /files?recursive=true", "").await;
-    assert_eq!(stored().await, 0);
+    let left = stored().await;
+    assert_eq!(left.count, 0, "{left:?}");
 }
