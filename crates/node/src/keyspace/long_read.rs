@@ -124,7 +124,14 @@ pub(crate) async fn range(
                     parts.push_back(runtime.spawn(load_part(view.clone(), revs, read_permit.clone())));
                 }
                 let Some(part) = parts.next().await else { break };
-                reply.kvs.extend(part.map_err(|_| Error::Stopped)??);
+                match part.unwrap_or(Err(Error::Stopped)) {
+                    Ok(kvs) => reply.kvs.extend(kvs),
+                    Err(error) => {
+                        // The other parts share the permit, whose memory the client's next read may need.
+                        while parts.next().await.is_some() {}
+                        return Err(error);
+                    }
+                }
             }
         }
         tokio::task::yield_now().await;
@@ -326,6 +333,7 @@ mod tests {
         let small = LongReads::new(5000 * size_of::<KeyValue>());
         let result = range(&view, &all, &small, None).await;
         assert!(matches!(result, Err(Error::AnswerTooLarge { .. } | Error::TooManyAnswerBytes)));
+        assert_eq!(small.bytes.load(Relaxed), 0);
     }
 
     #[test]
