@@ -8,7 +8,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quorate_proto::etcdserverpb::{HashKvRequest, MemberListRequest};
+use quorate_proto::etcdserverpb::{DowngradeRequest, HashKvRequest, MemberListRequest};
 use quorate_testkit::relay::{Delay, Relay};
 use quorate_testkit::{Process, Server, Signal, log_tail, read_log};
 use tempfile::TempDir;
@@ -261,10 +261,23 @@ impl Cluster {
         if self.spec.auth_enabled {
             self.wait_healthy().await;
         } else {
-            self.wait_leader().await;
+            let leader = self.wait_leader().await;
+            self.wait_member_serving(leader).await;
+            self.wait_cluster_version(leader).await;
             self.wait_serving().await;
         }
         self
+    }
+
+    /// A new cluster commits its version shortly after it starts to serve. That entry would otherwise change hashes,
+    /// log indexes and sync counts in the middle of a test.
+    async fn wait_cluster_version(&self, leader: usize) {
+        if self.is_quorate() {
+            let client = self.client(leader);
+            // Validation changes nothing, and waits for the version before it rejects this target.
+            let request = DowngradeRequest { version: "0.0".into(), ..DowngradeRequest::default() };
+            let _ = client.with_deadline(client.maintenance().downgrade(request)).await;
+        }
     }
 
     /// Waits until every member reports healthy on `/health`, which needs no credentials.

@@ -32,8 +32,12 @@ impl VersionMonitor {
 
     pub(crate) async fn run(self) {
         let mut delay = INITIAL_INTERVAL;
+        let Some(mut role) = self.group.upgrade().map(|group| group.watch_role()) else { return };
         loop {
-            tokio::time::sleep(delay).await;
+            // A new leader checks at once.
+            if let Ok(Err(_stopped)) = tokio::time::timeout(delay, role.changed()).await {
+                return;
+            }
             let Some(group) = self.group.upgrade() else { return };
             if group.role().is_leader
                 && let Err(error) = update_version(&group).await
