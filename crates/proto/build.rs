@@ -24,20 +24,33 @@ const FILES: &[&str] = &[
     "quorate/v1/diagnostics.proto",
     "quorate/v1/browse.proto",
     "quorate/v1/overview.proto",
+    "quorate/v1/keyspaces.proto",
     "quorate/v1/peer.proto",
     "quorate/v1/autopilot.proto",
+    "quorate/v1/fleet.proto",
 ];
 
 /// Fields whose wire name would become an odd Rust name (`peer_ur_ls`).
 const RUST_NAMES: &[(&str, &str)] = &[("peerURLs", "peer_urls"), ("clientURLs", "client_urls")];
 
 /// Files whose messages can gain fields without breaking Rust callers. Put new public messages in such a file.
-const NON_EXHAUSTIVE: &[&str] =
-    &["quorate/v1/diagnostics.proto", "quorate/v1/browse.proto", "quorate/v1/overview.proto"];
+const NON_EXHAUSTIVE: &[&str] = &[
+    "quorate/v1/diagnostics.proto",
+    "quorate/v1/browse.proto",
+    "quorate/v1/overview.proto",
+    "quorate/v1/keyspaces.proto",
+];
 
 /// Fields that the peer protocol gained after its Rust types were released. Those types are exhaustive, so `peer_v1`
 /// omits these fields, and members use `peer`.
-const LATER_PEER_FIELDS: &[(&str, &str)] = &[("StatusRequest", "with_report"), ("MemberStatus", "report")];
+const LATER_PEER_FIELDS: &[(&str, &str)] = &[
+    ("StatusRequest", "with_report"),
+    ("MemberStatus", "report"),
+    ("Hello", "tunnel"),
+    ("Request", "fleet"),
+    ("Response", "fleet"),
+    ("Node", "replica"),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     // A symlink to the top-level directory. `cargo package` follows it and includes the files.
@@ -58,7 +71,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .fold(generator("current")?, |builder, path| builder.message_attribute(path, "#[non_exhaustive]"))
         .extern_path(".etcdserverpb", "crate::etcdserverpb")
         .extern_path(".mvccpb", "crate::mvccpb")
-        .compile_fds(descriptors)?;
+        .compile_fds(descriptors.clone())?;
+    generator("fleet")?.extern_path(".quorate.v1", "crate::quorate_v1").compile_fds(descriptors)?;
     Ok(())
 }
 

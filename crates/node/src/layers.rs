@@ -1,8 +1,20 @@
 //! Checks that each folder of this crate imports only from the folders beneath it.
 
 /// From top to bottom.
-const FOLDERS: &[&str] =
-    &["api", "lifecycle", "integrity", "cluster", "snapshot", "keyspace", "raft", "peer", "data_dir", "env", "common"];
+const FOLDERS: &[&str] = &[
+    "api",
+    "lifecycle",
+    "fleet",
+    "integrity",
+    "cluster",
+    "snapshot",
+    "keyspace",
+    "raft",
+    "peer",
+    "data_dir",
+    "env",
+    "common",
+];
 
 /// What any folder may import from the crate root: items of `common`, and the deprecated aliases.
 const ROOT_ITEMS: &[&str] = &[

@@ -31,6 +31,7 @@
 //! |---|---|
 //! | `api` | `Node`, its builder and `Keyspace` |
 //! | `lifecycle` | Bootstrap, recovery, background tasks, peer request dispatch |
+//! | `fleet` | Named keyspaces: this member's replicas, and their placement in the cluster |
 //! | `integrity` | Hash checks, scrubbing, rebuild, offline verification |
 //! | `cluster` | Membership, autopilot, versions, health |
 //! | `snapshot` | Snapshot files and restore |
@@ -49,6 +50,7 @@ mod common;
 mod data_dir;
 mod deprecated;
 pub mod env;
+mod fleet;
 mod integrity;
 mod keyspace;
 #[cfg(test)]
@@ -74,14 +76,15 @@ pub use data_dir::encryption::check_key;
 pub use data_dir::identity::{is_unclaimed, member_id};
 #[allow(deprecated)]
 pub use deprecated::Answer;
+pub use fleet::{DEFAULT_KEYSPACE, KEYSPACES_DIR, KeyspaceError, Work, check_keyspace_name};
 pub use integrity::rebuild::SUSPECT_FILE;
 pub use integrity::verify::{DiskFault, Verified, Verify, verify, verify_with};
 pub use keyspace::watch::{WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
 pub use keyspace::{lease_clock, watch};
-pub use lifecycle::Work;
 pub use prometheus;
 pub use quorate_core as core;
 pub use quorate_crypto::{CryptoError, KeyId, Keyring, MasterKey};
+pub use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus, ZoneList};
 pub use quorate_storage::HashKv;
 pub use quorate_storage::engine::is_panic_guarded as is_engine_panic;
 pub use snapshot::restore::{

@@ -76,6 +76,12 @@ generated!(
     autopilot_v1,
     "current/quorate.autopilot.v1"
 );
+generated!(
+    /// The catalog of keyspaces and the protocol that places them. Internal: these types may change in any release.
+    #[doc(hidden)]
+    fleet_v1,
+    "fleet/quorate.fleet.v1"
+);
 
 /// Encoded `google.protobuf.FileDescriptorSet` of everything in this crate, imports included and comments left out.
 ///

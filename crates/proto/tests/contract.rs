@@ -291,6 +291,9 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             ListRequest ListResponse ListEntry HistoryRequest HistoryResponse DiffRequest DiffResponse KeyChange
             UsageRequest UsageResponse PrefixUsage PutWithTtlRequest PutWithTtlResponse
             ClusterOverviewRequest ClusterOverviewResponse MemberOverview ActiveAlarm HealthFinding
+            KeyspaceSettings ZoneList KeyspaceCreateRequest KeyspaceCreateResponse KeyspaceUpdateRequest
+            KeyspaceUpdateResponse KeyspaceDeleteRequest KeyspaceDeleteResponse KeyspaceListRequest KeyspaceListResponse
+            KeyspaceStatus ReplicaStatus MemberDrainRequest MemberDrainResponse
         }
         "quorate.peer.v1" peer {
             Hello HelloReply LogId Vote Request Response Failure Append LogEntry AppendReply Matching VoteRequest

@@ -47,6 +47,7 @@ pub use hash::{HashKv, Hasher};
 pub use maintenance::{Progress, WriteBackReport};
 pub use snapshot::{Exporter, Installer, NewCluster, SnapshotMeta};
 pub use store::{Applied, Metrics, Store, StoreConfig, Writer};
+pub use system_tables::CatalogRows;
 pub use view::ReadView;
 pub use write_buffer::SharedRecords;
 

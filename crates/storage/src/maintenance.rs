@@ -305,6 +305,10 @@ fn write_system_changes(
 ) -> Result<()> {
     let mut changes = BTreeMap::new();
     changes.extend(pending.entries.iter().flat_map(|entry| &entry.system).flat_map(system_tables::row_changes));
+    let catalog = pending.entries.iter().flat_map(|entry| &entry.catalog);
+    changes.extend(
+        catalog.map(|(id, row)| (system_tables::SystemKey::Catalog(*id), (!row.is_empty()).then(|| row.to_vec()))),
+    );
     for (name, content) in changes {
         let key = generation.keys.system(&stored_name(generation.engine.as_ref(), &name.encode()));
         generation.remove_from_digest(&key, digest)?;

@@ -158,14 +158,15 @@ pub struct NewCluster {
 }
 
 impl SnapshotMeta {
-    /// Returns the header for a new cluster. Drops the old cluster's member attributes and removed member ids, and
-    /// keeps leases, alarms and everything else.
+    /// Returns the header for a new cluster. Drops the old cluster's member attributes, removed member ids and
+    /// catalog, and keeps leases, alarms and everything else.
     fn for_new_cluster(&self, new: NewCluster) -> Result<Self> {
         let mut after = self.clone();
         after.applied = new.applied;
         after.membership = new.membership;
         after.tables.members.clear();
         after.tables.removed.clear();
+        after.tables.catalog = Arc::default();
         if new.revision_bump > 0 {
             after.revision = bumped(self.revision, new.revision_bump)?;
             after.compacted = after.revision;

@@ -12,7 +12,7 @@ use crate::index::KeyIndex;
 use crate::keys::Keys;
 use crate::maintenance::Persistence;
 use crate::rows::CompactionState;
-use crate::system_tables::{Attachments, SystemTables};
+use crate::system_tables::{Attachments, CatalogRows, SystemTables};
 use crate::write_buffer::{Entry, SharedRecords, WriteBuffer, is_bulk_delete};
 use crate::{Progress, ReadView, Result, ScrubReport, Scrubber, StorageError};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -284,6 +284,11 @@ impl Store {
         self.generation().published.lock().applied
     }
 
+    /// The catalog of keyspaces. The same allocation is returned until it changes.
+    pub fn catalog(&self) -> Arc<CatalogRows> {
+        self.generation().system.read().tables.catalog.clone()
+    }
+
     /// The published membership, or empty if none was ever set.
     pub fn membership(&self) -> Bytes {
         self.generation().published.lock().membership.clone()
@@ -459,14 +464,22 @@ impl Writer<'_> {
         records.shrink_to_fit();
         let records = Arc::new(records);
         self.generation.apply(&records, &system);
-        self.push(applied, &records, system, None);
+        self.push(applied, &records, system, None, Vec::new());
         records
     }
 
     /// Commits a membership entry.
     pub fn set_membership(&mut self, membership: Bytes, applied: Applied) {
         self.newest.membership = membership.clone();
-        self.push(applied, &SharedRecords::default(), Vec::new(), Some(membership));
+        self.push(applied, &SharedRecords::default(), Vec::new(), Some(membership), Vec::new());
+    }
+
+    /// Commits changes to the [catalog](Store::catalog). An empty value deletes its row.
+    pub fn set_catalog_rows(&mut self, rows: Vec<(u32, Bytes)>, applied: Applied) {
+        let mut system = self.generation.system.write();
+        rows.iter().for_each(|(id, value)| system.tables.set_catalog_row(*id, value.clone()));
+        drop(system);
+        self.push(applied, &SharedRecords::default(), Vec::new(), None, rows);
     }
 
     fn push(
@@ -475,6 +488,7 @@ impl Writer<'_> {
         records: &SharedRecords,
         system: Vec<quorate_core::SystemChange>,
         membership: Option<Bytes>,
+        catalog: Vec<(u32, Bytes)>,
     ) {
         self.newest.applied = applied;
         let entry = Entry {
@@ -483,6 +497,7 @@ impl Writer<'_> {
             revision: self.newest.revision,
             compacted: self.newest.compacted,
             system,
+            catalog,
             membership,
         };
         self.generation.write_buffer.write().push(entry, records);

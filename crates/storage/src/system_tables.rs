@@ -1,4 +1,5 @@
-//! The replicated system tables: leases, member attributes, removed member ids, alarms, versions, users and roles.
+//! The replicated system tables: leases, member attributes, removed member ids, alarms, versions, users and roles,
+//! and the catalog of keyspaces.
 //!
 //! The tables live in memory, and each row is also stored in the engine. The keys attached to a lease are not stored;
 //! they are derived from the index.
@@ -12,6 +13,7 @@
 //! - `6 | 0`: whether authentication is enabled, and the auth revision
 //! - `6 | 1 | name`: a user
 //! - `6 | 2 | name`: a role
+//! - `7 | id u64 BE`: a row of the catalog, which the store does not interpret
 //!
 //! Table 6 has no rows until auth is first changed, so a store that never used auth has the same rows as one written
 //! before auth existed.
@@ -32,6 +34,7 @@ const TABLE_REMOVED: u8 = 3;
 const TABLE_ALARM: u8 = 4;
 const TABLE_VERSIONS: u8 = 5;
 const TABLE_AUTH: u8 = 6;
+const TABLE_CATALOG: u8 = 7;
 
 const AUTH_SETTINGS: u8 = 0;
 const AUTH_USER: u8 = 1;
@@ -39,6 +42,9 @@ const AUTH_ROLE: u8 = 2;
 
 const ALARM_NO_SPACE: u8 = 1;
 const ALARM_CORRUPT: u8 = 2;
+
+/// The rows of the catalog of keyspaces, by ID.
+pub type CatalogRows = BTreeMap<u32, Bytes>;
 
 /// The name of a system table row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +57,7 @@ pub(crate) enum SystemKey {
     Auth,
     User(String),
     Role(String),
+    Catalog(u32),
 }
 
 impl SystemKey {
@@ -81,6 +88,7 @@ impl SystemKey {
             Self::Auth => with_name(AUTH_SETTINGS, ""),
             Self::User(name) => with_name(AUTH_USER, name),
             Self::Role(name) => with_name(AUTH_ROLE, name),
+            Self::Catalog(id) => with_id(TABLE_CATALOG, u64::from(*id)),
         }
     }
 
@@ -104,6 +112,7 @@ impl SystemKey {
                 Some(Self::Alarm(Alarm { member: MemberId::new(id), kind }))
             }
             (TABLE_VERSIONS, []) if id == 0 => Some(Self::Versions),
+            (TABLE_CATALOG, []) => u32::try_from(id).ok().map(Self::Catalog),
             _ => None,
         }
     }
@@ -129,6 +138,8 @@ pub(crate) struct SystemTables {
     pub versions: ClusterVersions,
     /// Copy-on-write, because in-flight permission checks hold references.
     pub auth: Arc<AuthState>,
+    /// Copy-on-write, so that a reader can tell by the pointer whether it has changed.
+    pub catalog: Arc<CatalogRows>,
 }
 
 impl SystemTables {
@@ -154,6 +165,16 @@ impl SystemTables {
         }
     }
 
+    /// Writes a row of the catalog, or deletes it if `value` is empty.
+    pub fn set_catalog_row(&mut self, id: u32, value: Bytes) {
+        let rows = Arc::make_mut(&mut self.catalog);
+        if value.is_empty() {
+            rows.remove(&id);
+        } else {
+            rows.insert(id, value);
+        }
+    }
+
     /// Encodes every row.
     pub fn rows(&self) -> impl Iterator<Item = (SystemKey, Vec<u8>)> {
         let leases = self.leases.values().map(|lease| (SystemKey::Lease(lease.id), encode_lease(lease)));
@@ -166,7 +187,9 @@ impl SystemTables {
         let auth = (*self.auth != AuthState::default()).then(|| (SystemKey::Auth, encode_auth(&self.auth)));
         let users = self.auth.users().iter().map(|(name, user)| (SystemKey::User(name.clone()), encode_user(user)));
         let roles = self.auth.roles().iter().map(|(name, role)| (SystemKey::Role(name.clone()), encode_role(role)));
-        leases.chain(members).chain(removed).chain(alarms).chain(versions).chain(auth).chain(users).chain(roles)
+        let catalog = self.catalog.iter().map(|(id, value)| (SystemKey::Catalog(*id), value.to_vec()));
+        let rows = leases.chain(members).chain(removed).chain(alarms).chain(versions);
+        rows.chain(auth).chain(users).chain(roles).chain(catalog)
     }
 
     /// Decodes one row into its table. Returns `None` if the row is malformed.
@@ -187,6 +210,7 @@ impl SystemTables {
             }
             SystemKey::User(name) => self.apply(&SystemChange::UserSet(name, codec::decode_user(bytes).ok()?)),
             SystemKey::Role(name) => self.apply(&SystemChange::RoleSet(name, codec::decode_role(bytes).ok()?)),
+            SystemKey::Catalog(id) => self.set_catalog_row(id, bytes),
         }
         Some(())
     }
@@ -374,6 +398,7 @@ mod tests {
         ] {
             tables.apply(&change);
         }
+        tables.set_catalog_row(7, "record".into());
         let mut read = SystemTables::default();
         for (key, content) in tables.rows() {
             let key = SystemKey::decode(&key.encode()).expect("the key decodes");

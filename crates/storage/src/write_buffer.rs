@@ -38,6 +38,8 @@ pub(crate) struct Entry {
     pub revision: Revision,
     pub compacted: Revision,
     pub system: Vec<SystemChange>,
+    /// Rows of the catalog. An empty value deletes its row.
+    pub catalog: Vec<(u32, Bytes)>,
     pub membership: Option<Bytes>,
 }
 

@@ -16,8 +16,8 @@
 //! A full disk is not fatal: the writer keeps its batch, acknowledges nothing and retries (see [`Wal::retry_space`]).
 //! The exception is an fsync that runs out of space, because the written data may be lost.
 //!
-//! To remove a group, purge all its entries. It then pins no segment, but its last vote and positions are still copied
-//! into each new segment.
+//! Segments are freed oldest first, so one old entry of an idle group keeps all later segments. Its owner must purge it
+//! (see [`GroupLog::last_pinning`]), or [remove the group](Wal::remove_group).
 //!
 //! # The format, version 1
 //!

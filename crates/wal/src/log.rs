@@ -99,9 +99,24 @@ impl Wal {
     }
 
     /// IDs of all recovered or requested groups, in ascending order.
-    #[cfg(test)]
-    pub(crate) fn groups(&self) -> Vec<u32> {
+    pub fn groups(&self) -> Vec<u32> {
         self.handle.0.groups.lock().keys().copied().collect()
+    }
+
+    /// Purges a group's entries and forgets its vote. Its handles must no longer be used, nor its ID reused.
+    ///
+    /// Recovery finds the group again, without entries once the purge is durable, for as long as a segment mentions it.
+    /// The owner then repeats this call.
+    ///
+    /// # Errors
+    /// [`WalError::Closed`], [`WalError::Stopped`].
+    pub fn remove_group(&self, group: u32) -> Result<(), WalError> {
+        let log = self.group(group);
+        if let Some((term, index)) = log.state().last {
+            log.purge(term, index)?;
+        }
+        self.handle.0.groups.lock().remove(&group);
+        self.handle.0.queue.forget(group)
     }
 
     /// Returns the current metrics.
@@ -324,6 +339,34 @@ impl GroupLog {
     /// On-disk size of the unpurged entries, which is the most that a purge could reclaim.
     pub fn bytes_after_purge(&self) -> u64 {
         self.group.state.lock().record_bytes
+    }
+
+    /// The nominal size of the sealed segments that this group's oldest entry keeps from being freed. 0 if the log has
+    /// no other group, because [`bytes_after_purge`](Self::bytes_after_purge) then accounts for them.
+    pub fn pinned_bytes(&self) -> u64 {
+        let Some(age) = self.entry_age() else { return 0 };
+        self.group.state.lock().entries.front().map_or(0, age)
+    }
+
+    /// The last index that has to be purged for [`pinned_bytes`](Self::pinned_bytes) to be at most `bytes_max`.
+    pub fn last_pinning(&self, bytes_max: u64) -> Option<u64> {
+        let age = self.entry_age()?;
+        let state = self.group.state.lock();
+        let count = state.entries.partition_point(|entry| age(entry) > bytes_max) as u64;
+        Some(state.first_index + count.checked_sub(1)?)
+    }
+
+    /// Gives the size of the sealed segments from an entry's onward. `None` if the log has no other group.
+    fn entry_age(&self) -> Option<impl Fn(&Entry) -> u64> {
+        let shared = self.shared();
+        if shared.groups.lock().len() < 2 {
+            return None;
+        }
+        let newest = *shared.segments.lock().last_key_value()?.0;
+        Some(move |entry: &Entry| match entry.location {
+            Location::Durable(at) => newest.saturating_sub(at.sequence) * shared.options.segment_bytes,
+            Location::Queued(_) => 0,
+        })
     }
 
     fn shared(&self) -> &Shared {

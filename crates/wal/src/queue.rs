@@ -49,13 +49,14 @@ pub(crate) enum Op {
     Committed { group: Arc<Group>, committed: Bytes },
     Truncate { group: Arc<Group>, first_removed: u64 },
     Purge { group: Arc<Group>, term: u64, index: u64 },
+    Forget { group: u32 },
 }
 
 impl Op {
     pub fn into_completion(self) -> Option<Completion> {
         match self {
             Op::Append { done, .. } | Op::Vote { done, .. } => Some(done),
-            Op::Committed { .. } | Op::Truncate { .. } | Op::Purge { .. } => None,
+            Op::Committed { .. } | Op::Truncate { .. } | Op::Purge { .. } | Op::Forget { .. } => None,
         }
     }
 }
@@ -129,6 +130,12 @@ impl Queue {
         }
         state.committed.insert(group.id, (Arc::clone(group), committed));
         Ok(())
+    }
+
+    /// Discards a group's unwritten committed position, and leaves the group out of later preambles.
+    pub fn forget(&self, group: u32) -> Result<(), WalError> {
+        self.state.lock().committed.remove(&group);
+        self.push(Op::Forget { group })
     }
 
     /// Waits for operations and takes all of them, in order. Returns `None` once the queue is closed and empty.

@@ -170,6 +170,10 @@ impl Writer {
                 self.written.entry(group.id).or_default().purge(term, index);
                 Ok(())
             }
+            Op::Forget { group } => {
+                self.written.remove(&group);
+                Ok(())
+            }
         }
     }
 

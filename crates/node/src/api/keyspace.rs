@@ -5,6 +5,7 @@
 use super::unexpected_reply;
 use crate::cluster::membership;
 use crate::common::stages::{self, Stage};
+use crate::fleet::Replica;
 use crate::keyspace::watch::{WatchControl, WatchStream};
 use crate::keyspace::{Group, Written, txn_cost, validate};
 use crate::lifecycle::Running;
@@ -19,7 +20,8 @@ use tokio::time::Instant;
 /// How often to check whether a physical compaction has finished.
 const COMPACTION_POLL: Duration = Duration::from_millis(10);
 
-/// A keyspace: keys, revisions, transactions, watches and leases. Get one from [`Node::keyspace`].
+/// A keyspace: keys, revisions, transactions, watches and leases. Get one from [`Node::keyspace`] or
+/// [`Node::open_keyspace`].
 ///
 /// Clones are cheap and share the keyspace. The handle has the permissions of the [`Node`] handle that it came from.
 /// The [`kv`](crate::kv) module has the options, and examples of transactions and watches.
@@ -40,12 +42,22 @@ const COMPACTION_POLL: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub struct Keyspace {
     pub(super) running: Arc<Running>,
+    pub(super) replica: Arc<Replica>,
     pub(super) caller: Caller,
 }
 
 impl Keyspace {
     pub(super) fn group(&self) -> &Arc<Group> {
-        &self.running.group
+        &self.replica.group
+    }
+
+    /// The keyspace's name.
+    pub fn name(&self) -> &str {
+        &self.replica.keyspace
+    }
+
+    pub(super) fn with_caller(&self, caller: Caller) -> Self {
+        Self { running: self.running.clone(), replica: self.replica.clone(), caller }
     }
 
     /// A response header for the current revision.
@@ -56,7 +68,7 @@ impl Keyspace {
     /// A response header for `revision`.
     pub fn header_at(&self, revision: Revision) -> Header {
         Header {
-            cluster_id: self.running.identity.cluster_id,
+            cluster_id: self.replica.cluster_id,
             member_id: self.group().state.member,
             revision,
             raft_term: self.group().role().term,

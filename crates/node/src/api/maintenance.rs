@@ -19,7 +19,7 @@ impl Node {
         let store = &group.state.store;
         let metrics = store.metrics();
         let usage = store.engine_usage().unwrap_or_default();
-        let quota = self.config().quota_bytes;
+        let quota = group.space.quota_bytes().map_or(self.config().quota_bytes, u64::cast_signed);
         let disk_bytes = store.engine_disk().ok().flatten().map_or(0, |disk| disk.total_bytes);
         let disk_bytes = i64::try_from(disk_bytes).unwrap_or(i64::MAX);
         let me = self.member_id().get();
@@ -77,7 +77,7 @@ impl Node {
     pub async fn hash_kv(&self, revision: Revision) -> Result<WithHeader<HashKv>, Error> {
         self.default.check_running()?;
         self.default.check_root()?;
-        let body = self.running().hashing.unthrottled(revision).await?;
+        let body = self.default.replica.hashing.unthrottled(revision).await?;
         Ok(self.response(body))
     }
 
@@ -90,7 +90,7 @@ impl Node {
     pub async fn compaction_hash(&self, revision: Revision) -> Result<Option<WithHeader<HashKv>>, Error> {
         self.default.check_running()?;
         self.default.check_root()?;
-        Ok(self.running().hashing.of_compaction(revision).await?.map(|body| self.response(body)))
+        Ok(self.default.replica.hashing.of_compaction(revision).await?.map(|body| self.response(body)))
     }
 
     /// Returns the engine's unused space to the file system. Requests are still served meanwhile.
@@ -101,7 +101,7 @@ impl Node {
         self.default.check_running()?;
         self.default.check_root()?;
         let state = self.group().state.clone();
-        let progress = self.running().defragmentation.clone();
+        let progress = self.default.replica.defragmentation.clone();
         let work = move |_: &dyn Fn() -> bool| {
             let outcome = state.store.defragment(&mut |done, total| *progress.lock() = Some(Work { done, total }));
             *progress.lock() = None;
@@ -121,7 +121,7 @@ impl Node {
     pub fn maintenance_progress(&self) -> MaintenanceProgress {
         let compaction = self.group().state.store.compaction_progress();
         MaintenanceProgress {
-            defragmentation: *self.running().defragmentation.lock(),
+            defragmentation: *self.default.replica.defragmentation.lock(),
             compaction: compaction.map(|(done, total)| Work { done, total }),
         }
     }

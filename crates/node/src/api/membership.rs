@@ -79,10 +79,15 @@ impl Node {
         Ok(self.member_change(Change::Promote(id.get())).await?.1)
     }
 
+    /// Only the default keyspace's root manages the cluster.
+    pub(super) fn check_cluster_admin(&self) -> Result<(), Rejection> {
+        if self.default.replica.is_default() { self.default.check_root() } else { Err(Rejection::PermissionDenied) }
+    }
+
     /// Submits a membership change to the leader and waits until this member has applied it.
     async fn member_change(&self, change: Change) -> Result<(Option<MemberId>, WithHeader<Vec<Member>>), Error> {
         self.default.reject_on_learner()?;
-        self.default.check_root()?;
+        self.check_cluster_admin()?;
         let group = self.group();
         if let (Change::Remove(id), Some(agent)) = (&change, &self.running().autopilot) {
             agent.retire(group, *id).await;
@@ -144,8 +149,10 @@ impl Node {
         let urls = membership::members(group)?.into_iter().find(|m| m.id.get() == leader).map(|m| m.peer_urls);
         let request = PeerRequest::MemberChange(pb::MemberChange { change: Some(change) });
         let (connect_timeout, timeout) = (group.options.raft.election, group.options.write_timeout);
-        let response =
-            group.peers().call_once(leader, &urls.unwrap_or_default(), request, connect_timeout, timeout).await;
+        let response = group
+            .peers()
+            .call_once(leader, &urls.unwrap_or_default(), group.state.group, request, connect_timeout, timeout)
+            .await;
         match response {
             Ok(PeerResponse::MemberChange(pb::MemberChangeReply { added, index })) => {
                 Ok(ChangeOutcome { added: (added != 0).then_some(MemberId::new(added)), index })
@@ -206,7 +213,7 @@ impl Node {
     /// have not agreed on a version; as [`Node::txn`].
     pub async fn downgrade(&self, request: Downgrade) -> Result<WithHeader<ClusterVersion>, Error> {
         self.default.reject_on_learner()?;
-        self.default.check_root()?;
+        self.check_cluster_admin()?;
         let group = self.group();
         let version = group.cluster_version().await.map_err(|_| Rejection::VersionUnknown)?;
         group.linearize().await?;

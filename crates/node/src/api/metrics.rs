@@ -2,9 +2,11 @@
 //! `docs/METRICS.md` is generated from the help texts.
 
 use crate::common::metrics::{MetricsCollector, Scrape};
+use crate::fleet::Replica;
 use crate::lifecycle::Running;
 use crate::{Node, QuotaUsage, raft};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl Node {
     /// Reads the node's metrics. May block on the disk.
@@ -42,7 +44,7 @@ impl Node {
 
 fn scrape(running: &Running) -> Scrape {
     let mut out = Scrape::default();
-    for add in [membership, consensus, wal, quota, store, encryption, integrity, watches, leases, auth] {
+    for add in [membership, consensus, wal, quota, store, encryption, integrity, watches, leases, auth, keyspaces] {
         add(running, &mut out);
     }
     running.group.peers().scrape(&mut out);
@@ -181,4 +183,36 @@ fn auth(running: &Running, out: &mut Scrape) {
     out.gauge("quorate_auth_enabled", "Whether authentication is enabled.", auth.enabled());
     out.gauge("quorate_auth_tokens", "Simple tokens held by this member.", tokens.len());
     out.counter("quorate_auth_tokens_evicted_total", "Tokens evicted at --max-auth-tokens.", tokens.evicted());
+}
+
+/// All other metrics describe the default keyspace or the whole member.
+fn keyspaces(running: &Running, out: &mut Scrape) {
+    let count = running.fleet.catalog().map_or(0, |catalog| catalog.keyspaces().len());
+    out.gauge("quorate_keyspaces", "Named keyspaces in the cluster.", count);
+    let replicas = running.fleet.named_replicas();
+    type Metric = (&'static str, &'static str, fn(&Replica) -> u64);
+    let gauges: [Metric; 9] = [
+        ("has_leader", "Whether this replica knows a leader.", |it| it.group.has_leader().into()),
+        ("is_leader", "Whether this replica is the leader.", |it| it.group.role().is_leader.into()),
+        ("is_serving", "Whether this replica votes, has caught up and has not failed.", |it| it.can_serve().into()),
+        ("revision", "The current revision.", |it| it.group.state.store.revision().get().cast_unsigned()),
+        ("keys", "Live keys.", |it| it.group.state.store.metrics().keys),
+        ("size_bytes", "Bytes of data in the storage engine.", |it| it.group.space.engine_bytes()),
+        ("quota_bytes", "The quota, or 0 without one.", |it| it.group.space.quota_bytes().unwrap_or(0)),
+        ("alarms", "Active alarms.", |it| it.group.state.store.alarms().len() as u64),
+        ("watchers", "Watchers on this replica.", |it| it.group.state.hub.metrics().watchers()),
+    ];
+    for (name, help, read) in gauges {
+        let mut family = out.gauge_vec(&format!("quorate_keyspace_{name}"), help, &["keyspace"]);
+        replicas.iter().for_each(|replica| family.sample([&replica.keyspace], read(replica)));
+    }
+    let counters: [Metric; 3] = [
+        ("requests_total", "Client calls that this replica accepted.", |it| it.rate_limit.admitted.load(Relaxed)),
+        ("throttled_total", "Client calls over the rate limit.", |it| it.rate_limit.rejected.load(Relaxed)),
+        ("puts_total", "Puts applied by this replica.", |it| it.group.state.metrics.puts.load(Relaxed)),
+    ];
+    for (name, help, read) in counters {
+        let mut family = out.counter_vec(&format!("quorate_keyspace_{name}"), help, &["keyspace"]);
+        replicas.iter().for_each(|replica| family.sample([&replica.keyspace], read(replica)));
+    }
 }

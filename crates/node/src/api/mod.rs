@@ -5,6 +5,7 @@ mod auth;
 mod builder;
 mod default_keyspace;
 mod keyspace;
+mod keyspaces;
 pub mod kv;
 mod leases;
 mod maintenance;

@@ -21,6 +21,7 @@ use tokio::runtime::RuntimeMetrics;
 /// [`Rejection::PermissionDenied`] or a similar rejection.
 #[derive(Clone)]
 pub struct Node {
+    /// The default keyspace, unless [`Node::in_keyspace`] has selected another.
     pub(super) default: Keyspace,
 }
 
@@ -51,10 +52,10 @@ impl Node {
     /// As [`Node::start`].
     pub async fn start_with(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Self, Error> {
         let running = lifecycle::start(config, options, env).await?;
-        Ok(Self { default: Keyspace { running, caller: Caller::System } })
+        Ok(Self { default: Keyspace { replica: running.fleet.default.clone(), running, caller: Caller::System } })
     }
 
-    /// The default keyspace, with the permissions of this handle's caller.
+    /// The default keyspace, or the one [selected](Node::in_keyspace), with the permissions of this handle's caller.
     pub fn keyspace(&self) -> Keyspace {
         self.default.clone()
     }
@@ -62,7 +63,7 @@ impl Node {
     /// Returns a handle to the same node that has the permissions of `caller`.
     #[must_use]
     pub fn on_behalf_of(&self, caller: Caller) -> Self {
-        Self { default: Keyspace { running: self.default.running.clone(), caller } }
+        Self { default: self.default.with_caller(caller) }
     }
 
     /// The caller that this handle acts for.
@@ -99,9 +100,9 @@ impl Node {
             && self.running().autopilot.as_ref().is_some_and(|agent| !agent.is_retiring())
     }
 
-    /// If this member is the leader, transfers leadership to the most up-to-date voter. Gives up after two seconds.
+    /// Transfers every leadership that this member has to the most up-to-date voter. Gives up after two seconds.
     pub async fn step_down(&self) {
-        self.running().transfer_leadership().await;
+        self.running().fleet.step_down().await;
     }
 
     /// Waits until this member knows a leader, has applied everything committed before it started, and has published
@@ -110,10 +111,10 @@ impl Node {
     /// # Errors
     /// The reason the node stopped, if it stops first.
     pub async fn wait_ready(&self) -> Result<(), Error> {
-        let state = &self.group().state;
+        let state = &self.running().group.state;
         let ready = async {
             // Before recovery, even a serializable read could return older state than this member has already served.
-            let mut recovered = std::pin::pin!(self.group().raft.wait_for_recovery());
+            let mut recovered = std::pin::pin!(self.running().group.raft.wait_for_recovery());
             loop {
                 match tokio::time::timeout(Duration::from_secs(10), &mut recovered).await {
                     Ok(true) => break,
@@ -147,9 +148,9 @@ impl Node {
         MemberId::new(self.running().identity.member_id)
     }
 
-    /// The cluster's id.
+    /// The cluster's id. Each named keyspace has its own.
     pub fn cluster_id(&self) -> ClusterId {
-        self.running().identity.cluster_id
+        self.default.replica.cluster_id
     }
 
     pub(crate) fn wal(&self) -> &quorate_wal::Wal {

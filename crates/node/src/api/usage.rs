@@ -27,7 +27,7 @@ impl QuotaUsage {
         // Read first, so that a concurrent write-back makes data count twice rather than not at all.
         let buffered_bytes = store.write_buffer_bytes() as u64;
         let engine = store.engine_usage().unwrap_or_default();
-        Self::new(group.options.quota_bytes, engine, buffered_bytes, store.engine_disk().ok().flatten())
+        Self::new(group.space.quota_bytes(), engine, buffered_bytes, store.engine_disk().ok().flatten())
     }
 
     fn new(quota_bytes: Option<u64>, engine: EngineUsage, buffered_bytes: u64, disk: Option<DiskSpace>) -> Self {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{AlarmKind, GroupId, LogIndex, MemberId, Revision, Term};
+use quorate_core::{AlarmKind, LogIndex, MemberId, Revision, Term};
 use quorate_proto::peer as pb;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -121,7 +121,7 @@ pub(crate) async fn query_all(
             Ok(local(group, config))
         } else {
             let request = PeerRequest::Status(pb::StatusRequest { with_report: with_reports });
-            match group.peers().call(member.id.get(), GroupId::DEFAULT, request, TIMEOUT).await {
+            match group.peers().call(member.id.get(), group.state.group, request, TIMEOUT).await {
                 Ok(PeerResponse::Status(status)) => Ok(status),
                 Ok(_) => Err("unexpected response from member".into()),
                 Err(error) => Err(error.to_string()),

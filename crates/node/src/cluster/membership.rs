@@ -4,6 +4,7 @@
 //! learner and is promoted once it has caught up, so adding a member that never starts cannot cost the quorum.
 
 use crate::cluster::Member;
+use crate::cluster::catalog::Catalog;
 use crate::keyspace::Group;
 use crate::raft::{MemberNode, ProposeError, RaftMember};
 use crate::{Config, Error};
@@ -41,9 +42,16 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(7);
 /// The members in the applied membership, sorted by id.
 pub(crate) fn members(group: &Group) -> Result<Vec<Member>, Error> {
     let raft = raft_members(group)?;
-    let attributes = published_attributes(&group.state.store);
-    Ok(raft
-        .into_iter()
+    let Some(cluster) = &group.options.cluster_store else { return Ok(describe(raft, &group.state.store)) };
+    let nodes = crate::raft::members_of(&cluster.membership())?;
+    let urls = |id| nodes.iter().find(|node| node.id == id).map(|it| it.node.peer_urls.clone()).unwrap_or_default();
+    let with_urls = |it: RaftMember| RaftMember { node: MemberNode { peer_urls: urls(it.id), ..it.node }, ..it };
+    Ok(describe(raft.into_iter().map(with_urls).collect(), cluster))
+}
+
+fn describe(raft: Vec<RaftMember>, cluster: &Store) -> Vec<Member> {
+    let attributes = published_attributes(cluster);
+    raft.into_iter()
         .map(|member| {
             let id = MemberId::new(member.id);
             let published = attributes.get(&id);
@@ -56,7 +64,7 @@ pub(crate) fn members(group: &Group) -> Result<Vec<Member>, Error> {
                 is_learner: !member.voter && !member.node.promote,
             }
         })
-        .collect())
+        .collect()
 }
 
 /// The attributes that members have published, without tombstones.
@@ -158,7 +166,7 @@ async fn add(group: &Group, config: &Config, mut add: pb::MemberAdd) -> Result<O
     if current.iter().any(|m| m.id.get() == id) || group.state.store.is_member_removed(MemberId::new(id)) {
         return Err(Error::MemberExists);
     }
-    let node = MemberNode { peer_urls: add.peer_urls, promote: !add.learner };
+    let node = MemberNode { peer_urls: add.peer_urls, promote: !add.learner, replica: 0 };
     let index = proposed(group.raft.set_nodes(BTreeMap::from([(id, node)]), true).await)?;
     Ok(index.map(|index| ChangeOutcome { added: Some(MemberId::new(id)), index }))
 }
@@ -210,6 +218,16 @@ async fn remove(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, 
             return Err(Error::UnhealthyCluster);
         }
     }
+    if config.strict_reconfig_check
+        && let Some(keyspace) = dependent_keyspace(group, config, id)?
+    {
+        tracing::warn!(
+            keyspace,
+            member = format!("{id:x}"),
+            "not removing a member that a keyspace needs; drain it first"
+        );
+        return Err(Error::UnhealthyCluster);
+    }
     if id == me {
         // A leader cannot complete its own removal, so let its successor do it.
         if let Some(transferee) = transferee(group, config) {
@@ -221,6 +239,11 @@ async fn remove(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, 
     // From now on the id is never reused, and any peer that the member contacts reports the removal to it.
     group.write(Command::MemberForget { member: MemberId::new(id) }).await?;
     Ok(Some(index))
+}
+
+/// A named keyspace that would have no quorum without this member. Leader only.
+pub(crate) fn dependent_keyspace(group: &Group, config: &Config, id: u64) -> Result<Option<String>, Error> {
+    Ok(Catalog::decode(group.state.store.catalog())?.depending_on(id, active(group, config)).map(str::to_owned))
 }
 
 /// The first half of a removal: the Raft membership change. If this leader does not finish the second half, the next

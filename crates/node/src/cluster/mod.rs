@@ -2,6 +2,7 @@
 
 pub(crate) mod attributes;
 pub(crate) mod autopilot;
+pub(crate) mod catalog;
 pub(crate) mod expulsion;
 pub(crate) mod health;
 mod member;

@@ -28,6 +28,9 @@ const TABLE: &[(u32, Error)] = &[
 /// The member was removed.
 pub(crate) const REMOVED: u32 = 100;
 
+/// The addressed replica does not run on the member, or cannot take the request now.
+pub(crate) const NO_REPLICA: u32 = 101;
+
 pub(crate) fn to_code(error: &Error) -> u32 {
     match error {
         Error::Removed(_) => REMOVED,

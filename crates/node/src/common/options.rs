@@ -55,10 +55,12 @@ impl Autopilot {
     /// The largest [`cluster_size`](Self::cluster_size).
     pub const CLUSTER_SIZE_MAX: usize = 15;
 
+    pub(crate) const DEAD_MEMBER_TIMEOUT: Duration = Duration::from_secs(300);
+
     /// Three voters, no join token, and replacement after five minutes.
     pub fn new(join: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let join = join.into_iter().map(Into::into).collect();
-        Self { join, cluster_size: 3, join_token: None, dead_member_timeout: Duration::from_secs(300) }
+        Self { join, cluster_size: 3, join_token: None, dead_member_timeout: Self::DEAD_MEMBER_TIMEOUT }
     }
 
     fn check(&self, config: &Config, peers_authenticated: bool) -> Result<(), String> {

@@ -72,6 +72,13 @@ pub(crate) fn restored_cluster_id(cluster: ClusterId, snapshot: &[u8; 32], revis
     ClusterId::new(first_u64(hash))
 }
 
+/// Derives the cluster id that a named keyspace shows to its clients.
+pub(crate) fn keyspace_cluster_id(cluster: ClusterId, keyspace: u32) -> ClusterId {
+    ClusterId::new(first_u64(
+        Sha1::new().chain_update(cluster.get().to_be_bytes()).chain_update(keyspace.to_be_bytes()),
+    ))
+}
+
 fn first_u64(hash: Sha1) -> u64 {
     let digest: [u8; 20] = hash.finalize().into();
     digest[..8].iter().fold(0, |id, byte| (id << 8) | u64::from(*byte))

@@ -90,6 +90,14 @@ pub trait Env: Send + Sync + 'static {
         quorate_storage::finish_replacement(kind, dir)
     }
 
+    /// Deletes the directory of a replica with its engine. Succeeds if it does not exist.
+    ///
+    /// # Errors
+    /// The file system fails.
+    fn remove_engine_dir(&self, dir: &Path) -> io::Result<()> {
+        os::remove_dir(dir)
+    }
+
     /// Dials a member's URL. See [`crate::urls`].
     fn connect(&self, url: String) -> BoxFuture<io::Result<Box<dyn ByteStream>>>;
 

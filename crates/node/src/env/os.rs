@@ -147,6 +147,11 @@ pub(super) fn random_u64() -> u64 {
     rand10::random()
 }
 
+pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
+    std::fs::remove_dir_all(dir)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 impl Env for OsEnv {
     fn wall_clock_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)

@@ -149,6 +149,7 @@ impl Group {
             | PeerRequest::Rebuild(_)
             | PeerRequest::PullBegin(_)
             | PeerRequest::PullNext(_)
+            | PeerRequest::Fleet(_)
             | PeerRequest::Hash(_) => None,
         }
     }

@@ -9,7 +9,9 @@ mod lease_forwarder;
 mod leases;
 pub(crate) mod long_read;
 mod maintenance;
+mod options;
 mod proposer;
+mod purge;
 mod quota;
 mod read_index;
 mod replay;
@@ -20,6 +22,7 @@ mod waiters;
 pub mod watch;
 
 pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
+pub(crate) use options::{group_options, maintenance_options};
 pub(crate) use quota::{LEASE_BYTES, inherit_alarm, txn_cost};
 pub(crate) use state::GroupState;
 pub(crate) use tokens::Tokens;
@@ -35,9 +38,8 @@ use bytes::Bytes;
 use lease_forwarder::LeaseForwarder;
 use proposer::{Forwarded, Proposal, Proposer};
 use quorate_core::{Caller, Command, GroupId, MemberId, Record, Rejection, Reply, Rev, Revision, Term};
-use quorate_sabotage::rarely;
 use quorate_storage::Store;
-use quorate_wal::{GroupLog, Wal};
+use quorate_wal::GroupLog;
 use quota::Space;
 use read_index::ReadIndex;
 use replay::ReplayWriteBack;
@@ -65,12 +67,14 @@ pub(crate) struct GroupOptions {
     pub token_ttl: Duration,
     pub tokens_max: usize,
     pub slow_apply: Duration,
-    /// The quota on stored rows. With `None`, only the disk limits them.
+    /// The initial quota on stored rows. With `None`, only the disk limits them.
     pub quota_bytes: Option<u64>,
     /// Whether a NOSPACE alarm must be disarmed manually.
     pub alarm_sticky: bool,
     pub watch: WatchOptions,
     pub watch_jitter: ProgressJitter,
+    /// For a named keyspace: the default keyspace's store, which has the members' names and URLs.
+    pub cluster_store: Option<Arc<Store>>,
 }
 
 /// A running group.
@@ -85,7 +89,7 @@ pub(crate) struct Group {
     reads: ReadIndex,
     lease_forwarder: LeaseForwarder,
     admission: Arc<Semaphore>,
-    space: Space,
+    pub(crate) space: Space,
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
     /// Serializes membership changes.
@@ -109,7 +113,7 @@ impl Group {
         env: Arc<dyn Env>,
         options: GroupOptions,
         store: Arc<Store>,
-        wal: &Wal,
+        log: GroupLog,
         peers: Arc<Peers>,
     ) -> Result<Arc<Self>, Error> {
         let (retry_sender, retries) = mpsc::unbounded_channel();
@@ -131,9 +135,6 @@ impl Group {
             slow_apply,
             leases::time(options.raft.election),
         );
-        let wal_writes = state.metrics.wal_writes.clone();
-        wal.observe_writes(move |took| wal_writes.observe(took));
-        let log = wal.group(group.get());
         let replay = ReplayWriteBack::start(replay.as_ref(), state.clone());
         let raft =
             RaftGroup::start(member.get(), group, &options.raft, log.clone(), store, state.clone(), peers.clone())
@@ -318,32 +319,6 @@ impl Group {
         self.raft.transfer_leader(target).await;
         let moved = role.wait_for(|role| role.leader == Some(target));
         matches!(tokio::time::timeout(timeout, moved).await, Ok(Ok(_)))
-    }
-
-    /// Returns the index up to which the log may be purged, given what is durable in the engine. Retains about half of
-    /// `keep_bytes` for lagging members, and everything that a snapshot transfer or a backup still needs.
-    pub(crate) fn purgeable(&self, durable_index: u64, keep_bytes: u64) -> Option<u64> {
-        let bytes = self.log.bytes_after_purge();
-        let state = self.log.state();
-        let last = state.last.map(|(_, index)| index)?;
-        let purged = state.purged.map_or(0, |(_, index)| index);
-        let keep_bytes = if rarely!(LogPurge) { 0 } else { keep_bytes };
-        if bytes <= keep_bytes || last <= purged {
-            return None;
-        }
-        let excess = bytes - keep_bytes / 2;
-        let share = u128::from(last - purged) * u128::from(excess) / u128::from(bytes);
-        let wanted = purged + u64::try_from(share).unwrap_or(0);
-        let upto = wanted.min(durable_index).min(self.state.log_floor()).min(self.archive_hold.purge_limit(bytes));
-        (upto > purged).then_some(upto)
-    }
-
-    /// Whether to purge even entries that are still being sent to followers. A snapshot costs both sides as much as the
-    /// state's size, so waiting is better until the log is twice that. Otherwise a follower that has just installed one
-    /// snapshot would need another.
-    pub(crate) fn must_force_purge(&self, keep_bytes: u64) -> bool {
-        let bytes_max = keep_bytes.max(self.space.engine_bytes()).saturating_mul(2);
-        self.log.bytes_after_purge() > bytes_max || self.log.is_short_of_space()
     }
 
     /// The connections to the other members.

@@ -53,7 +53,8 @@ impl LeaderSpace {
 
 /// The quota, current usage and alarm state.
 pub(crate) struct Space {
-    quota_bytes: Option<u64>,
+    /// 0 if there is none.
+    quota_bytes: AtomicU64,
     sticky: bool,
     /// The size of the engine's rows at the last maintenance check.
     engine_bytes: AtomicU64,
@@ -84,7 +85,7 @@ impl Space {
     /// With no `quota_bytes`, only the disk limits the rows. A `sticky` alarm must be disarmed manually.
     pub(super) fn new(quota_bytes: Option<u64>, sticky: bool) -> Self {
         Self {
-            quota_bytes,
+            quota_bytes: AtomicU64::new(quota_bytes.unwrap_or(0)),
             sticky,
             engine_bytes: AtomicU64::new(0),
             engine_full: AtomicBool::new(false),
@@ -95,12 +96,24 @@ impl Space {
         }
     }
 
+    pub(crate) fn quota_bytes(&self) -> Option<u64> {
+        Some(self.quota_bytes.load(Ordering::Relaxed)).filter(|quota| *quota > 0)
+    }
+
+    pub(crate) fn set_quota_bytes(&self, quota_bytes: Option<u64>) {
+        let quota_bytes = quota_bytes.unwrap_or(0);
+        if self.quota_bytes.swap(quota_bytes, Ordering::Relaxed) != quota_bytes {
+            // A raised quota clears the alarm, although the usage has not dropped.
+            self.exceeded_at.store(u64::MAX, Ordering::Relaxed);
+        }
+    }
+
     pub(super) fn record_engine_bytes(&self, bytes: u64) {
         self.engine_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// The size of the engine's rows at the last maintenance check.
-    pub(super) fn engine_bytes(&self) -> u64 {
+    pub(crate) fn engine_bytes(&self) -> u64 {
         self.engine_bytes.load(Ordering::Relaxed)
     }
 
@@ -143,7 +156,7 @@ impl Space {
     }
 
     fn clear_below(&self) -> u64 {
-        let Some(quota) = self.quota_bytes else { return u64::MAX };
+        let Some(quota) = self.quota_bytes() else { return u64::MAX };
         let margin = quota / 100 * HYSTERESIS_PERCENT;
         match self.exceeded_at.load(Ordering::Relaxed) {
             0 => quota,
@@ -154,7 +167,7 @@ impl Space {
     /// Returns the usage if adding `cost` would exceed the quota, as etcd computes it. `buffered_bytes` gives the size
     /// of the write buffer and is called only if there is a quota.
     fn exceeds(&self, buffered_bytes: impl FnOnce() -> usize, cost: usize) -> Option<u64> {
-        let quota = self.quota_bytes?;
+        let quota = self.quota_bytes()?;
         let used = self.engine_bytes.load(Ordering::Relaxed) + buffered_bytes() as u64;
         (cost > 0 && used + cost as u64 >= quota).then_some(used)
     }
@@ -242,7 +255,7 @@ impl Group {
         }
         match exceeded_at {
             Some(used) => {
-                tracing::error!(used, quota = self.space.quota_bytes, "space quota exceeded; raising NOSPACE")
+                tracing::error!(used, quota = self.space.quota_bytes(), "space quota exceeded; raising NOSPACE")
             }
             None => tracing::error!("this member's disk has no free space; raising NOSPACE"),
         }

@@ -94,7 +94,7 @@ async fn force(config: &Config, identity: &DataIdentity, wal: &Wal, store: &Arc<
          are LOST. Do not run them again: delete their data directories and add them as new members. Remove the flag \
          now."
     );
-    let nodes = BTreeMap::from([(me, MemberNode { peer_urls, promote: false })]);
+    let nodes = BTreeMap::from([(me, MemberNode { peer_urls, ..MemberNode::default() })]);
     let body = raft::membership_body(nodes)?;
     let (completion, durable) = wal_completion();
     log.append(vec![LogEntry { term, index: index + 1, body }], completion).await?;

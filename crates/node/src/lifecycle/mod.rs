@@ -3,7 +3,6 @@
 mod bootstrap;
 mod encryption;
 mod force_new_cluster;
-mod group_options;
 mod peer_service;
 mod recovery;
 mod running;
@@ -12,5 +11,4 @@ mod tasks;
 mod wal;
 
 pub(crate) use running::Running;
-pub use running::Work;
 pub(crate) use start::start;

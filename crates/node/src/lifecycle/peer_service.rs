@@ -7,11 +7,12 @@ use crate::cluster::membership::{self, ChangeOutcome};
 use crate::common::error_code;
 use crate::common::version::{API_VERSION, version_json};
 use crate::data_dir::identity::DataIdentity;
-use crate::env::blocking;
-use crate::integrity::corruption::{self, HashRunner};
+use crate::env::{ByteStream, blocking};
+use crate::fleet::{Fleet, Replica};
+use crate::integrity::corruption;
 use crate::integrity::rebuild::{Outgoing, PullServer, RebuildPermit};
 use crate::keyspace::{Group, GroupState};
-use crate::peer::{PROTOCOL_VERSION, PeerService, Traffic};
+use crate::peer::{PROTOCOL_VERSION, PeerService, Traffic, no_replica};
 use crate::raft::ProposeError;
 use crate::snapshot::member_json;
 use crate::{Config, Error};
@@ -22,8 +23,8 @@ use quorate_proto::autopilot_v1::Envelope;
 use quorate_proto::peer as pb;
 use quorate_storage::{Installer, SnapshotMeta, StorageError};
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -33,12 +34,17 @@ const REVISION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a cluster info request waits for the leader to confirm that the local membership is current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Takes the connections on which other members forward client calls. The node does not interpret them.
+pub(crate) type TunnelHandler = OnceLock<Box<dyn Fn(Box<dyn ByteStream>) + Send + Sync>>;
+
 /// Dispatches peer requests to this member's groups.
 pub(crate) struct Service {
     pub(crate) config: Arc<Config>,
     pub(crate) identity: DataIdentity,
+    /// The default keyspace's group.
     pub(crate) group: Arc<Group>,
-    pub(crate) hashing: HashRunner,
+    pub(crate) fleet: Arc<Fleet>,
+    pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) rebuild_permit: RebuildPermit,
     pub(crate) pulls: PullServer,
     pub(crate) autopilot: Option<Arc<Agent>>,
@@ -91,8 +97,8 @@ impl Drop for SnapshotInFlight {
 }
 
 impl Service {
-    fn group(&self, id: GroupId) -> Option<&Arc<Group>> {
-        (id == GroupId::DEFAULT).then_some(&self.group)
+    fn group(&self, id: GroupId) -> Result<Arc<Group>, pb::Failure> {
+        self.fleet.replica(id).map(|replica| replica.group.clone()).ok_or_else(|| no_replica(id))
     }
 
     fn check_hello(&self, hello: &pb::Hello) -> Option<(pb::Refusal, String)> {
@@ -135,7 +141,8 @@ impl Service {
     }
 
     /// Rare requests with large futures are boxed, because every request copies the largest.
-    async fn dispatch(&self, group: &Arc<Group>, request: PeerRequest) -> Result<PeerResponse, Error> {
+    async fn dispatch(&self, replica: &Replica, request: PeerRequest) -> Result<PeerResponse, Error> {
+        let group = &replica.group;
         match request {
             PeerRequest::Vote(request) => {
                 self.reject_removed(&request)?;
@@ -179,7 +186,8 @@ impl Service {
                     && matches!(tokio::time::timeout(CONFIRM_TIMEOUT, group.linearize()).await, Ok(Ok(())));
                 self.cluster_info(confirmed).map(PeerResponse::ClusterInfo)
             }
-            PeerRequest::Hash(request) => Box::pin(self.hash(group, request)).await.map(PeerResponse::Hash),
+            PeerRequest::Hash(request) => Box::pin(Self::hash(replica, request)).await.map(PeerResponse::Hash),
+            PeerRequest::Fleet(request) => Box::pin(self.fleet.serve(request)).await.map(PeerResponse::Fleet),
             // Reading the engine's size can block while it writes, and that must not stall Raft.
             PeerRequest::Status(request) => Ok(PeerResponse::Status(blocking(|| {
                 let report = self.reporter.get().filter(|_| request.with_report).map(|reporter| reporter());
@@ -209,16 +217,17 @@ impl Service {
         Ok(())
     }
 
-    async fn hash(&self, group: &Group, request: pb::HashRequest) -> Result<pb::HashReply, Error> {
+    async fn hash(replica: &Replica, request: pb::HashRequest) -> Result<pb::HashReply, Error> {
+        let Replica { group, hashing, .. } = replica;
         let revision = Revision::new(request.revision);
         if request.at_once {
-            return self.hashing.unthrottled(revision).await.map(corruption::to_reply);
+            return hashing.unthrottled(revision).await.map(corruption::to_reply);
         }
         let mut applied = group.state.watch_applied();
         let reached = applied.wait_for(|_| group.state.store.revision() >= revision);
         // If the revision does not arrive, the hash fails with that error.
         let _ = tokio::time::timeout(REVISION_TIMEOUT, reached).await;
-        self.hashing.throttled(revision).await.map(corruption::to_reply)
+        hashing.throttled(revision).await.map(corruption::to_reply)
     }
 
     fn cluster_info(&self, confirmed: bool) -> Result<pb::ClusterInfoReply, Error> {
@@ -282,6 +291,12 @@ impl PeerService for Service {
         }
     }
 
+    fn tunnel(&self, stream: Box<dyn ByteStream>) {
+        if let Some(handler) = self.tunnel_handler.get() {
+            handler(stream);
+        }
+    }
+
     fn members(&self) -> io::Result<String> {
         let published = membership::published_attributes(&self.group.state.store);
         let members = membership::members(&self.group).map_err(io::Error::other)?;
@@ -305,14 +320,12 @@ impl PeerService for Service {
         group: GroupId,
         reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
     ) -> Option<mpsc::Sender<(u64, pb::Append)>> {
-        self.group(group).map(|group| group.raft.append_stream(reply))
+        self.group(group).ok().filter(|group| !group.role().stopped).map(|group| group.raft.append_stream(reply))
     }
 
     async fn handle(&self, group: GroupId, request: PeerRequest) -> PeerResponse {
-        let Some(group) = self.group(group) else {
-            return PeerResponse::Failure(pb::Failure { code: 0, text: format!("this member has no group {group}") });
-        };
-        match self.dispatch(group, request).await {
+        let Some(replica) = self.fleet.replica(group) else { return PeerResponse::Failure(no_replica(group)) };
+        match self.dispatch(&replica, request).await {
             Ok(response) => response,
             Err(error) => PeerResponse::Failure(failure(&error)),
         }
@@ -324,7 +337,7 @@ impl PeerService for Service {
         incoming: Option<Incoming>,
         request: PeerRequest,
     ) -> Result<(Option<Incoming>, pb::SnapshotReply), pb::Failure> {
-        let group = self.group(group).ok_or_else(|| failure(&Error::NotLeader))?;
+        let group = &self.group(group)?;
         let no_vote = pb::SnapshotReply { vote: None };
         match (request, incoming) {
             (PeerRequest::SnapshotBegin(begin), _) => {
@@ -358,7 +371,8 @@ impl PeerService for Service {
                 | PeerRequest::Rebuild(_)
                 | PeerRequest::PullBegin(_)
                 | PeerRequest::PullNext(_)
-                | PeerRequest::Hash(_),
+                | PeerRequest::Hash(_)
+                | PeerRequest::Fleet(_),
                 _,
             ) => Err(failure(&Error::Fatal("unexpected request during a snapshot transfer".into()))),
         }
@@ -370,7 +384,7 @@ impl PeerService for Service {
         outgoing: Option<Outgoing>,
         request: PeerRequest,
     ) -> Result<(Option<Outgoing>, PeerResponse), pb::Failure> {
-        let group = self.group(group).ok_or_else(|| failure(&Error::NotLeader))?;
+        let group = &self.group(group)?;
         blocking(|| self.pulls.next(group, outgoing, request)).map_err(|error| failure(&error))
     }
 }

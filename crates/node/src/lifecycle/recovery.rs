@@ -10,6 +10,7 @@ use crate::data_dir::identity::{self, DataIdentity};
 use crate::data_dir::lock::{lock_data_dir_with_retry, lock_error, lock_wal_dir_with_retry};
 use crate::data_dir::storage::{open_store_with_retry, wal_dir};
 use crate::env::Env;
+use crate::fleet::has_replicas;
 use crate::integrity::corruption::{self, HashRunner};
 use crate::integrity::rebuild::{self, RebuildMarker, SUSPECT_FILE};
 use crate::lifecycle::{bootstrap, encryption, force_new_cluster};
@@ -33,6 +34,7 @@ pub(super) struct Recovered {
     /// Runs [`retry_space`] until it is dropped.
     pub log_retries: JoinSet<()>,
     pub store: Arc<Store>,
+    pub ciphers: Option<Ciphers>,
     /// The number of consecutive rebuilds so far.
     pub rebuilds: u32,
     /// Whether this start applies `--force-new-cluster`.
@@ -65,6 +67,13 @@ pub(super) async fn recover(
     };
     let ciphers = ciphers.as_ref();
     let convert_with = keyring.filter(|_| ciphers.is_none());
+    if convert_with.is_some() && has_replicas(config, env.as_ref())? {
+        return Err(Error::Fatal(format!(
+            "{}: cannot encrypt a data directory that holds named keyspaces; start without the key, run `quorate \
+             member drain`, and restart with the key",
+            config.data_dir.display()
+        )));
+    }
     let log_lock = lock_wal_dir_with_retry(config, env.as_ref()).await?;
     match ciphers {
         Some(ciphers) => tracing::info!(key_id = %ciphers.data_key.key_id(), "encryption at rest is on"),
@@ -110,7 +119,17 @@ pub(super) async fn recover(
     force_new_cluster::apply_flag(config, env.as_ref(), &identity, &wal, &store).await?;
     // The data directory's lock is released last, so a process waiting for it finds the WAL unlocked.
     let lock = Box::new((log_lock, lock));
-    Ok(Some(Recovered { identity, wal, log_ended: ended, log_retries, store, rebuilds, forced, lock }))
+    Ok(Some(Recovered {
+        identity,
+        wal,
+        log_ended: ended,
+        log_retries,
+        store,
+        ciphers: ciphers.cloned(),
+        rebuilds,
+        forced,
+        lock,
+    }))
 }
 
 /// Compares the data with the peers'. Schedules a rebuild if it is corrupt or differs from a majority's.
@@ -219,8 +238,12 @@ async fn open_or_rebuild(
     others: &[String],
 ) -> Result<Arc<Store>, Error> {
     let corruption = match open_checked(config, env, ciphers, others).await {
-        Ok(store) => match gap_before_log(wal, &store) {
-            Some(gap) => gap,
+        Ok(store) => match rebuild::gap_before_log(&wal.group(GroupId::DEFAULT.get()), &store) {
+            Some(gap) => format!(
+                "{gap}. A member with peers rebuilds itself (--self-rebuild). Otherwise restore the files, or remove \
+                 the member (`quorate member remove`), add it again (`quorate member add`), and start it with an \
+                 empty data directory and --initial-cluster-state existing"
+            ),
             None => return Ok(store),
         },
         Err(error) if error.is_corruption() => error.to_string(),
@@ -235,19 +258,4 @@ fn rebuild_or_fail(config: &Config, env: &dyn Env, corruption: String, others: &
         return Error::Fatal(corruption);
     }
     rebuild::schedule(config, env, &corruption, others.to_vec()).err().unwrap_or(Error::Rebuild(corruption))
-}
-
-/// The log is purged only up to the engine's durable index. If the engine is now behind that, the entries in between
-/// are lost on this member.
-fn gap_before_log(wal: &Wal, store: &Store) -> Option<String> {
-    let purged = wal.group(GroupId::DEFAULT.get()).state().purged.map_or(0, |(_, index)| index);
-    let applied = last_of(store.applied()).map_or(0, |last| last.index);
-    (applied < purged).then(|| {
-        format!(
-            "the log begins after entry {purged}, but the storage engine has nothing after entry {applied}: its \
-             files were lost or replaced by older ones. A member with peers rebuilds itself (--self-rebuild). \
-             Otherwise restore the files, or remove the member (`quorate member remove`), add it again (`quorate \
-             member add`), and start it with an empty data directory and --initial-cluster-state existing"
-        )
-    })
 }

@@ -1,12 +1,12 @@
 //! The resources of a running node, and their orderly shutdown.
 
+use super::peer_service::TunnelHandler;
 use super::wal::close_wal;
 use crate::cluster::autopilot::Agent;
 use crate::cluster::health::Reporter;
-use crate::cluster::membership;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
-use crate::integrity::corruption::HashRunner;
+use crate::fleet::Fleet;
 use crate::keyspace::Group;
 use crate::keyspace::long_read::LongReads;
 use crate::{Config, Error};
@@ -25,15 +25,6 @@ pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Raft may take to stop while its log is open.
 const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Progress of a long-running operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Work {
-    /// The amount completed.
-    pub done: u64,
-    /// The total amount. May grow during the operation.
-    pub total: u64,
-}
-
 /// A running node.
 pub(crate) struct Running {
     pub(crate) config: Arc<Config>,
@@ -43,15 +34,15 @@ pub(crate) struct Running {
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) env: Arc<dyn Env>,
     pub(crate) identity: DataIdentity,
+    /// The default keyspace's group.
     pub(crate) group: Arc<Group>,
+    pub(crate) fleet: Arc<Fleet>,
+    pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) wal: Wal,
     pub(crate) stopped: watch::Sender<Option<Error>>,
     /// Limits concurrent full scans.
     pub(crate) full_scans: Arc<Semaphore>,
     pub(crate) long_reads: Arc<LongReads>,
-    pub(crate) hashing: HashRunner,
-    /// Progress of the running defragmentation, if any.
-    pub(crate) defragmentation: Arc<Mutex<Option<Work>>>,
     /// The runtime that runs the node's tasks.
     pub(crate) runtime: Handle,
     pub(super) maintenance_stop: Arc<Notify>,
@@ -71,13 +62,14 @@ impl Running {
             // A failed member must not stay leader while it waits for a transferee, even if it fails during the
             // transfer.
             _ = stopped.wait_for(Option::is_some) => {}
-            () = self.transfer_leadership() => {}
+            () = self.fleet.step_down() => {}
         }
         self.stopped.send_if_modified(|reason| {
             let first = reason.is_none();
             reason.get_or_insert(Error::Stopped);
             first
         });
+        self.fleet.close().await;
         let tasks: Vec<JoinHandle<()>> = self.tasks.lock().drain(..).collect();
         tasks.iter().for_each(JoinHandle::abort);
         for task in tasks {
@@ -98,15 +90,5 @@ impl Running {
         // An error means that the maintenance task is gone, so there is nothing to wait for.
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, done.wait_for(|done| *done)).await;
         close_wal(&self.wal, &self.log_ended).await;
-    }
-
-    pub(crate) async fn transfer_leadership(&self) {
-        if !self.group.role().is_leader {
-            return;
-        }
-        let Some(transferee) = membership::transferee(&self.group, &self.config) else { return };
-        if !self.group.transfer_leadership(transferee, membership::STEP_DOWN_TIMEOUT).await {
-            tracing::warn!("leadership transfer timed out; the remaining members will elect a leader");
-        }
     }
 }

@@ -1,6 +1,5 @@
 //! Starts a node: recovers its data, then starts Raft, the peer listeners and the background tasks.
 
-use super::group_options::group_options;
 use super::recovery::{Recovered, check_data, recover};
 use super::running::Running;
 use super::tasks::start_maintenance;
@@ -11,10 +10,11 @@ use crate::common::error::Context;
 use crate::common::start_stage::StartStage;
 use crate::common::urls;
 use crate::env::Env;
+use crate::fleet::{Fleet, Replica};
 use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild::{PullServer, RebuildPermit};
-use crate::keyspace::Group;
 use crate::keyspace::long_read::LongReads;
+use crate::keyspace::{Group, group_options};
 use crate::lifecycle::peer_service::Service;
 use crate::peer::{self, Identity, Peers, open_listeners};
 use crate::raft::MemberNode;
@@ -69,12 +69,13 @@ async fn start_once(
     log: &mut Option<OpenWal>,
 ) -> Result<Arc<Running>, Error> {
     let rpc = Rpc::new(&config, options, &env);
-    let Recovered { identity, wal, log_ended, log_retries, store, rebuilds, forced, lock } = loop {
+    let Recovered { identity, wal, log_ended, log_retries, store, ciphers, rebuilds, forced, lock } = loop {
         if let Some(recovered) = recover(&config, &env, options.encryption.as_ref(), rpc.as_deref(), log).await? {
             break recovered;
         }
     };
-    let has_run = wal.group(GroupId::DEFAULT.get()).state() != LogState::default();
+    let log = wal.group(GroupId::DEFAULT.get());
+    let has_run = log.state() != LogState::default();
     let stopped = watch::Sender::new(None);
     let peers = Peers::new(
         env.clone(),
@@ -90,17 +91,22 @@ async fn start_once(
         config.start_progress.enter(StartStage::Comparing);
         check_data(&config, env.as_ref(), member, &hashing, &peers).await?;
     }
-    let group = Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, &wal, peers);
+    let group = Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, log, peers);
     let group = group.await?;
+    let wal_writes = group.state.metrics.wal_writes.clone();
+    wal.observe_writes(move |took| wal_writes.observe(took));
     group.archive_hold.enable(options.archive_log_bytes);
     let (maintenance_stop, maintenance_done) = start_maintenance(&config, env.as_ref(), &group, &wal);
     let config = Arc::new(config);
     let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone(), stopped.clone()));
+    let default = Replica::of_default(identity.cluster_id, group.clone(), hashing);
+    let fleet = Fleet::new(config.clone(), options.clone(), wal.clone(), ciphers, full_scans.clone(), default);
     let service = Arc::new(Service {
         config: config.clone(),
         identity: identity.clone(),
         group: group.clone(),
-        hashing: hashing.clone(),
+        fleet: fleet.clone(),
+        tunnel_handler: Arc::default(),
         rebuild_permit: RebuildPermit::default(),
         pulls: PullServer::new(),
         autopilot: autopilot.clone(),
@@ -112,7 +118,8 @@ async fn start_once(
     // never be initialized. It has no effect once there is a log or a vote.
     if !identity.initial_members.is_empty() {
         let members = identity.initial_members.iter();
-        let nodes = members.map(|(id, urls)| (*id, MemberNode { peer_urls: urls.clone(), promote: false })).collect();
+        let nodes =
+            members.map(|(id, urls)| (*id, MemberNode { peer_urls: urls.clone(), ..MemberNode::default() })).collect();
         group.raft.initialize(nodes).await?;
     }
     let long_reads = LongReads::new(config.answer_bytes_max);
@@ -129,8 +136,8 @@ async fn start_once(
         stopped,
         full_scans,
         long_reads,
-        hashing,
-        defragmentation: Arc::default(),
+        fleet,
+        tunnel_handler: service.tunnel_handler.clone(),
         runtime: Handle::current(),
         maintenance_stop,
         maintenance_done,

@@ -1,6 +1,5 @@
 //! Spawns the node's background tasks. The deterministic simulation depends on the spawn order.
 
-use super::group_options::maintenance_options;
 use super::running::Running;
 use crate::cluster::attributes::publish;
 use crate::cluster::autopilot::Controller;
@@ -10,10 +9,11 @@ use crate::cluster::versions::VersionMonitor;
 use crate::cluster::{membership, slow_disk};
 use crate::common::stop_signal::stop;
 use crate::env::Env;
+use crate::fleet::{self, Host};
 use crate::integrity::corruption::{CorruptionChecks, Schedule};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
 use crate::integrity::scrub::Scrub;
-use crate::keyspace::{Group, Maintenance, inherit_alarm};
+use crate::keyspace::{Group, Maintenance, inherit_alarm, maintenance_options};
 use crate::{Config, Error};
 use quorate_wal::Wal;
 use std::sync::{Arc, Weak};
@@ -22,18 +22,15 @@ use tokio::sync::{Notify, watch};
 impl Running {
     /// Spawns the background tasks.
     pub(super) fn start_tasks(&self, rebuilds: u32, has_run: bool) {
-        let Self { config, env, identity, group, wal, stopped, hashing, .. } = self;
+        let Self { config, env, identity, group, wal, stopped, fleet, .. } = self;
+        let hashing = &fleet.default.hashing;
         let (weak, peers) = (|| Arc::downgrade(group), || group.peers().clone());
-        let schedule = Schedule {
-            interval: config.corrupt_check_interval,
-            compaction_interval: config.compact_hash_check_interval,
-        };
         let monitor =
             IntegrityMonitor::new(group, hashing.clone(), config.clone(), env.clone(), stopped.clone(), rebuilds);
         let scrub = Scrub::new(group, wal.clone(), env.clone(), config.scrub_bytes_per_second, config.scrub_interval);
         let mut tasks = self.tasks.lock();
         tasks.push(tokio::spawn(VersionMonitor::new(weak(), config.version_check_interval).run()));
-        tasks.push(tokio::spawn(CorruptionChecks::new(weak(), hashing.clone(), schedule).run()));
+        tasks.push(tokio::spawn(CorruptionChecks::new(weak(), hashing.clone(), Schedule::of(config)).run()));
         tasks.push(tokio::spawn(monitor.run()));
         env.spawn_dedicated("quorate-scrub", Box::pin(scrub.run()));
         tasks.push(tokio::spawn(membership::run_promoter(weak())));
@@ -48,6 +45,8 @@ impl Running {
             tasks.push(tokio::spawn(agent.clone().announce()));
             tasks.push(tokio::spawn(Controller::new(agent.clone()).run()));
         }
+        tasks.push(tokio::spawn(Host::new(fleet).run()));
+        tasks.push(tokio::spawn(fleet::Controller::new(fleet.clone()).run()));
     }
 }
 

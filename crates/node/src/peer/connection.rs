@@ -102,10 +102,34 @@ pub(super) async fn connect(
     dial: &Dial<'_>,
     urls: &[String],
 ) -> Result<Connection, (PeerError, pb::Refusal)> {
+    let (url, (reader, write)) = handshake_any(env, dial, urls, dial.identity.hello(dial.to)).await?;
+    Ok(start(dial, url, reader, write))
+}
+
+/// As [`connect`], for a stream that carries something other than frames after the handshake.
+pub(super) async fn open_tunnel(
+    env: &dyn Env,
+    dial: &Dial<'_>,
+    urls: &[String],
+) -> Result<Box<dyn ByteStream>, PeerError> {
+    let hello = pb::Hello { tunnel: true, ..dial.identity.hello(dial.to) };
+    let (_, (reader, write)) = handshake_any(env, dial, urls, hello).await.map_err(|error| error.0)?;
+    Ok(reader.into_stream(write))
+}
+
+type Reader = FrameReader<ReadHalf<Box<dyn ByteStream>>>;
+type Writer = WriteHalf<Box<dyn ByteStream>>;
+
+async fn handshake_any<'a>(
+    env: &dyn Env,
+    dial: &Dial<'_>,
+    urls: &'a [String],
+    hello: pb::Hello,
+) -> Result<(&'a str, (Reader, Writer)), (PeerError, pb::Refusal)> {
     let mut last = (PeerError::NotConnected("no URL is known".into()), pb::Refusal::None);
     for url in urls {
-        match tokio::time::timeout(dial.connect_timeout, connect_one(env, dial, url)).await {
-            Ok(Ok(connection)) => return Ok(connection),
+        match tokio::time::timeout(dial.connect_timeout, handshake(env, dial, url, &hello)).await {
+            Ok(Ok(halves)) => return Ok((url, halves)),
             Ok(Err(error)) => last = error,
             Err(_elapsed) => {
                 last = (PeerError::NotConnected(format!("{url}: connection timed out")), pb::Refusal::None);
@@ -115,12 +139,17 @@ pub(super) async fn connect(
     Err(last)
 }
 
-async fn connect_one(env: &dyn Env, dial: &Dial<'_>, url: &str) -> Result<Connection, (PeerError, pb::Refusal)> {
+async fn handshake(
+    env: &dyn Env,
+    dial: &Dial<'_>,
+    url: &str,
+    hello: &pb::Hello,
+) -> Result<(Reader, Writer), (PeerError, pb::Refusal)> {
     let not_connected = |e: io::Error| (PeerError::NotConnected(format!("{url}: {e}")), pb::Refusal::None);
     let stream = env.connect(url.to_owned()).await.map_err(not_connected)?;
     let (read, mut write) = tokio::io::split(stream);
     let mut out = BytesMut::from(&frame::PREFACE[..]);
-    frame::encode(&dial.identity.hello(dial.to), &mut out);
+    frame::encode(hello, &mut out);
     frame::send(&mut write, &out).await.map_err(not_connected)?;
     let mut reader = FrameReader::new(read);
     reader.preface().await.map_err(not_connected)?;
@@ -135,6 +164,11 @@ async fn connect_one(env: &dyn Env, dial: &Dial<'_>, url: &str) -> Result<Connec
             format!("{url}: member {:x} was wiped: its data directory is not the one that the cluster knows", dial.to);
         return Err((PeerError::NotConnected(message), pb::Refusal::None));
     }
+    Ok((reader, write))
+}
+
+/// Spawns the tasks of a connection that has completed its handshake.
+fn start(dial: &Dial<'_>, url: &str, reader: Reader, write: Writer) -> Connection {
     let timeout = dial.timeout;
     let (queue, receiver) = mpsc::channel(WRITE_BATCH * 16);
     let pending = PendingRequests::default();
@@ -143,12 +177,12 @@ async fn connect_one(env: &dyn Env, dial: &Dial<'_>, url: &str) -> Result<Connec
     tokio::spawn(write_requests(write, receiver, pending.clone(), closed.clone(), traffic.clone()));
     let from = RemotePeer { member: dial.to, url: url.to_owned() };
     tokio::spawn(read_responses(reader, pending, closed.clone(), timeout, traffic.clone(), from));
-    Ok(Connection { queue, closed, traffic })
+    Connection { queue, closed, traffic }
 }
 
 /// Owns the write half. Ends when the connection is dropped or broken, and fails all pending requests.
 async fn write_requests(
-    mut write: WriteHalf<Box<dyn ByteStream>>,
+    mut write: Writer,
     mut queue: mpsc::Receiver<Outgoing>,
     pending: PendingRequests,
     closed: Arc<Notify>,
@@ -211,7 +245,7 @@ struct RemotePeer {
 
 /// Owns the read half, and closes the connection if the peer times out.
 async fn read_responses(
-    mut reader: FrameReader<ReadHalf<Box<dyn ByteStream>>>,
+    mut reader: Reader,
     pending: PendingRequests,
     closed: Arc<Notify>,
     idle_timeout: Duration,

@@ -1,6 +1,6 @@
 //! Peer protocol framing: length, CRC-32C and body. An invalid frame closes the connection.
 
-use crate::env::large_values;
+use crate::env::{ByteStream, large_values};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use std::io;
@@ -54,6 +54,14 @@ pub(super) struct FrameReader<R> {
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(super) fn new(stream: R) -> Self {
         Self { stream, buffer: BytesMut::with_capacity(64 << 10), received: 0 }
+    }
+
+    /// Ends the framing and joins both directions again. Bytes that were read ahead come first.
+    pub(super) fn into_stream(self, write: impl AsyncWrite + Send + Unpin + 'static) -> Box<dyn ByteStream>
+    where
+        R: Send + 'static,
+    {
+        Box::new(tokio::io::join(AsyncReadExt::chain(io::Cursor::new(self.buffer.to_vec()), self.stream), write))
     }
 
     /// Returns the number of bytes read since the last call.
@@ -161,7 +169,7 @@ mod tests {
     use quorate_proto::peer as pb;
 
     fn hello() -> pb::Hello {
-        pb::Hello { cluster_id: 1, member_id: 2, data_dir_id: 3, protocol_version: 1, to_member_id: 4 }
+        pb::Hello { cluster_id: 1, member_id: 2, data_dir_id: 3, protocol_version: 1, to_member_id: 4, tunnel: false }
     }
 
     #[test]

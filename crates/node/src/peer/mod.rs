@@ -18,12 +18,12 @@ pub(crate) use autopilot::{call_autopilot, serve_autopilot};
 pub(crate) use connection::Connection;
 pub(crate) use listen::open_listeners;
 pub(crate) use record::{decode_record, encode_record};
-pub(crate) use server::{PeerService, serve};
+pub(crate) use server::{PeerService, no_replica, serve};
 pub(crate) use traffic::Traffic;
 
 use crate::common::metrics::Scrape;
 use crate::data_dir::identity::DataIdentity;
-use crate::env::Env;
+use crate::env::{ByteStream, Env};
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
@@ -102,6 +102,7 @@ impl Identity {
             data_dir_id: self.data_dir_id,
             protocol_version: PROTOCOL_VERSION,
             to_member_id: to,
+            tunnel: false,
         }
     }
 }
@@ -275,7 +276,7 @@ impl Peers {
     /// Opens a dedicated connection, so that a snapshot does not delay other requests. `timeout` applies to each
     /// response.
     pub(crate) async fn connect_for_snapshot(&self, member: u64, timeout: Duration) -> Result<Connection, PeerError> {
-        let urls = self.members.lock().get(&member).map(|p| p.urls.lock().clone()).unwrap_or_default();
+        let urls = self.urls(member);
         let dial = connection::Dial {
             identity: &self.identity,
             to: member,
@@ -292,6 +293,7 @@ impl Peers {
         &self,
         member: u64,
         urls: &[String],
+        group: GroupId,
         request: PeerRequest,
         connect_timeout: Duration,
         timeout: Duration,
@@ -305,7 +307,25 @@ impl Peers {
             traffic: self.traffic(member),
         };
         let connection = connection::connect(self.env.as_ref(), &dial, urls).await.map_err(|error| error.0)?;
-        connection.call(GroupId::DEFAULT, request, timeout).await
+        connection.call(group, request, timeout).await
+    }
+
+    /// Opens a stream for forwarded client calls. The member passes it to [`PeerService::tunnel`].
+    pub(crate) async fn open_tunnel(&self, member: u64) -> Result<Box<dyn ByteStream>, PeerError> {
+        let dial = connection::Dial {
+            identity: &self.identity,
+            to: member,
+            directory: (self.known_directory)(member),
+            connect_timeout: self.idle_timeout,
+            timeout: self.idle_timeout,
+            traffic: Arc::default(),
+        };
+        connection::open_tunnel(self.env.as_ref(), &dial, &self.urls(member)).await
+    }
+
+    /// A member's peer URLs, or none if it is unknown.
+    pub(crate) fn urls(&self, member: u64) -> Vec<String> {
+        self.members.lock().get(&member).map(|peer| peer.urls.lock().clone()).unwrap_or_default()
     }
 
     /// Connects to the first reachable of `urls`, whatever its member id. For a member that is not running Raft yet.

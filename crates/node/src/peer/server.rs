@@ -3,6 +3,7 @@
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
 use super::{Traffic, autopilot};
+use crate::common::error_code::NO_REPLICA;
 use crate::env::{Accepted, BoxFuture, ByteStream, Listener};
 use bytes::BytesMut;
 use parking_lot::Mutex;
@@ -42,6 +43,9 @@ pub(crate) trait PeerService: Send + Sync + 'static {
 
     /// Serves an autopilot call.
     fn autopilot(&self, request: Envelope) -> impl Future<Output = Envelope> + Send;
+
+    /// Takes a connection on which another member forwards client calls. By default, it is closed.
+    fn tunnel(&self, _stream: Box<dyn ByteStream>) {}
 
     /// The members, in etcd's JSON.
     fn members(&self) -> io::Result<String>;
@@ -250,6 +254,10 @@ async fn serve_connection<S: PeerService>(
         }
         return write.shutdown().await;
     }
+    if hello.tunnel && hello.cluster_id != 0 {
+        service.tunnel(reader.into_stream(write));
+        return Ok(());
+    }
     let (responses, receiver) = mpsc::channel(REQUESTS_MAX);
     // A peer that only requests the membership has no member id yet.
     let traffic = if hello.member_id == 0 { Arc::default() } else { service.traffic(hello.member_id) };
@@ -366,14 +374,21 @@ impl<S: PeerService> Session<S> {
                 let _ = responses.try_send(pb::Response { id, kind: Some(kind) });
             });
             match self.service.appends(group, reply) {
-                Some(sender) => self.appends.insert(group.get(), sender),
-                None => return self.respond(id, failure("no such group")).await,
+                Some(sender) => {
+                    self.appends.retain(|_, sender| !sender.is_closed());
+                    self.appends.insert(group.get(), sender);
+                }
+                None => return self.respond(id, PeerResponse::Failure(no_replica(group))).await,
             };
         }
-        if let Some(sender) = self.appends.get(&group.get())
-            && sender.send((id, append)).await.is_err()
-        {
-            return self.respond(id, failure("raft has stopped")).await;
+        let Some(sender) = self.appends.get(&group.get()) else { return Ok(()) };
+        if group == GroupId::DEFAULT {
+            if sender.send((id, append)).await.is_err() {
+                return self.respond(id, failure("raft has stopped")).await;
+            }
+        } else if sender.try_send((id, append)).is_err() {
+            // Waiting for one keyspace would block all others on this connection.
+            return self.respond(id, PeerResponse::Failure(no_replica(group))).await;
         }
         Ok(())
     }
@@ -388,6 +403,11 @@ impl<S: PeerService> Session<S> {
     async fn respond(&self, id: u64, kind: PeerResponse) -> io::Result<()> {
         self.responses.send(pb::Response { id, kind: Some(kind) }).await.map_err(io::Error::other)
     }
+}
+
+/// The response to a request for a group that does not run here.
+pub(crate) fn no_replica(group: GroupId) -> pb::Failure {
+    pb::Failure { code: NO_REPLICA, text: format!("group {group} is not available on this member") }
 }
 
 fn failure(text: &str) -> PeerResponse {

@@ -10,6 +10,7 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 use prost::Message;
 use quorate_core::Term;
+use quorate_proto::fleet_v1::CatalogChange;
 use quorate_proto::peer as pb;
 use quorate_storage::Applied;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,8 @@ const BLANK: u8 = 0;
 pub(super) const NORMAL: u8 = 1;
 /// Followed by an encoded `quorate.peer.v1.Membership`.
 const MEMBERSHIP: u8 = 2;
+/// Followed by an encoded `quorate.fleet.v1.CatalogChange`. To openraft, it is a normal entry.
+const CATALOG: u8 = 3;
 
 pub(super) fn log_id(term: u64, index: u64) -> RaftLogId {
     RaftLogId::new(CommittedLeaderId::new(term), index)
@@ -86,15 +89,26 @@ pub(super) fn entry_to_body(entry: &Entry) -> Bytes {
     }
 }
 
-/// The encoded commands in a log body. Empty for a blank or membership entry.
+/// The encoded commands in a log body. Empty for any other kind of entry.
 pub(crate) fn commands_of(body: &Bytes) -> Bytes {
     if body.first() == Some(&NORMAL) { body.slice(1..) } else { Bytes::new() }
+}
+
+/// The log body of a change to the catalog.
+pub(crate) fn catalog_body(change: &CatalogChange) -> Bytes {
+    [&[CATALOG][..], &change.encode_to_vec()].concat().into()
+}
+
+/// The rows that a log body writes to the catalog. `None` for any other kind of entry.
+pub(super) fn catalog_rows(body: &Bytes) -> Option<io::Result<Vec<(u32, Bytes)>>> {
+    let change = CatalogChange::decode(body.strip_prefix(&[CATALOG])?).map_err(invalid);
+    Some(change.map(|change| change.rows.into_iter().map(|row| (row.id, row.value)).collect()))
 }
 
 pub(super) fn entry_from_body(term: u64, index: u64, body: Bytes) -> io::Result<Entry> {
     let payload = match body.first() {
         Some(&BLANK) => EntryPayload::Blank,
-        Some(&NORMAL) => EntryPayload::Normal(EntryData(body)),
+        Some(&(NORMAL | CATALOG)) => EntryPayload::Normal(EntryData(body)),
         Some(&MEMBERSHIP) => {
             EntryPayload::Membership(membership_from_pb(&pb::Membership::decode(&body[1..]).map_err(invalid)?)?)
         }
@@ -118,7 +132,12 @@ fn membership_to_pb(membership: &Membership, log_id: Option<&RaftLogId>) -> pb::
             .collect(),
         nodes: membership
             .nodes()
-            .map(|(id, node)| pb::Node { id: *id, peer_urls: node.peer_urls.clone(), promote: node.promote })
+            .map(|(id, node)| pb::Node {
+                id: *id,
+                peer_urls: node.peer_urls.clone(),
+                promote: node.promote,
+                replica: node.replica,
+            })
             .collect(),
         log_id: log_id.map(log_id_to_pb),
     }
@@ -129,7 +148,7 @@ fn membership_from_pb(message: &pb::Membership) -> io::Result<Membership> {
     let nodes: BTreeMap<u64, MemberNode> = message
         .nodes
         .iter()
-        .map(|n| (n.id, MemberNode { peer_urls: n.peer_urls.clone(), promote: n.promote }))
+        .map(|n| (n.id, MemberNode { peer_urls: n.peer_urls.clone(), promote: n.promote, replica: n.replica }))
         .collect();
     Membership::new(configs, nodes).map_err(invalid)
 }
@@ -172,9 +191,10 @@ pub(crate) fn membership_body(nodes: BTreeMap<u64, MemberNode>) -> Result<Bytes,
 pub(crate) fn check_entry(term: u64, index: u64, body: Bytes) -> io::Result<()> {
     match entry_from_body(term, index, body)?.payload {
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
-        EntryPayload::Normal(data) => {
-            quorate_core::codec::decode_entry(data.0.slice(1..)).map(drop).map_err(io::Error::other)
-        }
+        EntryPayload::Normal(data) => match catalog_rows(&data.0) {
+            Some(rows) => rows.map(drop),
+            None => quorate_core::codec::decode_entry(data.0.slice(1..)).map(drop).map_err(io::Error::other),
+        },
     }
 }
 
@@ -194,6 +214,11 @@ pub(crate) struct RaftMember {
 /// Whether a stored membership is a joint configuration.
 pub(crate) fn is_joint(bytes: &[u8]) -> Result<bool, FatalError> {
     Ok(decode_membership(bytes)?.membership().get_joint_config().len() > 1)
+}
+
+/// The log index of a stored membership, or 0 if it is empty.
+pub(crate) fn membership_index(bytes: &[u8]) -> Result<u64, FatalError> {
+    Ok(decode_membership(bytes)?.log_id().map_or(0, |id| id.index()))
 }
 
 /// The members of a stored membership, sorted by id.

@@ -115,7 +115,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let config = Arc::new(raft_config(options).validate().map_err(io::Error::other)?);
         let (purge_target, followers) = (Arc::<PurgeTarget>::default(), Arc::<FollowerAcks>::default());
         let election = options.election;
-        let network = NetworkFactory::new(peers, group, options, purge_target.clone(), followers.clone());
+        let network = NetworkFactory::new(peers, options, purge_target.clone(), followers.clone());
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store, hooks, durable.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
@@ -123,7 +123,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             .await
             .context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
-        let role = watch_role(&raft, contact.clone());
+        let role = watch_role(&raft, group, contact.clone());
         Ok(Self { raft, role, contact, purge_target, followers, durable, group, election, last_index_at_start })
     }
 
@@ -205,7 +205,16 @@ impl<H: ApplyHooks> RaftGroup<H> {
         reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
     ) -> mpsc::Sender<(u64, pb::Append)> {
         let (sender, receiver) = mpsc::channel::<(u64, pb::Append)>(APPENDS_INFLIGHT_MAX);
-        tokio::spawn(run_append_stream(self.raft.clone(), self.contact.clone(), receiver, reply));
+        let (stream, mut role) =
+            (run_append_stream(self.raft.clone(), self.contact.clone(), receiver, reply), self.role());
+        tokio::spawn(async move {
+            // The connection outlives a replica that is deleted.
+            tokio::select! {
+                biased;
+                () = stream => {}
+                _ = role.wait_for(|role| role.stopped) => {}
+            }
+        });
         sender
     }
 
@@ -469,10 +478,14 @@ fn read_role(metrics: &RaftServerMetrics<Types>) -> Role {
     }
 }
 
-fn watch_role<H: ApplyHooks>(raft: &Raft<Types, StateMachine<H>>, contact: LeaderContact) -> watch::Receiver<Role> {
+fn watch_role<H: ApplyHooks>(
+    raft: &Raft<Types, StateMachine<H>>,
+    group: GroupId,
+    contact: LeaderContact,
+) -> watch::Receiver<Role> {
     let metrics = raft.server_metrics();
     let (sender, receiver) = watch::channel(read_role(&metrics.borrow_watched()));
-    tokio::spawn(RoleWatcher { metrics, sender, contact }.run());
+    tokio::spawn(RoleWatcher { metrics, sender, group, contact }.run());
     receiver
 }
 
@@ -480,6 +493,7 @@ fn watch_role<H: ApplyHooks>(raft: &Raft<Types, StateMachine<H>>, contact: Leade
 struct RoleWatcher {
     metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     sender: watch::Sender<Role>,
+    group: GroupId,
     contact: LeaderContact,
 }
 
@@ -492,7 +506,7 @@ impl RoleWatcher {
                 if changed && role.leader.is_some() {
                     self.contact.record();
                 }
-                log_role_change(current, &role);
+                log_role_change(self.group, current, &role);
                 *current = role;
                 changed
             });
@@ -510,20 +524,28 @@ impl RoleWatcher {
 
 /// Logs leader changes, which operators check first when investigating an outage. The first leader logged after a
 /// restart may be the one from before it.
-fn log_role_change(before: &Role, now: &Role) {
+fn log_role_change(group: GroupId, before: &Role, now: &Role) {
+    let keyspace_id = (group != GroupId::DEFAULT).then_some(group.get());
     match (before.leader, now.leader) {
         (None, None) => {}
         (Some(lost), None) => {
             tracing::warn!(
                 lost = format!("{lost:x}"),
                 term = now.term.get(),
+                keyspace_id,
                 "lost the leader; waiting for an election"
             );
         }
         (_, Some(leader)) => {
             if (before.leader, before.term) != (now.leader, now.term) {
                 let me = now.is_leader;
-                tracing::info!(leader = format!("{leader:x}"), term = now.term.get(), me, "there is a leader");
+                tracing::info!(
+                    leader = format!("{leader:x}"),
+                    term = now.term.get(),
+                    me,
+                    keyspace_id,
+                    "there is a leader"
+                );
             }
         }
     }

@@ -18,8 +18,8 @@ mod tests;
 mod types;
 
 pub(crate) use codec::{
-    RaftMember, applied_of, check_entry, commands_of, first_membership, is_joint, last_of, members_of, membership_body,
-    vote_of,
+    RaftMember, applied_of, catalog_body, check_entry, commands_of, first_membership, is_joint, last_of, members_of,
+    membership_body, membership_index, vote_of,
 };
 pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions, Role, entry_body};
 pub(crate) use offline::apply_whole_log;

@@ -7,6 +7,7 @@ use super::handle::RaftOptions;
 use super::purge::PurgeTarget;
 use super::state_machine::SnapshotHandle;
 use super::types::{CommittedLeaderId, MemberNode, Types, Vote};
+use crate::common::error_code::{NO_REPLICA, REMOVED};
 use crate::env::blocking;
 use crate::peer::{PeerError, Peers, ResponseReceiver, Traffic, transfer_time};
 use futures::stream::{BoxStream, StreamExt};
@@ -48,7 +49,6 @@ const SNAPSHOT_END_TIMEOUT: Duration = Duration::from_secs(600);
 /// Creates a [`Network`] for each member.
 pub(super) struct NetworkFactory {
     peers: Arc<Peers>,
-    group: GroupId,
     timeout: Duration,
     heartbeat_interval: Duration,
     purge_target: Arc<PurgeTarget>,
@@ -58,19 +58,22 @@ pub(super) struct NetworkFactory {
 impl NetworkFactory {
     pub(super) fn new(
         peers: Arc<Peers>,
-        group: GroupId,
         options: &RaftOptions,
         purge_target: Arc<PurgeTarget>,
         followers: Arc<FollowerAcks>,
     ) -> Self {
-        Self { peers, group, timeout: options.election, heartbeat_interval: options.heartbeat, purge_target, followers }
+        Self { peers, timeout: options.election, heartbeat_interval: options.heartbeat, purge_target, followers }
     }
 
     fn client(&self, target: u64, node: &MemberNode, is_heartbeat: bool) -> Network {
-        self.peers.set_urls(target, node.peer_urls.clone());
+        let group = GroupId::new(node.replica);
+        // Only the default keyspace's membership has URLs.
+        if group == GroupId::DEFAULT {
+            self.peers.set_urls(target, node.peer_urls.clone());
+        }
         Network {
             peers: self.peers.clone(),
-            group: self.group,
+            group,
             target,
             traffic: self.peers.traffic(target),
             timeout: self.timeout,
@@ -123,7 +126,7 @@ impl Network {
     async fn call(&self, request: PeerRequest, timeout: Duration) -> Result<PeerResponse, RPCError<Types>> {
         let result = self.peers.call(self.target, self.group, request, timeout).await;
         if let Err(PeerError::Failed(failure)) = &result
-            && failure.code == crate::common::error_code::REMOVED
+            && failure.code == REMOVED
         {
             self.peers.report_rejection(pb::Refusal::Removed, &failure.text);
         }
@@ -133,7 +136,9 @@ impl Network {
     fn send_append(&self, request: &AppendEntriesRequest<Types>) -> InflightAppend {
         let (term, at) = (request.vote.leader_id().term, Instant::now());
         // etcd's threshold. Appends count too, because openraft omits heartbeats while it replicates.
-        if self.traffic.append_sent(term, at).is_some_and(|gap| gap > 2 * self.heartbeat_interval) {
+        if self.group == GroupId::DEFAULT
+            && self.traffic.append_sent(term, at).is_some_and(|gap| gap > 2 * self.heartbeat_interval)
+        {
             self.peers.late_heartbeats.fetch_add(1, Relaxed);
         }
         let append = codec::append_to_pb(request);
@@ -174,6 +179,7 @@ fn rpc_error(error: PeerError) -> RPCError<Types> {
     match error {
         // Back off, because redialing immediately would only waste CPU.
         PeerError::NotConnected(_) | PeerError::Refused(_) => RPCError::Unreachable(Unreachable::new(&error)),
+        PeerError::Failed(ref failure) if failure.code == NO_REPLICA => RPCError::Unreachable(Unreachable::new(&error)),
         PeerError::Lost | PeerError::Timeout | PeerError::Overloaded | PeerError::Failed(_) => {
             RPCError::Network(NetworkError::new(&error))
         }
@@ -479,9 +485,8 @@ mod tests {
         tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), Arc::new(SlowPeer)));
         let peers = Peers::for_test(Duration::from_secs(60));
         let timeout = Duration::from_millis(100);
-        let mut factory =
-            NetworkFactory::new(peers, GroupId::DEFAULT, &options(timeout), Arc::default(), Arc::default());
-        let mut network = factory.new_client(2, &MemberNode { peer_urls: vec![url], promote: false }).await;
+        let mut factory = NetworkFactory::new(peers, &options(timeout), Arc::default(), Arc::default());
+        let mut network = factory.new_client(2, &MemberNode { peer_urls: vec![url], ..MemberNode::default() }).await;
         // Takes 400 ms on the slowest supported link.
         let body = bytes::Bytes::from(vec![codec::NORMAL; 50_000]);
         let request = AppendEntriesRequest::<Types> {
@@ -523,8 +528,7 @@ mod tests {
     async fn forced_purge_stops_appends_to_a_lagging_follower() {
         let (timeout, purge_target) = (Duration::from_secs(1), Arc::<PurgeTarget>::default());
         let peers = Peers::for_test(timeout);
-        let mut factory =
-            NetworkFactory::new(peers, GroupId::DEFAULT, &options(timeout), purge_target.clone(), Arc::default());
+        let mut factory = NetworkFactory::new(peers, &options(timeout), purge_target.clone(), Arc::default());
         // The peer has no URL, so any request that is sent fails immediately with a different error.
         let mut network = factory.new_client(2, &MemberNode::default()).await;
         purge_target.next(10, 0);

@@ -56,7 +56,7 @@ pub(crate) trait ApplyHooks: Send + Sync + 'static {
     /// One command of an entry was executed or rejected. Its effects are not visible yet.
     fn on_command(&self, _command: &Command, _succeeded: bool, _took: Duration) {}
 
-    /// A membership was applied and is visible.
+    /// A membership or a change to the catalog was applied and is visible.
     fn on_membership(&self, log_id: LogId);
 
     /// The whole state was replaced by a snapshot.
@@ -145,8 +145,17 @@ impl<H: ApplyHooks> StateMachine<H> {
                 Ok(())
             }
             EntryPayload::Normal(data) => {
-                let entry = decode_entry(data.0.slice(1..))
-                    .map_err(|e| self.fail(format!("log entry {} cannot be decoded: {e}", log_id.index)))?;
+                let undecodable = |e: String| self.fail(format!("log entry {} cannot be decoded: {e}", log_id.index));
+                if let Some(rows) = codec::catalog_rows(&data.0) {
+                    let rows = rows.map_err(|e| undecodable(e.to_string()))?;
+                    let mut writer = self.store.writer();
+                    writer.set_catalog_rows(rows, applied);
+                    writer.publish();
+                    drop(writer);
+                    self.hooks.on_membership(log_id);
+                    return Ok(());
+                }
+                let entry = decode_entry(data.0.slice(1..)).map_err(|e| undecodable(e.to_string()))?;
                 let mut commands = entry.batches.iter().flat_map(|batch| &batch.requests);
                 // Let Raft's tasks keep running, or deleting a million keys would cost the leader its leadership.
                 if commands.any(|request| may_take_long(&request.command)) {

@@ -87,6 +87,12 @@ pub(crate) struct MemberNode {
     /// Whether this learner is promoted as soon as it catches up. This is how `member add` without `--learner` adds a
     /// voter without risking the quorum.
     pub promote: bool,
+    /// The group number to which Raft's messages for this member are addressed: 0 in the default keyspace, and otherwise
+    /// the ID of its replica.
+    ///
+    /// INVARIANT(replica-id): a member that leaves a keyspace deletes its vote and log. If it returns, it has a new
+    /// replica ID, so a peer with an outdated membership cannot count it towards a quorum.
+    pub replica: u32,
 }
 
 /// Calls a function with the outcome of a proposal.

@@ -167,7 +167,7 @@ pub(super) fn new_cluster(
     members: impl Iterator<Item = (u64, Vec<String>)>,
     revision_bump: u64,
 ) -> Result<NewCluster, Error> {
-    let nodes = members.map(|(id, peer_urls)| (id, MemberNode { peer_urls, promote: false })).collect();
+    let nodes = members.map(|(id, peer_urls)| (id, MemberNode { peer_urls, ..MemberNode::default() })).collect();
     let membership = raft::first_membership(nodes, RESTORED_LOG_ID)?;
     Ok(NewCluster { applied: raft::applied_of(RESTORED_LOG_ID), membership, revision_bump })
 }

@@ -105,7 +105,7 @@ fn populated_store() -> Arc<Store> {
         let applied = Applied { term: 5, index: index as u64 + 1 };
         let delta = Delta { records: vec![record], system: std::mem::take(&mut changes), ..Delta::default() };
         writer.commit(delta, applied);
-        let node = MemberNode { peer_urls: vec!["http://a:2380".into()], promote: false };
+        let node = MemberNode { peer_urls: vec!["http://a:2380".into()], ..MemberNode::default() };
         let last = raft::LogId { term: quorate_core::Term::new(5), index: 1 };
         writer.set_membership(raft::first_membership([(0x1a, node)].into(), last).unwrap(), applied);
         writer.publish();

@@ -40,7 +40,7 @@ impl Keyspace {
         let outcome = self.put_with(key, value, options.lease(lease)).await;
         if matches!(outcome, Err(Error::Rejected(_) | Error::TooManyWaiting | Error::TooManyProposalBytes)) {
             // The caller's credentials may be why the put failed. If this fails too, the lease expires by itself.
-            let system = Keyspace { running: self.running.clone(), caller: Caller::System };
+            let system = self.with_caller(Caller::System);
             let _ = system.lease_revoke(lease).await;
         }
         Ok(TtlPutResponse { put: outcome?, lease, ttl_seconds })

@@ -111,6 +111,7 @@ impl Controller {
 
     fn plan(&self, group: &Group) -> Result<Option<Step>, Error> {
         let is_active = membership::active(group, &self.agent.config);
+        let is_needed = |id| membership::dependent_keyspace(group, &self.agent.config, id).map(|it| it.is_some());
         // The largest size wins, so that a rolling change of the flag has one effect whichever member leads.
         let mut size = 0;
         let mut views = Vec::new();
@@ -121,7 +122,8 @@ impl Controller {
             let health = match is_active(member.id) {
                 true if streak.caught_up_ticks >= STABLE_TICKS => Health::Stable,
                 true => Health::Reachable,
-                false if self.is_dead(streak) => Health::Dead,
+                // A removed member discards its data when it returns, which may be a keyspace's only way back.
+                false if self.is_dead(streak) && !is_needed(member.id)? => Health::Dead,
                 false => Health::Unreachable,
             };
             let role = match member.voter {

@@ -186,7 +186,8 @@ impl Agent {
         }
         let change = if known.is_some() { "updating a member's peer URLs" } else { "adding a learner" };
         tracing::info!(member = format!("{id:x}"), urls = urls.join(","), "autopilot: {change}");
-        let node = MemberNode { peer_urls: urls.clone(), promote: known.is_some_and(|member| member.node.promote) };
+        let promote = known.is_some_and(|member| member.node.promote);
+        let node = MemberNode { peer_urls: urls.clone(), promote, replica: 0 };
         let proposed = membership::proposed(group.raft.set_nodes([(id, node)].into(), known.is_none()).await);
         proposed?.map(drop).ok_or_else(change_in_progress)
     }

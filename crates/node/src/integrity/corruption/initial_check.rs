@@ -58,7 +58,16 @@ pub(crate) async fn check_at_start(
     let request = pb::HashRequest { revision: own.hash_revision.get(), at_once: true };
     let responses = join_all(others.iter().map(async |member| {
         let query = PeerRequest::Hash(request);
-        let response = peers.call_once(member.id, &member.node.peer_urls, query, CONNECT_TIMEOUT, HASH_TIMEOUT).await;
+        let response = peers
+            .call_once(
+                member.id,
+                &member.node.peer_urls,
+                quorate_core::GroupId::DEFAULT,
+                query,
+                CONNECT_TIMEOUT,
+                HASH_TIMEOUT,
+            )
+            .await;
         match response {
             Ok(PeerResponse::Hash(reply)) => Some((MemberId::new(member.id), of_reply(&reply))),
             Ok(_) => None,

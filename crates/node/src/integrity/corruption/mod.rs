@@ -16,9 +16,9 @@ pub(crate) use hash::HashRunner;
 pub(crate) use initial_check::check_at_start;
 pub(crate) use majority::HashComparison;
 
-use crate::Error;
 use crate::cluster::{Member, membership};
 use crate::keyspace::Group;
+use crate::{Config, Error};
 use futures::future::join_all;
 use initial_check::CONNECT_TIMEOUT;
 use majority::classify;
@@ -49,6 +49,12 @@ pub(crate) struct Schedule {
     pub interval: Duration,
     /// How often to look for a new compaction and check at its revision. Zero disables this.
     pub compaction_interval: Duration,
+}
+
+impl Schedule {
+    pub(crate) fn of(config: &Config) -> Self {
+        Self { interval: config.corrupt_check_interval, compaction_interval: config.compact_hash_check_interval }
+    }
 }
 
 /// Compares all members while this one is the leader. Runs until the group is dropped.
@@ -175,7 +181,7 @@ async fn check(group: &Group, hashing: &HashRunner, revision: Revision) -> Resul
 async fn fetch_hash(group: &Group, member: &Member, revision: Revision) -> Option<HashKv> {
     let request = PeerRequest::Hash(pb::HashRequest { revision: revision.get(), at_once: false });
     let (id, urls) = (member.id.get(), &member.peer_urls);
-    match group.peers().call_once(id, urls, request, CONNECT_TIMEOUT, HASH_TIMEOUT).await {
+    match group.peers().call_once(id, urls, group.state.group, request, CONNECT_TIMEOUT, HASH_TIMEOUT).await {
         Ok(PeerResponse::Hash(reply)) => Some(of_reply(&reply)),
         Ok(_) => None,
         Err(error) => {

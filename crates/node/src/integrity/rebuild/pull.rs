@@ -192,6 +192,19 @@ async fn receive(
     Ok(installer.finish(&meta)?)
 }
 
+/// The log is purged only up to the engine's durable index. If the engine is now behind that, the entries in between
+/// are lost on this member.
+pub(crate) fn gap_before_log(log: &GroupLog, store: &quorate_storage::Store) -> Option<String> {
+    let purged = log.state().purged.map_or(0, |(_, index)| index);
+    let applied = raft::last_of(store.applied()).map_or(0, |last| last.index);
+    (applied < purged).then(|| {
+        format!(
+            "the log begins after entry {purged}, but the storage engine has nothing after entry {applied}: its \
+             files were lost or replaced by older ones"
+        )
+    })
+}
+
 /// Aligns the log with the state, as after installing a snapshot. Discards only entries that the state includes or that
 /// conflict with it, and so were never committed. Keeps the vote. Calls `make_durable` before discarding anything,
 /// because the engine then holds the only copy.

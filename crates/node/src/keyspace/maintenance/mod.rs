@@ -56,6 +56,8 @@ pub(crate) struct Maintenance {
     compactor: Compactor,
     space: SpaceMonitor,
     wal_keep_bytes: u64,
+    /// The last log index that is known to be durable in the engine.
+    durable_index: u64,
     /// When expired waiters were last removed.
     last_sweep: Instant,
     stop: Arc<Notify>,
@@ -71,6 +73,7 @@ impl Maintenance {
             compactor: Compactor::new(group.state.store.clone(), &options, now),
             wal_keep_bytes: options.wal_keep_bytes,
             write_back: WriteBack::new(group.state.clone(), options, now),
+            durable_index: 0,
             last_sweep: now,
             stop,
         }
@@ -126,7 +129,10 @@ impl Maintenance {
             if let Some(time) = self.state.env.disk().sync_time() {
                 time.await;
             }
+            self.durable_index = durable_index;
             self.purge_log(durable_index).await;
+        } else {
+            self.release_old_segments().await?;
         }
         if self.last_sweep.elapsed() >= IDLE_INTERVAL {
             self.last_sweep = Instant::now();
@@ -140,6 +146,17 @@ impl Maintenance {
 
     fn compact(&mut self) -> Result<(), StorageError> {
         self.compactor.run(&mut self.space, &mut self.write_back)
+    }
+
+    /// Purges without a flush being due, because other groups make the WAL grow while this one is idle.
+    async fn release_old_segments(&mut self) -> Result<(), StorageError> {
+        let pinning = self.group.upgrade().and_then(|group| group.log.last_pinning(self.wal_keep_bytes));
+        let Some(pinning) = pinning else { return Ok(()) };
+        if self.durable_index < pinning.min(self.state.applied().index) {
+            self.durable_index = self.write_back.flush()?;
+        }
+        self.purge_log(self.durable_index).await;
+        Ok(())
     }
 
     /// Purges log entries that are durable in the engine and that lagging members are unlikely to need.

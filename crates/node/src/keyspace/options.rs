@@ -17,7 +17,7 @@ const IDLE_FLUSH_DELAY: Duration = Duration::from_secs(1);
 /// Write-back starts once the write buffer holds this fraction of its limit: 1 MiB of 32.
 const WRITE_BACK_FRACTION: usize = 32;
 
-pub(super) fn group_options(config: &Config, env: &Arc<dyn Env>) -> GroupOptions {
+pub(crate) fn group_options(config: &Config, env: &Arc<dyn Env>) -> GroupOptions {
     let jitter = env.clone();
     GroupOptions {
         raft: RaftOptions {
@@ -45,10 +45,11 @@ pub(super) fn group_options(config: &Config, env: &Arc<dyn Env>) -> GroupOptions
         },
         // As in etcd, add up to 10% so that streams do not all send progress notifications at once.
         watch_jitter: Arc::new(move |interval| interval.mul_f64((jitter.random_u64() % 100) as f64 / 1000.0)),
+        cluster_store: None,
     }
 }
 
-pub(super) fn maintenance_options(config: &Config) -> MaintenanceOptions {
+pub(crate) fn maintenance_options(config: &Config) -> MaintenanceOptions {
     MaintenanceOptions {
         flush_interval: config.flush_interval,
         flush_bytes: FLUSH_BYTES,

@@ -1,0 +1,244 @@
+//! Selects and manages named keyspaces.
+
+use crate::env::ByteStream;
+use crate::fleet::{self, Fleet, Replica};
+use crate::{DEFAULT_KEYSPACE, Error, Keyspace, KeyspaceError, KeyspaceSettings, KeyspaceStatus, Node};
+use quorate_core::auth::PasswordHash;
+use quorate_core::{Caller, GroupId, MemberId};
+use quorate_proto::fleet_v1::request::Kind;
+use quorate_proto::fleet_v1::{self as pb, ReplicaState};
+use quorate_proto::quorate_v1::{
+    KeyspaceDeleteRequest, KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse,
+};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a creation waits for the keyspace to serve.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// How long opening a keyspace waits for the local replica, and how often it looks.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+const OPEN_POLL: Duration = Duration::from_millis(20);
+
+/// How long a read of the catalog waits for the leader before it uses this member's copy.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Node {
+    fn fleet(&self) -> &Fleet {
+        &self.running().fleet
+    }
+
+    fn check_manager(&self) -> Result<(), Error> {
+        self.check_cluster_admin()?;
+        self.default.check_running()
+    }
+
+    /// Creates a keyspace, and waits until it serves requests. If that takes long, its state is still `creating`.
+    ///
+    /// With `root_password`, it starts with authentication on. That is required if the default keyspace has it on.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let dir = tempfile::tempdir()?;
+    /// let node = quorate_node::Node::open(dir.path()).await?;
+    /// let mut settings = quorate_node::KeyspaceSettings::default();
+    /// settings.quota_bytes = Some(2 << 30);
+    /// node.create_keyspace("orders", settings, None).await?;
+    ///
+    /// let orders = node.open_keyspace("orders").await?;
+    /// orders.put("k", "v").await?;
+    /// assert!(node.keyspace().get("k").await?.is_none());
+    /// # node.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`KeyspaceError::Exists`], [`KeyspaceError::Invalid`], [`KeyspaceError::Placement`]; no leader in time.
+    pub async fn create_keyspace(
+        &self,
+        name: &str,
+        settings: KeyspaceSettings,
+        root_password: Option<PasswordHash>,
+    ) -> Result<KeyspaceStatus, KeyspaceError> {
+        self.check_manager()?;
+        let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
+        let create = pb::Create { name: name.to_owned(), settings: Some(settings), root_password_hash };
+        self.fleet().submit(Kind::Create(create)).await?;
+        let is_creating = || self.fleet().catalog().is_ok_and(|it| it.find(name).is_some_and(|it| !it.is_ready));
+        let mut changes = self.group().state.watch_membership();
+        // After a timeout, the status tells what is missing.
+        let _ = tokio::time::timeout(CREATE_TIMEOUT, changes.wait_for(|_| !is_creating())).await;
+        self.status_of(name).await
+    }
+
+    /// Changes the settings that `settings` has. Replicas move afterwards, in the background.
+    ///
+    /// # Errors
+    /// [`KeyspaceError::NotFound`], [`KeyspaceError::Invalid`], [`KeyspaceError::Placement`]; no leader in time.
+    pub async fn update_keyspace(
+        &self,
+        name: &str,
+        settings: KeyspaceSettings,
+    ) -> Result<KeyspaceStatus, KeyspaceError> {
+        self.check_manager()?;
+        let mut request = KeyspaceUpdateRequest::default();
+        (request.name, request.settings) = (name.to_owned(), Some(settings));
+        self.fleet().submit(Kind::Update(request)).await?;
+        self.status_of(name).await
+    }
+
+    /// Deletes a keyspace. Each member then deletes its data, and fails the handles to it with [`Error::Stopped`].
+    ///
+    /// # Errors
+    /// [`KeyspaceError::NotFound`]; [`KeyspaceError::Invalid`] for the default keyspace; no leader in time.
+    pub async fn delete_keyspace(&self, name: &str) -> Result<(), KeyspaceError> {
+        self.check_manager()?;
+        let mut request = KeyspaceDeleteRequest::default();
+        name.clone_into(&mut request.name);
+        self.fleet().submit(Kind::Delete(request)).await
+    }
+
+    /// Queries all members for the state of all keyspaces. The default comes first, and the others by name.
+    ///
+    /// # Errors
+    /// The caller lacks the root role of the default keyspace.
+    pub async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
+        self.check_manager()?;
+        self.refresh_catalog().await;
+        fleet::statuses(self.fleet(), None).await
+    }
+
+    /// As [`Node::keyspaces`], for one.
+    ///
+    /// # Errors
+    /// [`KeyspaceError::NotFound`]; as [`Node::keyspaces`].
+    pub async fn keyspace_status(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
+        self.check_manager()?;
+        self.refresh_catalog().await;
+        self.status_of(name).await
+    }
+
+    async fn status_of(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
+        fleet::statuses(self.fleet(), Some(name)).await?.pop().ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))
+    }
+
+    /// Starts or stops moving all named keyspaces off a member, and returns those that remain. Can be repeated.
+    ///
+    /// # Errors
+    /// [`Error::MemberNotFound`]; no leader in time.
+    pub async fn set_draining(&self, id: MemberId, is_draining: bool) -> Result<MemberDrainResponse, KeyspaceError> {
+        self.check_manager()?;
+        let mut request = MemberDrainRequest::default();
+        (request.member_id, request.cancel) = (id.get(), !is_draining);
+        self.fleet().submit(Kind::Drain(request)).await?;
+        Ok(fleet::drain_progress(self.fleet(), id.get()).await?)
+    }
+
+    /// Opens a keyspace that has a replica on this member, and waits a while for that replica to be ready.
+    ///
+    /// The handle fails with [`Error::Stopped`] once the replica has moved away. To keep a keyspace on every member,
+    /// give it as many replicas as there are members.
+    ///
+    /// # Errors
+    /// As [`Node::in_keyspace`].
+    pub async fn open_keyspace(&self, name: &str) -> Result<Keyspace, KeyspaceError> {
+        if self.in_keyspace(name).is_err() {
+            self.refresh_catalog().await;
+        }
+        let (deadline, me) = (Instant::now() + OPEN_TIMEOUT, self.member_id().get());
+        loop {
+            let opened = self.in_keyspace(name);
+            let record = self.fleet().catalog()?.find(name).cloned();
+            let is_here = record.is_some_and(|record| record.replicas.iter().any(|it| it.member_id == me));
+            if opened.is_ok() || !is_here || Instant::now() >= deadline {
+                return opened.map(|node| node.default);
+            }
+            tokio::time::sleep(OPEN_POLL).await;
+        }
+    }
+
+    /// Returns a handle whose data, users, alarms, status and snapshots are those of another keyspace. It cannot change
+    /// the membership or manage keyspaces. A user of one keyspace is anonymous in any other.
+    ///
+    /// Uses this member's copy of the catalog; see [`Node::refresh_catalog`].
+    ///
+    /// # Errors
+    /// [`KeyspaceError::NotFound`], [`KeyspaceError::NotServedHere`].
+    pub fn in_keyspace(&self, name: &str) -> Result<Self, KeyspaceError> {
+        if name == DEFAULT_KEYSPACE {
+            return Ok(self.with_replica(self.fleet().default.clone()));
+        }
+        let catalog = self.fleet().catalog()?;
+        let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
+        let active = || record.replicas.iter().filter(|it| record.is_ready && it.state() != ReplicaState::Retired);
+        let me = self.member_id().get();
+        let local = active().find(|it| it.member_id == me).and_then(|it| self.fleet().replica(GroupId::new(it.id)));
+        if let Some(replica) = local.filter(|replica| replica.can_serve()) {
+            return Ok(self.with_replica(replica));
+        }
+        let members = active().filter(|it| it.member_id != me).map(|it| MemberId::new(it.member_id)).collect();
+        Err(KeyspaceError::NotServedHere { name: name.to_owned(), members })
+    }
+
+    fn with_replica(&self, replica: Arc<Replica>) -> Self {
+        let keeps_caller = *self.caller() == Caller::System || Arc::ptr_eq(&replica, &self.default.replica);
+        let caller = if keeps_caller { self.caller().clone() } else { Caller::Anonymous };
+        Self { default: Keyspace { running: self.default.running.clone(), replica, caller } }
+    }
+
+    /// Brings this member's copy of the catalog up to date, if the default keyspace has a leader that responds soon.
+    pub async fn refresh_catalog(&self) {
+        let cluster = &self.running().group;
+        if cluster.has_leader() {
+            // Keyspaces stay usable with an older catalog.
+            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, cluster.linearize()).await;
+        }
+    }
+
+    /// The name of this handle's keyspace.
+    pub fn keyspace_name(&self) -> &str {
+        &self.default.replica.keyspace
+    }
+
+    /// The settings of this handle's keyspace. The default keyspace has none.
+    pub fn keyspace_settings(&self) -> KeyspaceSettings {
+        self.default.replica.settings()
+    }
+
+    /// Counts a client's request, and returns whether it is within the keyspace's rate limit. Only the server calls it.
+    #[doc(hidden)]
+    pub fn admit_request(&self) -> bool {
+        self.default.replica.rate_limit.admit()
+    }
+
+    /// A handle for each replica of a named keyspace that runs here, serving or not, with the replica's unique ID.
+    #[doc(hidden)]
+    pub fn local_replicas(&self) -> Vec<(u32, Self)> {
+        self.fleet().named_replicas().into_iter().map(|replica| (replica.id, self.with_replica(replica))).collect()
+    }
+
+    /// Changes whenever [`Node::local_replicas`] or their settings have.
+    #[doc(hidden)]
+    pub fn watch_local_replicas(&self) -> tokio::sync::watch::Receiver<()> {
+        self.fleet().watch_changes()
+    }
+
+    /// Opens a stream to a member's [tunnel handler](Node::set_tunnel_handler), through its peer port.
+    ///
+    /// # Errors
+    /// The member cannot be reached.
+    #[doc(hidden)]
+    pub async fn open_tunnel(&self, member: MemberId) -> io::Result<Box<dyn ByteStream>> {
+        self.running().group.peers().open_tunnel(member.get()).await.map_err(io::Error::other)
+    }
+
+    /// Receives the streams that other members open. `handler` must not block. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_tunnel_handler(&self, handler: impl Fn(Box<dyn ByteStream>) + Send + Sync + 'static) {
+        self.running().tunnel_handler.get_or_init(|| Box::new(handler));
+    }
+}

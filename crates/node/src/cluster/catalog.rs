@@ -1,0 +1,168 @@
+//! The catalog: which keyspaces exist, and which members hold their replicas. The default keyspace replicates it.
+
+use crate::Error;
+use crate::common::error::Context;
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::fleet_v1::{CatalogChange, CatalogHeader, KeyspaceRecord, Row};
+use quorate_storage::CatalogRows;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const HEADER_ROW: u32 = 0;
+
+/// One version of the catalog.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    rows: Arc<CatalogRows>,
+    header: CatalogHeader,
+    keyspaces: BTreeMap<u32, Arc<KeyspaceRecord>>,
+    ids: BTreeMap<String, u32>,
+}
+
+impl Catalog {
+    pub fn decode(rows: Arc<CatalogRows>) -> Result<Self, Error> {
+        let mut catalog = Self::default();
+        for (id, row) in rows.iter() {
+            let context = format_args!("cannot decode row {id} of the catalog");
+            if *id == HEADER_ROW {
+                catalog.header = CatalogHeader::decode(row.clone()).context(context)?;
+            } else {
+                let record = KeyspaceRecord::decode(row.clone()).context(context)?;
+                catalog.ids.insert(record.name.clone(), *id);
+                catalog.keyspaces.insert(*id, Arc::new(record));
+            }
+        }
+        Ok(Self { rows, ..catalog })
+    }
+
+    pub fn is_decoded_from(&self, rows: &Arc<CatalogRows>) -> bool {
+        Arc::ptr_eq(&self.rows, rows)
+    }
+
+    /// Whether the catalog was never written, so that members may still run a version without keyspaces.
+    pub fn is_unused(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// The named keyspaces, oldest first.
+    pub fn keyspaces(&self) -> impl ExactSizeIterator<Item = &Arc<KeyspaceRecord>> {
+        self.keyspaces.values()
+    }
+
+    pub fn get(&self, id: u32) -> Option<&Arc<KeyspaceRecord>> {
+        self.keyspaces.get(&id)
+    }
+
+    pub fn find(&self, name: &str) -> Option<&Arc<KeyspaceRecord>> {
+        self.get(*self.ids.get(name)?)
+    }
+
+    /// Whether `id` was given out in this version or an earlier one.
+    pub fn has_allocated(&self, id: u32) -> bool {
+        id < self.header.next_id
+    }
+
+    pub fn is_draining(&self, member: u64) -> bool {
+        self.header.draining.contains(&member)
+    }
+
+    /// A keyspace that has a replica on `member`, and no available majority without it.
+    pub fn depending_on(&self, member: u64, is_available: impl Fn(u64) -> bool) -> Option<&str> {
+        let depends = |record: &&Arc<KeyspaceRecord>| {
+            let holders = || record.replicas.iter().map(|replica| replica.member_id);
+            let others = holders().filter(|id| *id != member && is_available(*id)).count();
+            holders().any(|id| id == member) && others <= record.replicas.len() / 2
+        };
+        self.keyspaces().find(depends).map(|record| record.name.as_str())
+    }
+}
+
+/// Changes to one version of the catalog, which become one log entry.
+pub(crate) struct CatalogEdit<'a> {
+    pub base: &'a Catalog,
+    header: CatalogHeader,
+    rows: Vec<Row>,
+}
+
+impl<'a> CatalogEdit<'a> {
+    pub fn new(base: &'a Catalog) -> Self {
+        Self { base, header: base.header.clone(), rows: Vec::new() }
+    }
+
+    /// An ID for a keyspace or a replica.
+    pub fn allocate(&mut self) -> Result<u32, Error> {
+        let id = self.header.next_id.max(HEADER_ROW + 1);
+        self.header.next_id = id.checked_add(1).ok_or_else(|| Error::fatal("the catalog has used all its IDs"))?;
+        Ok(id)
+    }
+
+    pub fn put(&mut self, record: &KeyspaceRecord) {
+        self.rows.push(Row { id: record.id, value: record.encode_to_vec().into() });
+    }
+
+    pub fn delete(&mut self, id: u32) {
+        self.rows.push(Row { id, value: Bytes::new() });
+    }
+
+    /// Also forgets the drains of members that have left.
+    pub fn set_draining(&mut self, member: u64, is_draining: bool, is_member: impl Fn(u64) -> bool) {
+        if self.base.is_draining(member) != is_draining {
+            self.header.draining.retain(|id| *id != member && is_member(*id));
+            self.header.draining.extend(is_draining.then_some(member));
+        }
+    }
+
+    /// `None` if nothing has changed.
+    pub fn finish(mut self) -> Option<CatalogChange> {
+        if self.header != self.base.header {
+            self.rows.push(Row { id: HEADER_ROW, value: self.header.encode_to_vec().into() });
+        }
+        (!self.rows.is_empty()).then_some(CatalogChange { rows: self.rows })
+    }
+}
+
+#[cfg(test)]
+impl Catalog {
+    /// The next version.
+    pub fn edited(&self, change: impl FnOnce(&mut CatalogEdit)) -> Self {
+        let (mut edit, mut rows) = (CatalogEdit::new(self), (*self.rows).clone());
+        change(&mut edit);
+        rows.extend(edit.finish().into_iter().flat_map(|change| change.rows).map(|row| (row.id, row.value)));
+        rows.retain(|_, value| !value.is_empty());
+        Self::decode(Arc::new(rows)).unwrap()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::fleet_v1::Replica;
+
+    fn with_keyspace(members: &[u64]) -> Catalog {
+        Catalog::default().edited(|edit| {
+            let replicas = members.iter().map(|&member_id| Replica { member_id, ..Replica::default() }).collect();
+            let id = edit.allocate().unwrap();
+            edit.put(&KeyspaceRecord { id, name: "a".into(), replicas, ..KeyspaceRecord::default() });
+        })
+    }
+
+    #[test]
+    fn ids_are_not_reused_after_a_deletion() {
+        let catalog = with_keyspace(&[1]);
+        let id = catalog.find("a").unwrap().id;
+        let catalog = catalog.edited(|edit| edit.delete(id));
+        assert!(catalog.find("a").is_none() && catalog.has_allocated(id) && !catalog.is_unused());
+        assert!(CatalogEdit::new(&catalog).allocate().unwrap() > id);
+    }
+
+    #[test]
+    fn a_keyspace_depends_on_a_member_unless_the_others_are_an_available_majority() {
+        for (members, down, expected) in
+            [(&[1][..], 0, true), (&[2], 0, false), (&[1, 2], 0, true), (&[1, 2, 3], 0, false), (&[1, 2, 3], 3, true)]
+        {
+            let catalog = with_keyspace(members);
+            assert_eq!(catalog.depending_on(1, |id| id != down).is_some(), expected, "{members:?} without {down}");
+        }
+    }
+}

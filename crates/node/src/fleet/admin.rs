@@ -1,0 +1,142 @@
+//! Changes the catalog on an operator's request. Runs on the leader of the default keyspace.
+
+use super::placement::{self, Loads};
+use super::settings::{self, DEFAULT_KEYSPACE, KEYSPACES_MAX, invalid};
+use super::survey::Survey;
+use super::{Fleet, KeyspaceError};
+use crate::Error;
+use crate::cluster::catalog::{Catalog, CatalogEdit};
+use crate::cluster::membership;
+use crate::raft;
+use quorate_core::GroupId;
+use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Replica};
+use quorate_proto::quorate_v1::KeyspaceUpdateRequest;
+use tokio::sync::oneshot;
+
+/// The log index of a change.
+type Edited = Result<u64, KeyspaceError>;
+
+impl Fleet {
+    /// Commits the changes that `change` makes to the current catalog.
+    pub(super) async fn edit(&self, change: impl FnOnce(&mut CatalogEdit) -> Result<(), KeyspaceError>) -> Edited {
+        let editing = self.editing.clone().lock_owned().await;
+        let (cluster, role) = (self.cluster(), self.cluster().role());
+        if role.is_leader {
+            cluster.linearize().await?;
+        }
+        // The entry is proposed only in this term, so no other leader can have changed the catalog since it was read.
+        if !role.is_leader || cluster.role() != role {
+            return Err(Error::NotLeader.into());
+        }
+        let catalog = self.catalog()?;
+        let mut edit = CatalogEdit::new(&catalog);
+        change(&mut edit)?;
+        if let Some(change) = edit.finish() {
+            let (done, outcome) = oneshot::channel();
+            let finish = move |result| {
+                // Released only here, even if the caller has given up.
+                drop(editing);
+                let _ = done.send(result);
+            };
+            cluster.raft.propose(raft::catalog_body(&change), role.term, finish).await;
+            if outcome.await != Ok(Ok(())) {
+                return Err(Error::LeaderChanged.into());
+            }
+        }
+        Ok(cluster.state.applied().index)
+    }
+
+    /// Finds out which members are up, and their zones.
+    async fn survey_members(&self) -> Result<Survey, Error> {
+        self.survey(Some(GroupId::DEFAULT.get())).await
+    }
+
+    pub(super) async fn create(&self, Create { name, settings, root_password_hash }: Create) -> Edited {
+        settings::check_name(&name)?;
+        let survey = self.survey_members().await?;
+        let settings = settings::merge(&settings::defaults(survey.members.len()), settings.unwrap_or_default())?;
+        let mut record =
+            KeyspaceRecord { name, settings: Some(settings), root_password_hash, ..KeyspaceRecord::default() };
+        self.edit(|edit| {
+            if record.name == DEFAULT_KEYSPACE || edit.base.find(&record.name).is_some() {
+                return Err(KeyspaceError::Exists(record.name));
+            }
+            if edit.base.keyspaces().len() >= KEYSPACES_MAX {
+                return invalid(format!("the cluster has {KEYSPACES_MAX} keyspaces, which is the limit"));
+            }
+            if record.root_password_hash.is_empty() && self.cluster().state.store.auth().enabled() {
+                return invalid("a keyspace needs a root password while the default keyspace has authentication on");
+            }
+            check_supported(edit.base, &survey)?;
+            placement::check(&record, edit.base, &survey).map_err(KeyspaceError::Placement)?;
+            record.id = edit.allocate()?;
+            for member_id in placement::founders(&record, edit.base, &survey, &Loads::of(edit.base, &survey)) {
+                record.replicas.push(Replica { id: edit.allocate()?, member_id, ..Replica::default() });
+            }
+            record.founders.clone_from(&record.replicas);
+            tracing::info!(keyspace = record.name, keyspace_id = record.id, "creating a keyspace");
+            edit.put(&record);
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn update(&self, request: KeyspaceUpdateRequest) -> Edited {
+        let survey = self.survey_members().await?;
+        self.edit(|edit| {
+            let old = named(edit.base, &request.name)?;
+            let settings = old.settings.clone().unwrap_or_default();
+            let settings = settings::merge(&settings, request.settings.unwrap_or_default())?;
+            let new = KeyspaceRecord { settings: Some(settings), ..old.clone() };
+            if settings::replicas_wanted(&new) > settings::replicas_wanted(old)
+                || settings::zones(&new) != settings::zones(old)
+            {
+                placement::check(&new, edit.base, &survey).map_err(KeyspaceError::Placement)?;
+            }
+            edit.put(&new);
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn delete(&self, name: &str) -> Edited {
+        self.edit(|edit| {
+            edit.delete(named(edit.base, name)?.id);
+            tracing::warn!(keyspace = name, "deleting a keyspace");
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn drain(&self, member: u64, is_draining: bool) -> Edited {
+        let survey = if self.catalog()?.is_unused() { self.survey_members().await? } else { Survey::default() };
+        self.edit(|edit| {
+            membership::find(self.cluster(), member)?;
+            if is_draining {
+                check_supported(edit.base, &survey)?;
+            }
+            edit.set_draining(member, is_draining, |id| membership::find(self.cluster(), id).is_ok());
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, KeyspaceError> {
+    settings::check_name(name)?;
+    if name == DEFAULT_KEYSPACE {
+        return invalid("the default keyspace follows the members' flags, and cannot be updated or deleted");
+    }
+    catalog.find(name).map(AsRef::as_ref).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))
+}
+
+/// A version without keyspaces would stop at the catalog's first log entry.
+fn check_supported(catalog: &Catalog, survey: &Survey) -> Result<(), KeyspaceError> {
+    match survey.members.iter().find(|(_, member)| catalog.is_unused() && !member.is_up()) {
+        Some((id, _)) => Err(KeyspaceError::Placement(format!(
+            "member {} is down or runs a version without keyspaces; their first use needs all members",
+            survey.name(*id)
+        ))),
+        None => Ok(()),
+    }
+}

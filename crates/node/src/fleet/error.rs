@@ -1,0 +1,64 @@
+//! Errors of the calls that select and manage keyspaces.
+
+use crate::Error;
+use quorate_core::{MemberId, Rejection};
+use quorate_proto::fleet_v1::{self as pb, RejectionKind};
+
+/// Why a keyspace could not be selected or managed. Except after [`KeyspaceError::Node`], nothing changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyspaceError {
+    /// No keyspace has this name.
+    #[error("quorate: keyspace {0:?} does not exist")]
+    NotFound(String),
+    /// The name is taken.
+    #[error("quorate: keyspace {0:?} already exists")]
+    Exists(String),
+    /// The name or a setting is invalid.
+    #[error("quorate: {0}")]
+    Invalid(String),
+    /// The cluster's members cannot hold the replicas.
+    #[error("quorate: {0}")]
+    Placement(String),
+    /// This member has no replica of the keyspace that serves requests.
+    #[error("quorate: keyspace {name:?} is not served by this member")]
+    #[non_exhaustive]
+    NotServedHere {
+        /// The keyspace.
+        name: String,
+        /// The other members that have a replica. Empty while the keyspace is being created.
+        members: Vec<MemberId>,
+    },
+    /// A general failure, such as a missing permission or leader.
+    #[error(transparent)]
+    Node(#[from] Error),
+}
+
+impl From<Rejection> for KeyspaceError {
+    fn from(rejection: Rejection) -> Self {
+        Self::Node(rejection.into())
+    }
+}
+
+impl KeyspaceError {
+    /// The form in which the leader returns this error to another member.
+    pub(super) fn into_rejection(self) -> Result<pb::Rejection, Error> {
+        let (kind, text) = match self {
+            Self::NotFound(name) | Self::NotServedHere { name, .. } => (RejectionKind::NotFound, name),
+            Self::Exists(name) => (RejectionKind::Exists, name),
+            Self::Invalid(text) => (RejectionKind::Invalid, text),
+            Self::Placement(text) => (RejectionKind::Placement, text),
+            Self::Node(error) => return Err(error),
+        };
+        Ok(pb::Rejection { kind: kind.into(), text })
+    }
+
+    pub(super) fn from_rejection(rejection: pb::Rejection) -> Self {
+        match rejection.kind() {
+            RejectionKind::NotFound => Self::NotFound(rejection.text),
+            RejectionKind::Exists => Self::Exists(rejection.text),
+            RejectionKind::Invalid => Self::Invalid(rejection.text),
+            RejectionKind::Placement => Self::Placement(rejection.text),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Makes this member's replicas match the catalog: creates, starts, configures and deletes them.
+//!
+//! INVARIANT(replica-once): a replica's files are created at most once, because a second, empty copy would have
+//! forgotten its vote. They are created only from a catalog that a quorum has just confirmed, and deleted only once a
+//! committed catalog has dropped them. The local catalog alone is not enough: a crash or a rebuild can set it back.
+
+use super::maintenance_pool::MaintenancePool;
+use super::replica::Replica;
+use super::replica_files::ReplicaFiles;
+use super::{Fleet, settings};
+use crate::Error;
+use crate::cluster::catalog::Catalog;
+use crate::env::blocking;
+use futures::future::join_all;
+use quorate_core::GroupId;
+use quorate_proto::fleet_v1::KeyspaceRecord;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often replicas are checked for corruption, and failed work is retried.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The delay before a replica that did not start is tried again.
+const START_BACKOFF: Duration = Duration::from_secs(10);
+
+pub(crate) struct Host {
+    fleet: Weak<Fleet>,
+    pool: MaintenancePool,
+    /// The version that the replicas fully match.
+    matched: Weak<Catalog>,
+    next_start: BTreeMap<u32, Instant>,
+    last_error: Option<Error>,
+}
+
+/// The replicas that the catalog lists for this member, by ID.
+type Assigned<'a> = BTreeMap<u32, &'a Arc<KeyspaceRecord>>;
+
+fn assigned(catalog: &Catalog, me: u64) -> Assigned<'_> {
+    let mine = |record: &KeyspaceRecord| Some(record.replicas.iter().find(|replica| replica.member_id == me)?.id);
+    catalog.keyspaces().filter_map(|record| Some((mine(record)?, record))).collect()
+}
+
+impl Host {
+    pub fn new(fleet: &Arc<Fleet>) -> Self {
+        let (pool, matched, next_start) = Default::default();
+        Self { fleet: Arc::downgrade(fleet), pool, matched, next_start, last_error: None }
+    }
+
+    /// Runs until the fleet is closed or dropped.
+    pub async fn run(mut self) {
+        let Some(mut changes) = self.fleet.upgrade().map(|it| it.cluster().state.watch_membership()) else { return };
+        loop {
+            let Some(fleet) = self.fleet.upgrade() else { return };
+            let is_unused = fleet.cluster().state.store.catalog().is_empty();
+            if !is_unused {
+                let error = self.reconcile(&fleet).await.err().filter(|error| *error != Error::Stopped);
+                if let Some(error) = error.as_ref().filter(|_| error != self.last_error) {
+                    tracing::warn!(%error, "cannot create or delete replicas yet");
+                }
+                self.last_error = error;
+            }
+            drop(fleet);
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(TICK), if !is_unused => {}
+            }
+        }
+    }
+
+    async fn reconcile(&mut self, fleet: &Fleet) -> Result<(), Error> {
+        fleet.named_replicas().iter().for_each(|replica| replica.quarantine_if_corrupt());
+        let catalog = fleet.catalog()?;
+        if self.matched.ptr_eq(&Arc::downgrade(&catalog)) && self.next_start.is_empty() {
+            return Ok(());
+        }
+        // Existing replicas start without a quorum of the default keyspace.
+        if self.apply(fleet, &catalog, false).await? {
+            self.matched = Arc::downgrade(&catalog);
+            return Ok(());
+        }
+        fleet.cluster().linearize().await?;
+        let catalog = fleet.catalog()?;
+        // After a restart, the catalog must list the new replicas even if the default keyspace has no quorum.
+        blocking(|| fleet.cluster().state.store.flush())?;
+        self.apply(fleet, &catalog, true).await?;
+        self.matched = Arc::downgrade(&catalog);
+        Ok(())
+    }
+
+    /// Returns false if replicas remain to be created.
+    async fn apply(&mut self, fleet: &Fleet, catalog: &Catalog, may_create: bool) -> Result<bool, Error> {
+        let assigned = assigned(catalog, fleet.me());
+        let files = ReplicaFiles::new(&fleet.config, fleet.env().as_ref());
+        let existing = blocking(|| files.list())?;
+        // An error must not keep the other replicas from starting.
+        let deleted = delete_obsolete(fleet, catalog, &assigned, &existing).await;
+        self.next_start.retain(|id, _| assigned.contains_key(id));
+        fleet.start_errors.lock().retain(|id, _| assigned.contains_key(id));
+        let mut is_complete = true;
+        for (id, record) in assigned {
+            if let Some(replica) = fleet.replica(GroupId::new(id)) {
+                if replica.configure(fleet, record) {
+                    fleet.changes.send_replace(());
+                }
+            } else if self.next_start.get(&id).is_none_or(|next| *next <= Instant::now()) {
+                let is_new = !existing.contains(&id);
+                if is_new && !may_create {
+                    is_complete = false;
+                } else {
+                    self.start(fleet, record, id, is_new).await?;
+                }
+            }
+        }
+        deleted.map(|()| is_complete)
+    }
+
+    /// Fails only if the node is shutting down.
+    async fn start(&mut self, fleet: &Fleet, record: &KeyspaceRecord, id: u32, is_new: bool) -> Result<(), Error> {
+        let _open = fleet.lock_open().await?;
+        let started = async {
+            if is_new {
+                create(fleet, record, id)?;
+            }
+            Replica::start(fleet, record, id, &mut self.pool).await
+        };
+        match started.await {
+            Ok(replica) => {
+                tracing::info!(keyspace = record.name, keyspace_id = record.id, replica = id, "started a replica");
+                self.next_start.remove(&id);
+                fleet.start_errors.lock().remove(&id);
+                fleet.replicas.write().extend([(id, replica.clone()), (record.id, replica)]);
+                fleet.changes.send_replace(());
+            }
+            Err(error) => {
+                tracing::error!(keyspace = record.name, replica = id, %error, "cannot start a replica");
+                self.next_start.insert(id, Instant::now() + START_BACKOFF);
+                fleet.start_errors.lock().insert(id, error.to_string());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn create(fleet: &Fleet, record: &KeyspaceRecord, id: u32) -> Result<(), Error> {
+    // The member may have restarted in another zone since the leader chose it.
+    if !settings::allows_zone(record, fleet.options.zone.as_deref().unwrap_or_default()) {
+        return Err(Error::fatal("this member is outside the keyspace's zones"));
+    }
+    blocking(|| ReplicaFiles::new(&fleet.config, fleet.env().as_ref()).create(id, &record.name))
+}
+
+async fn delete_obsolete(
+    fleet: &Fleet,
+    catalog: &Catalog,
+    assigned: &Assigned<'_>,
+    existing: &BTreeSet<u32>,
+) -> Result<(), Error> {
+    let files = ReplicaFiles::new(&fleet.config, fleet.env().as_ref());
+    let is_obsolete = |id: &u32| catalog.has_allocated(*id) && !assigned.contains_key(id);
+    for id in existing.iter().copied().filter(is_obsolete) {
+        let _open = fleet.lock_open().await?;
+        if let Some(replica) = fleet.replica(GroupId::new(id)) {
+            if !replica.stop().await {
+                return Err(Error::Timeout);
+            }
+            fleet.replicas.write().retain(|_, other| other.id != id);
+            fleet.changes.send_replace(());
+            tracing::info!(keyspace = replica.keyspace, replica = id, "deleting a replica");
+        }
+        blocking(|| files.delete(id, &fleet.wal))?;
+    }
+    let _open = fleet.lock_open().await?;
+    blocking(|| files.finish_deletions(&fleet.wal))?;
+    // Recovery finds the logs of deleted replicas again.
+    let mut recovered = fleet.wal.groups().into_iter().filter(|id| *id != GroupId::DEFAULT.get() && is_obsolete(id));
+    Ok(recovered.try_for_each(|id| fleet.wal.remove_group(id))?)
+}
+
+impl Fleet {
+    /// Delays the shutdown until the guard is dropped. Fails if it has begun.
+    async fn lock_open(&self) -> Result<impl Sized, Error> {
+        Some(self.is_closed.lock().await).filter(|is_closed| !**is_closed).ok_or(Error::Stopped)
+    }
+
+    /// Transfers the leadership of every keyspace that this member leads.
+    pub async fn step_down(&self) {
+        let replicas = self.named_replicas();
+        join_all(replicas.iter().chain([&self.default]).map(|replica| replica.step_down(&self.config))).await;
+    }
+
+    /// Stops the replicas of all named keyspaces, for good.
+    pub async fn close(&self) {
+        *self.is_closed.lock().await = true;
+        join_all(self.named_replicas().iter().map(|replica| replica.stop())).await;
+        self.replicas.write().clear();
+        self.changes.send_replace(());
+    }
+}

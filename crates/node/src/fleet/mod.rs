@@ -1,0 +1,132 @@
+//! Named keyspaces. `docs/adr/2026-12-26-keyspaces.md` gives the design.
+//!
+//! The [catalog](crate::cluster::catalog) lists each keyspace's replicas. Every member runs those that are listed for
+//! it ([`host`]). The leader of the default keyspace changes the catalog for operators ([`admin`]), and moves replicas
+//! ([`controller`], [`plan`]) by having each keyspace's leader change its membership ([`group_change`]).
+
+mod admin;
+mod controller;
+mod error;
+mod group_change;
+mod host;
+mod maintenance_pool;
+mod placement;
+mod plan;
+mod rate_limit;
+mod replica;
+mod replica_files;
+mod report;
+mod rpc;
+mod settings;
+mod status;
+mod survey;
+
+pub(crate) use controller::Controller;
+pub use error::KeyspaceError;
+pub(crate) use host::Host;
+pub use replica::Work;
+pub(crate) use replica::{Replica, cluster_id};
+pub use replica_files::KEYSPACES_DIR;
+pub(crate) use replica_files::has_replicas;
+pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
+pub(crate) use status::{drain_progress, statuses};
+
+use crate::cluster::catalog::Catalog;
+use crate::data_dir::encryption::Ciphers;
+use crate::env::Env;
+use crate::keyspace::Group;
+use crate::{Config, Error, NodeOptions};
+use parking_lot::{Mutex, RwLock};
+use quorate_core::GroupId;
+use quorate_wal::Wal;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::{Notify, Semaphore, watch};
+
+/// This member's replicas, and the resources that they share.
+pub(crate) struct Fleet {
+    config: Arc<Config>,
+    options: NodeOptions,
+    wal: Wal,
+    ciphers: Option<Ciphers>,
+    full_scans: Arc<Semaphore>,
+    pub(crate) default: Arc<Replica>,
+    /// The running replicas of named keyspaces, each under its own ID and under its keyspace's.
+    replicas: RwLock<BTreeMap<u32, Arc<Replica>>>,
+    /// Why replicas did not start, by their IDs.
+    start_errors: Mutex<BTreeMap<u32, String>>,
+    /// Changes whenever a replica of a named keyspace starts, stops or gets new settings.
+    changes: watch::Sender<()>,
+    /// The latest version that was decoded.
+    catalog: Mutex<Arc<Catalog>>,
+    /// Held from reading the catalog until the change to it is applied or abandoned.
+    editing: Arc<tokio::sync::Mutex<()>>,
+    /// Wakes the controller.
+    edited: Notify,
+    /// Held while replicas are started and stopped. True once the node shuts down.
+    is_closed: tokio::sync::Mutex<bool>,
+}
+
+impl Fleet {
+    pub fn new(
+        config: Arc<Config>,
+        options: NodeOptions,
+        wal: Wal,
+        ciphers: Option<Ciphers>,
+        full_scans: Arc<Semaphore>,
+        default: Arc<Replica>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config,
+            options,
+            wal,
+            ciphers,
+            full_scans,
+            default,
+            replicas: RwLock::default(),
+            start_errors: Mutex::default(),
+            changes: watch::Sender::default(),
+            catalog: Mutex::default(),
+            editing: Arc::default(),
+            edited: Notify::new(),
+            is_closed: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// The default keyspace's group, whose members are those of the cluster.
+    fn cluster(&self) -> &Arc<Group> {
+        &self.default.group
+    }
+
+    fn env(&self) -> &Arc<dyn Env> {
+        &self.cluster().state.env
+    }
+
+    fn me(&self) -> u64 {
+        self.cluster().state.member.get()
+    }
+
+    /// The catalog as this member has applied it.
+    pub fn catalog(&self) -> Result<Arc<Catalog>, Error> {
+        let mut catalog = self.catalog.lock();
+        let rows = self.cluster().state.store.catalog();
+        if !catalog.is_decoded_from(&rows) {
+            *catalog = Arc::new(Catalog::decode(rows)?);
+        }
+        Ok(catalog.clone())
+    }
+
+    /// The running replica that has this ID, or belongs to the keyspace with this ID.
+    pub fn replica(&self, id: GroupId) -> Option<Arc<Replica>> {
+        if id == GroupId::DEFAULT { Some(self.default.clone()) } else { self.replicas.read().get(&id.get()).cloned() }
+    }
+
+    /// The running replicas of named keyspaces.
+    pub fn named_replicas(&self) -> Vec<Arc<Replica>> {
+        self.replicas.read().iter().filter(|(id, replica)| **id == replica.id).map(|(_, it)| it.clone()).collect()
+    }
+
+    pub fn watch_changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+}

@@ -1,0 +1,284 @@
+//! Chooses the next step of each keyspace. Pure.
+//!
+//! A move adds the new replica first: it is listed, becomes a learner and is promoted. The old one then stops taking
+//! requests, is removed from the group, and is finally dropped from the catalog, which deletes it. No voter is removed
+//! unless a majority of the remaining ones is healthy.
+
+#[cfg(test)]
+mod tests;
+
+use super::placement::{self, Loads, crowding, staying};
+use super::settings;
+use super::survey::{Condition, Survey};
+use crate::cluster::catalog::Catalog;
+use quorate_proto::fleet_v1::{GroupAction, GroupMember, KeyspaceRecord, Leadership, Replica, ReplicaState};
+
+/// The most keyspaces that copy their data at once. Rebalancing waits for all repairs and drains.
+const COPIES_MAX: usize = 4;
+
+/// The most leadership transfers in one round of rebalancing.
+const TRANSFERS_MAX: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Has the keyspace's leader act on a replica.
+    Group(GroupAction, Replica),
+    /// Lets the keyspace serve clients.
+    Open,
+    /// Lists a new replica on a member, in place of the replica with the given ID, if any.
+    Add {
+        member: u64,
+        replaces: Option<u32>,
+    },
+    SetState(u32, ReplicaState),
+    /// Drops a replica from the catalog, once the leader has confirmed that the group no longer has it.
+    Release(u32),
+}
+
+pub(super) struct Planner<'a> {
+    catalog: &'a Catalog,
+    survey: &'a Survey,
+    loads: Loads,
+    /// The number of keyspaces that are copying their data.
+    copies: usize,
+    transfers: usize,
+}
+
+/// A keyspace that has a leader.
+struct Led<'a> {
+    record: &'a KeyspaceRecord,
+    leader: &'a Replica,
+    leadership: &'a Leadership,
+    survey: &'a Survey,
+}
+
+impl<'a> Led<'a> {
+    fn new(record: &'a KeyspaceRecord, survey: &'a Survey) -> Option<Self> {
+        survey.leader(record).map(|(leader, leadership)| Self { record, leader, leadership, survey })
+    }
+
+    fn member(&self, replica: &Replica) -> Option<&GroupMember> {
+        self.leadership.members.iter().find(|member| member.replica_id == replica.id)
+    }
+
+    fn is_voter(&self, replica: &Replica) -> bool {
+        self.member(replica).is_some_and(|member| member.is_voter)
+    }
+
+    fn is_caught_up(&self, replica: &Replica) -> bool {
+        self.survey.condition(replica) == Condition::Running && self.member(replica).is_some_and(|it| it.is_caught_up)
+    }
+
+    fn is_healthy_voter(&self, replica: &Replica) -> bool {
+        self.is_voter(replica) && self.is_caught_up(replica)
+    }
+
+    fn is_serving(&self, replica: &Replica) -> bool {
+        self.survey.report(replica).is_some_and(|report| report.is_serving)
+    }
+
+    fn in_state(&self, state: ReplicaState) -> impl Iterator<Item = &'a Replica> + use<'a> {
+        self.record.replicas.iter().filter(move |replica| replica.state() == state)
+    }
+
+    /// The members of the staying replicas, other than `except`.
+    fn holders(&self, except: Option<&Replica>) -> Vec<u64> {
+        staying(self.record).filter(|replica| Some(*replica) != except).map(|replica| replica.member_id).collect()
+    }
+
+    fn is_copying(&self) -> bool {
+        let is_alive = |replica| matches!(self.survey.condition(replica), Condition::Running | Condition::Starting);
+        staying(self.record).any(|replica| !self.is_voter(replica) && is_alive(replica))
+    }
+
+    fn is_settled(&self) -> bool {
+        let is_settled = |it: &Replica| it.state() == ReplicaState::Staying && self.is_healthy_voter(it);
+        self.record.is_ready && self.record.replicas.iter().all(is_settled)
+    }
+
+    fn has_quorum_without(&self, leaving: &Replica) -> bool {
+        let others = || self.record.replicas.iter().filter(|it| it.id != leaving.id && self.is_voter(it));
+        !self.is_voter(leaving) || others().filter(|it| self.is_caught_up(it)).count() > others().count() / 2
+    }
+
+    /// Continues what the catalog has already decided.
+    fn advance(&self) -> Option<Step> {
+        let of_leader = |action| Some(Step::Group(action, *self.leader));
+        if self.leadership.is_joint {
+            return of_leader(GroupAction::EndJoint);
+        }
+        if !self.record.is_ready {
+            return if self.is_serving(self.leader) { Some(Step::Open) } else { of_leader(GroupAction::SetUp) };
+        }
+        // A deposed controller's step may have arrived late.
+        let is_listed = |member: &&GroupMember| self.record.replicas.iter().any(|it| it.id == member.replica_id);
+        if let Some(stray) = self.leadership.members.iter().find(|member| !is_listed(member)) {
+            let stray = Replica { id: stray.replica_id, member_id: stray.member_id, ..Replica::default() };
+            return Some(Step::Group(GroupAction::Remove, stray));
+        }
+        (self.in_state(ReplicaState::Retired).find_map(|replica| self.remove(replica)))
+            .or_else(|| self.in_state(ReplicaState::Leaving).find_map(|replica| self.retire(replica)))
+            .or_else(|| staying(self.record).find_map(|replica| self.join(replica)))
+    }
+
+    fn join(&self, replica: &Replica) -> Option<Step> {
+        match self.member(replica) {
+            None if self.survey.condition(replica) == Condition::Running => Some(GroupAction::AddLearner),
+            Some(member) if !member.is_voter && self.is_caught_up(replica) => Some(GroupAction::Promote),
+            None | Some(_) => None,
+        }
+        .map(|action| Step::Group(action, *replica))
+    }
+
+    fn retire(&self, replica: &Replica) -> Option<Step> {
+        let successors = staying(self.record).filter(|it| self.is_healthy_voter(it) && self.is_serving(it)).count();
+        let is_useless = !self.is_voter(replica) || self.survey.condition(replica) == Condition::Lost;
+        let may_go = is_useless || successors >= settings::replicas_wanted(self.record);
+        (may_go && self.has_quorum_without(replica)).then_some(Step::SetState(replica.id, ReplicaState::Retired))
+    }
+
+    fn remove(&self, replica: &Replica) -> Option<Step> {
+        if replica.id == self.leader.id {
+            let transferee = staying(self.record).find(|it| self.is_healthy_voter(it))?;
+            Some(Step::Group(GroupAction::TransferLeadership, *transferee))
+        } else if self.member(replica).is_none() {
+            Some(Step::Release(replica.id))
+        } else {
+            (!self.is_serving(replica) && self.has_quorum_without(replica))
+                .then_some(Step::Group(GroupAction::Remove, *replica))
+        }
+    }
+}
+
+impl<'a> Planner<'a> {
+    pub fn new(catalog: &'a Catalog, survey: &'a Survey) -> Self {
+        let led = catalog.keyspaces().filter_map(|record| Led::new(record, survey));
+        let copies = led.filter(Led::is_copying).count();
+        Self { catalog, survey, loads: Loads::of(catalog, survey), copies, transfers: 0 }
+    }
+
+    /// Whether a keyspace is being created or copied, so that it will soon have another step.
+    pub fn is_busy(&self) -> bool {
+        let is_reachable = |replica| matches!(self.survey.condition(replica), Condition::Running | Condition::Starting);
+        self.copies > 0 || self.catalog.keyspaces().any(|it| !it.is_ready && it.replicas.iter().all(is_reachable))
+    }
+
+    /// At most one step for each keyspace, by its ID. With `rebalance`, also steps that only even out the load.
+    pub fn steps(&mut self, rebalance: bool) -> Vec<(u32, Step)> {
+        let survey = self.survey;
+        let (mut steps, mut idle) = (Vec::new(), Vec::new());
+        for led in self.catalog.keyspaces().filter_map(|record| Led::new(record, survey)) {
+            match led.advance().or_else(|| self.repair(&led)) {
+                Some(step) => steps.push((led.record.id, step)),
+                None => idle.extend((rebalance && led.is_settled()).then_some(led)),
+            }
+        }
+        for led in idle {
+            steps.extend(self.rebalance(&led).or_else(|| self.balance_leaders(&led)).map(|step| (led.record.id, step)));
+        }
+        steps
+    }
+
+    /// Whether a replica should be elsewhere.
+    fn is_misplaced(&self, record: &KeyspaceRecord, replica: &Replica) -> bool {
+        self.survey.members.get(&replica.member_id).is_none_or(|member| {
+            member.is_dead
+                || self.catalog.is_draining(replica.member_id)
+                || member.is_up() && !settings::allows_zone(record, &member.zone)
+        })
+    }
+
+    /// Works towards the right number of replicas, all on members that may hold them.
+    fn repair(&mut self, led: &Led) -> Option<Step> {
+        let record = led.record;
+        let leave = |replica: &Replica| Step::SetState(replica.id, ReplicaState::Leaving);
+        if let Some(lost) = staying(record).find(|replica| self.survey.condition(replica) == Condition::Lost) {
+            return Some(leave(lost));
+        }
+        let (count, wanted) = (staying(record).count(), settings::replicas_wanted(record));
+        let misplaced = staying(record).find(|replica| self.is_misplaced(record, replica));
+        if count > wanted {
+            let holders = led.holders(None);
+            let cost = |it: &&Replica| {
+                (
+                    !led.is_healthy_voter(it),
+                    crowding(self.survey, it.member_id, &holders),
+                    self.loads.replicas.get(it.member_id),
+                )
+            };
+            let surplus = misplaced.or_else(|| staying(record).max_by_key(cost))?;
+            self.loads.replicas.remove(surplus.member_id);
+            return Some(leave(surplus));
+        }
+        if count == wanted && misplaced.is_none() {
+            return None;
+        }
+        // A replica that was about to leave needs no copy, and may be on the only member that is left.
+        let is_fit = |it: &&Replica| self.survey.condition(it) == Condition::Running && !self.is_misplaced(record, it);
+        if let Some(replica) = led.in_state(ReplicaState::Leaving).find(is_fit) {
+            return Some(Step::SetState(replica.id, ReplicaState::Staying));
+        }
+        let replaced = misplaced.filter(|_| count == wanted);
+        let target = placement::best_target(record, &led.holders(replaced), self.catalog, self.survey, &self.loads)?;
+        (self.copies < COPIES_MAX || led.is_copying()).then(|| self.add(target, replaced))
+    }
+
+    fn add(&mut self, member: u64, replaced: Option<&Replica>) -> Step {
+        self.copies += 1;
+        self.loads.replicas.add(member);
+        replaced.into_iter().for_each(|replica| self.loads.replicas.remove(replica.member_id));
+        Step::Add { member, replaces: replaced.map(|replica| replica.id) }
+    }
+
+    /// Moves a replica if that spreads the keyspace over more zones, or evens out the members without undoing that.
+    fn rebalance(&mut self, led: &Led) -> Option<Step> {
+        if self.copies > 0 {
+            return None;
+        }
+        let moves = staying(led.record).filter_map(|from| {
+            let holders = led.holders(Some(from));
+            let to = placement::best_target(led.record, &holders, self.catalog, self.survey, &self.loads)?;
+            let crowding = |member| crowding(self.survey, member, &holders);
+            let zone_gain = crowding(from.member_id).checked_sub(crowding(to))?;
+            let load_gain = self.loads.replicas.get(from.member_id).saturating_sub(self.loads.replicas.get(to) + 1);
+            (zone_gain > 0 || load_gain > 0).then_some(((zone_gain, load_gain), from, to))
+        });
+        let (_, from, to) = moves.max_by_key(|(gain, ..)| *gain)?;
+        Some(self.add(to, Some(from)))
+    }
+
+    fn balance_leaders(&mut self, led: &Led) -> Option<Step> {
+        let leaders = &mut self.loads.leaders;
+        let transferee =
+            staying(led.record).filter(|it| led.is_serving(it)).min_by_key(|it| leaders.get(it.member_id))?;
+        if self.transfers >= TRANSFERS_MAX || leaders.get(led.leader.member_id) <= leaders.get(transferee.member_id) + 1
+        {
+            return None;
+        }
+        self.transfers += 1;
+        leaders.remove(led.leader.member_id);
+        leaders.add(transferee.member_id);
+        Some(Step::Group(GroupAction::TransferLeadership, *transferee))
+    }
+}
+
+impl Step {
+    /// Applies a step to its keyspace's record. `allocate` gives the ID of a new replica.
+    pub fn edit<E>(self, record: &mut KeyspaceRecord, allocate: impl FnOnce() -> Result<u32, E>) -> Result<(), E> {
+        match self {
+            Self::Group(..) => {}
+            Self::Open => (record.is_ready, record.root_password_hash) = (true, Default::default()),
+            Self::Add { member, replaces } => {
+                replaces.into_iter().for_each(|id| set_state(record, id, ReplicaState::Leaving));
+                record.replicas.push(Replica { id: allocate()?, member_id: member, ..Replica::default() });
+            }
+            Self::SetState(id, state) => set_state(record, id, state),
+            Self::Release(id) => record.replicas.retain(|replica| replica.id != id),
+        }
+        Ok(())
+    }
+}
+
+fn set_state(record: &mut KeyspaceRecord, id: u32, state: ReplicaState) {
+    record.replicas.iter_mut().filter(|replica| replica.id == id).for_each(|replica| replica.set_state(state));
+}

@@ -1,0 +1,280 @@
+//! [`Replica`]: this member's copy of one keyspace.
+
+use super::Fleet;
+use super::maintenance_pool::MaintenancePool;
+use super::rate_limit::RateLimit;
+use super::replica_files::ReplicaFiles;
+use super::settings::DEFAULT_KEYSPACE;
+use crate::cluster::membership;
+use crate::common::error::Context;
+use crate::data_dir::identity::keyspace_cluster_id;
+use crate::data_dir::storage::open_store;
+use crate::env::blocking;
+use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
+use crate::integrity::rebuild;
+use crate::keyspace::{Group, GroupOptions, Maintenance, group_options, inherit_alarm, maintenance_options};
+use crate::raft::MemberNode;
+use crate::{Config, Error};
+use parking_lot::Mutex;
+use quorate_core::{AlarmKind, ClusterId, GroupId};
+use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord};
+use quorate_proto::quorate_v1::KeyspaceSettings;
+use quorate_wal::LogState;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinSet;
+
+/// A named keyspace's caches and write buffer are this fraction of the default keyspace's.
+const MEMORY_FRACTION: usize = 4;
+
+/// How long stopping waits for Raft, and then for the last flush.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How much log a backup retains if the node's options give no size.
+const ARCHIVE_LOG_BYTES: u64 = 1 << 30;
+
+/// Progress of a long-running operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Work {
+    /// The amount completed.
+    pub done: u64,
+    /// The total amount. May grow during the operation.
+    pub total: u64,
+}
+
+pub(crate) struct Replica {
+    /// 0 in the default keyspace.
+    pub id: u32,
+    pub keyspace: String,
+    pub cluster_id: ClusterId,
+    pub group: Arc<Group>,
+    pub hashing: HashRunner,
+    /// Progress of the running defragmentation, if any.
+    pub defragmentation: Arc<Mutex<Option<Work>>>,
+    pub rate_limit: RateLimit,
+    settings: Mutex<KeyspaceSettings>,
+    /// Whether it has regained its state from before the start, and has applied the keyspace's setup.
+    has_caught_up: AtomicBool,
+    /// `None` once it has stopped. The node runs the default keyspace's tasks.
+    tasks: Mutex<Option<Tasks>>,
+}
+
+struct Tasks {
+    running: JoinSet<()>,
+    stop_maintenance: Arc<Notify>,
+    maintenance_done: oneshot::Receiver<()>,
+}
+
+/// The ID in the response headers of a keyspace.
+pub(crate) fn cluster_id(fleet: &Fleet, record: &KeyspaceRecord) -> ClusterId {
+    keyspace_cluster_id(fleet.default.cluster_id, record.id)
+}
+
+impl Replica {
+    pub fn of_default(cluster_id: ClusterId, group: Arc<Group>, hashing: HashRunner) -> Arc<Self> {
+        Arc::new(Self::new(0, DEFAULT_KEYSPACE, cluster_id, group, hashing))
+    }
+
+    fn new(id: u32, keyspace: &str, cluster_id: ClusterId, group: Arc<Group>, hashing: HashRunner) -> Self {
+        Self {
+            id,
+            keyspace: keyspace.to_owned(),
+            cluster_id,
+            group,
+            hashing,
+            defragmentation: Arc::default(),
+            rate_limit: RateLimit::default(),
+            settings: Mutex::default(),
+            has_caught_up: AtomicBool::new(id == 0),
+            tasks: Mutex::default(),
+        }
+    }
+
+    /// Opens the files of replica `id` and starts its group.
+    pub(super) async fn start(
+        fleet: &Fleet,
+        record: &KeyspaceRecord,
+        id: u32,
+        pool: &mut MaintenancePool,
+    ) -> Result<Arc<Self>, Error> {
+        let (env, cluster) = (fleet.env(), fleet.cluster());
+        let config = replica_config(fleet, id);
+        let store = blocking(|| {
+            let (disk, dir) = (env.disk(), &config.data_dir);
+            disk.create_dir_all(dir).context(dir.display())?;
+            let store = open_store(&config, env.as_ref(), fleet.ciphers.as_ref())?;
+            disk.sync_dir(dir).context(dir.display())?;
+            Ok::<_, Error>(store)
+        })?;
+        let log = fleet.wal.group(id);
+        if let Some(gap) = rebuild::gap_before_log(&log, &store) {
+            return Err(Error::Fatal(gap));
+        }
+        rebuild::align_log(&log, store.applied(), || blocking(|| store.flush()).map(drop).map_err(Error::fatal))
+            .await?;
+        let has_run = log.state() != LogState::default();
+        let hashing = HashRunner::new(env.clone(), store.clone(), fleet.full_scans.clone());
+        let options = GroupOptions { cluster_store: Some(cluster.state.store.clone()), ..group_options(&config, env) };
+        let (keyspace, me, peers) = (GroupId::new(record.id), cluster.state.member, cluster.peers().clone());
+        let group = Group::start(keyspace, me, env.clone(), options, store, log, peers).await?;
+        let replica = Arc::new(Self::new(id, &record.name, cluster_id(fleet, record), group.clone(), hashing.clone()));
+        replica.configure(fleet, record);
+
+        let (stop_maintenance, (done, maintenance_done)) = (Arc::new(Notify::new()), oneshot::channel());
+        let maintenance =
+            Maintenance::new(&group, fleet.wal.clone(), maintenance_options(&config), stop_maintenance.clone());
+        pool.spawn(
+            env.as_ref(),
+            Box::pin(async move {
+                maintenance.run().await;
+                // The replica may have been dropped.
+                let _ = done.send(());
+            }),
+        );
+        let (mut running, weak) = (JoinSet::new(), || Arc::downgrade(&group));
+        running.spawn(catch_up(Arc::downgrade(&replica)));
+        running.spawn(stop_raft_on_failure(weak(), record.name.clone()));
+        running.spawn(CorruptionChecks::new(weak(), hashing, Schedule::of(&config)).run());
+        if has_run {
+            running.spawn(inherit_alarm(weak()));
+        }
+        if let Some(rank) = record.founders.iter().position(|founder| founder.id == id) {
+            running.spawn(initialize(weak(), record.founders.clone(), rank));
+        }
+        *replica.tasks.lock() = Some(Tasks { running, stop_maintenance, maintenance_done });
+        Ok(replica)
+    }
+
+    /// Applies the keyspace's settings. Returns whether they have changed.
+    pub(super) fn configure(&self, fleet: &Fleet, record: &KeyspaceRecord) -> bool {
+        let mut settings = self.settings.lock();
+        let Some(new) = record.settings.as_ref().filter(|new| **new != *settings) else { return false };
+        settings.clone_from(new);
+        self.group.space.set_quota_bytes(new.quota_bytes.or(self.group.options.quota_bytes));
+        self.rate_limit.set(new.requests_per_second());
+        let archive_bytes = Some(fleet.options.archive_log_bytes).filter(|bytes| *bytes > 0);
+        let archive_bytes = new.backup_url.as_ref().map(|_| archive_bytes.unwrap_or(ARCHIVE_LOG_BYTES));
+        self.group.archive_hold.enable(archive_bytes.unwrap_or(0));
+        true
+    }
+
+    pub fn settings(&self) -> KeyspaceSettings {
+        self.settings.lock().clone()
+    }
+
+    pub fn is_default(&self) -> bool {
+        self.id == 0
+    }
+
+    /// Whether its own state lets it serve clients. The catalog may still forbid it.
+    pub fn can_serve(&self) -> bool {
+        let state = &self.group.state;
+        self.has_caught_up.load(Ordering::Acquire)
+            && !self.group.role().is_learner
+            && state.failure().is_none()
+            && state.quarantine_reason().is_none()
+    }
+
+    /// Why it has stopped or cannot be trusted.
+    pub(super) fn failure(&self) -> Option<String> {
+        let state = &self.group.state;
+        let is_suspect =
+            || state.store.alarms().iter().any(|it| it.member == state.member && it.kind == AlarmKind::Corrupt);
+        (state.failure().map(|error| error.to_string()))
+            .or_else(|| state.store.corruption())
+            .or_else(|| is_suspect().then(|| "its data differs from that of the other replicas".to_owned()))
+    }
+
+    /// Stops serving clients once a corrupt row has been found, unless this is the only copy. It keeps voting.
+    pub(super) fn quarantine_if_corrupt(&self) {
+        let state = &self.group.state;
+        if state.quarantine_reason().is_none()
+            && let Some(corruption) = state.store.corruption()
+            && !self.group.raft.is_sole_voter()
+        {
+            state.quarantine(format!("keyspace {}: {corruption}", self.keyspace));
+        }
+    }
+
+    /// Transfers leadership if this replica has it.
+    pub async fn step_down(&self, config: &Config) {
+        if self.group.role().is_leader
+            && let Some(transferee) = membership::transferee(&self.group, config)
+            && !self.group.transfer_leadership(transferee, membership::STEP_DOWN_TIMEOUT).await
+        {
+            let keyspace = (!self.is_default()).then_some(&self.keyspace);
+            tracing::warn!(keyspace, "leadership transfer timed out; the remaining members will elect a leader");
+        }
+    }
+
+    /// Fails its requests, stops its group and flushes its engine. Returns false if Raft is still blocked on the log.
+    pub(super) async fn stop(&self) -> bool {
+        let tasks = self.tasks.lock().take();
+        let maintenance = match tasks {
+            Some(Tasks { mut running, stop_maintenance, maintenance_done }) => {
+                running.shutdown().await;
+                Some((stop_maintenance, maintenance_done))
+            }
+            None => None,
+        };
+        self.group.state.fail(Error::Stopped);
+        let has_stopped = tokio::time::timeout(STOP_TIMEOUT, self.group.raft.shutdown()).await.is_ok();
+        if let Some((stop, done)) = maintenance {
+            stop.notify_one();
+            // The log has whatever is not flushed.
+            let _ = tokio::time::timeout(STOP_TIMEOUT, done).await;
+        }
+        has_stopped
+    }
+}
+
+fn replica_config(fleet: &Fleet, id: u32) -> Config {
+    let config = &*fleet.config;
+    Config {
+        data_dir: ReplicaFiles::new(config, fleet.env().as_ref()).engine_dir(id),
+        engine_cache_bytes: config.engine_cache_bytes.div_ceil(MEMORY_FRACTION),
+        record_cache_bytes: config.record_cache_bytes.div_ceil(MEMORY_FRACTION),
+        tail_bytes_max: config.tail_bytes_max.div_ceil(MEMORY_FRACTION),
+        flush_observer: None,
+        ..config.clone()
+    }
+}
+
+/// The setup ends by setting the cluster version. Before that, authentication may not be on yet.
+async fn catch_up(replica: Weak<Replica>) {
+    let Some((raft, state)) = replica.upgrade().map(|it| (it.group.raft.clone(), it.group.state.clone())) else {
+        return;
+    };
+    if raft.wait_for_recovery().await
+        && state.watch_applied().wait_for(|_| state.store.versions().current.is_some()).await.is_ok()
+        && let Some(replica) = replica.upgrade()
+    {
+        replica.has_caught_up.store(true, Ordering::Release);
+    }
+}
+
+/// A replica that cannot apply entries must not stay the leader. The other keyspaces keep running.
+async fn stop_raft_on_failure(group: Weak<Group>, keyspace: String) {
+    let Some(mut failure) = group.upgrade().map(|group| group.state.watch_failure()) else { return };
+    let Ok(Some(error)) = failure.wait_for(Option::is_some).await.map(|error| error.clone()) else { return };
+    tracing::error!(keyspace, %error, "replica failed; it will be replaced if the others have a quorum");
+    if let Some(group) = group.upgrade() {
+        group.raft.shutdown().await;
+    }
+}
+
+/// Gives a new group its first membership, which has no effect once there is a log or a vote. This starts an election,
+/// so the founders take turns. The first waits only for the others to create their replicas.
+async fn initialize(group: Weak<Group>, founders: Vec<pb::Replica>, rank: usize) {
+    let Some(timing) = group.upgrade().map(|group| group.options.raft.clone()) else { return };
+    if founders.len() > 1 {
+        tokio::time::sleep(timing.heartbeat + timing.election * 2 * rank as u32).await;
+    }
+    let Some(group) = group.upgrade() else { return };
+    let nodes = founders.iter().map(|it| (it.member_id, MemberNode { replica: it.id, ..MemberNode::default() }));
+    if let Err(error) = group.raft.initialize(nodes.collect()).await {
+        group.state.fail(error.into());
+    }
+}

@@ -1,0 +1,84 @@
+//! The files of named keyspaces. Replica `N` has its engine in `keyspaces/N/`, and its log is group `N` of the WAL.
+//!
+//! `keyspaces/N.replica` exists from before either is written. Renaming it to `N.deleted` commits to their deletion.
+
+use crate::common::error::Context;
+use crate::data_dir::text_file::{remove_file, write_text};
+use crate::env::Env;
+use crate::{Config, Error};
+use quorate_wal::Wal;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+
+/// The folder of a data directory that holds the replicas of named keyspaces.
+pub const KEYSPACES_DIR: &str = "keyspaces";
+
+const LIVE: &str = "replica";
+const DELETED: &str = "deleted";
+
+/// Every method blocks on the disk.
+pub(super) struct ReplicaFiles<'a> {
+    dir: PathBuf,
+    env: &'a dyn Env,
+}
+
+/// Whether the data directory holds a replica of a named keyspace.
+pub(crate) fn has_replicas(config: &Config, env: &dyn Env) -> Result<bool, Error> {
+    Ok(!ReplicaFiles::new(config, env).list()?.is_empty())
+}
+
+impl<'a> ReplicaFiles<'a> {
+    pub fn new(config: &Config, env: &'a dyn Env) -> Self {
+        Self { dir: config.data_dir.join(KEYSPACES_DIR), env }
+    }
+
+    pub fn engine_dir(&self, id: u32) -> PathBuf {
+        self.dir.join(id.to_string())
+    }
+
+    fn marker(&self, id: u32, extension: &str) -> PathBuf {
+        self.engine_dir(id).with_extension(extension)
+    }
+
+    /// The replicas that exist.
+    pub fn list(&self) -> Result<BTreeSet<u32>, Error> {
+        self.with_marker(LIVE)
+    }
+
+    fn with_marker(&self, extension: &str) -> Result<BTreeSet<u32>, Error> {
+        let names = match self.env.disk().list(&self.dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            names => names.context(self.dir.display())?,
+        };
+        let id = |name: &String| name.split_once('.').filter(|(_, rest)| *rest == extension)?.0.parse().ok();
+        Ok(names.iter().filter_map(id).collect())
+    }
+
+    /// The marker holds the keyspace's name, for operators.
+    pub fn create(&self, id: u32, keyspace: &str) -> Result<(), Error> {
+        let disk = self.env.disk();
+        disk.create_dir_all(&self.dir).context(self.dir.display())?;
+        write_text(disk.as_ref(), &self.dir, &self.marker(id, LIVE), &format!("{keyspace}\n"))
+    }
+
+    /// Deletes a replica that has stopped.
+    pub fn delete(&self, id: u32, wal: &Wal) -> Result<(), Error> {
+        let (disk, marker) = (self.env.disk(), self.marker(id, LIVE));
+        let renamed = disk.rename(&marker, &self.marker(id, DELETED)).and_then(|()| disk.sync_dir(&self.dir));
+        renamed.context(marker.display())?;
+        self.finish_deletion(id, wal)
+    }
+
+    /// Completes the deletions that a crash or an error interrupted.
+    pub fn finish_deletions(&self, wal: &Wal) -> Result<(), Error> {
+        self.with_marker(DELETED)?.into_iter().try_for_each(|id| self.finish_deletion(id, wal))
+    }
+
+    fn finish_deletion(&self, id: u32, wal: &Wal) -> Result<(), Error> {
+        wal.remove_group(id)?;
+        let dir = self.engine_dir(id);
+        self.env.remove_engine_dir(&dir).context(dir.display())?;
+        remove_file(self.env.disk().as_ref(), &self.dir, &self.marker(id, DELETED))
+    }
+}

@@ -1,0 +1,166 @@
+//! Validates the names and settings of keyspaces.
+
+use super::KeyspaceError;
+use quorate_proto::fleet_v1::KeyspaceRecord;
+use quorate_proto::quorate_v1::KeyspaceSettings;
+
+/// The name of the keyspace that every cluster has, and that serves requests which select no other.
+pub const DEFAULT_KEYSPACE: &str = "default";
+
+/// A name must be a DNS label, so that a TLS server name can select it.
+const NAME_BYTES_MAX: usize = 63;
+pub(super) const KEYSPACES_MAX: usize = 4096;
+const REPLICAS_DEFAULT: usize = 3;
+const REPLICAS_MAX: u32 = 7;
+const ZONES_MAX: usize = 32;
+const ZONE_BYTES_MAX: usize = 128;
+/// An empty engine already uses a few pages.
+const QUOTA_BYTES_MIN: u64 = 1 << 20;
+/// About 136 years, or more revisions than any keyspace keeps.
+const RETENTION_MAX: u64 = u32::MAX as u64;
+const URL_BYTES_MAX: usize = 2048;
+
+pub(super) fn invalid<T>(text: impl Into<String>) -> Result<T, KeyspaceError> {
+    Err(KeyspaceError::Invalid(text.into()))
+}
+
+/// Checks that a keyspace could have this name.
+///
+/// # Errors
+/// [`KeyspaceError::Invalid`] unless it is 1 to 63 lowercase letters, digits and inner hyphens.
+pub fn check_name(name: &str) -> Result<(), KeyspaceError> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_label = (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && !name.starts_with('-')
+        && !name.ends_with('-');
+    if is_label {
+        return Ok(());
+    }
+    invalid(format!("a keyspace name must be 1 to {NAME_BYTES_MAX} lowercase letters, digits and inner hyphens"))
+}
+
+/// The settings of a keyspace that specifies none, in a cluster of this size.
+pub(super) fn defaults(members: usize) -> KeyspaceSettings {
+    let mut settings = KeyspaceSettings::default();
+    settings.replicas = Some(members.min(REPLICAS_DEFAULT) as u32);
+    settings
+}
+
+/// Applies the fields that `update` has. The result leaves out every setting that is zero or empty.
+pub(super) fn merge(old: &KeyspaceSettings, mut update: KeyspaceSettings) -> Result<KeyspaceSettings, KeyspaceError> {
+    check(&update)?;
+    if let Some(zones) = &mut update.zones {
+        zones.names.sort();
+        zones.names.dedup();
+    }
+    if update.retention_seconds.or(update.retention_revisions).is_none() {
+        (update.retention_seconds, update.retention_revisions) = (old.retention_seconds, old.retention_revisions);
+    }
+    let mut new = KeyspaceSettings::default();
+    new.replicas = update.replicas.or(old.replicas);
+    new.zones = update.zones.or_else(|| old.zones.clone()).filter(|zones| !zones.names.is_empty());
+    new.quota_bytes = update.quota_bytes.or(old.quota_bytes).filter(|bytes| *bytes > 0);
+    new.requests_per_second = update.requests_per_second.or(old.requests_per_second).filter(|rate| *rate > 0);
+    new.retention_seconds = update.retention_seconds.filter(|seconds| *seconds > 0);
+    new.retention_revisions = update.retention_revisions.filter(|revisions| *revisions > 0);
+    new.backup_url = update.backup_url.or_else(|| old.backup_url.clone()).filter(|url| !url.is_empty());
+    Ok(new)
+}
+
+fn check(settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
+    if settings.replicas.is_some_and(|replicas| !(1..=REPLICAS_MAX).contains(&replicas)) {
+        return invalid(format!("the number of replicas must be between 1 and {REPLICAS_MAX}"));
+    }
+    let zones = settings.zones.as_ref().map_or(&[][..], |zones| &zones.names);
+    let is_zone = |zone: &String| (1..=ZONE_BYTES_MAX).contains(&zone.len()) && !zone.contains(char::is_control);
+    if zones.len() > ZONES_MAX || !zones.iter().all(is_zone) {
+        return invalid(format!(
+            "give at most {ZONES_MAX} zones, each of 1 to {ZONE_BYTES_MAX} bytes without control characters"
+        ));
+    }
+    if (1..QUOTA_BYTES_MIN).contains(&settings.quota_bytes()) || i64::try_from(settings.quota_bytes()).is_err() {
+        return invalid("the quota must be at least 1 MiB and less than 8 EiB, or 0 for the members' quota");
+    }
+    if settings.retention_seconds() > 0 && settings.retention_revisions() > 0 {
+        return invalid("give the retention either as a time or as a number of revisions");
+    }
+    if settings.retention_seconds().max(settings.retention_revisions()) > RETENTION_MAX {
+        return invalid(format!("the retention must be at most {RETENTION_MAX} seconds or revisions"));
+    }
+    if settings.backup_url().len() > URL_BYTES_MAX {
+        return invalid(format!("the backup URL must be at most {URL_BYTES_MAX} bytes"));
+    }
+    Ok(())
+}
+
+/// The number of replicas that a keyspace should have.
+pub(super) fn replicas_wanted(record: &KeyspaceRecord) -> usize {
+    record.settings.as_ref().map_or(0, KeyspaceSettings::replicas) as usize
+}
+
+/// The zones that a keyspace is restricted to. Empty if it is not restricted.
+pub(super) fn zones(record: &KeyspaceRecord) -> &[String] {
+    record.settings.as_ref().and_then(|settings| settings.zones.as_ref()).map_or(&[], |zones| &zones.names)
+}
+
+pub(super) fn allows_zone(record: &KeyspaceRecord, zone: &str) -> bool {
+    zones(record).is_empty() || zones(record).iter().any(|allowed| allowed == zone)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::quorate_v1::ZoneList;
+
+    fn settings(change: impl FnOnce(&mut KeyspaceSettings)) -> KeyspaceSettings {
+        let mut settings = KeyspaceSettings::default();
+        change(&mut settings);
+        settings
+    }
+
+    fn zone_list(names: &[&str]) -> Option<ZoneList> {
+        let mut zones = ZoneList::default();
+        zones.names = names.iter().map(|name| (*name).to_owned()).collect();
+        Some(zones)
+    }
+
+    #[test]
+    fn names_are_dns_labels() {
+        for name in ["a", "0", "team-1", &"a".repeat(63)] {
+            assert_eq!(check_name(name), Ok(()), "{name}");
+        }
+        for name in ["", "A", "a.b", "a_b", "-a", "a-", "../a", "é", &"a".repeat(64)] {
+            assert!(check_name(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn an_update_changes_only_the_fields_that_it_has() {
+        let first = settings(|it| {
+            (it.zones, it.quota_bytes, it.retention_seconds) = (zone_list(&["b", "a", "b"]), Some(1 << 30), Some(60));
+        });
+        let old = merge(&defaults(9), first).unwrap();
+        assert_eq!((old.replicas, &old.zones), (Some(3), &zone_list(&["a", "b"])));
+        assert_eq!(merge(&old, KeyspaceSettings::default()).as_ref(), Ok(&old));
+        let update = settings(|it| (it.zones, it.retention_revisions) = (zone_list(&[]), Some(5)));
+        let expected =
+            settings(|it| (it.replicas, it.quota_bytes, it.retention_revisions) = (Some(3), Some(1 << 30), Some(5)));
+        assert_eq!(merge(&old, update), Ok(expected));
+    }
+
+    #[test]
+    fn invalid_settings_are_rejected() {
+        for update in [
+            settings(|it| it.replicas = Some(0)),
+            settings(|it| it.replicas = Some(8)),
+            settings(|it| it.zones = zone_list(&[""])),
+            settings(|it| it.quota_bytes = Some(2)),
+            settings(|it| it.quota_bytes = Some(u64::MAX)),
+            settings(|it| it.retention_seconds = Some(u64::MAX)),
+            settings(|it| (it.retention_seconds, it.retention_revisions) = (Some(1), Some(1))),
+        ] {
+            assert!(matches!(merge(&defaults(3), update.clone()), Err(KeyspaceError::Invalid(_))), "{update:?}");
+        }
+    }
+}

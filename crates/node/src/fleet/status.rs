@@ -1,0 +1,136 @@
+//! Describes keyspaces and their problems to operators.
+
+use super::settings::{self, DEFAULT_KEYSPACE};
+use super::survey::{Condition, Survey};
+use super::{Fleet, KeyspaceError, cluster_id, placement};
+use crate::Error;
+use crate::cluster::catalog::Catalog;
+use quorate_core::ClusterId;
+use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
+use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
+
+/// The status of the keyspace with this name, or of all, starting with the default.
+pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
+    let catalog = fleet.catalog()?;
+    let (only, mut records): (_, Vec<_>) = match name {
+        None => (None, catalog.keyspaces().collect()),
+        Some(DEFAULT_KEYSPACE) => (Some(0), Vec::new()),
+        Some(name) => {
+            settings::check_name(name)?;
+            let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
+            (Some(record.id), vec![record])
+        }
+    };
+    records.sort_by_key(|record| &record.name);
+    let survey = fleet.survey(only).await?;
+    let default = only
+        .is_none_or(|id| id == 0)
+        .then(|| describe(&default_record(fleet, &survey), fleet.default.cluster_id, &survey, Vec::new()));
+    let named = records.into_iter().map(|record| {
+        describe(record, cluster_id(fleet, record), &survey, placement_problems(record, &catalog, &survey))
+    });
+    Ok(default.into_iter().chain(named).collect())
+}
+
+/// What remains on a member that is being drained.
+pub(crate) async fn drain_progress(fleet: &Fleet, member: u64) -> Result<MemberDrainResponse, Error> {
+    let (catalog, survey) = (fleet.catalog()?, fleet.survey(None).await?);
+    let mut progress = MemberDrainResponse::default();
+    for record in catalog.keyspaces().filter(|record| record.replicas.iter().any(|it| it.member_id == member)) {
+        progress.keyspaces.push(record.name.clone());
+        if catalog.is_draining(member) {
+            let no_leader =
+                || survey.leader(record).is_none().then(|| format!("keyspace {:?} has no leader", record.name));
+            progress.problems.extend(placement::check(record, &catalog, &survey).err().or_else(no_leader));
+        }
+    }
+    progress.keyspaces.sort();
+    Ok(progress)
+}
+
+/// Every member has a replica of the default keyspace.
+fn default_record(fleet: &Fleet, survey: &Survey) -> KeyspaceRecord {
+    let replicas = survey.members.keys().map(|&member_id| Replica { member_id, ..Replica::default() }).collect();
+    let mut settings = KeyspaceSettings::default();
+    settings.replicas = Some(survey.members.len() as u32);
+    settings.quota_bytes = fleet.cluster().space.quota_bytes();
+    KeyspaceRecord {
+        name: DEFAULT_KEYSPACE.into(),
+        settings: Some(settings),
+        replicas,
+        is_ready: true,
+        ..KeyspaceRecord::default()
+    }
+}
+
+fn placement_problems(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Vec<String> {
+    let is_outside = |replica: &&Replica| {
+        survey.members.get(&replica.member_id).is_some_and(|it| it.is_up() && !settings::allows_zone(record, &it.zone))
+    };
+    let outside = record.replicas.iter().filter(is_outside);
+    let outside =
+        outside.map(|it| format!("the replica on {} is outside the allowed zones", survey.name(it.member_id)));
+    placement::check(record, catalog, survey).err().into_iter().chain(outside).collect()
+}
+
+fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problems: Vec<String>) -> KeyspaceStatus {
+    let leader = survey.leader(record).map(|(leader, _)| leader);
+    if leader.is_none() && record.is_ready {
+        problems.insert(0, "no replica leads with a quorum".into());
+    }
+    problems.extend(record.replicas.iter().flat_map(|replica| replica_problems(replica, survey)));
+    let mut status = KeyspaceStatus::default();
+    status.replicas = record.replicas.iter().map(|it| describe_replica(it, Some(it) == leader, survey)).collect();
+    status.replicas.sort_by(|a, b| a.member_name.cmp(&b.member_name));
+    let is_joining = |it: &ReplicaStatus| record.id != 0 && ["starting", "learner"].contains(&it.role.as_str());
+    let is_moving = record.replicas.len() != settings::replicas_wanted(record)
+        || status.replicas.iter().any(|it| it.is_leaving || is_joining(it));
+    status.state = match leader {
+        _ if !record.is_ready => "creating",
+        None => "unavailable",
+        Some(_) if !problems.is_empty() => "degraded",
+        Some(_) if is_moving => "moving",
+        Some(_) => "healthy",
+    }
+    .into();
+    let reports = record.replicas.iter().filter_map(|replica| survey.report(replica));
+    if let Some(report) = leader.and_then(|it| survey.report(it)).or_else(|| reports.max_by_key(|it| it.revision)) {
+        (status.revision, status.keys, status.size_bytes) = (report.revision, report.keys, report.size_bytes);
+    }
+    (status.name, status.cluster_id) = (record.name.clone(), id.get());
+    (status.settings, status.problems) = (record.settings.clone(), problems);
+    status
+}
+
+fn replica_problems(replica: &Replica, survey: &Survey) -> Vec<String> {
+    let (name, report) = (survey.name(replica.member_id), survey.report(replica));
+    let problem = match (survey.condition(replica), report) {
+        (Condition::Running | Condition::Starting, _) => None,
+        (Condition::Unreachable, _) => Some(format!("member {name} does not respond")),
+        (Condition::Lost, None) => Some(format!("member {name} has left the cluster")),
+        (Condition::Lost, Some(report)) => Some(format!("the replica on {name} has failed: {}", report.failure)),
+    };
+    let alarms = report.into_iter().flat_map(|report| &report.alarms).map(|alarm| format!("alarm {alarm} on {name}"));
+    problem.into_iter().chain(alarms).collect()
+}
+
+fn describe_replica(replica: &Replica, is_leader: bool, survey: &Survey) -> ReplicaStatus {
+    let (member, report) = (survey.members.get(&replica.member_id), survey.report(replica));
+    let mut status = ReplicaStatus::default();
+    status.member_id = replica.member_id;
+    status.member_name = survey.name(replica.member_id);
+    status.zone = survey.zone(replica.member_id).to_owned();
+    status.client_urls = member.map(|it| it.member.client_urls.clone()).unwrap_or_default();
+    status.role = match survey.condition(replica) {
+        Condition::Running if is_leader => "leader",
+        Condition::Running if report.is_some_and(|report| report.is_voter) => "follower",
+        Condition::Running => "learner",
+        Condition::Starting => "starting",
+        Condition::Unreachable => "unreachable",
+        Condition::Lost => "failed",
+    }
+    .into();
+    status.is_leaving = replica.state() != ReplicaState::Staying;
+    status.revision = report.map_or(0, |report| report.revision);
+    status
+}

@@ -1,0 +1,92 @@
+//! [`Survey`]: what all members have reported about their replicas.
+
+use super::Fleet;
+use crate::Error;
+use crate::cluster::{Member, membership};
+use futures::future::join_all;
+use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, MemberReport, Replica, ReplicaReport};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    pub members: BTreeMap<u64, Surveyed>,
+}
+
+/// A member of the cluster.
+#[derive(Debug)]
+pub(super) struct Surveyed {
+    pub member: Member,
+    /// Empty if it has none or did not respond.
+    pub zone: String,
+    /// Its replicas by ID, or `None` if it did not respond.
+    pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
+    /// Whether it has been unreachable for longer than the dead member timeout. Only the controller knows.
+    pub is_dead: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    Running,
+    Starting,
+    Unreachable,
+    /// It has failed, or its member has left the cluster.
+    Lost,
+}
+
+impl Surveyed {
+    pub fn new(member: Member, report: Option<MemberReport>) -> Self {
+        let (zone, replicas) = report.map(|report| (report.zone, report.replicas)).unzip();
+        let replicas = replicas.map(|replicas| replicas.into_iter().map(|replica| (replica.id, replica)).collect());
+        Self { member, zone: zone.unwrap_or_default(), replicas, is_dead: false }
+    }
+
+    pub fn is_up(&self) -> bool {
+        self.replicas.is_some()
+    }
+}
+
+impl Survey {
+    pub fn report(&self, replica: &Replica) -> Option<&ReplicaReport> {
+        self.members.get(&replica.member_id)?.replicas.as_ref()?.get(&replica.id)
+    }
+
+    pub fn condition(&self, replica: &Replica) -> Condition {
+        match (self.members.get(&replica.member_id).map(Surveyed::is_up), self.report(replica)) {
+            (None, _) => Condition::Lost,
+            (Some(false), _) => Condition::Unreachable,
+            (Some(true), None) => Condition::Starting,
+            (Some(true), Some(report)) if report.failure.is_empty() => Condition::Running,
+            (Some(true), Some(_)) => Condition::Lost,
+        }
+    }
+
+    /// The replica that leads in the highest term.
+    pub fn leader<'a>(&'a self, record: &'a KeyspaceRecord) -> Option<(&'a Replica, &'a Leadership)> {
+        let leaders = record.replicas.iter().filter_map(|replica| {
+            let report = self.report(replica)?;
+            Some((report.term, replica, report.leadership.as_ref()?))
+        });
+        leaders.max_by_key(|(term, ..)| *term).map(|(_, replica, leadership)| (replica, leadership))
+    }
+
+    /// A member's name, or its ID if it has none.
+    pub fn name(&self, member: u64) -> String {
+        let name = self.members.get(&member).map(|it| it.member.name.clone()).filter(|name| !name.is_empty());
+        name.unwrap_or_else(|| format!("{member:x}"))
+    }
+
+    pub fn zone(&self, member: u64) -> &str {
+        self.members.get(&member).map_or("", |member| &member.zone)
+    }
+}
+
+impl Fleet {
+    /// Queries all members concurrently about the keyspace with this ID, or about all.
+    pub(super) async fn survey(&self, keyspace: Option<u32>) -> Result<Survey, Error> {
+        let queries = membership::members(self.cluster())?.into_iter().map(async |member| {
+            let id = member.id.get();
+            (id, Surveyed::new(member, self.fetch_report(id, keyspace).await))
+        });
+        Ok(Survey { members: join_all(queries).await.into_iter().collect() })
+    }
+}
