@@ -13,6 +13,27 @@ pub struct Connection {
     pub encrypted: bool,
     /// The common name in the client's verified certificate. As in etcd, it is set only with `--client-cert-auth`.
     pub common_name: Option<Arc<str>>,
+    /// Which keyspaces its calls can reach.
+    pub scope: Scope,
+}
+
+/// Which keyspaces a connection's calls can reach.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The one that each call selects, or the default.
+    Any,
+    /// Only this one, which the listener or the TLS server name has selected.
+    Keyspace(Arc<str>),
+    /// Another member forwards its clients' calls.
+    Tunnel,
+}
+
+impl Scope {
+    /// The keyspace that a host name under `--keyspace-domain` selects.
+    pub fn of_host(host: &str, domain: &str) -> Option<Self> {
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        Some(Self::Keyspace(host.strip_suffix(domain)?.strip_suffix('.')?.into()))
+    }
 }
 
 /// The address of a client.

@@ -12,6 +12,13 @@ const LIMIT: &str = "quorate-limit";
 /// etcd's message.
 const TOO_MANY: &str = "etcdserver: too many requests";
 
+/// The status for a request over its keyspace's rate limit, which no flag of the server sets.
+pub fn rate_limit_rejection() -> Status {
+    let mut rejection = Status::resource_exhausted(TOO_MANY);
+    rejection.metadata_mut().insert(LIMIT, MetadataValue::from_static("rate-limit"));
+    rejection
+}
+
 /// A limit that can cause a request to be rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {

@@ -124,6 +124,11 @@ methods! {
     Diff Unary "/quorate.v1.Browse/Diff";
     Usage Unary "/quorate.v1.Browse/Usage";
     PutWithTtl Unary "/quorate.v1.Browse/PutWithTtl";
+    KeyspaceCreate Unary "/quorate.v1.Keyspaces/KeyspaceCreate";
+    KeyspaceUpdate Unary "/quorate.v1.Keyspaces/KeyspaceUpdate";
+    KeyspaceDelete Unary "/quorate.v1.Keyspaces/KeyspaceDelete";
+    KeyspaceList Unary "/quorate.v1.Keyspaces/KeyspaceList";
+    MemberDrain Unary "/quorate.v1.Keyspaces/MemberDrain";
     Reflection Bidi "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
     ReflectionAlpha Bidi "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
 }
@@ -193,6 +198,9 @@ impl Method {
                     | Self::Downgrade
                     | Self::AuthEnable
                     | Self::AuthDisable
+                    | Self::KeyspaceCreate
+                    | Self::KeyspaceUpdate
+                    | Self::KeyspaceDelete
             )
     }
 

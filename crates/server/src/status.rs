@@ -3,7 +3,7 @@
 
 use crate::limits::Limit;
 use quorate_core::Rejection;
-use quorate_node::Error;
+use quorate_node::{Error, KeyspaceError};
 use std::borrow::Borrow;
 use tonic::{Code, Status};
 
@@ -103,6 +103,19 @@ pub fn rejected(rejection: Rejection) -> Status {
         Some((_, limit)) => limit.annotate(status),
         None => status,
     }
+}
+
+/// Converts an error from selecting or managing a keyspace.
+pub fn keyspace_status(error: KeyspaceError) -> Status {
+    let code = match error {
+        KeyspaceError::Node(error) => return status(error),
+        KeyspaceError::NotFound(_) => Code::NotFound,
+        KeyspaceError::Exists(_) => Code::AlreadyExists,
+        KeyspaceError::Invalid(_) => Code::InvalidArgument,
+        KeyspaceError::Placement(_) => Code::FailedPrecondition,
+        _ => Code::Unavailable,
+    };
+    Status::new(code, error.to_string())
 }
 
 #[cfg(test)]

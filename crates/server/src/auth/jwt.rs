@@ -3,6 +3,8 @@
 //! The claims are etcd's: `username`, `revision` (the auth revision at signing) and `exp`. Tokens are not stored, so
 //! they cannot be revoked individually. However, a token authenticates its user only as of its revision: any change to
 //! users or roles ends its access to keys, and changing the user's password invalidates it completely.
+//!
+//! All keyspaces share the signing key, so a named keyspace's token has a further claim, `keyspace`: its cluster ID.
 
 use super::signature::{Signer, Verifier};
 use crate::config::{JwtAlgorithm, JwtOptions};
@@ -32,6 +34,7 @@ struct Claims {
     exp: f64,
     /// Start of validity, in the same unit.
     nbf: Option<f64>,
+    keyspace: Option<String>,
 }
 
 /// Signs and verifies tokens.
@@ -69,8 +72,8 @@ impl Jwt {
         let prefix = format!("{}.", encode(&header).map_err(|error| StartError::config(error.to_string()))?);
         let jwt = Self { algorithm, prefix, signer, verifier, ttl: options.ttl };
         // With mismatched keys, every issued token would fail verification.
-        match jwt.sign("", 1) {
-            Ok(token) if jwt.caller(&token).is_none() => {
+        match jwt.sign("", 1, None) {
+            Ok(token) if jwt.caller(&token, None).is_none() => {
                 Err(StartError::config("--auth-token: pub-key and priv-key are not a matching pair"))
             }
             Ok(_) | Err(_) => Ok(jwt),
@@ -81,12 +84,15 @@ impl Jwt {
     ///
     /// # Errors
     /// Returns etcd's error if there is no signing key.
-    pub fn sign(&self, user: &str, revision: u64) -> Result<String, Status> {
+    pub fn sign(&self, user: &str, revision: u64, keyspace: Option<&str>) -> Result<String, Status> {
         let Some(signer) = &self.signer else {
             return Err(Status::unknown("auth: token signing attempted with verify-only key"));
         };
         let exp = (now() + self.ttl).as_secs();
-        let claims = serde_json::json!({ "exp": exp, "revision": revision, "username": user });
+        let mut claims = serde_json::json!({ "exp": exp, "revision": revision, "username": user });
+        if let Some(keyspace) = keyspace {
+            claims["keyspace"] = keyspace.into();
+        }
         let claims = encode(&claims).map_err(|error| Status::internal(error.to_string()))?;
         let signed = format!("{}{claims}", self.prefix);
         let signature = signer.sign(signed.as_bytes()).ok_or_else(|| Status::internal("auth: signing failed"))?;
@@ -94,7 +100,7 @@ impl Jwt {
     }
 
     /// The caller that a token identifies, or `None` if the token is invalid.
-    pub fn caller(&self, token: &str) -> Option<Caller> {
+    pub fn caller(&self, token: &str, keyspace: Option<&str>) -> Option<Caller> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let header_json = BASE64.decode(header).ok()?;
@@ -109,7 +115,8 @@ impl Jwt {
         let now = now().as_secs_f64();
         // The comparisons are written so that NaN makes the token invalid.
         let is_valid = claims.exp > now && claims.nbf.is_none_or(|start| start <= now);
-        is_valid.then(|| Caller::User { name: claims.username.into(), auth_revision: claims.revision })
+        (is_valid && claims.keyspace.as_deref() == keyspace)
+            .then(|| Caller::User { name: claims.username.into(), auth_revision: claims.revision })
     }
 }
 
@@ -168,20 +175,20 @@ mod tests {
                 let jwt = Jwt::load(&parse(&format!("{files},sign-method={method},ttl=60s")).unwrap()).unwrap();
                 let verifier = parse(&format!("pub-key={},sign-method={method}", public.display())).unwrap();
                 let verifier = Jwt::load(&verifier).unwrap();
-                let token = jwt.sign("ann", 7).unwrap();
-                assert_eq!(verifier.caller(&token), caller("ann", 7), "{method}");
-                assert!(verifier.sign("ann", 7).unwrap_err().message().contains("verify-only"));
+                let token = jwt.sign("ann", 7, None).unwrap();
+                assert_eq!(verifier.caller(&token, None), caller("ann", 7), "{method}");
+                assert!(verifier.sign("ann", 7, None).unwrap_err().message().contains("verify-only"));
                 // The private key alone also verifies, and so does the public key in a certificate.
                 let private_only = parse(&format!("priv-key={},sign-method={method}", private.display())).unwrap();
-                assert_eq!(Jwt::load(&private_only).unwrap().caller(&token), caller("ann", 7), "{method}");
+                assert_eq!(Jwt::load(&private_only).unwrap().caller(&token, None), caller("ann", 7), "{method}");
                 let certificate = dir.path().join("certificate");
                 let signed = CertificateParams::new(vec!["a".to_owned()]).unwrap().self_signed(&key).unwrap();
                 std::fs::write(&certificate, signed.pem()).unwrap();
                 let from_certificate =
                     parse(&format!("pub-key={},sign-method={method}", certificate.display())).unwrap();
-                assert_eq!(Jwt::load(&from_certificate).unwrap().caller(&token), caller("ann", 7), "{method}");
+                assert_eq!(Jwt::load(&from_certificate).unwrap().caller(&token, None), caller("ann", 7), "{method}");
                 // Other algorithms reject the token, even with the same key.
-                assert!(verifiers.iter().all(|other: &Jwt| other.caller(&token).is_none()), "{method}");
+                assert!(verifiers.iter().all(|other: &Jwt| other.caller(&token, None).is_none()), "{method}");
                 verifiers.push(verifier);
             }
         }
@@ -194,21 +201,24 @@ mod tests {
         std::fs::write(&secret, "a sufficiently long and unguessable secret").unwrap();
         let options = parse(&format!("priv-key={},sign-method=HS384", secret.display())).unwrap();
         let mut jwt = Jwt::load(&options).unwrap();
-        let token = jwt.sign("ann", 7).unwrap();
-        assert_eq!(jwt.caller(&token), caller("ann", 7));
+        let token = jwt.sign("ann", 7, None).unwrap();
+        assert_eq!(jwt.caller(&token, None), caller("ann", 7));
+        let scoped = jwt.sign("ann", 7, Some("a")).unwrap();
+        assert_eq!([None, Some("a"), Some("b")].map(|it| jwt.caller(&scoped, it).is_some()), [false, true, false]);
+        assert_eq!(jwt.caller(&token, Some("a")), None);
         let [head, claims, signature] = token.split('.').collect::<Vec<_>>()[..] else { panic!("{token}") };
-        let other = jwt.sign("root", 7).unwrap();
+        let other = jwt.sign("root", 7, None).unwrap();
         let other_claims = other.split('.').nth(1).unwrap();
         for bad in
             [format!("{head}.{other_claims}.{signature}"), format!("{head}.{claims}."), "x".into(), String::new()]
         {
-            assert_eq!(jwt.caller(&bad), None, "{bad}");
+            assert_eq!(jwt.caller(&bad, None), None, "{bad}");
         }
         // Expiry has a resolution of one second.
         jwt.ttl = Duration::ZERO;
-        let expired = jwt.sign("ann", 7).unwrap();
+        let expired = jwt.sign("ann", 7, None).unwrap();
         std::thread::sleep(Duration::from_millis(1100));
-        assert_eq!(jwt.caller(&expired), None);
+        assert_eq!(jwt.caller(&expired, None), None);
     }
 
     #[test]

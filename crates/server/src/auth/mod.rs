@@ -41,19 +41,41 @@ impl Credentials {
     }
 }
 
+/// The user that a certificate names in a keyspace. All keyspaces share the CA, so in a named one the common name must
+/// be `user@keyspace`.
+pub fn certificate_user<'a>(common_name: &'a str, keyspace: &str) -> Option<&'a str> {
+    if keyspace == quorate_node::DEFAULT_KEYSPACE {
+        return Some(common_name);
+    }
+    common_name.rsplit_once('@').filter(|(user, of)| *of == keyspace && !user.is_empty()).map(|(user, _)| user)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::Remote;
+    use crate::connection::{Remote, Scope};
 
     fn describe(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> String {
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
-        let connection = Connection { remote: Remote::Unix, encrypted: true, common_name: common_name.map(Into::into) };
+        let connection = Connection {
+            remote: Remote::Unix,
+            encrypted: true,
+            common_name: common_name.map(Into::into),
+            scope: Scope::Any,
+        };
         match Credentials::of(&headers, Some(&connection)) {
             Credentials::None => "nothing".into(),
             Credentials::Token(token) => format!("token {}", token.to_str().unwrap()),
             Credentials::CommonName(name) => format!("name {name}"),
         }
+    }
+
+    #[test]
+    fn a_certificate_names_a_user_of_one_keyspace() {
+        let users = |name| ["default", "a", "b"].map(|keyspace| certificate_user(name, keyspace));
+        assert_eq!(users("root"), [Some("root"), None, None]);
+        assert_eq!(users("root@a"), [Some("root@a"), Some("root"), None]);
+        assert_eq!(users("root@a@b"), [Some("root@a@b"), None, Some("root@a")]);
     }
 
     #[test]

@@ -55,7 +55,9 @@ impl Tokens {
                 let response = node.token_assign(user, token_id(&secret), record.credentials_revision).await;
                 Ok(response.map(|response| (response.header, format!("{secret}.{}", response.body))))
             }
-            Self::Jwt(jwt) => Ok(Ok((node.header(), jwt.sign(user, auth.revision())?))),
+            Self::Jwt(jwt) => {
+                Ok(Ok((node.header(), jwt.sign(user, auth.revision(), keyspace_claim(node).as_deref())?)))
+            }
         }
     }
 
@@ -71,9 +73,14 @@ impl Tokens {
                 let index = index.parse().map_err(|_| invalid())?;
                 node.token_caller(&token_id(secret), LogIndex::new(index)).await.map_err(status)
             }
-            Self::Jwt(jwt) => jwt.caller(token).ok_or_else(invalid),
+            Self::Jwt(jwt) => jwt.caller(token, keyspace_claim(node).as_deref()).ok_or_else(invalid),
         }
     }
+}
+
+/// Not the name, because a token must not be valid in a later keyspace of the same name.
+fn keyspace_claim(node: &Node) -> Option<String> {
+    (node.keyspace_name() != quorate_node::DEFAULT_KEYSPACE).then(|| format!("{:x}", node.cluster_id().get()))
 }
 
 fn secret() -> String {

@@ -8,6 +8,7 @@ pub(super) fn read(settings: &Settings, options: &mut ServerOptions) -> Result<(
     let (retention, base_interval) =
         (settings.duration("backup-retention")?, settings.duration("backup-base-interval")?);
     let (url, buffer_bytes) = (settings.text("backup-url").trim(), settings.bytes("backup-buffer-bytes")?);
+    options.backup_schedule = Some((retention, base_interval));
     if url.is_empty() {
         return Ok(());
     }
@@ -21,8 +22,5 @@ pub(super) fn read(settings: &Settings, options: &mut ServerOptions) -> Result<(
         backup.check().map_err(|error| StartError::config(error.to_string()))
     }
     #[cfg(not(feature = "backup"))]
-    {
-        let _ = (retention, base_interval);
-        Err(StartError::config("--backup-url needs the `backup` feature of the quorate-server crate"))
-    }
+    Err(StartError::config("--backup-url needs the `backup` feature of the quorate-server crate"))
 }

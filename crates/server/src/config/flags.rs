@@ -170,6 +170,8 @@ pub const FLAGS: &[Flag] = &[
         Member,
         "URLs to listen on for HTTP clients; --listen-client-urls then serves only gRPC",
     ),
+    used("listen-keyspace-urls", "", List, Member, "NAME=URL pairs: client listeners that serve only one keyspace"),
+    used("keyspace-domain", "", Text, Member, "Lets the TLS server name NAME.DOMAIN select keyspace NAME"),
     used("heartbeat-interval", "100", Integer, Member, "Interval between leader heartbeats, in milliseconds"),
     used(
         "election-timeout",

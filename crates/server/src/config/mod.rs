@@ -11,6 +11,7 @@ mod encryption;
 mod etcd_flags;
 mod file;
 pub mod flags;
+mod keyspaces;
 pub mod literal;
 mod options;
 mod settings;
@@ -28,6 +29,7 @@ pub use discovery::{Discovery, Registry};
 pub use dump::{DumpFormat, dump, masked_arguments};
 pub use encryption::KeySources;
 use flags::Gate;
+pub(crate) use keyspaces::LISTEN_FLAG as KEYSPACE_LISTEN_FLAG;
 pub use options::ServerOptions;
 use quorate_node::env::OsEnv;
 use quorate_node::{Config, EngineKind, InitialClusterState};
@@ -203,6 +205,9 @@ impl ServerConfig {
         if options.node.encryption.is_some() {
             return Err(StartError::config("an encryption key needs ServerOptions::parse"));
         }
+        if !options.keyspace_listeners.is_empty() || options.keyspace_domain.is_some() {
+            return Err(StartError::config("--listen-keyspace-urls and --keyspace-domain need ServerOptions::parse"));
+        }
         if options.console {
             return Err(StartError::config("--enable-ui needs ServerOptions::parse"));
         }
@@ -241,13 +246,14 @@ impl ServerConfig {
         let listen = |name| urls::listen(settings, name).map(|endpoints| (name, endpoints));
         let (client, http) = (listen("listen-client-urls")?, listen("listen-client-http-urls")?);
         let (metrics, peers) = (listen("listen-metrics-urls")?, listen("listen-peer-urls")?);
-        let by_flag = [&client, &http, &metrics].map(|(flag, endpoints)| (*flag, endpoints.as_slice()));
+        let bound = (KEYSPACE_LISTEN_FLAG, keyspaces::listeners(settings)?.into_iter().map(|(_, url)| url).collect());
+        let by_flag = [&client, &bound, &http, &metrics].map(|(flag, endpoints)| (*flag, endpoints.as_slice()));
         let client_tls = tls::clients(settings, &node.data_dir, &by_flag)?;
         let peer_tls = tls::peers(settings, &node.data_dir, &peers.1)?;
         let config = Self {
             discovery,
             registry,
-            listen_client: client.1,
+            listen_client: [client.1, bound.1].concat(),
             listen_http: http.1,
             listen_metrics: metrics.1,
             listen_peers: peers.1,

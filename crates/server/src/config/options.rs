@@ -1,7 +1,7 @@
 //! [`ServerOptions`]: settings that cannot be added to [`ServerConfig`] without breaking its API.
 
 use super::settings::Settings;
-use super::{ServerConfig, autopilot, backup, encryption, special_values};
+use super::{Endpoint, ServerConfig, autopilot, backup, encryption, keyspaces, special_values};
 use crate::error::StartError;
 use quorate_node::NodeOptions;
 use std::ffi::OsString;
@@ -20,6 +20,12 @@ pub struct ServerOptions {
     /// The continuous backup. Set [`NodeOptions::archive_log_bytes`] with it.
     #[cfg(feature = "backup")]
     pub backup: Option<quorate_backup::BackupOptions>,
+    /// The retention and the base interval for the backups of named keyspaces.
+    pub(crate) backup_schedule: Option<(Duration, Duration)>,
+    /// Addresses among [`ServerConfig::listen_client`] that serve only one keyspace, each with its name.
+    pub keyspace_listeners: Vec<(String, Endpoint)>,
+    /// A TLS server name `NAME.DOMAIN` selects keyspace `NAME`. In lowercase.
+    pub keyspace_domain: Option<String>,
 }
 
 impl ServerOptions {
@@ -54,6 +60,8 @@ impl ServerOptions {
         if options.console && !config.gateway {
             return Err(StartError::config("--enable-ui needs the JSON gateway; remove --enable-grpc-gateway=false"));
         }
+        options.keyspace_listeners = keyspaces::listeners(settings)?;
+        options.keyspace_domain = keyspaces::domain(settings)?;
         backup::read(settings, &mut options)?;
         Ok((config, options))
     }

@@ -87,7 +87,7 @@ pub fn listen(settings: &Settings, name: &'static str) -> Result<Vec<Endpoint>, 
     Ok(endpoints)
 }
 
-fn parse_listen(name: &str, url: &str) -> Result<Endpoint, StartError> {
+pub(super) fn parse_listen(name: &str, url: &str) -> Result<Endpoint, StartError> {
     let endpoint = CommonEndpoint::parse_url(url).map_err(|error| invalid(name, url, &error))?;
     // A host name is rejected because the address it resolves to can change.
     if !endpoint.is_local() && endpoint.ip().is_none() {

@@ -1,7 +1,8 @@
 //! The per-request context that handlers receive. Everything done through [`RequestContext::node`] runs with the
 //! client's permissions.
 
-use crate::auth::Credentials;
+use crate::auth::{Credentials, certificate_user};
+use crate::grpc::routing::Selected;
 use crate::grpc::{Rule, SharedState};
 use crate::status::{rejected, status};
 use quorate_core::{Caller, Rejection};
@@ -23,15 +24,21 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct RequestContext {
     shared: Arc<SharedState>,
     credentials: Credentials,
-    /// The node, acting on behalf of the client.
+    /// The call's keyspace, acting on behalf of the client.
     pub node: Node,
+    /// The call's keyspace with full privileges. It hides [`SharedState::system`], which is always the default.
+    pub system: Node,
+    /// See [`Selected::client_urls`].
+    pub client_urls: Option<Arc<[String]>>,
 }
 
 impl RequestContext {
     /// Creates a context that stays anonymous until `credentials` are validated.
-    pub fn new(shared: Arc<SharedState>, credentials: Credentials) -> Self {
-        let node = shared.system.on_behalf_of(Caller::Anonymous);
-        Self { shared, credentials, node }
+    pub fn new(shared: Arc<SharedState>, credentials: Credentials, selected: Option<Selected>) -> Self {
+        let (system, client_urls) =
+            selected.map_or_else(|| (shared.system.clone(), None), |it| (it.system, it.client_urls));
+        let node = system.on_behalf_of(Caller::Anonymous);
+        Self { shared, credentials, node, system, client_urls }
     }
 
     /// Returns a copy authenticated against the current auth state. Long-running calls use this because users and roles
@@ -50,8 +57,10 @@ impl RequestContext {
     /// # Errors
     /// As [`reauthenticate`](Self::reauthenticate).
     async fn authenticate(&mut self) -> Result<(), Status> {
-        let caller = authenticate(&self.shared, &self.credentials).await?;
-        self.node = self.shared.system.on_behalf_of(caller);
+        let caller = authenticate(&self.shared, &self.system, &self.credentials).await?;
+        if caller != *self.node.caller() {
+            self.node = self.system.on_behalf_of(caller);
+        }
         Ok(())
     }
 
@@ -133,17 +142,18 @@ impl Deref for RequestContext {
 ///
 /// # Errors
 /// Fails if the token is invalid or expired, or if it is newer than the applied state and there is no leader.
-async fn authenticate(shared: &SharedState, credentials: &Credentials) -> Result<Caller, Status> {
-    let auth = shared.system.auth();
+async fn authenticate(shared: &SharedState, system: &Node, credentials: &Credentials) -> Result<Caller, Status> {
+    let auth = system.auth();
     if !auth.enabled() {
         return Ok(Caller::Anonymous);
     }
     match credentials {
         Credentials::None => Ok(Caller::Anonymous),
-        Credentials::CommonName(name) => Ok(auth.authenticated_caller(name)),
+        Credentials::CommonName(name) => Ok(certificate_user(name, system.keyspace_name())
+            .map_or(Caller::Anonymous, |user| auth.authenticated_caller(user))),
         Credentials::Token(token) => {
             let token = token.to_str().map_err(|_| rejected(Rejection::InvalidAuthToken))?;
-            let outcome = shared.tokens.caller(&shared.system, token.strip_prefix("Bearer ").unwrap_or(token)).await;
+            let outcome = shared.tokens.caller(system, token.strip_prefix("Bearer ").unwrap_or(token)).await;
             if outcome.is_err() {
                 shared.metrics.tokens_rejected.increment();
             }

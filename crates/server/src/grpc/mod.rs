@@ -1,4 +1,4 @@
-//! Serves gRPC. Every call passes through the tower layers in [`layer`]. A unary call then reaches one of tonic's
+//! Serves gRPC. A call is [routed](routing) to its keyspace, and passes through the tower layers in [`layer`]. A unary call then reaches one of tonic's
 //! generated services, implemented in [`service`], and a streaming call reaches its handler through [`stream`].
 
 mod call;
@@ -7,8 +7,10 @@ mod context;
 pub mod convert;
 mod layer;
 mod message;
+pub mod relay;
 pub mod report;
 mod response_memory;
+mod routing;
 mod rule;
 mod service;
 mod session;
@@ -26,7 +28,9 @@ pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, Source, decode, encode, prefix, read_timeout_error, split_messages,
 };
 pub use response_memory::track_response;
+pub use routing::KEYSPACE_HEADER;
 pub use rule::Rule;
+pub use session::LEADERLESS_TIMEOUTS_MAX;
 pub use state::SharedState;
 use std::sync::Arc;
 pub use timeout::timeout;
@@ -46,6 +50,14 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Serves one gRPC request.
 pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
+    if routing::has_selection(&request) {
+        // Boxed so that it does not enlarge the future of calls to the default keyspace.
+        return Box::pin(routing::serve(shared, request)).await;
+    }
+    serve_locally(shared, request).await
+}
+
+async fn serve_locally(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
     let service = ServiceBuilder::new()
         .layer_fn(layer::admission)
         .layer_fn(layer::deadline)

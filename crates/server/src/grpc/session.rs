@@ -9,6 +9,7 @@ use crate::limits::{Limit, Limiter, Reservation};
 use crate::status::status;
 use crate::telemetry::audit::Requester;
 use bytes::Bytes;
+use quorate_node::{DEFAULT_KEYSPACE, Node};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -74,20 +75,51 @@ impl Session {
 /// deadline.
 #[derive(Default)]
 pub struct StreamEnd {
-    /// Changes when the member has been without a leader for a prolonged time.
-    no_leader: Option<watch::Receiver<u64>>,
+    leader_loss: Option<LeaderLoss>,
     deadline: Option<Instant>,
 }
 
+/// The number of election timeouts without a leader that a stream survives, as in etcd.
+pub const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
+
+/// Detects that the stream's keyspace has been without a leader for a prolonged time.
+enum LeaderLoss {
+    /// One task watches the default keyspace for all streams.
+    Notified(watch::Receiver<u64>),
+    /// A stream of a named keyspace looks for itself, so that a keyspace without streams needs no timer.
+    Polled { node: Node, next_check: Instant, leaderless_timeouts: u32 },
+}
+
+impl LeaderLoss {
+    fn new(ctx: &RequestContext) -> Self {
+        if ctx.system.keyspace_name() != DEFAULT_KEYSPACE {
+            return Self::Polled { node: ctx.system.clone(), next_check: Instant::now(), leaderless_timeouts: 0 };
+        }
+        let mut no_leader = ctx.no_leader.clone();
+        // Ignore leader losses from before the stream started.
+        no_leader.mark_unchanged();
+        Self::Notified(no_leader)
+    }
+
+    /// Returns false if no loss will ever be detected. Cancel-safe.
+    async fn detected(&mut self) -> bool {
+        match self {
+            Self::Notified(no_leader) => no_leader.changed().await.is_ok(),
+            Self::Polled { node, next_check, leaderless_timeouts } => {
+                while *leaderless_timeouts <= LEADERLESS_TIMEOUTS_MAX {
+                    tokio::time::sleep_until(*next_check).await;
+                    *next_check = Instant::now() + node.config().election_timeout;
+                    *leaderless_timeouts = if node.has_leader() { 0 } else { *leaderless_timeouts + 1 };
+                }
+                true
+            }
+        }
+    }
+}
+
 impl StreamEnd {
-    fn new(shared: &SharedState, requires_leader: bool, deadline: Option<Instant>) -> Self {
-        let no_leader = requires_leader.then(|| {
-            let mut no_leader = shared.no_leader.clone();
-            // Ignore leader losses from before the stream started.
-            no_leader.mark_unchanged();
-            no_leader
-        });
-        Self { no_leader, deadline }
+    fn new(ctx: &RequestContext, requires_leader: bool, deadline: Option<Instant>) -> Self {
+        Self { leader_loss: requires_leader.then(|| LeaderLoss::new(ctx)), deadline }
     }
 
     /// Checks the client's deadline.
@@ -104,8 +136,8 @@ impl StreamEnd {
     /// Resolves when the stream must end, with the reason.
     pub async fn reached(&mut self, shared: &SharedState) -> Status {
         let leader_lost = async {
-            let notified = match &mut self.no_leader {
-                Some(no_leader) => no_leader.changed().await.is_ok(),
+            let notified = match &mut self.leader_loss {
+                Some(loss) => loss.detected().await,
                 None => false,
             };
             if !notified {

@@ -1,6 +1,7 @@
 //! Server state shared by all connections.
 
 use super::layer::ListRuntime;
+use super::routing::Tunnels;
 use crate::auth::{Passwords, Tokens};
 use crate::config::{Access, ServerConfig};
 use crate::limits::Limiter;
@@ -11,15 +12,16 @@ use crate::telemetry::traces::Traces;
 use crate::transport::tls::Security;
 use quorate_node::Node;
 use quorate_proto::quorate_v1::BackupReport;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Server state shared by all connections.
 pub struct SharedState {
-    /// The node with full privileges, for the server's own operations. Client requests must go through
+    /// The default keyspace with full privileges, for the server's own operations. Client requests must go through
     /// [`RequestContext::node`](super::context::RequestContext::node).
     pub system: Node,
     /// Issues and validates tokens.
@@ -64,6 +66,10 @@ pub struct SharedState {
     pub gateway: bool,
     /// Reports on the continuous backup, if one is running.
     pub backup: OnceLock<Box<dyn Fn() -> BackupReport + Send + Sync>>,
+    /// Reports on the backups of named keyspaces, by their names.
+    pub keyspace_backups: parking_lot::Mutex<BTreeMap<String, Weak<dyn Fn() -> BackupReport + Send + Sync>>>,
+    /// The connections for calls to keyspaces that have no replica here.
+    pub tunnels: Tunnels,
     slow_requests: AtomicU64,
     draining: AtomicBool,
 }
@@ -106,6 +112,8 @@ impl SharedState {
             lists: ListRuntime::default(),
             gateway: config.gateway,
             backup: OnceLock::new(),
+            keyspace_backups: parking_lot::Mutex::default(),
+            tunnels: Tunnels::default(),
             slow_requests: AtomicU64::new(0),
             draining: AtomicBool::new(false),
         }

@@ -1,7 +1,7 @@
 //! Passes each request on a client connection to gRPC or to an axum router. gRPC requests never go through axum.
 
 use super::{StartupGate, debug, drain, gateway, response};
-use crate::connection::Connection;
+use crate::connection::{Connection, Scope};
 use crate::grpc;
 use crate::limits::Limit;
 use crate::transport::listener::Serves;
@@ -21,6 +21,17 @@ pub struct Dispatcher {
     pub serves: Serves,
     pub peer: Arc<Connection>,
     pub permit: Arc<ConnectionPermit>,
+    /// `--keyspace-domain`, if the connection uses TLS.
+    pub keyspace_domain: Option<Arc<str>>,
+}
+
+impl Dispatcher {
+    /// Whether the request is for the host name of another keyspace than its connection's. A browser or a proxy may
+    /// reuse a connection for every name in its certificate.
+    fn is_misdirected(&self, request: &Request<RequestBody>) -> bool {
+        let named = self.keyspace_domain.as_ref().and_then(|domain| Scope::of_host(request.uri().host()?, domain));
+        named.is_some_and(|named| named != self.peer.scope)
+    }
 }
 
 impl Handler for Dispatcher {
@@ -31,6 +42,15 @@ impl Handler for Dispatcher {
         }
         let Some(running) = self.gate.running.get() else { return call_router(&self.gate.starting, request).await };
         let is_grpc = request.version() == Version::HTTP_2 && grpc::is_grpc(request.headers());
+        if self.is_misdirected(&request) {
+            drain(request.into_body().into_data_stream()).await;
+            let text = "quorate: the request's host and the TLS server name select different keyspaces";
+            return if is_grpc {
+                grpc::error_response(&tonic::Status::failed_precondition(text))
+            } else {
+                response::failure(StatusCode::MISDIRECTED_REQUEST, text)
+            };
+        }
         if request.extensions().get::<TooManyStreams>().is_some() {
             running.shared.metrics.count_rejection(Limit::Requests);
             return if is_grpc {

@@ -5,7 +5,7 @@
 //! requests get a limited time to finish.
 
 use crate::config::{Limits, ServerConfig};
-use crate::connection::{Connection, Remote};
+use crate::connection::{Connection, Remote, Scope};
 use crate::http::{Dispatcher, StartupGate};
 use crate::telemetry::close::CloseReason;
 use crate::transport::listener::{
@@ -33,6 +33,7 @@ pub struct Acceptor {
     probes: Arc<Semaphore>,
     /// `--client-cert-auth`: the common name in a client's certificate is its user name.
     client_cert_auth: bool,
+    keyspace_domain: Option<Arc<str>>,
     tasks: TaskTracker,
     /// Cancelled to stop accepting and let in-flight requests finish.
     stop: CancellationToken,
@@ -42,11 +43,17 @@ pub struct Acceptor {
 
 impl Acceptor {
     /// Creates an acceptor that enforces the limits in `config` and runs until `stop` is cancelled.
-    pub fn new(gate: Arc<StartupGate>, config: &ServerConfig, stop: CancellationToken) -> Self {
+    pub fn new(
+        gate: Arc<StartupGate>,
+        config: &ServerConfig,
+        keyspace_domain: Option<&str>,
+        stop: CancellationToken,
+    ) -> Self {
         let limits = &config.limits;
         Self {
             gate,
             client_cert_auth: config.client_tls.client_cert_auth,
+            keyspace_domain: keyspace_domain.map(Into::into),
             limits: limits.clone(),
             connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
             probes: Arc::new(Semaphore::new(PROBE_CONNECTIONS_MAX)),
@@ -94,18 +101,19 @@ impl Acceptor {
     }
 
     async fn accept_one(&self, listener: &mut Listener, permit: OwnedSemaphorePermit) -> io::Result<()> {
-        let (serves, tls) = (listener.serves(), listener.tls.clone());
+        let (serves, tls, scope) = (listener.serves(), listener.tls.clone(), listener.scope.clone());
+        let peer = move |remote| Connection { remote, encrypted: false, common_name: None, scope };
         match &mut listener.socket {
             ListenSocket::Tcp(socket) => {
                 let (stream, address) = socket.accept().await?;
                 configure_socket(&stream)?;
                 // A dual-stack socket reports IPv4 clients with IPv4-mapped IPv6 addresses.
                 let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-                self.spawn_connection(stream, Remote::Tcp(address), tls, serves, permit);
+                self.spawn_connection(stream, peer(Remote::Tcp(address)), tls, serves, permit);
             }
             ListenSocket::Unix(socket) => {
                 let (stream, _) = socket.accept().await?;
-                self.spawn_connection(stream, Remote::Unix, tls, serves, permit);
+                self.spawn_connection(stream, peer(Remote::Unix), tls, serves, permit);
             }
             ListenSocket::Env(socket) => {
                 let env::Accepted { opening, from } = socket.accept().await?;
@@ -114,7 +122,7 @@ impl Acceptor {
                 self.tasks.spawn(async move {
                     // The client has already disconnected.
                     let Ok(stream) = opening.await else { return };
-                    acceptor.spawn_connection(stream, remote, tls, serves, permit);
+                    acceptor.spawn_connection(stream, peer(remote), tls, serves, permit);
                 });
             }
         }
@@ -125,12 +133,11 @@ impl Acceptor {
     fn spawn_connection(
         &self,
         stream: impl Stream + 'static,
-        remote: Remote,
+        peer: Connection,
         tls: TlsMode,
         serves: Serves,
         permit: OwnedSemaphorePermit,
     ) {
-        let peer = Connection { remote, encrypted: false, common_name: None };
         let (acceptor, stream) = (self.clone(), Box::new(stream));
         match tls {
             TlsMode::Off => self.tasks.spawn(acceptor.connection(stream, peer, serves, permit)),
@@ -178,6 +185,11 @@ impl Acceptor {
         // `accept` has already counted and logged any failure.
         let Some(Ok((stream, certificate))) = accepted else { return };
         peer.encrypted = true;
+        if let (Scope::Any, Some(domain), Some(name)) =
+            (&peer.scope, &self.keyspace_domain, stream.get_ref().1.server_name())
+        {
+            peer.scope = Scope::of_host(name, domain).unwrap_or(Scope::Any);
+        }
         // INVARIANT(verified-name): the common name comes only from a certificate that `accept` has verified.
         if self.client_cert_auth {
             let name = certificate.and_then(|certificate| certificate.common_name);
@@ -190,15 +202,28 @@ impl Acceptor {
         // Held here as well, because the socket lingers after the dispatcher is dropped.
         let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), permit));
         let (remote, closes, progress) = (peer.remote, &self.gate.metrics.closes, Arc::new(SendProgress::default()));
+        // A tunnel carries the calls of many clients, and its member pings often to notice a failure.
+        let for_tunnel = (peer.scope == Scope::Tunnel).then(|| Limits {
+            streams_per_connection_max: u32::try_from(self.limits.requests_max).unwrap_or(u32::MAX),
+            header_bytes_max: self.limits.header_bytes_max.saturating_mul(2),
+            keepalive_min_time: Duration::ZERO,
+            ..self.limits.clone()
+        });
+        let keyspace_domain = self.keyspace_domain.clone().filter(|_| peer.encrypted);
         let transport = Transport {
-            limits: &self.limits,
+            limits: for_tunnel.as_ref().unwrap_or(&self.limits),
             remote,
             common_name: peer.common_name.clone(),
             closes,
             progress: &progress,
         };
-        let dispatcher =
-            Dispatcher { gate: Arc::clone(&self.gate), serves, peer: Arc::new(peer), permit: Arc::clone(&permit) };
+        let dispatcher = Dispatcher {
+            gate: Arc::clone(&self.gate),
+            serves,
+            peer: Arc::new(peer),
+            permit: Arc::clone(&permit),
+            keyspace_domain,
+        };
         let under_pressure = || {
             serves == Serves::Metrics || self.gate.shared().is_some_and(|shared| shared.response_bytes.is_half_full())
         };

@@ -1,16 +1,52 @@
 //! Connects the continuous backup to the server's metrics and health reports.
 
+use crate::config::ServerOptions;
 use crate::error::StartError;
 use crate::grpc::SharedState;
 use quorate_backup::{Archiver, BackupOptions, BackupStatus};
+use quorate_node::Node;
 use quorate_proto::quorate_v1::BackupReport;
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
+use tokio_util::sync::CancellationToken;
 
 pub(super) fn start(shared: &SharedState, options: BackupOptions) -> Result<Archiver, StartError> {
     let archiver = Archiver::start(&shared.system, options).map_err(|error| StartError::config(error.to_string()))?;
     let status = archiver.status();
     shared.backup.get_or_init(|| Box::new(move || report(status.get())));
     Ok(archiver)
+}
+
+/// Backs up a named keyspace until `stop` is cancelled.
+pub(super) async fn run_for_keyspace(
+    shared: Arc<SharedState>,
+    server: ServerOptions,
+    node: Node,
+    url: String,
+    stop: CancellationToken,
+) {
+    let started = url.parse().map_err(|error| format!("{error}")).and_then(|url| {
+        let mut options = BackupOptions::new(url);
+        if let Some(schedule) = server.backup_schedule {
+            (options.retention, options.base_interval) = schedule;
+        }
+        Archiver::start(&node, options).map_err(|error| error.to_string())
+    });
+    let status = started.as_ref().map(Archiver::status).map_err(|error| {
+        tracing::error!(keyspace = node.keyspace_name(), error, "cannot start the backup of a keyspace");
+        let mut failed = BackupReport::default();
+        (failed.error, failed.failures) = (error.clone(), 1);
+        failed
+    });
+    let reporter: Arc<dyn Fn() -> BackupReport + Send + Sync> =
+        Arc::new(move || status.as_ref().map_or_else(Clone::clone, |status| report(status.get())));
+    shared.keyspace_backups.lock().insert(node.keyspace_name().to_owned(), Arc::downgrade(&reporter));
+    stop.cancelled().await;
+    drop(reporter);
+    shared.keyspace_backups.lock().retain(|_, reporter| reporter.strong_count() > 0);
+    if let Ok(archiver) = started {
+        archiver.shutdown().await;
+    }
 }
 
 fn report(status: BackupStatus) -> BackupReport {

@@ -46,12 +46,13 @@ impl Compactor {
         if status.leader != Some(self.node.header().member_id) || target <= status.compacted {
             return;
         }
+        let keyspace = Some(self.node.keyspace_name()).filter(|name| *name != quorate_node::DEFAULT_KEYSPACE);
         match self.node.compact(target, false).await {
             Ok(_) => {
                 self.schedule.compacted(now);
-                tracing::info!(revision = target.get(), "auto-compaction completed");
+                tracing::info!(revision = target.get(), keyspace, "auto-compaction completed");
             }
-            Err(error) => tracing::warn!(revision = target.get(), %error, "auto-compaction failed"),
+            Err(error) => tracing::warn!(revision = target.get(), keyspace, %error, "auto-compaction failed"),
         }
     }
 }

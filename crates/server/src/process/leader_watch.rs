@@ -1,13 +1,11 @@
 //! Detects a prolonged loss of the leader, logs it, and notifies the streams whose clients require a leader
 //! (`hasleader`).
 
+use crate::grpc::LEADERLESS_TIMEOUTS_MAX;
 use quorate_node::Node;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-
-/// The number of election timeouts without a leader that a stream survives, as in etcd.
-const TIMEOUTS_MAX: u32 = 3;
 
 /// The background task. Streams hold the receivers of its channel.
 pub struct LeaderWatch {
@@ -32,17 +30,17 @@ impl LeaderWatch {
                 () = tokio::time::sleep(self.election_timeout) => {}
             }
             let has_leader = self.node.has_leader();
-            if has_leader && leaderless_timeouts > TIMEOUTS_MAX {
+            if has_leader && leaderless_timeouts > LEADERLESS_TIMEOUTS_MAX {
                 tracing::info!("leader is available again; serving all requests");
             }
             leaderless_timeouts = if has_leader { 0 } else { leaderless_timeouts + 1 };
-            if leaderless_timeouts == TIMEOUTS_MAX + 1 {
+            if leaderless_timeouts == LEADERLESS_TIMEOUTS_MAX + 1 {
                 tracing::error!(
                     "no leader with a quorum; writes and linearizable reads fail until a majority of members is \
                      reachable"
                 );
             }
-            if leaderless_timeouts > TIMEOUTS_MAX {
+            if leaderless_timeouts > LEADERLESS_TIMEOUTS_MAX {
                 self.lost.send_modify(|times| *times += 1);
             }
         }

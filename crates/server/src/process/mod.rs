@@ -6,12 +6,14 @@ mod backup;
 mod check;
 mod compactor;
 mod data_dir;
+mod keyspace_tasks;
 mod launch;
 mod leader_watch;
 mod new_data_dir;
 pub mod offline;
 pub mod panics;
 mod server;
+mod tunnel_listener;
 
 pub use check::check;
 pub use launch::run_with_args;

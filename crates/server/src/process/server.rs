@@ -1,8 +1,9 @@
 //! The lifecycle of a server process: starts the node and the listeners, handles signals, and shuts down in order.
 
-use super::{data_dir, panics};
+use super::{data_dir, panics, tunnel_listener};
 use crate::auth::{Passwords, Tokens};
-use crate::config::{ServerConfig, ServerOptions};
+use crate::config::{KEYSPACE_LISTEN_FLAG, ServerConfig, ServerOptions};
+use crate::connection::Scope;
 use crate::error::StartError;
 use crate::grpc::SharedState;
 use crate::http::{StartupGate, check_liveness};
@@ -10,6 +11,7 @@ use crate::os::socket_activation::InheritedSockets;
 use crate::os::{fd_limit, memory, systemd};
 use crate::process::acceptor::Acceptor;
 use crate::process::compactor::Compactor;
+use crate::process::keyspace_tasks::KeyspaceTasks;
 use crate::process::leader_watch::LeaderWatch;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::log;
@@ -128,6 +130,9 @@ pub struct Server {
     tasks: TaskTracker,
     /// See [`SharedState::detached`].
     detached: TaskTracker,
+    keyspace_tasks: TaskTracker,
+    /// Stops `keyspace_tasks`. That waits for the last request, so that backups have every write.
+    drained: CancellationToken,
     /// Cancelled at shutdown to end streams and let in-flight requests finish.
     stopping: CancellationToken,
     shutdown_timeout: Duration,
@@ -160,7 +165,7 @@ impl Server {
         warn_if_not_private(&config.node.data_dir);
         let security = Security::new(&config)?;
         // Bind first, so that a port conflict is detected before the node writes to disk.
-        let listeners = open_listeners(&config, &security).await?;
+        let listeners = open_listeners(&config, options, &security).await?;
         let env = security.env();
         let data_dir = config.node.data_dir.clone();
         let server = Self::serve(config, options, security, listeners, env).await?;
@@ -213,7 +218,7 @@ impl Server {
             config.access.clone(),
             Arc::clone(&security),
         ));
-        let acceptor = Acceptor::new(Arc::clone(&gate), &config, stopping.clone());
+        let acceptor = Acceptor::new(Arc::clone(&gate), &config, options.keyspace_domain.as_deref(), stopping.clone());
         let addresses = listeners.iter().map(|listener| (listener.serves(), listener.address().to_owned())).collect();
         // Health and metrics are served while the node is still starting.
         let (metrics_only, listeners): (Vec<_>, Vec<_>) =
@@ -241,11 +246,15 @@ impl Server {
         let detached = shared.detached.clone();
         crate::grpc::report::share_with_peers(&shared);
         gate.open(Arc::clone(&shared), options.console);
-        let tasks = TaskTracker::new();
+        let (tasks, keyspace_tasks, drained) = (TaskTracker::new(), TaskTracker::new(), CancellationToken::new());
         tasks.spawn(leader_watch.run(stopping.clone()));
         if let Some(mode) = config.auto_compaction {
             tasks.spawn(Compactor::new(node.clone(), mode).run(stopping.clone()));
         }
+        let keyspaces =
+            KeyspaceTasks::new(Arc::clone(&shared), options.clone(), config.auto_compaction, keyspace_tasks.clone());
+        keyspace_tasks.spawn(keyspaces.run(drained.clone()));
+        acceptor.listen(tunnel_listener::open(&node));
         for listener in listeners {
             tracing::info!(address = listener.address(), serves = ?listener.serves(), "serving clients");
             tasks.spawn(listen_when_ready(node.clone(), acceptor.clone(), listener, stopping.clone()));
@@ -257,6 +266,8 @@ impl Server {
             acceptor,
             tasks,
             detached,
+            keyspace_tasks,
+            drained,
             stopping,
             shutdown_timeout: config.limits.shutdown_timeout,
             addresses,
@@ -300,6 +311,9 @@ impl Server {
         self.tasks.wait().await;
         self.detached.close();
         self.detached.wait().await;
+        self.drained.cancel();
+        self.keyspace_tasks.close();
+        self.keyspace_tasks.wait().await;
         if let Some(audit) = &self.shared.audit {
             audit.flush().await;
         }
@@ -339,7 +353,11 @@ async fn listen_when_ready(node: Node, acceptor: Acceptor, listener: Listener, s
     }
 }
 
-async fn open_listeners(config: &ServerConfig, security: &Security) -> Result<Vec<Listener>, StartError> {
+async fn open_listeners(
+    config: &ServerConfig,
+    options: &ServerOptions,
+    security: &Security,
+) -> Result<Vec<Listener>, StartError> {
     let client_serves = if config.listen_http.is_empty() { Serves::All } else { Serves::Grpc };
     let mut listeners = Vec::new();
     let mut inherited = InheritedSockets::take().map_err(StartError::Process)?;
@@ -354,7 +372,12 @@ async fn open_listeners(config: &ServerConfig, security: &Security) -> Result<Ve
             match opened.iter_mut().find(|listener| listener.is_bound_to(endpoint)) {
                 Some(listener) => listener.merge(tls),
                 None => {
-                    opened.push(Listener::open(endpoint, serves, flag, tls, config.reuse_port, &mut inherited).await?)
+                    let keyspace = options.keyspace_listeners.iter().find(|(_, bound)| bound == endpoint);
+                    let flag = if keyspace.is_some() { KEYSPACE_LISTEN_FLAG } else { flag };
+                    let mut listener =
+                        Listener::open(endpoint, serves, flag, tls, config.reuse_port, &mut inherited).await?;
+                    listener.scope = keyspace.map_or(Scope::Any, |(name, _)| Scope::Keyspace(name.as_str().into()));
+                    opened.push(listener);
                 }
             }
         }

@@ -4,7 +4,8 @@
 use super::grpc::Proxy;
 use super::membership;
 use crate::auth::GATEWAY_HEADER;
-use crate::grpc::{self, Encoding, MessageReader, Source};
+use crate::grpc::relay::{framed, relayed_headers, response_data};
+use crate::grpc::{self, Encoding, KEYSPACE_HEADER, MessageReader, Source};
 use crate::limits::{Limit, Limiter, Reservation};
 use crate::method::{Kind, Method, unknown_method};
 use crate::status::{rejected, status};
@@ -14,7 +15,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body::Frame;
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{Full, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_client::Lane;
@@ -53,17 +54,16 @@ pub(super) async fn forward(proxy: Arc<Proxy>, lane: Arc<Lane>, request: Request
         outcome: Arc::default(),
         _permit: permit,
     };
-    match call.begin(requests).await {
-        Ok(responses) => grpc::ok_response(Body::Stream(Box::pin(call.until_end(responses)))),
-        Err(failure) => grpc::error_response(&call.end(failure)),
-    }
+    let (keyspace, mut response) = match call.begin(requests).await {
+        Ok((keyspace, responses)) => (keyspace, grpc::ok_response(Body::Stream(Box::pin(call.until_end(responses))))),
+        Err(failure) => (None, grpc::error_response(&call.end(failure))),
+    };
+    response.headers_mut().extend(keyspace.map(|name| (KEYSPACE_HEADER, name)));
+    response
 }
 
-fn forwarded_headers(mut headers: HeaderMap) -> HeaderMap {
-    // Messages are forwarded uncompressed and may grow.
-    for name in ["grpc-encoding", "grpc-accept-encoding", "content-length", "host"] {
-        headers.remove(name);
-    }
+fn forwarded_headers(headers: HeaderMap) -> HeaderMap {
+    let mut headers = relayed_headers(headers);
     // Stops members from authenticating the caller as the common name in the proxy's certificate.
     headers.insert(GATEWAY_HEADER, HeaderValue::from_static("*/*"));
     headers
@@ -81,8 +81,11 @@ struct Call {
 }
 
 impl Call {
-    /// Sends the call and returns the stream of response bytes.
-    async fn begin(&self, mut requests: Reader) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+    /// Sends the call. Returns the keyspace that the member has confirmed, and the stream of response bytes.
+    async fn begin(
+        &self,
+        mut requests: Reader,
+    ) -> Result<(Option<HeaderValue>, BoxStream<'static, Result<Bytes, Status>>), Status> {
         let response = if self.method.kind() == Kind::Bidi {
             self.send_stream(requests).await?
         } else {
@@ -94,21 +97,21 @@ impl Call {
             {
                 let mut response = BytesMut::new();
                 grpc::encode(&proxies, &mut response)?;
-                return Ok(stream::iter([Ok(response.freeze())]).boxed());
+                return Ok((None, stream::iter([Ok(response.freeze())]).boxed()));
             }
             self.send_unary(framed(&request)?).await?
         };
-        let (proxy, method, data) = (self.proxy.clone(), self.method, response_data(response));
+        let keyspace = response.headers().get(KEYSPACE_HEADER).cloned();
+        let (proxy, method, data) = (self.proxy.clone(), self.method, response_data(response, lost));
         if !proxy.namespace.applies_to(method) {
-            return Ok(data.boxed());
+            return Ok((keyspace, data.boxed()));
         }
         let responses = Reader::new(Source::local(data), Encoding::Gzip, proxy.inflight.clone(), usize::MAX);
         // INVARIANT(refusal-unchanged): the member has already executed the request, so hitting a memory limit here
         // must not look like a rejection.
         let interrupted = |failure| Limit::of(&failure).map_or(failure, Limit::stream_error);
-        Ok(rewritten(responses, move |response| proxy.namespace.response(method, response))
-            .map_err(interrupted)
-            .boxed())
+        let responses = rewritten(responses, move |response| proxy.namespace.response(method, response));
+        Ok((keyspace, responses.map_err(interrupted).boxed()))
     }
 
     fn request(&self, body: MemberBody) -> Request<MemberBody> {
@@ -211,10 +214,6 @@ fn linearizable(method: Method, request: Bytes) -> Result<Bytes, Status> {
     Ok(txn.encode_to_vec().into())
 }
 
-fn framed(message: &[u8]) -> Result<Bytes, Status> {
-    Ok([&grpc::prefix(message.len())?[..], message].concat().into())
-}
-
 /// Applies `rewrite` to each message of `reader` and yields the framed result in chunks, so that a message counts
 /// against the memory limit until its last chunk is sent.
 fn rewritten(
@@ -231,21 +230,8 @@ fn rewritten(
     })
 }
 
-/// Yields the bytes of a member's response, followed by its status if that is an error.
-fn response_data(response: Response<MemberBody>) -> impl Stream<Item = Result<Bytes, Status>> + Send {
-    // Clients resume their watches after `Unavailable`.
-    let lost = |cause: &str| Status::unavailable(format!("the proxy lost its connection to the member: {cause}"));
-    // A response without messages may carry its status in the headers instead of trailers.
-    let header_status = Status::from_header_map(response.headers());
-    stream::try_unfold((response.into_body(), header_status), move |(mut body, header_status)| async move {
-        let end = match body.frame().await.transpose().map_err(|error| lost(error.message()))?.map(Frame::into_data) {
-            Some(Ok(data)) => return Ok(Some((data, (body, header_status)))),
-            Some(Err(frame)) => frame.trailers_ref().and_then(Status::from_header_map),
-            None => header_status,
-        };
-        let end = end.unwrap_or_else(|| lost("response has no status"));
-        if end.code() == Code::Ok { Ok(None) } else { Err(end) }
-    })
+fn lost(cause: &str) -> Status {
+    Status::unavailable(format!("the proxy lost its connection to the member: {cause}"))
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ impl Namespace {
             | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
             | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | HealthCheck | HealthWatch
             | Reflection | ReflectionAlpha | ClusterHealth | MaintenanceProgress | MemberZone | MemberReport
-            | ClusterOverview => {
+            | ClusterOverview | KeyspaceCreate | KeyspaceUpdate | KeyspaceDelete | KeyspaceList | MemberDrain => {
                 return None;
             }
         })

@@ -125,6 +125,8 @@ pub struct Metrics {
     pub logins: Counter,
     /// Failed logins.
     pub logins_failed: Counter,
+    /// Calls that another member executed, because their keyspace has no replica here.
+    pub forwarded: Counter,
     /// Tokens that failed validation.
     pub tokens_rejected: Counter,
     /// Calls that failed with a permission error.

@@ -1,6 +1,7 @@
 //! Opens the sockets that clients connect to.
 
 use crate::config::Endpoint;
+use crate::connection::Scope;
 use crate::error::StartError;
 use crate::os::socket_activation::InheritedSockets;
 use quorate_node::env::{self, bind, bind_path};
@@ -54,6 +55,7 @@ pub struct Listener {
     serves: Serves,
     address: String,
     pub tls: TlsMode,
+    pub scope: Scope,
 }
 
 impl Listener {
@@ -88,7 +90,7 @@ impl Listener {
                 (ListenSocket::Unix(listener), path.display().to_string())
             }
         };
-        Ok(Self { socket, serves, address, tls: tls.map_or(TlsMode::Off, TlsMode::Required) })
+        Ok(Self { socket, serves, address, tls: tls.map_or(TlsMode::Off, TlsMode::Required), scope: Scope::Any })
     }
 
     /// Wraps an `Env` listener. The remote name it reports for a connection is used only if it is a socket address.
@@ -98,7 +100,13 @@ impl Listener {
         serves: Serves,
         tls: Option<quorate_tls::Server>,
     ) -> Self {
-        Self { socket: ListenSocket::Env(listener), serves, address, tls: tls.map_or(TlsMode::Off, TlsMode::Required) }
+        Self {
+            socket: ListenSocket::Env(listener),
+            serves,
+            address,
+            tls: tls.map_or(TlsMode::Off, TlsMode::Required),
+            scope: Scope::Any,
+        }
     }
 
     /// Whether it listens on the address of `endpoint`, whatever the scheme.

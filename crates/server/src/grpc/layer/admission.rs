@@ -5,6 +5,7 @@ use crate::auth::Credentials;
 use crate::connection::Connection;
 use crate::grpc::call::Call;
 use crate::grpc::context::RequestContext;
+use crate::grpc::routing::Selected;
 use crate::grpc::{Encoding, SharedState, Source, timeout};
 use crate::limits::{Limit, Limiter};
 use crate::method::{Method, unknown_method};
@@ -42,16 +43,18 @@ fn reject(request: Request<Source>, failure: Status) -> Result<Body, Status> {
 }
 
 fn parse(shared: &Arc<SharedState>, method: Method, request: Request<Source>) -> Box<Call> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
+    let selected: Option<Selected> = head.extensions.remove();
+    let keyspace = selected.as_ref().map(|selected| selected.system.keyspace_name().to_owned());
     let connection: Option<Arc<Connection>> = head.extensions.get().cloned();
     Box::new(Call {
-        ctx: RequestContext::new(Arc::clone(shared), Credentials::of(&head.headers, connection.as_deref())),
+        ctx: RequestContext::new(Arc::clone(shared), Credentials::of(&head.headers, connection.as_deref()), selected),
         method,
         requires_leader: head.headers.get("hasleader").is_some_and(|value| value == "true"),
         is_old_client: client_api_minor(&head.headers).is_some_and(|minor| minor < 6),
         deadline: timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout)),
         encoding: Encoding::of(&head.headers),
-        requester: Requester { connection, user: None },
+        requester: Requester { connection, user: None, keyspace },
         executor: head.extensions.get().cloned(),
         span: shared.traces.as_ref().and_then(|traces| traces.begin(&head.headers, method)),
         body,

@@ -12,6 +12,7 @@ mod election;
 mod extension;
 mod health;
 mod keep_alive;
+mod keyspaces;
 mod kv;
 mod lease;
 mod lock;
@@ -72,6 +73,7 @@ pub async fn call(UnaryCall { ctx, method, message, .. }: UnaryCall) -> Result<R
         stubs::diagnostics_server::SERVICE_NAME => call!(diagnostics_server::DiagnosticsServer),
         stubs::browse_server::SERVICE_NAME => call!(browse_server::BrowseServer),
         stubs::overview_server::SERVICE_NAME => call!(overview_server::OverviewServer),
+        stubs::keyspaces_server::SERVICE_NAME => call!(keyspaces_server::KeyspacesServer),
         _ => return Err(Status::unimplemented(unknown_method(method.path()))),
     };
     let Ok(response) = response.await;

@@ -245,7 +245,7 @@ fn encode_frame(descriptor: MessageDescriptor, json: &[u8]) -> Result<Bytes, Sta
     Ok([&prefix[..], &message].concat().into())
 }
 
-/// Builds the gRPC metadata from the prefixed headers, the token and the timeout.
+/// Builds the gRPC metadata from the prefixed headers, the token, the keyspace and the timeout.
 fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -256,6 +256,9 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     }
     if let Some(token) = headers.get(header::AUTHORIZATION) {
         metadata.insert(header::AUTHORIZATION, token.clone());
+    }
+    for keyspace in headers.get_all(grpc::KEYSPACE_HEADER) {
+        metadata.append(grpc::KEYSPACE_HEADER, keyspace.clone());
     }
     metadata.remove(TIMEOUT);
     if let Some(timeout) = headers.get(TIMEOUT) {

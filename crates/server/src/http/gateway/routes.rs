@@ -77,6 +77,11 @@ const ROUTES: &[(&str, &str)] = &[
     ("/quorate/usage", "/quorate.v1.Browse/Usage"),
     ("/quorate/put-with-ttl", "/quorate.v1.Browse/PutWithTtl"),
     ("/quorate/overview", "/quorate.v1.Overview/ClusterOverview"),
+    ("/quorate/keyspace/create", "/quorate.v1.Keyspaces/KeyspaceCreate"),
+    ("/quorate/keyspace/update", "/quorate.v1.Keyspaces/KeyspaceUpdate"),
+    ("/quorate/keyspace/delete", "/quorate.v1.Keyspaces/KeyspaceDelete"),
+    ("/quorate/keyspace/list", "/quorate.v1.Keyspaces/KeyspaceList"),
+    ("/quorate/member/drain", "/quorate.v1.Keyspaces/MemberDrain"),
 ];
 
 /// The gateway's path prefixes. Clients written for etcd 3.3 and 3.4 may still use the older ones.

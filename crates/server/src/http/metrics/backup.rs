@@ -1,5 +1,6 @@
 //! The metrics of the continuous backup.
 
+use crate::grpc::SharedState;
 use quorate_node::metrics::Scrape;
 use quorate_proto::quorate_v1::BackupReport;
 
@@ -23,4 +24,15 @@ pub(super) fn add(out: &mut Scrape, report: &BackupReport) {
     out.counter("quorate_backup_failures_total", "Failed attempts to read or write the archive.", report.failures);
     out.counter("quorate_backup_gaps_total", "Times that the log was purged before it was archived.", report.gaps);
     out.counter("quorate_backup_uploaded_bytes_total", "Bytes written to the archive.", report.uploaded_bytes);
+}
+
+pub(super) fn add_keyspaces(out: &mut Scrape, shared: &SharedState) {
+    let backups = shared.keyspace_backups.lock().clone();
+    let reports: Vec<_> = backups.iter().filter_map(|(name, report)| Some((name, report.upgrade()?()))).collect();
+    let help = "Age of the oldest write that is not archived. 0 if there is none, and on followers.";
+    let mut lag = out.gauge_vec("quorate_keyspace_backup_lag_seconds", help, &["keyspace"]);
+    reports.iter().for_each(|(name, report)| lag.sample([name], report.lag_millis as f64 / 1000.0));
+    let help = "Failed attempts to read or write the archive.";
+    let mut failures = out.counter_vec("quorate_keyspace_backup_failures_total", help, &["keyspace"]);
+    reports.iter().for_each(|(name, report)| failures.sample([name], report.failures));
 }

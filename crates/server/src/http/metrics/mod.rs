@@ -63,6 +63,9 @@ pub fn scrape(shared: &SharedState) -> Scrape {
     if let Some(report) = shared.backup.get() {
         backup::add(&mut out, &report());
     }
+    backup::add_keyspaces(&mut out, shared);
+    let help = "Calls forwarded to another member, because their keyspace has no replica here.";
+    out.counter("quorate_keyspace_forwarded_total", help, &shared.metrics.forwarded);
     listeners(&mut out, &shared.security, false);
     out
 }

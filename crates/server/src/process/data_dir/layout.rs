@@ -2,7 +2,7 @@
 
 use super::files;
 use quorate_node::env::OsEnv;
-use quorate_node::{EngineKind, Error};
+use quorate_node::{EngineKind, Error, KEYSPACES_DIR, SUSPECT_FILE};
 use sha2::{Digest, Sha256};
 use std::fmt;
 use std::io::Read;
@@ -60,7 +60,7 @@ impl Layout<'_> {
 
     /// The entries that belong to one identity, other than the identity file itself.
     pub fn data_entries(self) -> Result<Vec<String>, Error> {
-        let known = [WAL, "PEERS", "REBUILD", "RETIRED", "rebuild", quorate_node::SUSPECT_FILE, MARKER_REQUIRED];
+        let known = [WAL, "PEERS", "REBUILD", "RETIRED", "rebuild", SUSPECT_FILE, KEYSPACES_DIR, MARKER_REQUIRED];
         let mut names = files::names(self.0)?;
         names.retain(|name| name.starts_with("engine.") || known.contains(&name.as_str()));
         names.sort();

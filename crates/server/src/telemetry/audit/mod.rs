@@ -55,6 +55,8 @@ pub struct Requester {
     pub connection: Option<Arc<Connection>>,
     /// The authenticated user, if any.
     pub user: Option<String>,
+    /// The keyspace, unless it is the default.
+    pub keyspace: Option<String>,
 }
 
 /// The audit log.
@@ -147,6 +149,9 @@ impl AuditLog {
             if let Some(name) = &connection.common_name {
                 line.insert("common_name".into(), json!(&**name));
             }
+        }
+        if let Some(keyspace) = &requester.keyspace {
+            line.insert("keyspace".into(), json!(keyspace));
         }
         if let Some(user) = &requester.user {
             line.insert("user".into(), json!(user));
@@ -343,7 +348,7 @@ mod tests {
         .unwrap()
     }
 
-    const ANONYMOUS: Requester = Requester { connection: None, user: None };
+    const ANONYMOUS: Requester = Requester { connection: None, user: None, keyspace: None };
 
     async fn put(log: &AuditLog, key: &str) {
         let request = pb::PutRequest { key: key.to_owned().into(), value: "s3cret".into(), ..Default::default() };

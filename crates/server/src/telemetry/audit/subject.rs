@@ -49,7 +49,8 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::List
         | Method::History
         | Method::Diff
-        | Method::Usage => true,
+        | Method::Usage
+        | Method::KeyspaceList => true,
         Method::Put
         | Method::PutWithTtl
         | Method::Txn
@@ -82,7 +83,11 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::Unlock
         | Method::Campaign
         | Method::Proclaim
-        | Method::Resign => false,
+        | Method::Resign
+        | Method::KeyspaceCreate
+        | Method::KeyspaceUpdate
+        | Method::KeyspaceDelete
+        | Method::MemberDrain => false,
     }
 }
 
@@ -146,6 +151,16 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
             let request = pb::MemberUpdateRequest::decode(message)?;
             member(line, request.id);
             set(line, "peer_urls", request.peer_urls);
+        }
+        Method::MemberDrain => member(line, quorate_v1::MemberDrainRequest::decode(message)?.member_id),
+        Method::KeyspaceCreate => {
+            set(line, "target_keyspace", quorate_v1::KeyspaceCreateRequest::decode(message)?.name)
+        }
+        Method::KeyspaceUpdate => {
+            set(line, "target_keyspace", quorate_v1::KeyspaceUpdateRequest::decode(message)?.name)
+        }
+        Method::KeyspaceDelete => {
+            set(line, "target_keyspace", quorate_v1::KeyspaceDeleteRequest::decode(message)?.name)
         }
         Method::MemberPromote => member(line, pb::MemberPromoteRequest::decode(message)?.id),
         Method::MoveLeader => member(line, pb::MoveLeaderRequest::decode(message)?.target_id),
@@ -225,7 +240,8 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         | Method::MaintenanceProgress
         | Method::MemberZone
         | Method::MemberReport
-        | Method::ClusterOverview => {}
+        | Method::ClusterOverview
+        | Method::KeyspaceList => {}
     }
     Ok(())
 }

@@ -1,0 +1,166 @@
+//! Forwards one call to a member, and relays its response. A call is sent to another member only if it was not executed,
+//! or is safe to repeat.
+
+use super::NOT_SERVED_HEADER;
+use super::origin::Origin;
+use crate::grpc::relay::{framed, relayed_headers, response_data};
+use crate::grpc::{
+    Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, error_response, ok_response, track_response,
+};
+use crate::limits::{Limit, Limiter, Reservation};
+use crate::method::{Kind, Method};
+use crate::status::status;
+use crate::transport::{Body, StreamItem};
+use bytes::Bytes;
+use futures::channel::oneshot;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use http::{HeaderMap, Request, Response, request};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Incoming;
+use quorate_core::MemberId;
+use quorate_node::Error;
+use std::sync::{Arc, OnceLock};
+use tonic::Status;
+
+type Reader = MessageReader<Arc<Limiter>>;
+type Messages = BoxStream<'static, Result<Bytes, Status>>;
+
+pub(super) struct Forward {
+    shared: Arc<SharedState>,
+    method: Method,
+    head: request::Parts,
+    /// The headers for the other member.
+    headers: HeaderMap,
+    /// The only message, with its prefix. `None` if the client sends a stream.
+    message: Option<Bytes>,
+    /// The stream. It also keeps a single message counted against the in-flight limit.
+    requests: Reader,
+    permit: Reservation<Arc<Limiter>>,
+}
+
+/// A call that a member has accepted.
+pub(super) struct Accepted {
+    response: Response<Incoming>,
+    /// Connects the client's stream to the member.
+    connect: oneshot::Sender<Messages>,
+}
+
+/// The outcome of a write is unknown.
+fn lost(_cause: &str) -> Status {
+    status(Error::TimeoutConnectionLost)
+}
+
+/// Yields whole messages, each with its prefix.
+fn messages(reader: Reader) -> Messages {
+    let next = async |mut reader: Reader| reader.next().await?.map(|it| Ok((framed(&it)?, reader))).transpose();
+    stream::try_unfold(reader, next).boxed()
+}
+
+impl Forward {
+    /// Admits the call, and reads its request unless that is a stream.
+    pub async fn read(
+        shared: &Arc<SharedState>,
+        method: Method,
+        origin: &Origin,
+        request: Request<Source>,
+    ) -> Result<Self, Status> {
+        let (head, body) = request.into_parts();
+        let permit = Limiter::try_reserve(Arc::clone(&shared.requests), 1).ok_or(Limit::Requests);
+        let has_memory = method.is_proposed() || !shared.response_bytes.is_full();
+        let permit = match permit.and_then(|permit| has_memory.then_some(permit).ok_or(Limit::ResponseBytes)) {
+            Ok(permit) => permit,
+            Err(limit) => {
+                shared.metrics.count_rejection(limit);
+                body.drain_in_background(head.extensions.get());
+                return Err(limit.rejection());
+            }
+        };
+        let bytes_max = shared.request_bytes_max + OVERHEAD_BYTES;
+        let mut requests = Reader::new(body, Encoding::of(&head.headers), Arc::clone(&shared.inflight), bytes_max);
+        let mut message = None;
+        if method.kind() != Kind::Bidi {
+            let only = requests.only().await;
+            requests.take_body().drain_in_background(head.extensions.get());
+            message = Some(framed(&only?)?);
+        }
+        let mut headers = relayed_headers(head.headers.clone());
+        origin.write(&mut headers)?;
+        Ok(Self { shared: Arc::clone(shared), method, head, headers, message, requests, permit })
+    }
+
+    /// `None` if another member should be tried.
+    pub async fn send(&mut self, member: MemberId) -> Result<Option<Accepted>, Status> {
+        let Some(mut sender) = self.shared.tunnels.sender(&self.shared.system, member).await else { return Ok(None) };
+        // A stream can be read only once, so it is held back until the member has responded.
+        let (connect, connected) = oneshot::channel::<Messages>();
+        let body = match &self.message {
+            Some(message) => Full::new(message.clone()).map_err(|never| match never {}).boxed_unsync(),
+            None => {
+                let messages = connected.map(|messages| messages.unwrap_or_else(|_| stream::empty().boxed()));
+                StreamBody::new(messages.flatten_stream().map_ok(Frame::data)).boxed_unsync()
+            }
+        };
+        let request = Request::post(format!("http://member{}", self.method.path())).body(body);
+        let mut request = request.map_err(|error| Status::internal(error.to_string()))?;
+        *request.headers_mut() = self.headers.clone();
+        match sender.try_send_request(request).await {
+            Ok(response) if response.headers().contains_key(NOT_SERVED_HEADER) => Ok(None),
+            Ok(response) => Ok(Some(Accepted { response, connect })),
+            Err(error) if error.message().is_some() || !self.method.is_unsafe_to_repeat() => Ok(None),
+            Err(error) => Err(lost(&error.into_error().to_string())),
+        }
+    }
+
+    /// The call as if it had just arrived.
+    pub fn into_local(mut self) -> Request<Source> {
+        let source = self.message.map_or_else(|| self.requests.take_body(), |it| Source::local(stream::iter([Ok(it)])));
+        Request::from_parts(self.head, source)
+    }
+
+    pub async fn relay(self, Accepted { response, connect }: Accepted) -> Response<Body> {
+        let Self { shared, method, message, requests, permit, .. } = self;
+        shared.metrics.forwarded.increment();
+        if let Some(failure) = Status::from_header_map(response.headers()) {
+            return error_response(&failure);
+        }
+        let data = response_data(response.map(|body| body.map_err(|error| lost(&error.to_string()))), lost);
+        if method.kind() == Kind::Unary {
+            return match data.try_collect::<Vec<Bytes>>().await {
+                Ok(chunks) => ok_response(Body::Unary(track_response(&shared, chunks.concat().into()))),
+                Err(failure) => error_response(&failure),
+            };
+        }
+        // An invalid request resets the stream. The client gets the cause instead of the reset.
+        let invalid = Arc::new(OnceLock::new());
+        if message.is_none() {
+            let invalid = Arc::clone(&invalid);
+            let requests = messages(requests).map_err(move |failure| invalid.get_or_init(|| failure).clone());
+            // If the member is gone, the response fails.
+            let _ = connect.send(requests.boxed());
+        }
+        let responses =
+            messages(Reader::new(Source::local(data), Encoding::Gzip, Arc::clone(&shared.inflight), usize::MAX));
+        let items = stream::unfold((responses, permit), move |(mut responses, permit)| {
+            let (shared, invalid) = (Arc::clone(&shared), Arc::clone(&invalid));
+            async move {
+                let next = tokio::select! {
+                    next = responses.next() => next,
+                    () = shared.stopping.cancelled() => Some(Err(status(Error::Stopped))),
+                };
+                let item = match next {
+                    Some(Ok(message)) => StreamItem::Messages(track_response(&shared, message)),
+                    // INVARIANT(refusal-unchanged): a limit that ends a running stream must not look like a rejection.
+                    Some(Err(failure)) => StreamItem::End(Err(invalid
+                        .get()
+                        .cloned()
+                        .unwrap_or_else(|| Limit::of(&failure).map_or(failure, Limit::stream_error)))),
+                    None => StreamItem::End(Ok(())),
+                };
+                Some((item, (responses, permit)))
+            }
+        });
+        ok_response(Body::Stream(Box::pin(items)))
+    }
+}

@@ -1,0 +1,160 @@
+//! Routes a call to its keyspace: to this member's replica, or to a member that has one.
+//!
+//! INVARIANT(no-fallback): a call that selects a keyspace is executed in that keyspace or not at all.
+
+mod forward;
+mod origin;
+mod tunnels;
+
+pub use origin::KEYSPACE_HEADER;
+pub use tunnels::Tunnels;
+
+use super::{SharedState, Source, error_response, serve_locally};
+use crate::connection::{Connection, Scope};
+use crate::limits::rate_limit_rejection;
+use crate::method::{Method, unknown_method};
+use crate::status::keyspace_status;
+use crate::transport::Body;
+use forward::Forward;
+use http::{HeaderName, HeaderValue, Request, Response};
+use origin::Origin;
+use quorate_core::MemberId;
+use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError, Node};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Status;
+
+/// Marks the response to a forwarded call that was not executed, so that another member can be tried.
+const NOT_SERVED_HEADER: HeaderName = HeaderName::from_static("quorate-not-served");
+
+/// How long a call waits for a replica that serves, and how often it looks for one.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
+const REPLICA_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Request extension: the named keyspace that the call is executed in.
+#[derive(Clone)]
+pub struct Selected {
+    /// The keyspace, with full privileges.
+    pub system: Node,
+    /// If the connection selected it: the URLs that are known to select it too.
+    pub client_urls: Option<Arc<[String]>>,
+}
+
+/// Whether anything about the request selects a keyspace.
+pub fn has_selection(request: &Request<Source>) -> bool {
+    request.headers().contains_key(KEYSPACE_HEADER)
+        || request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.scope != Scope::Any)
+}
+
+/// Serves a request that selects a keyspace.
+pub async fn serve(shared: Arc<SharedState>, mut request: Request<Source>) -> Response<Body> {
+    let origin = match Origin::take(&mut request) {
+        Ok(origin) => origin,
+        Err(failure) => return reject(request, &failure),
+    };
+    let mut response = match locate(&shared, &origin).await {
+        Ok(Location::Here(system)) => execute(shared, system, &origin, request).await,
+        Ok(Location::Elsewhere(_)) if origin.is_forwarded => {
+            let mut response = reject(request, &unavailable(&origin));
+            response.headers_mut().insert(NOT_SERVED_HEADER, HeaderValue::from_static("true"));
+            response
+        }
+        Ok(Location::Elsewhere(members)) => match Method::from_path(request.uri().path()) {
+            Some(method) => route(shared, method, &origin, request, members).await,
+            None => reject_unknown(request),
+        },
+        Err(failure) => reject(request, &failure),
+    };
+    // Tells the client that this server has not ignored the selection.
+    response.headers_mut().extend(HeaderValue::from_str(&origin.keyspace).map(|name| (KEYSPACE_HEADER, name)).ok());
+    response
+}
+
+enum Location {
+    Here(Node),
+    Elsewhere(Vec<MemberId>),
+}
+
+async fn locate(shared: &SharedState, origin: &Origin) -> Result<Location, Status> {
+    let mut found = shared.system.in_keyspace(&origin.keyspace);
+    // Another member may have just acknowledged its creation.
+    if matches!(found, Err(KeyspaceError::NotFound(_))) {
+        shared.system.refresh_catalog().await;
+        found = shared.system.in_keyspace(&origin.keyspace);
+    }
+    match found {
+        Ok(system) => Ok(Location::Here(system)),
+        Err(KeyspaceError::NotServedHere { members, .. }) => Ok(Location::Elsewhere(members)),
+        // The sender's catalog may be newer than this member's.
+        Err(KeyspaceError::NotFound(_)) if origin.is_forwarded => Ok(Location::Elsewhere(Vec::new())),
+        Err(error) => Err(keyspace_status(error)),
+    }
+}
+
+async fn execute(
+    shared: Arc<SharedState>,
+    system: Node,
+    origin: &Origin,
+    mut request: Request<Source>,
+) -> Response<Body> {
+    if origin.keyspace != DEFAULT_KEYSPACE {
+        // Clients use these to connect and to check their endpoints.
+        let is_exempt = Method::from_path(request.uri().path()).is_some_and(|method| {
+            matches!(method, Method::HealthCheck | Method::AuthStatus | Method::MemberList | Method::Status)
+        });
+        if !is_exempt && !system.admit_request() {
+            return reject(request, &rate_limit_rejection());
+        }
+        request.extensions_mut().insert(Selected { system, client_urls: origin.client_urls.clone() });
+    }
+    serve_locally(shared, request).await
+}
+
+/// Forwards the call, until a member executes it or this one has a replica.
+async fn route(
+    shared: Arc<SharedState>,
+    method: Method,
+    origin: &Origin,
+    request: Request<Source>,
+    mut members: Vec<MemberId>,
+) -> Response<Body> {
+    let deadline = Instant::now() + REPLICA_TIMEOUT;
+    let routed = async {
+        let mut call = Forward::read(&shared, method, origin, request).await?;
+        loop {
+            // Different members start with different replicas, and each keeps to its choice.
+            let first = shared.system.member_id().get().checked_rem(members.len() as u64).unwrap_or(0);
+            members.rotate_left(first as usize);
+            for member in members {
+                if let Some(response) = call.send(member).await? {
+                    return Ok(call.relay(response).await);
+                }
+            }
+            if Instant::now() >= deadline || shared.stopping.is_cancelled() {
+                return Err(unavailable(origin));
+            }
+            tokio::time::sleep(REPLICA_BACKOFF).await;
+            members = match locate(&shared, origin).await? {
+                Location::Here(system) => return Ok(execute(shared.clone(), system, origin, call.into_local()).await),
+                Location::Elsewhere(members) => members,
+            };
+        }
+    };
+    routed.await.unwrap_or_else(|failure: Status| error_response(&failure))
+}
+
+fn unavailable(origin: &Origin) -> Status {
+    Status::unavailable(format!("quorate: no replica of keyspace {:?} is available", origin.keyspace))
+}
+
+fn reject_unknown(request: Request<Source>) -> Response<Body> {
+    let failure = Status::unimplemented(unknown_method(request.uri().path()));
+    reject(request, &failure)
+}
+
+fn reject(request: Request<Source>, failure: &Status) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    body.drain_in_background(head.extensions.get());
+    error_response(failure)
+}
