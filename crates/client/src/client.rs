@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::endpoints::{self, Backend};
 use crate::lease::SharedStream;
 use crate::transport::Transport;
 use crate::watch::HubSender;
@@ -37,15 +36,16 @@ impl Client {
     /// open lazily, so this succeeds while the cluster is down, unless [`ConnectOptions::user`] requires a login.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if an endpoint or a TLS file is invalid. With a user, [`Error::Rejected`] if the
-    /// credentials are wrong and [`Error::Unavailable`] if the login times out.
+    /// [`Error::InvalidArgument`] if an endpoint, the keyspace name or a TLS file is invalid. With a user,
+    /// [`Error::Rejected`] if the credentials are wrong and [`Error::Unavailable`] if the login times out.
     pub async fn connect<S: AsRef<str>>(endpoints: impl AsRef<[S]>, options: ConnectOptions) -> Result<Self, Error> {
         let timeout = options.timeout;
         let mut transport = Transport::connect(endpoints.as_ref(), options)?;
         transport.log_in().await?;
         if let Some(zone) = &transport.options.zone {
-            transport.zone_lookups = Some(crate::zone::discover(&transport, zone).await?);
+            transport.lookups = crate::zone::discover(&transport, zone).await?;
         }
+        transport.follow_placement();
         Ok(Self::new(Arc::new(transport), timeout))
     }
 
@@ -63,17 +63,11 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidArgument`] if the endpoint is invalid.
     pub fn at(&self, endpoint: &str) -> Result<Self, Error> {
-        let tls = &self.transport.tls;
-        let parsed = endpoints::parse(endpoint, tls)?;
-        let known = self.transport.endpoints.iter().find(|known| known.endpoint == parsed).cloned();
-        let endpoint = match known {
-            Some(endpoint) => endpoint,
-            None => Arc::new(Backend::new(endpoint, &self.transport.options, tls)?),
-        };
+        let endpoint = self.transport.backend(endpoint)?;
         Ok(Self::new(Arc::new(self.transport.pinned(endpoint)?), self.timeout))
     }
 
-    /// Returns the endpoints as URLs.
+    /// Returns the configured endpoints as URLs.
     pub fn endpoints(&self) -> Vec<String> {
         self.transport.endpoints.iter().map(|endpoint| endpoint.url.clone()).collect()
     }

@@ -42,6 +42,16 @@ impl Connection {
         Self::Managed { connector: Arc::new(connector), runtime: Handle::current(), attempt: Mutex::default() }
     }
 
+    /// Whether a request can be sent without connecting first.
+    pub(crate) fn is_open(&self) -> bool {
+        match self {
+            Self::Managed { attempt, .. } => attempt.lock().as_ref().is_some_and(
+                |attempt| matches!(&*attempt.result.borrow(), Some(Ok(established)) if established.is_open()),
+            ),
+            Self::External(_) => true,
+        }
+    }
+
     /// Starts connecting if necessary. `on_failure` runs if an attempt started by this call fails.
     pub(crate) fn open(&self, on_failure: impl FnOnce() + Send + 'static) -> State {
         let (connector, runtime, mut current) = match self {

@@ -1,4 +1,4 @@
-//! Opens one HTTP/2 connection: the socket, TLS, and the exchange of SETTINGS.
+//! Opens one HTTP/2 connection: the socket, TLS, the exchange of SETTINGS, and the check for keyspace support.
 
 use std::future::{Ready, ready};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,6 +16,7 @@ use tonic::transport::{Channel, Endpoint as Settings};
 use tower_service::Service;
 
 use crate::handshake::{HandshakeError, ObservedStream};
+use crate::selection::Selection;
 use crate::{ConnectOptions, Error, TlsOptions};
 
 /// The prefix of the error for a plaintext connection to a TLS server.
@@ -78,6 +79,7 @@ pub(crate) struct Connector {
     settings: Settings,
     tls: Option<quorate_tls::Client>,
     dialer: Option<Arc<Dialer>>,
+    named_keyspace: Option<Selection>,
     timeout: Duration,
 }
 
@@ -90,22 +92,38 @@ impl Connector {
     ) -> Result<Self, Error> {
         let may_use_tls = endpoint.is_tls() || tls.is_configured() && matches!(endpoint, Endpoint::Unix { .. });
         let tls = (may_use_tls && options.dialer.is_none()).then(|| tls.client()).transpose()?;
-        Ok(Self { endpoint, settings, tls, dialer: options.dialer.clone(), timeout: options.connect_timeout })
+        let named_keyspace = options.selection()?.filter(Selection::is_named);
+        Ok(Self {
+            endpoint,
+            settings,
+            tls,
+            dialer: options.dialer.clone(),
+            named_keyspace,
+            timeout: options.connect_timeout,
+        })
     }
 
     pub(crate) async fn connect(&self) -> io::Result<Established> {
         let connecting = async {
-            // `unix:` does not rule out TLS: etcd's clients use it there whenever they have certificates.
-            if self.tls.is_some()
-                && !self.endpoint.is_tls()
-                && let Ok(established) = self.establish(None).await
-            {
-                return Ok(established);
+            let established = self.negotiate().await?;
+            if let Some(keyspace) = &self.named_keyspace {
+                keyspace.confirm(established.channel.clone()).await?;
             }
-            self.establish(self.tls.as_ref()).await
+            Ok(established)
         };
         let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection attempt timed out");
         tokio::time::timeout(self.timeout, connecting).await.map_err(timed_out)?
+    }
+
+    async fn negotiate(&self) -> io::Result<Established> {
+        // `unix:` does not rule out TLS: etcd's clients use it there whenever they have certificates.
+        if self.tls.is_some()
+            && !self.endpoint.is_tls()
+            && let Ok(established) = self.establish(None).await
+        {
+            return Ok(established);
+        }
+        self.establish(self.tls.as_ref()).await
     }
 
     async fn establish(&self, tls: Option<&quorate_tls::Client>) -> io::Result<Established> {

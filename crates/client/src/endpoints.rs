@@ -77,6 +77,11 @@ impl Backend {
         self.is_local.store(is_local, Ordering::Relaxed);
     }
 
+    /// Whether it is connected and has not failed since its last success.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.connection.is_open() && self.health.lock().consecutive_failures == 0
+    }
+
     /// Opens the backend's shared connection.
     pub(crate) fn open(&self) -> State {
         self.open_connection(&self.connection)
@@ -170,7 +175,10 @@ pub(crate) async fn connect_any(
 /// All endpoints of a client: at least one.
 #[derive(Debug)]
 pub(crate) struct Endpoints {
+    /// The configured endpoints.
     list: Vec<Arc<Backend>>,
+    /// The members that hold the selected keyspace. They need not be in `list`.
+    replicas: Vec<Arc<Backend>>,
     next_index: AtomicUsize,
 }
 
@@ -181,38 +189,68 @@ impl Endpoints {
         }
         // Start at a random index, so that clients that start together spread over the endpoints.
         let next_index = AtomicUsize::new(rand::random_range(0..list.len()));
-        Ok(Endpoints { list, next_index })
+        Ok(Endpoints { list, replicas: Vec::new(), next_index })
     }
 
+    /// The same configured endpoints, with other replicas.
+    pub(crate) fn with_replicas(&self, replicas: impl IntoIterator<Item = Arc<Backend>>) -> Self {
+        let mut replicas: Vec<_> = replicas.into_iter().collect();
+        // Several members may advertise one load balancer.
+        replicas.sort_by(|a, b| a.url.cmp(&b.url));
+        replicas.dedup_by(|a, b| a.url == b.url);
+        Endpoints { list: self.list.clone(), replicas, next_index: AtomicUsize::new(rand::random::<u16>().into()) }
+    }
+
+    pub(crate) fn replicas(&self) -> &[Arc<Backend>] {
+        &self.replicas
+    }
+
+    /// The configured endpoints.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Backend>> {
         self.list.iter()
     }
 
+    /// The number of endpoints that a call can try.
     pub(crate) fn len(&self) -> usize {
-        self.list.len()
+        self.list.len() + self.connected_replicas().filter(|replica| !contains(&self.list, replica)).count()
     }
 
-    /// The endpoints not in `tried`, best first: healthy local ones, then other healthy ones, both in round-robin
-    /// order, then the rest by the end of their ejection.
+    /// Calls never dial a replica, because its URL may be unreachable from here.
+    fn connected_replicas(&self) -> impl Iterator<Item = &Arc<Backend>> {
+        self.replicas.iter().filter(|replica| replica.connection.is_open())
+    }
+
+    /// The endpoints not in `tried`, best first: healthy replicas, other healthy endpoints, then the rest by the end of
+    /// their ejection. Within each of the first two groups, local ones come first and the order is round-robin.
     pub(crate) fn candidates(&self, tried: &[Arc<Backend>]) -> Vec<Arc<Backend>> {
         self.candidates_from(self.next_index.fetch_add(1, Ordering::Relaxed), tried)
     }
 
     /// Like [`Self::candidates`], with the rotation starting at `start` modulo the number of endpoints.
     pub(crate) fn candidates_from(&self, start: usize, tried: &[Arc<Backend>]) -> Vec<Arc<Backend>> {
-        let (mut local, mut candidates): (Vec<_>, Vec<_>) =
-            self.list.iter().cloned().partition(|backend| backend.is_local());
-        // Rotated separately, so that each group shares its load evenly.
-        for group in [&mut local, &mut candidates] {
-            let first = start.checked_rem(group.len()).unwrap_or(0);
-            group.rotate_left(first);
-        }
-        candidates.splice(..0, local);
-        candidates.retain(|backend| !tried.iter().any(|tried| Arc::ptr_eq(tried, backend)));
+        let replicas = local_first(self.connected_replicas(), start);
+        let mut candidates = local_first(self.list.iter().filter(|backend| !contains(&replicas, backend)), start);
+        candidates.splice(..0, replicas);
+        candidates.retain(|backend| !contains(tried, backend));
         // Cached, because other calls change health during the sort.
         candidates.sort_by_cached_key(|backend| backend.ejected_until());
         candidates
     }
+}
+
+fn local_first<'a>(backends: impl Iterator<Item = &'a Arc<Backend>>, start: usize) -> Vec<Arc<Backend>> {
+    let (mut local, mut all): (Vec<_>, Vec<_>) = backends.cloned().partition(|backend| backend.is_local());
+    // Rotated separately, so that each group shares its load evenly.
+    for group in [&mut local, &mut all] {
+        let first = start.checked_rem(group.len()).unwrap_or(0);
+        group.rotate_left(first);
+    }
+    all.splice(..0, local);
+    all
+}
+
+fn contains(backends: &[Arc<Backend>], backend: &Arc<Backend>) -> bool {
+    backends.iter().any(|other| Arc::ptr_eq(other, backend))
 }
 
 #[cfg(test)]
@@ -254,6 +292,23 @@ mod tests {
         assert_eq!(picked(&endpoints, 6), "034034");
         tokio::time::advance(EJECTION_MIN + Duration::from_millis(1)).await;
         assert_eq!(picked(&endpoints, 6), "121212");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connected_replicas_share_all_calls_while_one_is_healthy() {
+        let tls = Tls::new(None).unwrap();
+        let backend = |address, options| Arc::new(Backend::new(address, options, &tls).unwrap());
+        let (unopened, open) = (ConnectOptions::new(), ConnectOptions::new().connector(|to| Ok(to.connect_lazy())));
+        let (both, replica) = (backend("host1:1", &open), backend("host2:1", &open));
+        let configured = Endpoints::new(vec![backend("host0:1", &unopened), both.clone()]).unwrap();
+        let endpoints = configured.with_replicas([both.clone(), replica.clone(), backend("host3:1", &unopened)]);
+        endpoints.next_index.store(0, Ordering::Relaxed);
+        assert_eq!((endpoints.len(), endpoints.candidates_from(0, &[]).len()), (3, 3));
+        assert_eq!(picked(&endpoints, 4), "1212");
+        both.failed();
+        assert_eq!(picked(&endpoints, 4), "2222");
+        replica.failed();
+        assert_eq!(picked(&endpoints, 4), "0000");
     }
 
     #[tokio::test(start_paused = true)]

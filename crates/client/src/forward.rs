@@ -92,6 +92,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for LaneExe
 
 impl Client {
     /// Forwards a request unchanged, without this client's token or timeout. Returns when the response headers arrive.
+    /// A client with a keyspace adds its selection, and rejects a request that selects another.
     ///
     /// Each endpoint is tried at most once. `request` is called for each attempt, and returns `None` if the request
     /// cannot be replayed.
@@ -110,7 +111,10 @@ impl Client {
             let Some((endpoint, channel)) = connecting.await else { break };
             let status = match channel {
                 Ok(channel) => {
-                    let Some(request) = request() else { break };
+                    let Some(mut request) = request() else { break };
+                    if let Some(keyspace) = &self.transport.keyspace {
+                        keyspace.apply_to_forwarded(request.headers_mut())?;
+                    }
                     let status = match send(channel, request).await {
                         Ok(response) => return Ok(response),
                         Err(status) => status,

@@ -25,6 +25,8 @@
 //! - **Load balancing.** Calls go to the endpoints in round-robin order. An endpoint that fails is skipped for a period
 //!   that doubles with each consecutive failure, from 250 ms up to 10 s.
 //! - **Zones.** With [`ConnectOptions::zone`], calls stay in the client's zone while a member there is healthy.
+//! - **Keyspaces.** [`ConnectOptions::keyspace`] selects one, and calls then go directly to the members that hold it.
+//!   See also [`Client::keyspace_create`].
 //! - **Timeouts.** Every call has a timeout, 5 s by default. Set it for the client with [`ConnectOptions::timeout`], or
 //!   for individual calls with [`Client::with_timeout`].
 //! - **Safe retries.** Reads are retried on other endpoints until the timeout. A write is retried only if it certainly
@@ -53,12 +55,15 @@ mod error;
 mod forward;
 mod handshake;
 pub mod health;
+mod keyspaces;
 mod kv;
 mod lease;
 mod lock;
 mod maintenance;
 mod options;
+mod placement;
 pub mod raw;
+mod selection;
 mod session;
 mod span;
 mod tls;
@@ -72,6 +77,7 @@ pub use client::Client;
 pub use election::{Leadership, Observer};
 pub use error::Error;
 pub use forward::Lane;
+pub use keyspaces::KeyspaceOptions;
 pub use kv::{DeleteOptions, DeleteResponse, GetOptions, GetResponse, PutOptions, PutResponse, SortBy};
 pub use lease::{GrantedLease, KeepAlive, LeaseInfo};
 pub use lock::LockGuard;
@@ -80,7 +86,10 @@ pub use options::ConnectOptions;
 pub use quorate_endpoint::Endpoint;
 pub use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, Member, StatusResponse};
 pub use quorate_proto::mvccpb::KeyValue;
-pub use quorate_proto::quorate_v1::{KeyChange, ListEntry, PrefixUsage};
+pub use quorate_proto::quorate_v1::{
+    KeyChange, KeyspaceCreateResponse, KeyspaceSettings, KeyspaceStatus, ListEntry, MemberDrainResponse, PrefixUsage,
+    ReplicaStatus,
+};
 pub use quorate_proto::v3electionpb::LeaderResponse;
 pub use session::Session;
 pub use tls::TlsOptions;

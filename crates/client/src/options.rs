@@ -7,8 +7,9 @@ use std::{fmt, io};
 use quorate_endpoint::Stream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::TlsOptions;
 use crate::connector::Dialer;
+use crate::selection::Selection;
+use crate::{Error, TlsOptions};
 
 type Connector = dyn Fn(Endpoint) -> Result<Channel, tonic::transport::Error> + Send + Sync;
 
@@ -30,6 +31,8 @@ pub struct ConnectOptions {
     pub(crate) ping_timeout: Duration,
     pub(crate) watch_buffer_batches: usize,
     pub(crate) zone: Option<String>,
+    pub(crate) keyspace: Option<String>,
+    pub(crate) direct: bool,
     pub(crate) tls: Option<TlsOptions>,
     pub(crate) connector: Option<Arc<Connector>>,
     pub(crate) dialer: Option<Arc<Dialer>>,
@@ -48,6 +51,8 @@ impl ConnectOptions {
             ping_timeout: Duration::from_secs(3),
             watch_buffer_batches: 64,
             zone: None,
+            keyspace: None,
+            direct: true,
             tls: None,
             connector: None,
             dialer: None,
@@ -107,6 +112,26 @@ impl ConnectOptions {
         self
     }
 
+    /// Sends all calls, including the login, to this keyspace. An empty name selects none.
+    ///
+    /// Each connection first checks that its server supports keyspaces, because etcd would ignore the selection. If no
+    /// endpoint does, calls fail and no request is sent. A named keyspace cannot be combined with
+    /// [`connector`](Self::connector).
+    pub fn keyspace(mut self, name: impl Into<String>) -> Self {
+        self.keyspace = Some(name.into()).filter(|name| !name.is_empty());
+        self
+    }
+
+    /// Sets whether a client of a named keyspace prefers the members that hold its replicas, which saves a hop. Default
+    /// true.
+    ///
+    /// The client connects to their advertised URLs in the background, and looks them up again every 30 s and after a
+    /// failure. It uses the configured endpoints while no replica is connected, and always for maintenance calls.
+    pub fn direct(mut self, direct: bool) -> Self {
+        self.direct = direct;
+        self
+    }
+
     /// Sets the TLS options, and enables TLS for endpoints without a scheme. `http` endpoints stay plaintext. `https`
     /// endpoints always use TLS, by default with [`TlsOptions::new`].
     pub fn tls(mut self, tls: TlsOptions) -> Self {
@@ -142,6 +167,10 @@ impl ConnectOptions {
         self.connector = Some(Arc::new(connector));
         self
     }
+
+    pub(crate) fn selection(&self) -> Result<Option<Selection>, Error> {
+        self.keyspace.as_deref().map(Selection::new).transpose()
+    }
 }
 
 impl Default for ConnectOptions {
@@ -162,6 +191,8 @@ impl fmt::Debug for ConnectOptions {
             .field("ping_timeout", &self.ping_timeout)
             .field("watch_buffer_batches", &self.watch_buffer_batches)
             .field("zone", &self.zone)
+            .field("keyspace", &self.keyspace)
+            .field("direct", &self.direct)
             .field("tls", &self.tls)
             .field("connector", &self.connector.is_some())
             .field("dialer", &self.dialer.is_some())

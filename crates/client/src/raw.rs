@@ -330,6 +330,22 @@ service! {
     }
 }
 
+service! {
+    /// Keyspace management, for clients of the default keyspace.
+    Keyspaces at "quorate.v1.Keyspaces" {
+        /// Creates a keyspace. This can take 20 s; see [`Client::with_timeout`].
+        keyspace_create = "KeyspaceCreate" write (qpb::KeyspaceCreateRequest) -> qpb::KeyspaceCreateResponse;
+        /// Changes a keyspace's settings.
+        keyspace_update = "KeyspaceUpdate" write (qpb::KeyspaceUpdateRequest) -> qpb::KeyspaceUpdateResponse;
+        /// Deletes a keyspace and its data.
+        keyspace_delete = "KeyspaceDelete" write (qpb::KeyspaceDeleteRequest) -> qpb::KeyspaceDeleteResponse;
+        /// Returns the state of one keyspace or of all.
+        keyspace_list = "KeyspaceList" read_anywhere (qpb::KeyspaceListRequest) -> qpb::KeyspaceListResponse;
+        /// Starts or cancels moving all named keyspaces off a member. Idempotent.
+        member_drain = "MemberDrain" read (qpb::MemberDrainRequest) -> qpb::MemberDrainResponse;
+    }
+}
+
 macro_rules! accessors {
     ($($(#[$doc:meta])* $name:ident -> $service:ident;)*) => {
         /// Access to the [raw](crate::raw) RPCs, with the same load balancing, retries and timeout as the other
@@ -373,6 +389,8 @@ accessors! {
     browse -> Browse;
     /// Returns the raw Overview service.
     overview -> Overview;
+    /// Returns the raw Keyspaces service.
+    keyspaces -> Keyspaces;
 }
 
 async fn open<Req, Resp>(

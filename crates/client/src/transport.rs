@@ -20,8 +20,10 @@ use tonic_prost::ProstCodec;
 use crate::auth::{Auth, Token, TokenBackoff};
 use crate::codec::UnaryCodec;
 use crate::connector::Tls;
-use crate::endpoints::{Backend, Endpoints, connect_any};
+use crate::endpoints::{self, Backend, Endpoints, connect_any};
 use crate::error::{Verdict, classify, is_retryable_read, is_tls_rejection, is_token_error};
+use crate::placement::{Placement, PlacementLookup};
+use crate::selection::{Selection, UnsupportedEndpoints, is_unsupported};
 use crate::{ConnectOptions, Error};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -48,35 +50,85 @@ pub(crate) struct Method {
     pub(crate) needs_leader: bool,
 }
 
+impl Method {
+    /// Whether the call concerns the member that receives it, so that it must go to a configured endpoint.
+    fn targets_member(self) -> bool {
+        const PATHS: [&str; 3] =
+            ["/etcdserverpb.Maintenance/", "/quorate.v1.Diagnostics/", "/quorate.v1.Quorate/MaintenanceProgress"];
+        PATHS.iter().any(|prefix| self.path.starts_with(prefix))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Transport {
     pub(crate) options: Arc<ConnectOptions>,
-    pub(crate) endpoints: Endpoints,
+    pub(crate) endpoints: Arc<Endpoints>,
+    pub(crate) keyspace: Option<Selection>,
+    placement: Option<Arc<Placement>>,
     pub(crate) tls: Arc<Tls>,
     auth: Arc<Auth>,
     /// Held so that the tasks stop with the transport.
-    pub(crate) zone_lookups: Option<JoinSet<()>>,
+    pub(crate) lookups: JoinSet<()>,
 }
 
 impl Transport {
     pub(crate) fn connect<S: AsRef<str>>(addresses: &[S], options: ConnectOptions) -> Result<Self, Error> {
+        let keyspace = options.selection()?;
+        if options.connector.is_some() && keyspace.as_ref().is_some_and(Selection::is_named) {
+            let reason = "a custom connector hides reconnects, so keyspace support cannot be checked; use a dialer";
+            return Err(Error::InvalidArgument(reason.into()));
+        }
         let tls = Arc::new(Tls::new(options.tls.clone())?);
         let list = addresses.iter().map(|address| Backend::new(address.as_ref(), &options, &tls).map(Arc::new));
-        let endpoints = Endpoints::new(list.collect::<Result<_, _>>()?)?;
+        let endpoints = Arc::new(Endpoints::new(list.collect::<Result<_, _>>()?)?);
         let auth = Arc::new(Auth::new(options.user.clone()));
-        Ok(Transport { options: Arc::new(options), endpoints, tls, auth, zone_lookups: None })
+        let options = Arc::new(options);
+        Ok(Transport { options, endpoints, keyspace, placement: None, tls, auth, lookups: JoinSet::new() })
+    }
+
+    /// Starts to prefer the replicas of a named keyspace, unless the options turn that off.
+    pub(crate) fn follow_placement(&mut self) {
+        if self.options.direct && self.keyspace.as_ref().is_some_and(Selection::is_named) {
+            let placement = Arc::new(Placement::new(self.endpoints.clone()));
+            let transport = self.with_endpoints(self.endpoints.clone());
+            self.lookups.spawn(PlacementLookup { transport, placement: placement.clone() }.run());
+            self.placement = Some(placement);
+        }
+    }
+
+    /// The endpoints that a call of `method` can use.
+    pub(crate) fn endpoints_for(&self, method: Method) -> Arc<Endpoints> {
+        match &self.placement {
+            Some(placement) if !method.targets_member() => placement.endpoints(),
+            Some(_) | None => self.endpoints.clone(),
+        }
+    }
+
+    /// Returns the configured endpoint at `address`, or else a new one.
+    pub(crate) fn backend(&self, address: &str) -> Result<Arc<Backend>, Error> {
+        let parsed = endpoints::parse(address, &self.tls)?;
+        match self.endpoints.iter().find(|known| known.endpoint == parsed) {
+            Some(known) => Ok(known.clone()),
+            None => Backend::new(address, &self.options, &self.tls).map(Arc::new),
+        }
     }
 
     /// Returns a transport that uses only `endpoint`, and shares its connection.
     pub(crate) fn pinned(&self, endpoint: Arc<Backend>) -> Result<Self, Error> {
-        let endpoints = Endpoints::new(vec![endpoint])?;
-        Ok(Transport {
+        Ok(self.with_endpoints(Arc::new(Endpoints::new(vec![endpoint])?)))
+    }
+
+    /// Returns a transport that uses only `endpoints`, and shares this one's token.
+    pub(crate) fn with_endpoints(&self, endpoints: Arc<Endpoints>) -> Self {
+        Transport {
             options: self.options.clone(),
             endpoints,
+            keyspace: self.keyspace.clone(),
+            placement: None,
             tls: self.tls.clone(),
             auth: self.auth.clone(),
-            zone_lookups: None,
-        })
+            lookups: JoinSet::new(),
+        }
     }
 
     /// Makes a unary call.
@@ -86,6 +138,21 @@ impl Transport {
         Resp: Message + Default + 'static,
     {
         self.call::<Unary<Resp>, Req>(method, request, timeout).await
+    }
+
+    /// Makes a unary call with the cached token, so that the password is not sent to an unchecked server.
+    pub(crate) async fn unary_without_login<Req, Resp>(
+        &self,
+        method: Method,
+        request: Req,
+        timeout: Duration,
+    ) -> Result<Resp, Error>
+    where
+        Req: Message + Clone + 'static,
+        Resp: Message + Default + 'static,
+    {
+        let token = self.auth.cached().flatten();
+        self.call_with::<Unary<Resp>, Req>(token.as_ref(), method, &request, Instant::now() + timeout).await
     }
 
     /// Opens a server-streaming call. `timeout` applies only to opening it.
@@ -139,7 +206,7 @@ impl Transport {
         K: CallKind,
         Req: Message + Clone + 'static,
     {
-        let mut attempts = Attempts::new(&self.endpoints, method, deadline);
+        let mut attempts = Attempts::new(self, method, deadline);
         loop {
             let (endpoint, channel) = attempts.next().await?;
             let until = attempts.attempt_deadline();
@@ -175,7 +242,7 @@ impl Transport {
             Error::Rejected { code, message } => Status::new(code, message),
             other => Status::unavailable(other.to_string()),
         })?;
-        let (endpoint, channel) = self.connect_once(deadline).await?;
+        let (endpoint, channel) = self.connect_once(method, deadline).await?;
         let opening = async {
             let mut grpc = grpc(channel).await?;
             let request = self.request(method, requests, token.as_ref(), None);
@@ -198,13 +265,16 @@ impl Transport {
     }
 
     /// Finds a usable connection, dialing each endpoint at most once.
-    async fn connect_once(&self, deadline: Instant) -> Result<(Arc<Backend>, Channel), Status> {
+    async fn connect_once(&self, method: Method, deadline: Instant) -> Result<(Arc<Backend>, Channel), Status> {
+        let endpoints = self.endpoints_for(method);
+        let mut unsupported = UnsupportedEndpoints::default();
         let (mut tried, mut failure) = (Vec::new(), Status::unavailable("no endpoints"));
         loop {
-            let candidates = self.endpoints.candidates(&tried);
+            let candidates = endpoints.candidates(&tried);
             match timeout_at(deadline, connect_any(&candidates, |backend| Ok(backend.open()))).await {
                 Ok(Some((backend, Ok(channel)))) => return Ok((backend, channel)),
                 Ok(Some((backend, Err(status)))) => {
+                    unsupported.record(&endpoints, &backend, &status)?;
                     tried.push(backend);
                     failure = status;
                 }
@@ -260,6 +330,9 @@ impl Transport {
             request.set_timeout(until.saturating_duration_since(Instant::now()));
         }
         let metadata = request.metadata_mut();
+        if let Some(keyspace) = &self.keyspace {
+            keyspace.apply(metadata);
+        }
         if let Some(token) = token {
             metadata.insert("token", token.value());
         }
@@ -334,13 +407,15 @@ fn timed_out(endpoint: &Backend) -> Status {
 
 /// The retry state of one call.
 struct Attempts<'a> {
-    endpoints: &'a Endpoints,
+    transport: &'a Transport,
+    endpoints: Arc<Endpoints>,
     method: Method,
     deadline: Instant,
     /// The endpoints tried in this round. After a round the call backs off, and then tries all endpoints again.
     tried: Vec<Arc<Backend>>,
     /// The URLs of the endpoints that failed in any round.
     failed: Vec<String>,
+    unsupported: UnsupportedEndpoints,
     backoff: Duration,
     /// The error to return if no attempt succeeds.
     best_error: Option<(ErrorRank, Error)>,
@@ -361,13 +436,15 @@ enum ErrorRank {
 }
 
 impl<'a> Attempts<'a> {
-    fn new(endpoints: &'a Endpoints, method: Method, deadline: Instant) -> Self {
+    fn new(transport: &'a Transport, method: Method, deadline: Instant) -> Self {
         Attempts {
-            endpoints,
+            transport,
+            endpoints: transport.endpoints_for(method),
             method,
             deadline,
             tried: Vec::new(),
             failed: Vec::new(),
+            unsupported: UnsupportedEndpoints::default(),
             backoff: BACKOFF_MIN,
             best_error: None,
         }
@@ -376,6 +453,10 @@ impl<'a> Attempts<'a> {
     /// Returns the next endpoint with a usable connection. Fails at the deadline, with no request in flight.
     async fn next(&mut self) -> Result<(Arc<Backend>, Channel), Error> {
         loop {
+            if !self.failed.is_empty() {
+                // The replicas may have moved.
+                self.endpoints = self.transport.endpoints_for(self.method);
+            }
             let candidates = self.endpoints.candidates(&self.tried);
             // Endpoints that failed earlier in this round may recover before a pending connection opens.
             let until = self.deadline.min(Instant::now() + BACKOFF_MAX);
@@ -453,6 +534,7 @@ impl<'a> Attempts<'a> {
         if !self.has_failed(endpoint) {
             self.failed.push(endpoint.url.clone());
         }
+        self.unsupported.record(&self.endpoints, endpoint, status).map_err(|status| Error::rejected(&status))?;
         let failure = ranked_error(endpoint, status);
         // On a tie, keep the newer error.
         if self.best_error.as_ref().is_none_or(|(rank, _)| failure.0 >= *rank) {
@@ -469,7 +551,7 @@ impl<'a> Attempts<'a> {
 
 /// Converts a failed attempt to an error and ranks it.
 fn ranked_error(endpoint: &Backend, status: &Status) -> (ErrorRank, Error) {
-    if status.source().is_some() && is_tls_rejection(status.message()) {
+    if status.source().is_some() && (is_tls_rejection(status.message()) || is_unsupported(status)) {
         return (ErrorRank::ConnectionRejected, Error::connection_rejected(status, status.message().to_owned()));
     }
     let rank = match (status.source(), status.code()) {
@@ -496,7 +578,7 @@ mod tests {
         let transport = Transport::connect(&["127.0.0.1:1", "127.0.0.1:2"], ConnectOptions::new()).unwrap();
         let all = &transport.endpoints;
         let deadline = Instant::now() + Duration::from_secs(60);
-        let mut attempts = Attempts::new(all, READ, deadline);
+        let mut attempts = Attempts::new(&transport, READ, deadline);
         let (last, before) = failures.split_last().unwrap();
         for failure in before {
             let endpoint = all.candidates(&[]).remove(0);

@@ -58,6 +58,17 @@ pub(crate) async fn discover(transport: &Transport, zone: &str) -> Result<JoinSe
     Ok(tasks)
 }
 
+/// Whether the member behind a pinned transport is a voter in `zone`.
+pub(crate) async fn is_local(transport: &Transport, zone: &str) -> Result<bool, Error> {
+    let timeout = transport.options.connect_timeout;
+    match transport.unary::<_, MemberZoneResponse>(LOOKUP, MemberZoneRequest::default(), timeout).await {
+        // A learner rejects most requests.
+        Ok(response) => Ok(response.zone == zone && !response.is_learner),
+        Err(error) if error.is_unimplemented() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Keeps one endpoint's locality up to date.
 struct ZoneLookup {
     /// Pinned to `backend`.
@@ -80,11 +91,8 @@ impl ZoneLookup {
 
     /// Returns the time until the next lookup.
     async fn refresh(&self) -> Duration {
-        let timeout = self.transport.options.connect_timeout;
-        match self.transport.unary::<_, MemberZoneResponse>(LOOKUP, MemberZoneRequest::default(), timeout).await {
-            // A learner rejects most requests.
-            Ok(response) => self.backend.set_local(response.zone == self.zone && !response.is_learner),
-            Err(error) if error.is_unimplemented() => self.backend.set_local(false),
+        match is_local(&self.transport, &self.zone).await {
+            Ok(is_local) => self.backend.set_local(is_local),
             Err(error) => {
                 tracing::debug!(endpoint = self.backend.url, %error, "zone lookup failed");
                 return RETRY_INTERVAL;

@@ -28,6 +28,7 @@ use crate::endpoints::Backend;
 use crate::error::{is_token_error, text};
 use crate::kv::revision_of;
 use crate::raw::Watches;
+use crate::selection::{is_unknown_keyspace, is_unsupported};
 use crate::transport::Transport;
 
 /// The capacity of the command queue. When it is full, callers wait.
@@ -184,7 +185,7 @@ impl Hub {
             Some(key) = self.drained.next() => Input::Drained(key),
             input = self.stream_state.next_input(!self.outbox.is_empty()) => input,
             // With a single endpoint, there is no other to fail over to.
-            () = sleep_until(confirmation_deadline), if awaits_confirmation && self.transport.endpoints.len() > 1 => {
+            () = sleep_until(confirmation_deadline), if awaits_confirmation && self.can_fail_over() => {
                 Input::Lost(Status::deadline_exceeded("timed out waiting for a watch confirmation"))
             }
         }
@@ -192,7 +193,11 @@ impl Hub {
 
     /// The timeout for one endpoint. It leaves time to try another before the caller's timeout.
     fn attempt_timeout(&self) -> Duration {
-        self.transport.options.timeout / if self.transport.endpoints.len() > 1 { 2 } else { 1 }
+        self.transport.options.timeout / if self.can_fail_over() { 2 } else { 1 }
+    }
+
+    fn can_fail_over(&self) -> bool {
+        self.transport.endpoints_for(Watches::WATCH).len() > 1
     }
 
     fn handle(&mut self, input: Input) {
@@ -529,7 +534,7 @@ fn is_permanent(status: &Status, has_user: bool) -> bool {
         status.code(),
         Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented
     );
-    sent_by_server && rejected && !renewable
+    sent_by_server && (rejected || is_unknown_keyspace(status) || is_unsupported(status)) && !renewable
 }
 
 #[cfg(test)]

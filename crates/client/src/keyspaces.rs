@@ -1,0 +1,169 @@
+//! Creates, changes and deletes keyspaces, and drains members.
+
+use std::time::Duration;
+
+use quorate_proto::quorate_v1::{
+    KeyspaceCreateRequest, KeyspaceCreateResponse, KeyspaceDeleteRequest, KeyspaceListRequest, KeyspaceSettings,
+    KeyspaceStatus, KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse, ZoneList,
+};
+
+use crate::selection::Selection;
+use crate::{Client, Error};
+
+/// How long a server waits for a new keyspace to serve requests.
+const CREATION_WAIT: Duration = Duration::from_secs(20);
+
+/// The settings of a keyspace. One that is not set takes its default at creation, and is left unchanged by an update.
+///
+/// ```
+/// use quorate_client::KeyspaceOptions;
+///
+/// let options = KeyspaceOptions::new().replicas(3).zones(["eu-1", "eu-2", "eu-3"]).quota_bytes(2 << 30);
+/// ```
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct KeyspaceOptions {
+    settings: KeyspaceSettings,
+}
+
+impl KeyspaceOptions {
+    /// Returns options that set nothing.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the number of copies, from 1 to 7. Default 3, or the number of members if that is less.
+    pub fn replicas(mut self, replicas: u32) -> Self {
+        self.settings.replicas = Some(replicas);
+        self
+    }
+
+    /// Stores the data only on members in these zones. An empty list lifts the restriction.
+    pub fn zones<S: Into<String>>(mut self, zones: impl IntoIterator<Item = S>) -> Self {
+        let mut list = ZoneList::default();
+        list.names = zones.into_iter().map(Into::into).collect();
+        self.settings.zones = Some(list);
+        self
+    }
+
+    /// Sets the size at which the NOSPACE alarm is raised. 0 selects each member's `--quota-backend-bytes`.
+    pub fn quota_bytes(mut self, bytes: u64) -> Self {
+        self.settings.quota_bytes = Some(bytes);
+        self
+    }
+
+    /// Limits the calls per second that each replica accepts. 0 lifts the limit.
+    pub fn requests_per_second(mut self, requests: u32) -> Self {
+        self.settings.requests_per_second = Some(requests);
+        self
+    }
+
+    /// Keeps history for this long, rounded up to whole seconds. Replaces a retention in revisions.
+    pub fn retention(mut self, retention: Duration) -> Self {
+        self.settings.retention_seconds =
+            Some(retention.as_secs().saturating_add((retention.subsec_nanos() > 0).into()));
+        self.settings.retention_revisions = None;
+        self
+    }
+
+    /// Keeps this many revisions of history. Replaces a retention in time.
+    pub fn retention_revisions(mut self, revisions: u64) -> Self {
+        self.settings.retention_revisions = Some(revisions);
+        self.settings.retention_seconds = None;
+        self
+    }
+
+    /// Backs the keyspace up continuously to this URL. An empty URL stops the backup.
+    pub fn backup_url(mut self, url: impl Into<String>) -> Self {
+        self.settings.backup_url = Some(url.into());
+        self
+    }
+}
+
+/// Keyspace management. These calls need a client of the default keyspace, with the root role if authentication is
+/// enabled.
+impl Client {
+    /// Creates a keyspace and waits until it serves requests, for up to 20 s longer than the client's timeout.
+    ///
+    /// With `root_password`, the keyspace starts with authentication enabled and a user `root`. Without one, the server
+    /// generates a password if the default keyspace has authentication enabled, and returns it only in this response.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the name is taken, a setting is invalid or the placement cannot be met. Otherwise as for
+    /// [`put`](Client::put).
+    pub async fn keyspace_create(
+        &self,
+        name: &str,
+        options: KeyspaceOptions,
+        root_password: Option<&str>,
+    ) -> Result<KeyspaceCreateResponse, Error> {
+        if root_password == Some("") {
+            return Err(Error::InvalidArgument("the root password is empty".into()));
+        }
+        let mut request = KeyspaceCreateRequest::default();
+        (request.name, request.settings) = (name.to_owned(), Some(options.settings));
+        request.root_password = root_password.unwrap_or_default().to_owned();
+        self.with_timeout(self.timeout + CREATION_WAIT).keyspaces().keyspace_create(request).await
+    }
+
+    /// Changes the settings that `options` sets. Replicas move afterwards, in the background.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the keyspace does not exist or a setting is invalid. Otherwise as for
+    /// [`put`](Client::put).
+    pub async fn keyspace_update(&self, name: &str, options: KeyspaceOptions) -> Result<KeyspaceStatus, Error> {
+        let mut request = KeyspaceUpdateRequest::default();
+        (request.name, request.settings) = (name.to_owned(), Some(options.settings));
+        Ok(self.keyspaces().keyspace_update(request).await?.keyspace.unwrap_or_default())
+    }
+
+    /// Deletes a keyspace and all its data.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the keyspace does not exist. Otherwise as for [`put`](Client::put).
+    pub async fn keyspace_delete(&self, name: &str) -> Result<(), Error> {
+        let mut request = KeyspaceDeleteRequest::default();
+        request.name = name.to_owned();
+        self.keyspaces().keyspace_delete(request).await.map(drop)
+    }
+
+    /// Returns the settings and state of every keyspace, `default` first. Works without a leader.
+    ///
+    /// # Errors
+    /// As for [`get`](Client::get).
+    pub async fn keyspace_list(&self) -> Result<Vec<KeyspaceStatus>, Error> {
+        Ok(self.keyspaces().keyspace_list(KeyspaceListRequest::default()).await?.keyspaces)
+    }
+
+    /// Returns the settings and state of one keyspace. Works without a leader.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the name is invalid, and [`Error::Rejected`] if the keyspace does not exist.
+    /// Otherwise as for [`get`](Client::get).
+    pub async fn keyspace_status(&self, name: &str) -> Result<KeyspaceStatus, Error> {
+        // An empty name would list all keyspaces.
+        Selection::new(name)?;
+        let mut request = KeyspaceListRequest::default();
+        request.name = name.to_owned();
+        Ok(self.keyspaces().keyspace_list(request).await?.keyspaces.pop().unwrap_or_default())
+    }
+
+    /// Starts moving all named keyspaces off a member, and returns those that remain. Repeat the call until none does.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the member does not exist. Otherwise as for [`get`](Client::get).
+    pub async fn member_drain(&self, id: u64) -> Result<MemberDrainResponse, Error> {
+        let mut request = MemberDrainRequest::default();
+        request.member_id = id;
+        self.keyspaces().member_drain(request).await
+    }
+
+    /// Lets a draining or drained member receive replicas again.
+    ///
+    /// # Errors
+    /// As for [`member_drain`](Client::member_drain).
+    pub async fn member_cancel_drain(&self, id: u64) -> Result<(), Error> {
+        let mut request = MemberDrainRequest::default();
+        (request.member_id, request.cancel) = (id, true);
+        self.keyspaces().member_drain(request).await.map(drop)
+    }
+}
