@@ -27,6 +27,7 @@ use crate::commands::export::ExportArgs;
 use crate::commands::get::GetArgs;
 use crate::commands::hashkv::HashKvArgs;
 use crate::commands::import::ImportArgs;
+use crate::commands::keyspace::KeyspaceCommand;
 use crate::commands::lease::LeaseCommand;
 use crate::commands::lock::LockArgs;
 use crate::commands::make_mirror::MirrorArgs;
@@ -211,6 +212,10 @@ enum Commands {
     )]
     Elect(ElectArgs),
 
+    /// Create, inspect, change and delete keyspaces
+    #[command(subcommand)]
+    Keyspace(KeyspaceCommand),
+
     /// Manage cluster membership
     #[command(subcommand)]
     Member(MemberCommand),
@@ -274,9 +279,9 @@ enum Commands {
     #[command(
         override_usage = "quorate migrate [OPTIONS] --from <ENDPOINTS>",
         after_help = "Seeds the empty Quorate cluster at --endpoints, then follows the source and prints the lag. The \
-                      global TLS and user options apply to the target. For a large source, add --data-dir to seed the \
-                      target from a snapshot before it starts.\n\nTo finish, stop the source's clients and run the \
-                      command again with --cutover. Both processes exit with 0 if the clusters \
+                      global keyspace, TLS and user options apply to the target. For a large source, add --data-dir to \
+                      seed the target from a snapshot before it starts.\n\nTo finish, stop the source's clients and \
+                      run the command again with --cutover. Both processes exit with 0 if the clusters \
                       match.\n\nExamples:\n  quorate migrate --from 10.0.0.9:2379 --endpoints 10.0.0.1:2379\n  \
                       quorate migrate --from 10.0.0.9:2379 --endpoints 10.0.0.1:2379 --cutover"
     )]
@@ -305,6 +310,26 @@ enum Commands {
     Completion(CompletionArgs),
 }
 
+impl Commands {
+    /// Whether the command sends no requests of its own to a cluster, so that it cannot honour `--keyspace`.
+    fn is_offline(&self) -> bool {
+        match self {
+            Self::Snapshot(command) => !matches!(command, SnapshotCommand::Save(_)),
+            Self::Defrag(args) => args.is_offline(),
+            command => matches!(
+                command,
+                Self::Config(_)
+                    | Self::Cert(_)
+                    | Self::Demo(_)
+                    | Self::Backup(_)
+                    | Self::HashKv(_)
+                    | Self::Debug(_)
+                    | Self::Gateway(_)
+            ),
+        }
+    }
+}
+
 #[derive(Debug, Args)]
 struct ManArgs {
     /// Output directory, created if missing
@@ -321,6 +346,8 @@ struct CompletionArgs {
 pub struct Invocation {
     command: Commands,
     context: Context,
+    /// Whether `--keyspace` is on the command line, as opposed to in the environment.
+    has_keyspace_flag: bool,
 }
 
 /// Maps etcd's command line to ours. When invoked as `etcd`, the binary behaves as `quorate server`, so existing
@@ -344,11 +371,13 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
     let mut command = command();
     let parsed = command
         .try_get_matches_from_mut(separate_server_options(arguments))
-        .and_then(|matches| Cli::from_arg_matches(&matches).map(|cli| (cli, is_explicit(&matches, "command_timeout"))));
+        .and_then(|matches| Cli::from_arg_matches(&matches).map(|cli| (cli, matches)));
     match parsed {
-        Ok((Cli { options, command }, has_explicit_timeout)) => {
-            Ok(Invocation { command, context: Context::new(options, has_explicit_timeout) })
-        }
+        Ok((Cli { options, command }, matches)) => Ok(Invocation {
+            command,
+            context: Context::new(options, is_explicit(&matches, "command_timeout")),
+            has_keyspace_flag: is_explicit(&matches, "keyspace"),
+        }),
         Err(error) => {
             // A failure to print the error cannot be reported.
             let _ = error.print();
@@ -442,7 +471,10 @@ pub fn run(invocation: Invocation) -> Result<(), CliError> {
         .enable_all()
         .build()
         .map_err(|error| CliError::failed(format!("cannot start: {error}")))?;
-    let Invocation { command, context } = invocation;
+    let Invocation { command, context, has_keyspace_flag } = invocation;
+    if has_keyspace_flag && context.named_keyspace().is_some() && command.is_offline() {
+        return Err(CliError::usage("--keyspace does not apply to this command, which sends no requests to a cluster"));
+    }
     if context.options.debug {
         context.print_options();
     }
@@ -478,6 +510,7 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
         Commands::Role(command) => command.run(context).await,
         Commands::Lock(args) => args.run(context).await,
         Commands::Elect(args) => args.run(context).await,
+        Commands::Keyspace(command) => command.run(context).await,
         Commands::Member(command) => command.run(context).await,
         Commands::Endpoint(args) => args.run(context).await,
         Commands::Alarm(command) => command.run(context).await,
@@ -645,7 +678,7 @@ mod tests {
         let command = command();
         let mut ours: Vec<&str> = command.get_arguments().filter_map(clap::Arg::get_long).collect();
         ours.sort_unstable();
-        ours.retain(|name| *name != "version" && *name != "discovery-srv-server");
+        ours.retain(|name| !["version", "discovery-srv-server", "keyspace"].contains(name));
         assert_eq!(ours, etcdctl);
     }
 

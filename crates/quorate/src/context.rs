@@ -37,6 +37,16 @@ impl Context {
         Context { options, has_explicit_timeout, prompted_password: OnceLock::new() }
     }
 
+    /// The selected keyspace, unless it is the default one.
+    pub fn named_keyspace(&self) -> Option<&str> {
+        self.options.keyspace.as_deref().filter(|name| !matches!(*name, "" | "default"))
+    }
+
+    /// The same context with no keyspace selected, for commands that manage keyspaces.
+    pub fn without_keyspace(&self) -> Self {
+        Context { options: GlobalOptions { keyspace: None, ..self.options.clone() }, ..self.clone() }
+    }
+
     /// The timeout for long-running commands.
     pub fn long_timeout(&self) -> Duration {
         if self.has_explicit_timeout { self.options.command_timeout } else { LONG_TIMEOUT }
@@ -103,7 +113,10 @@ impl Context {
         let mut connect = ConnectOptions::new()
             .timeout(options.command_timeout)
             .connect_timeout(dial_timeout)
-            .ping(ping_interval, ping_timeout);
+            .ping(ping_interval, ping_timeout)
+            .keyspace(options.keyspace.clone().unwrap_or_default())
+            // As in etcdctl, requests go only to the given endpoints.
+            .direct(false);
         if let Some((name, password)) = self.credentials()? {
             connect = connect.user(name, password);
         }
@@ -185,6 +198,7 @@ impl Context {
             ("KEEPALIVE_TIMEOUT", self.options.keepalive_timeout),
         ];
         eprintln!("QUORATE_ENDPOINTS={}", endpoints.join(","));
+        eprintln!("QUORATE_KEYSPACE={}", self.options.keyspace.as_deref().unwrap_or_default());
         durations.iter().for_each(|(name, value)| eprintln!("QUORATE_{name}={}", go_compat::duration(*value)));
         let files = [("CACERT", &self.options.cacert), ("CERT", &self.options.cert), ("KEY", &self.options.key)];
         files.iter().for_each(|(name, file)| eprintln!("QUORATE_{name}={}", file.as_deref().unwrap_or_default()));

@@ -20,6 +20,10 @@ pub struct GlobalOptions {
     #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2379", value_name = "ADDRESSES")]
     pub endpoints: Vec<String>,
 
+    /// Keyspace to use instead of the default one
+    #[arg(long, global = true, value_name = "NAME")]
+    pub keyspace: Option<String>,
+
     /// Output format
     #[arg(
         short,

@@ -69,8 +69,9 @@ enum CertCommand {
 
     /// Issue a certificate for a client
     #[command(
-        after_help = "With authentication enabled, the certificate logs in as the user NAME.\n\nExample:\n  quorate \
-                            cert client app"
+        after_help = "With authentication enabled, the certificate logs in as the user NAME. For a user of a named \
+                      keyspace, NAME is USER@KEYSPACE.\n\nExamples:\n  quorate cert client app\n  quorate cert client \
+                      app@team-a"
     )]
     Client {
         /// Common name, and the name of NAME.crt and NAME.key

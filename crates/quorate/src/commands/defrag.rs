@@ -29,6 +29,11 @@ pub struct DefragArgs {
 }
 
 impl DefragArgs {
+    /// Whether the command works on a data directory.
+    pub fn is_offline(&self) -> bool {
+        self.data_dir.is_some()
+    }
+
     /// Defragments the endpoints one at a time, or the data directory.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         if let Some(dir) = self.data_dir {

@@ -56,6 +56,10 @@ pub struct MirrorArgs {
     #[arg(long, default_value_t = 128, value_name = "NUMBER")]
     max_txn_ops: usize,
 
+    /// Keyspace in the destination; --keyspace applies only to the source
+    #[arg(long, value_name = "NAME")]
+    dest_keyspace: Option<String>,
+
     /// User to authenticate as in the destination
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     dest_user: Option<String>,
@@ -103,10 +107,11 @@ impl MirrorArgs {
         }
     }
 
-    /// The context for the destination. As in etcdctl, the source's discovery, TLS and credential options do not apply.
+    /// The context for the destination. The source's keyspace, discovery, TLS and credential options do not apply.
     fn destination_context(&self, address: String, context: &Context) -> Context {
         let options = GlobalOptions {
             endpoints: vec![address],
+            keyspace: self.dest_keyspace.clone(),
             discovery_srv: None,
             user: self.dest_user.clone(),
             password: self.dest_password.clone(),

@@ -18,6 +18,7 @@ pub mod export;
 pub mod get;
 pub mod hashkv;
 pub mod import;
+pub mod keyspace;
 pub mod lease;
 pub mod lock;
 pub mod make_mirror;

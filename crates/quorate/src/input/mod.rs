@@ -59,7 +59,12 @@ impl<R: BufRead> Input<R> {
 
 /// Reads one line of standard input, without its terminator. Passwords are strings in the API, so it must be UTF-8.
 pub fn password() -> io::Result<String> {
-    let line = Input::new(io::stdin().lock(), PASSWORD_BYTES_MAX).line()?;
+    password_from(io::stdin().lock())
+}
+
+/// Like [`password`], from any reader.
+pub fn password_from(reader: impl BufRead) -> io::Result<String> {
+    let line = Input::new(reader, PASSWORD_BYTES_MAX).line()?;
     let line = str::from_utf8(&line).map_err(|_| io::Error::other("it is not valid UTF-8"))?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -1,16 +1,19 @@
-//! `member list`, `add`, `remove`, `update` and `promote`. `replace` and `scale-down` are in submodules.
+//! `member list`, `add`, `remove`, `update` and `promote`. `drain`, `replace` and `scale-down` are in submodules.
 
+mod drain;
 mod replace;
 mod scale_down;
 
 use clap::{Args, Subcommand};
+use quorate_client::{Client, Error};
 use quorate_proto::etcdserverpb::*;
 
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, describe};
 use crate::go_compat::{parse_uint, quote};
 use crate::output::{Format, Reply, print_line};
 
+use drain::DrainArgs;
 use replace::ReplaceArgs;
 use scale_down::ScaleDownArgs;
 
@@ -23,6 +26,13 @@ pub enum MemberCommand {
     /// Add a member and print the settings to start it with
     #[command(after_help = "Example:\n  quorate member add n4 --peer-urls=http://10.0.0.4:2380 --learner")]
     Add(AddArgs),
+    /// Move all named keyspaces off a member, before removing it
+    #[command(
+        after_help = "Waits until the member is empty, and fails if problems block the drain for 30 s. The drain \
+                      continues if the command exits.\n\nExamples:\n  quorate member drain n4\n  quorate member drain \
+                      n4 --cancel"
+    )]
+    Drain(DrainArgs),
     /// Remove a member
     #[command(after_help = "Example:\n  quorate member remove 8e9e05c52164694d\n  quorate member remove n4")]
     Remove(IdArgs),
@@ -69,7 +79,7 @@ pub struct AddArgs {
     learner: bool,
 }
 
-/// Arguments of `member remove` and `member promote`.
+/// Arguments of `member drain`, `member remove` and `member promote`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct IdArgs {
     /// A hexadecimal member ID, or a name that is not valid hexadecimal
@@ -124,6 +134,13 @@ fn split_urls(urls: &str) -> Result<Vec<String>, CliError> {
 impl MemberCommand {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
+        if let Some(keyspace) = context.named_keyspace()
+            && !matches!(self, MemberCommand::List | MemberCommand::Drain(_))
+        {
+            return Err(CliError::usage(format!(
+                "this command changes the whole cluster, but keyspace {keyspace:?} is selected; add --keyspace \"\""
+            )));
+        }
         match self {
             MemberCommand::List => {
                 let request = MemberListRequest { linearizable: true };
@@ -131,9 +148,10 @@ impl MemberCommand {
                 context.print(Reply::MemberList(&response))
             }
             MemberCommand::Add(args) => add(args, context).await,
+            MemberCommand::Drain(args) => args.run(context).await,
             MemberCommand::Remove(args) => {
                 let id = resolve_id(args.id.as_deref(), context).await?;
-                let response = context.client().await?.cluster().member_remove(MemberRemoveRequest { id }).await?;
+                let response = remove(&context.client().await?, id).await?;
                 context.print(Reply::MemberRemove { id, response: &response })
             }
             MemberCommand::Update(args) => {
@@ -150,6 +168,28 @@ impl MemberCommand {
                 context.print(Reply::MemberPromote { id, response: &response })
             }
         }
+    }
+}
+
+async fn remove(client: &Client, id: u64) -> Result<MemberRemoveResponse, CliError> {
+    match client.cluster().member_remove(MemberRemoveRequest { id }).await {
+        Ok(response) => Ok(response),
+        Err(error) => Err(CliError::failed(explain_removal_error(client, id, &error).await)),
+    }
+}
+
+/// Suggests a drain if the member's keyspaces may be why it cannot be removed.
+async fn explain_removal_error(client: &Client, id: u64, error: &Error) -> String {
+    let reason = describe(error);
+    if !reason.ends_with("etcdserver: unhealthy cluster") {
+        return reason;
+    }
+    let keyspaces = client.keyspace_list().await.unwrap_or_default();
+    let mut replicas = keyspaces.iter().filter(|keyspace| keyspace.name != "default").flat_map(|named| &named.replicas);
+    if replicas.any(|replica| replica.member_id == id) {
+        format!("{reason}. The member holds replicas of keyspaces; move them first with `quorate member drain {id:x}`")
+    } else {
+        reason
     }
 }
 

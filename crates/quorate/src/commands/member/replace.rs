@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use quorate_client::Client;
-use quorate_proto::etcdserverpb::{Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest};
+use quorate_proto::etcdserverpb::{Member, MemberAddRequest, MemberListRequest};
 use quorate_proto::quorate_v1::ClusterHealthRequest;
 
 use super::{print_start_environment, resolve_id, split_urls};
@@ -129,8 +129,7 @@ impl ReplaceArgs {
                     print_line(format_args!("Member {:x} added", response.member.map_or(0, |member| member.id)))?;
                 }
                 Step::Remove => {
-                    let request = MemberRemoveRequest { id: failed };
-                    client.cluster().member_remove(request).await?;
+                    super::remove(&client, failed).await?;
                     print_line(format_args!("Member {failed:x} removed"))?;
                 }
             }

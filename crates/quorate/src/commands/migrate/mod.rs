@@ -79,6 +79,11 @@ pub struct MigrateArgs {
 impl MigrateArgs {
     /// Runs until the cutover succeeds, a signal arrives or an error occurs.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
+        if self.seed.is_requested() && context.named_keyspace().is_some() {
+            return Err(CliError::usage(
+                "--data-dir creates the default keyspace of a new cluster; omit it to migrate into a named keyspace",
+            ));
+        }
         let (started, mut signals) = (Instant::now(), Signals::new()?);
         let (migration, base) = interruptible(&mut signals, self.prepare(context)).await?;
         let auth = AuthComparison::new(migration.source.clone(), migration.target.clone());
@@ -122,10 +127,11 @@ impl MigrateArgs {
         Ok((migration, base))
     }
 
-    /// The context for the source. The global discovery, TLS and credential options apply only to the target.
+    /// The context for the source. The global keyspace, discovery, TLS and credential options apply only to the target.
     fn source_context(&self, context: &Context) -> Context {
         let options = GlobalOptions {
             endpoints: self.from.clone(),
+            keyspace: None,
             user: self.from_user.clone(),
             password: self.from_password.clone(),
             cacert: self.from_cacert.clone(),

@@ -163,7 +163,14 @@ impl Remover {
         if members.iter().any(|member| member.id == id) {
             members.retain(|member| !self.planned.contains(&member.id));
             check_quorum(&members).map_err(|rejection| AttemptError::Transient(rejection.to_string()))?;
-            self.client.member_remove(id).await?;
+            if let Err(error) = self.client.member_remove(id).await {
+                return Err(match AttemptError::from(error.clone()) {
+                    AttemptError::Transient(_) => {
+                        AttemptError::Transient(super::explain_removal_error(&self.client, id, &error).await)
+                    }
+                    permanent @ AttemptError::Permanent(_) => permanent,
+                });
+            }
         }
         Ok(())
     }

@@ -1,0 +1,181 @@
+//! `keyspace create`, `list`, `status`, `update` and `delete`. They always connect to the default keyspace.
+
+mod output;
+mod settings;
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use quorate_client::{Client, Error, KeyspaceOptions};
+use quorate_proto::etcdserverpb::StatusRequest;
+
+use super::browse::failure;
+use crate::context::Context;
+use crate::error::{CliError, describe};
+use crate::go_compat::os_error;
+use crate::input::{self, Input};
+use output::Output;
+use settings::SettingArgs;
+
+/// Maximum length of a typed confirmation.
+const CONFIRMATION_BYTES_MAX: usize = 4096;
+
+/// Subcommands of `keyspace`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum KeyspaceCommand {
+    /// Create a keyspace
+    #[command(
+        after_help = "Waits until the keyspace serves requests, for up to 20 s more than --command-timeout. If the \
+                      default keyspace has authentication enabled, so does the new one, and a generated root password \
+                      is printed once.\n\nExamples:\n  quorate keyspace create team-a\n  quorate keyspace create eu \
+                      --zones eu-1,eu-2,eu-3 --quota 2GiB --retention 1h"
+    )]
+    Create(CreateArgs),
+
+    /// List the keyspaces
+    #[command(after_help = "Example:\n  quorate keyspace list -w table")]
+    List,
+
+    /// Show the settings, replicas and problems of a keyspace
+    #[command(after_help = "Example:\n  quorate keyspace status team-a")]
+    Status {
+        /// Name of the keyspace
+        name: String,
+    },
+
+    /// Change the settings of a keyspace
+    #[command(
+        after_help = "Changes only the given settings. Replicas move afterwards, in the background.\n\nExamples:\n  \
+                      quorate keyspace update team-a --replicas 5 --quota 8GiB\n  quorate keyspace update eu \
+                      --zones \"\""
+    )]
+    Update {
+        /// Name of the keyspace
+        name: String,
+
+        #[command(flatten)]
+        settings: SettingArgs,
+    },
+
+    /// Delete a keyspace and all its data
+    #[command(after_help = "Asks you to type the name, unless --yes is given.\n\nExample:\n  quorate keyspace delete \
+                            team-a")]
+    Delete {
+        /// Name of the keyspace
+        name: String,
+
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+/// Arguments of `keyspace create`.
+#[derive(Debug, Clone, Args)]
+pub struct CreateArgs {
+    /// 1 to 63 lowercase letters, digits and inner hyphens
+    name: String,
+
+    #[command(flatten)]
+    settings: SettingArgs,
+
+    /// Enable authentication, with the first line of this file as the password of root
+    #[arg(long, value_name = "FILE")]
+    root_password_file: Option<PathBuf>,
+}
+
+impl KeyspaceCommand {
+    /// Runs the command.
+    pub async fn run(self, context: &Context) -> Result<(), CliError> {
+        // Checked first, so that a bad format cannot lose a generated password.
+        let output = Output::new(context.options.write_out)?;
+        let context = context.without_keyspace();
+        match self {
+            Self::Create(args) => args.run(&context, output).await,
+            Self::List => output.list(&context.client().await?.keyspace_list().await.map_err(failure)?),
+            Self::Status { name } => {
+                output.status(&context.client().await?.keyspace_status(&name).await.map_err(failure)?)
+            }
+            Self::Update { name, settings } => {
+                let options = settings.options();
+                if options == KeyspaceOptions::new() {
+                    return Err(CliError::usage("no setting is given; see `quorate keyspace update --help`"));
+                }
+                output.updated(&context.client().await?.keyspace_update(&name, options).await.map_err(failure)?)
+            }
+            Self::Delete { name, yes } => {
+                if !yes && !io::stdin().is_terminal() {
+                    return Err(CliError::usage("cannot ask for confirmation without a terminal; add --yes to delete"));
+                }
+                let client = context.client().await?;
+                if !yes {
+                    confirm_deletion(&client, &name).await?;
+                }
+                client.keyspace_delete(&name).await.map_err(failure)?;
+                output.deleted(&name)
+            }
+        }
+    }
+}
+
+impl CreateArgs {
+    async fn run(self, context: &Context, output: Output) -> Result<(), CliError> {
+        let password = self.root_password_file.as_deref().map(read_password).transpose()?;
+        let client = context.client().await?;
+        // An unreachable cluster fails here, within the normal timeout.
+        client.maintenance().status(StatusRequest {}).await?;
+        match client.keyspace_create(&self.name, self.settings.options(), password.as_deref()).await {
+            Ok(response) => output.created(&response),
+            Err(error @ Error::UnknownOutcome { .. }) => Err(CliError::failed(format!(
+                "{}. The keyspace may exist: check with `quorate keyspace status {}`",
+                describe(&error),
+                self.name
+            ))),
+            Err(error) => Err(failure(error)),
+        }
+    }
+}
+
+fn read_password(path: &Path) -> Result<String, CliError> {
+    let failed = |reason: &str| CliError::usage(format!("cannot read a password from {}: {reason}", path.display()));
+    let file = std::fs::File::open(path).map_err(|error| failed(&os_error(&error)))?;
+    let line = input::password_from(io::BufReader::new(file)).map_err(|error| failed(&os_error(&error)))?;
+    match line.trim_start_matches('\u{feff}') {
+        "" => Err(failed("the first line is empty")),
+        password => Ok(password.to_owned()),
+    }
+}
+
+async fn confirm_deletion(client: &Client, name: &str) -> Result<(), CliError> {
+    let keys = client.keyspace_status(name).await.map_err(failure)?.keys;
+    let failed = |error| CliError::failed(format!("cannot read the confirmation: {error}"));
+    write!(io::stderr(), "This permanently deletes keyspace {name} (keys: {keys}). Type its name to confirm: ")
+        .map_err(failed)?;
+    let line = Input::new(io::stdin().lock(), CONFIRMATION_BYTES_MAX).line().map_err(failed)?;
+    if input::trim(&line) == name.as_bytes() {
+        Ok(())
+    } else {
+        Err(CliError::failed("the name does not match; nothing was deleted"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_password_is_the_first_line_of_its_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (content, expected) in [
+            (&b"secret"[..], Some("secret")),
+            (b"\xef\xbb\xbf s \r\nmore\n", Some(" s ")),
+            (b"", None),
+            (b"\nsecret", None),
+            (b"\xff\xfes\0", None),
+        ] {
+            std::fs::write(&file, content).unwrap();
+            assert_eq!(read_password(file.path()).ok().as_deref(), expected, "{content:?}");
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Prints keyspaces in the simple, JSON or table format.
+
+use std::time::Duration;
+
+use indicatif::BinaryBytes;
+use quorate_client::{KeyspaceCreateResponse, KeyspaceSettings, KeyspaceStatus, ReplicaStatus};
+use serde_json::{Value, json};
+
+use crate::error::{CliError, Exit};
+use crate::go_compat::{duration, human_bytes};
+use crate::output::{Format, print_line, table, write};
+
+/// A supported output format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Output {
+    Simple,
+    Json,
+    Table,
+}
+
+impl Output {
+    pub fn new(format: Format) -> Result<Self, CliError> {
+        match format {
+            Format::Simple => Ok(Self::Simple),
+            Format::Json => Ok(Self::Json),
+            Format::Table => Ok(Self::Table),
+            Format::Fields | Format::Protobuf => {
+                Err(CliError::new(Exit::BadFeature, "--write-out must be simple, json or table"))
+            }
+        }
+    }
+
+    pub fn created(self, response: &KeyspaceCreateResponse) -> Result<(), CliError> {
+        let keyspace = response.keyspace.clone().unwrap_or_default();
+        let password = Some(&response.root_password).filter(|password| !password.is_empty());
+        if self == Self::Json {
+            let mut json = to_json(&keyspace);
+            json["root_password"] = json!(password);
+            return print_line(json);
+        }
+        print_line(format_args!("Keyspace {} created", keyspace.name))?;
+        if let Some(password) = password {
+            print_line(format_args!("Root password: {password}"))?;
+            eprintln!("Store the password now. It cannot be shown again.");
+        }
+        warn_of_problems(&keyspace);
+        Ok(())
+    }
+
+    pub fn updated(self, keyspace: &KeyspaceStatus) -> Result<(), CliError> {
+        if self == Self::Json {
+            return print_line(to_json(keyspace));
+        }
+        print_line(format_args!("Keyspace {} updated", keyspace.name))?;
+        warn_of_problems(keyspace);
+        Ok(())
+    }
+
+    pub fn deleted(self, name: &str) -> Result<(), CliError> {
+        match self {
+            Self::Json => print_line(json!({ "deleted": name })),
+            Self::Simple | Self::Table => print_line(format_args!("Keyspace {name} deleted")),
+        }
+    }
+
+    pub fn list(self, keyspaces: &[KeyspaceStatus]) -> Result<(), CliError> {
+        if self == Self::Json {
+            return print_line(json!({ "keyspaces": keyspaces.iter().map(to_json).collect::<Value>() }));
+        }
+        let row = |keyspace: &KeyspaceStatus| {
+            let members: Vec<String> = keyspace.replicas.iter().map(member_name).collect();
+            let (keys, size) = (keyspace.keys.to_string(), human_bytes(keyspace.size_bytes));
+            [keyspace.name.clone(), keyspace.state.clone(), keys, size, members.join(",")]
+        };
+        self.rows(["name", "state", "keys", "size", "members"], keyspaces.iter().map(row).collect())?;
+        keyspaces.iter().for_each(warn_of_problems);
+        Ok(())
+    }
+
+    pub fn status(self, keyspace: &KeyspaceStatus) -> Result<(), CliError> {
+        if self == Self::Json {
+            return print_line(to_json(keyspace));
+        }
+        let state = [
+            ("Name", keyspace.name.clone()),
+            ("State", keyspace.state.clone()),
+            ("Cluster ID", format!("{:x}", keyspace.cluster_id)),
+            ("Revision", keyspace.revision.to_string()),
+            ("Keys", keyspace.keys.to_string()),
+            ("Size", human_bytes(keyspace.size_bytes)),
+        ];
+        let settings = describe_settings(&keyspace.settings.clone().unwrap_or_default());
+        let problems = keyspace.problems.iter().map(|problem| ("Problem", problem.clone()));
+        for (label, value) in state.into_iter().chain(settings).chain(problems) {
+            print_line(format_args!("{:<12}{}", format!("{label}:"), printable(&value)))?;
+        }
+        print_line("")?;
+        let row = |replica: &ReplicaStatus| {
+            let role = if replica.is_leaving { format!("{} (leaving)", replica.role) } else { replica.role.clone() };
+            let (id, revision) = (format!("{:x}", replica.member_id), replica.revision.to_string());
+            let zone = if replica.zone.is_empty() { "-".to_owned() } else { replica.zone.clone() };
+            [member_name(replica), id, zone, role, revision, replica.client_urls.join(",")]
+        };
+        let titles = ["member", "id", "zone", "role", "revision", "client urls"];
+        self.rows(titles, keyspace.replicas.iter().map(row).collect())
+    }
+
+    fn rows<const N: usize>(self, titles: [&str; N], rows: Vec<[String; N]>) -> Result<(), CliError> {
+        let mut rows: Vec<[String; N]> = rows.into_iter().map(|row| row.map(|cell| printable(&cell))).collect();
+        if self == Self::Table {
+            let mut out = Vec::new();
+            table::draw(&titles, &rows, &mut out);
+            return write(&out, std::io::stdout().lock());
+        }
+        rows.insert(0, titles.map(str::to_uppercase));
+        let widths: [usize; N] =
+            std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default());
+        rows.iter().try_for_each(|row| {
+            let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+            print_line(cells.join("  ").trim_end())
+        })
+    }
+}
+
+/// Member names and zones are free text, which must not control the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}")
+}
+
+fn warn_of_problems(keyspace: &KeyspaceStatus) {
+    keyspace.problems.iter().for_each(|problem| eprintln!("Warning: {}: {}", keyspace.name, printable(problem)));
+}
+
+/// A member that has never started has no name.
+fn member_name(replica: &ReplicaStatus) -> String {
+    if replica.member_name.is_empty() { format!("{:x}", replica.member_id) } else { replica.member_name.clone() }
+}
+
+fn zones(settings: &KeyspaceSettings) -> &[String] {
+    settings.zones.as_ref().map_or(&[], |zones| &zones.names)
+}
+
+fn describe_settings(settings: &KeyspaceSettings) -> [(&'static str, String); 6] {
+    let or = |number: u64, text: String, unset: &str| if number == 0 { unset.to_owned() } else { text };
+    let (replicas, quota, rate) = (settings.replicas(), settings.quota_bytes(), settings.requests_per_second());
+    let retention = match (settings.retention_seconds(), settings.retention_revisions()) {
+        (0, 0) => "member default".to_owned(),
+        (0, revisions) => format!("{revisions} revisions"),
+        (seconds, _) => duration(Duration::from_secs(seconds)),
+    };
+    [
+        ("Replicas", or(replicas.into(), replicas.to_string(), "default")),
+        ("Zones", if zones(settings).is_empty() { "all".to_owned() } else { zones(settings).join(",") }),
+        ("Quota", or(quota, BinaryBytes(quota).to_string(), "member default")),
+        ("Rate limit", or(rate.into(), format!("{rate}/s per replica"), "none")),
+        ("Retention", retention),
+        ("Backup", if settings.backup_url().is_empty() { "none" } else { settings.backup_url() }.to_owned()),
+    ]
+}
+
+/// IDs are hexadecimal strings, as other commands take them.
+fn to_json(keyspace: &KeyspaceStatus) -> Value {
+    let settings = keyspace.settings.clone().unwrap_or_default();
+    let replica = |replica: &ReplicaStatus| {
+        json!({
+            "member_id": format!("{:x}", replica.member_id),
+            "member_name": replica.member_name,
+            "zone": replica.zone,
+            "client_urls": replica.client_urls,
+            "role": replica.role,
+            "is_leaving": replica.is_leaving,
+            "revision": replica.revision,
+        })
+    };
+    json!({
+        "name": keyspace.name,
+        "cluster_id": format!("{:x}", keyspace.cluster_id),
+        "state": keyspace.state,
+        "problems": keyspace.problems,
+        "revision": keyspace.revision,
+        "keys": keyspace.keys,
+        "size_bytes": keyspace.size_bytes,
+        "settings": {
+            "replicas": settings.replicas(),
+            "zones": zones(&settings),
+            "quota_bytes": settings.quota_bytes(),
+            "requests_per_second": settings.requests_per_second(),
+            "retention_seconds": settings.retention_seconds(),
+            "retention_revisions": settings.retention_revisions(),
+            "backup_url": settings.backup_url(),
+        },
+        "replicas": keyspace.replicas.iter().map(replica).collect::<Value>(),
+    })
+}

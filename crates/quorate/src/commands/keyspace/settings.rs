@@ -1,0 +1,159 @@
+//! The setting flags of `keyspace create` and `keyspace update`.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::KeyspaceOptions;
+
+use crate::go_compat;
+
+/// A flag that is absent leaves its setting at the default, or unchanged.
+#[derive(Debug, Clone, Args)]
+pub struct SettingArgs {
+    /// Number of copies, from 1 to 7; a new keyspace gets 3, or one per member if there are fewer
+    #[arg(long, value_name = "NUMBER")]
+    replicas: Option<u32>,
+
+    /// Comma-separated zones in which the data may be stored; "" for all
+    #[arg(long, value_name = "ZONES", value_parser = parse_zones)]
+    zones: Option<Zones>,
+
+    /// Size at which NOSPACE is raised, such as 2GiB or 500MB; 0 for each member's --quota-backend-bytes
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    quota: Option<Size>,
+
+    /// Calls per second that each replica accepts; 0 for no limit
+    #[arg(long, value_name = "NUMBER")]
+    rate_limit: Option<u32>,
+
+    /// How long to keep history, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
+    retention: Option<Duration>,
+
+    /// How many revisions of history to keep
+    #[arg(long, value_name = "NUMBER", conflicts_with = "retention")]
+    retention_revisions: Option<u64>,
+
+    /// Back up continuously to this s3://, gs://, az:// or file:// URL; "" for no backup
+    #[arg(long, value_name = "URL")]
+    backup_url: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Zones(Vec<String>);
+
+/// Not a plain `u64`, which would be parsed with Go's integer syntax.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Size {
+    bytes: u64,
+}
+
+impl SettingArgs {
+    pub fn options(self) -> KeyspaceOptions {
+        let mut options = KeyspaceOptions::new();
+        if let Some(replicas) = self.replicas {
+            options = options.replicas(replicas);
+        }
+        if let Some(Zones(zones)) = self.zones {
+            options = options.zones(zones);
+        }
+        if let Some(Size { bytes }) = self.quota {
+            options = options.quota_bytes(bytes);
+        }
+        if let Some(requests) = self.rate_limit {
+            options = options.requests_per_second(requests);
+        }
+        if let Some(retention) = self.retention {
+            options = options.retention(retention);
+        }
+        if let Some(revisions) = self.retention_revisions {
+            options = options.retention_revisions(revisions);
+        }
+        if let Some(url) = self.backup_url {
+            options = options.backup_url(url);
+        }
+        options
+    }
+}
+
+/// Only the empty string lifts the restriction, so that `"$A,$B"` with unset variables does not.
+fn parse_zones(text: &str) -> Result<Zones, &'static str> {
+    if text.is_empty() {
+        return Ok(Zones(Vec::new()));
+    }
+    let zones: Vec<String> = text.split(',').map(|zone| zone.trim().to_owned()).collect();
+    if zones.iter().any(String::is_empty) { Err("a zone name is empty") } else { Ok(Zones(zones)) }
+}
+
+/// Accepts decimal and binary units, with or without the `B`, in any case.
+fn parse_size(text: &str) -> Result<Size, &'static str> {
+    const INVALID: &str = "expected a size such as 2GiB, 500MB or 1048576";
+    let text = text.trim().to_ascii_lowercase();
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+    let unit_bytes: u128 = match unit.strip_suffix('b').unwrap_or(unit).trim_start() {
+        "" => 1,
+        "k" => 1_000,
+        "m" => 1_000_000,
+        "g" => 1_000_000_000,
+        "t" => 1_000_000_000_000,
+        "ki" => 1 << 10,
+        "mi" => 1 << 20,
+        "gi" => 1 << 30,
+        "ti" => 1 << 40,
+        _ => return Err(INVALID),
+    };
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if unit_bytes == 1 && !fraction.is_empty() {
+        return Err(INVALID);
+    }
+    let digits: u64 = format!("{whole}{fraction}").parse().map_err(|_| INVALID)?;
+    let scale = u32::try_from(fraction.len()).ok().and_then(|places| 10u128.checked_pow(places)).ok_or(INVALID)?;
+    let bytes = (u128::from(digits) * unit_bytes).div_ceil(scale);
+    Ok(Size { bytes: u64::try_from(bytes).map_err(|_| "the size is too large")? })
+}
+
+fn parse_retention(text: &str) -> Result<Duration, &'static str> {
+    // `parse_duration` reads a negative duration as zero.
+    let duration = go_compat::parse_duration(text).ok().filter(|_| !text.starts_with('-'));
+    duration.ok_or("expected a duration such as 30m or 72h")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_take_decimal_and_binary_units() {
+        for (text, bytes) in [
+            ("0", 0),
+            ("4096", 4096),
+            ("7B", 7),
+            ("2GiB", 2 << 30),
+            ("2Gi", 2 << 30),
+            ("1.5 gib", 3 << 29),
+            ("500MB", 500_000_000),
+            ("0.0001k", 1),
+        ] {
+            assert_eq!(parse_size(text), Ok(Size { bytes }), "{text}");
+        }
+        for text in ["", "GiB", "-1", "1.5", "1,5GB", "1.2.3GB", "2GiBs", "1e9", "20000000TiB"] {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_an_empty_list_lifts_the_zone_restriction() {
+        assert_eq!(parse_zones(""), Ok(Zones(vec![])));
+        assert_eq!(parse_zones("a, b"), Ok(Zones(vec!["a".into(), "b".into()])));
+        for text in [",", " ", "a,"] {
+            assert!(parse_zones(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_retention_needs_a_unit_and_is_not_negative() {
+        assert_eq!(parse_retention("1h30m"), Ok(Duration::from_secs(5400)));
+        assert!(parse_retention("1000").is_err());
+        assert!(parse_retention("-1h").is_err());
+    }
+}
