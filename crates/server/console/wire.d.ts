@@ -94,6 +94,34 @@ interface Overview {
   findings?: { severity: "OK" | "WARNING" | "CRITICAL"; message: string; remedy: string }[];
 }
 
+interface KeyspaceSettings {
+  replicas?: number;
+  zones?: { names?: string[] };
+  quota_bytes?: string;
+  requests_per_second?: number;
+  retention_seconds?: string;
+  retention_revisions?: string;
+  backup_url?: string;
+}
+
+interface Keyspace {
+  name: string;
+  settings?: KeyspaceSettings;
+  state: string;
+  problems?: string[];
+  replicas?: {
+    member_name?: string;
+    zone?: string;
+    client_urls?: string[];
+    role: string;
+    is_leaving?: boolean;
+    revision?: string;
+  }[];
+  revision?: string;
+  keys?: string;
+  size_bytes?: string;
+}
+
 /** The response of each path under `/v3/`. */
 interface Responses {
   "auth/authenticate": { token: string };
@@ -109,6 +137,10 @@ interface Responses {
   "lease/revoke": object;
   "lease/timetolive": LeaseStatus;
   "quorate/history": { events?: KeyEvent[]; next?: string };
+  "quorate/keyspace/create": { root_password?: string };
+  "quorate/keyspace/delete": object;
+  "quorate/keyspace/list": { keyspaces: Keyspace[] };
+  "quorate/keyspace/update": object;
   "quorate/list": { entries?: ListEntry[]; next?: string };
   "quorate/overview": Overview;
   "quorate/usage": { revision: string; prefixes?: { prefix?: string; keys: string; bytes: string }[]; next?: string };

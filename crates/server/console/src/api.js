@@ -2,6 +2,12 @@
 
 const TIMEOUT_MS = 30_000;
 
+/** The keyspace that every call goes to, from the page's address. Empty for the default one. */
+export const keyspace = (new URLSearchParams(location.search).get("keyspace") ?? "").replace(/^default$/, "");
+
+/** Each keyspace has its own users, so each has its own entries in the session storage. */
+const [USER, TOKEN] = keyspace ? [`user@${keyspace}`, `token@${keyspace}`] : ["user", "token"];
+
 /** gRPC status codes. */
 const PERMISSION_DENIED = 7;
 const UNAVAILABLE = 14;
@@ -15,7 +21,7 @@ class ApiError extends Error {
    * @param {number} code The gRPC status code, or 0 if there is none.
    */
   constructor(message, code = 0) {
-    super(message.replace(/^(rpc error: .*desc = )?etcdserver: /, "").trim());
+    super(message.replace(/^(rpc error: .*desc = )?(etcdserver|quorate): /, "").trim());
     this.code = code;
   }
 }
@@ -32,15 +38,16 @@ export const hooks = {
 };
 
 /** @type {() => string | null} */
-export const currentUser = () => sessionStorage.getItem("user");
+export const currentUser = () => sessionStorage.getItem(USER);
 
 /** @type {(name: string, password: string) => Promise<void>} */
 export async function signIn(name, password) {
   const { token } = await (await post("auth/authenticate", { name, password }, { needsLeader: true })).json();
-  sessionStorage.setItem("user", name);
-  sessionStorage.setItem("token", token);
+  sessionStorage.setItem(USER, name);
+  sessionStorage.setItem(TOKEN, token);
 }
 
+/** Signs out of every keyspace. */
 export function signOut() {
   sessionStorage.clear();
   // Drops everything that the user has loaded.
@@ -57,8 +64,9 @@ export function signOut() {
  */
 async function post(path, request, { signal, needsLeader = false, timeoutMs = TIMEOUT_MS }) {
   const headers = new Headers({ "content-type": "application/json" });
-  const token = path === "auth/authenticate" ? null : sessionStorage.getItem("token");
+  const token = path === "auth/authenticate" ? null : sessionStorage.getItem(TOKEN);
   if (token) headers.set("authorization", token);
+  if (keyspace) headers.set("quorate-keyspace", encodeURIComponent(keyspace));
   // Fail at once instead of waiting for an election.
   if (needsLeader) headers.set("grpc-metadata-hasleader", "true");
   const signals = [...(signal ? [signal] : []), ...(timeoutMs ? [AbortSignal.timeout(timeoutMs)] : [])];
@@ -67,6 +75,9 @@ async function post(path, request, { signal, needsLeader = false, timeoutMs = TI
     signal?.throwIfAborted();
     throw new ApiError("this member does not respond");
   });
+  if (response.ok && keyspace && response.headers.get("quorate-keyspace") !== keyspace) {
+    throw new ApiError("the server ignored the keyspace; check that no proxy removes the quorate-keyspace header");
+  }
   if (response.ok) return response;
   const text = await response.text();
   const failure = response.headers.get("content-type") === "application/json" ? JSON.parse(text) : { message: text };
@@ -81,12 +92,12 @@ async function post(path, request, { signal, needsLeader = false, timeoutMs = TI
  */
 async function withLogin(attempt) {
   for (;;) {
-    const token = sessionStorage.getItem("token");
+    const token = sessionStorage.getItem(TOKEN);
     try {
       return await attempt();
     } catch (error) {
       if (!(error instanceof ApiError && NEEDS_LOGIN.test(error.message))) throw error;
-      if (token === sessionStorage.getItem("token")) await hooks.login();
+      if (token === sessionStorage.getItem(TOKEN)) await hooks.login();
     }
   }
 }
@@ -98,6 +109,21 @@ export const call = (path, request, options = {}) =>
     options.signal?.throwIfAborted();
     return response;
   });
+
+/**
+ * Lists the keyspaces with the default keyspace's token. Returns none if that fails, and never asks for a sign-in.
+ * @returns {Promise<string[]>}
+ */
+export async function keyspaceNames() {
+  const token = sessionStorage.getItem("token");
+  const headers = { "content-type": "application/json", ...(token && { authorization: token }) };
+  const init = { method: "POST", headers, body: "{}", signal: AbortSignal.timeout(TIMEOUT_MS) };
+  /** @type {{keyspaces?: Keyspace[]}} */
+  const { keyspaces = [] } = await fetch("../v3/quorate/keyspace/list", init)
+    .then((response) => response.json())
+    .catch(() => ({}));
+  return keyspaces.map(({ name }) => name);
+}
 
 /**
  * A linearizable read that falls back to this member's own state if the cluster cannot confirm it.

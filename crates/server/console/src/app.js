@@ -1,16 +1,18 @@
 // Starts the console: the header, and the view that the address names.
 
-import { currentUser, hooks, signOut } from "./api.js";
+import { currentUser, hooks, keyspace, signOut } from "./api.js";
 import { fromUrl } from "./bytes.js";
 import { badge, describe, empty, fill, h, loading, notice, patch } from "./dom.js";
 import { cluster, monitor } from "./monitor.js";
 import { flash } from "./navigation.js";
+import { keyspaceSelector } from "./selector.js";
 import { changesView } from "./views/changes.js";
 import { clusterView } from "./views/cluster.js";
 import { editView, newView } from "./views/editor.js";
 import { historyView } from "./views/history.js";
 import { keyView } from "./views/key.js";
 import { keysView } from "./views/keys.js";
+import { keyspacesView, keyspaceView, newKeyspaceView } from "./views/keyspaces.js";
 import { leasesView } from "./views/leases.js";
 import { login } from "./views/login.js";
 import { usageView } from "./views/usage.js";
@@ -26,6 +28,9 @@ const VIEWS = new Map([
   ["changes", [changesView, "History"]],
   ["leases", [leasesView, "Leases"]],
   ["usage", [usageView, "Usage"]],
+  ["keyspaces", [keyspacesView, "Keyspaces"]],
+  ["keyspace", [keyspaceView, "Keyspaces"]],
+  ["new-keyspace", [newKeyspaceView, "Keyspaces"]],
 ]);
 
 /** @type {(selector: string) => HTMLElement} */
@@ -39,7 +44,7 @@ async function showView() {
   const { signal } = (current = new AbortController());
   const [, name = "cluster", argument = ""] = /^#\/([^/]+)\/?(.*)$/s.exec(location.hash) ?? [];
   const [view, section] = VIEWS.get(name) ?? [null, "Not found"];
-  document.title = `${section} · Quorate`;
+  document.title = [section, keyspace, "Quorate"].filter(Boolean).join(" · ");
   for (const link of document.querySelectorAll("header nav a")) {
     link.ariaCurrent = link.textContent === section ? "page" : null;
   }
@@ -73,6 +78,12 @@ function showAccount() {
   if (user !== null) fill(find("#account"), h("bdi", {}, user), h("button", { click: signOut }, "Sign out"));
 }
 
+/** The start of the current section, which stays open when another keyspace is selected. */
+function sectionAddress() {
+  const address = document.querySelector("header nav a[aria-current]")?.getAttribute("href");
+  return address && address !== "#/keyspaces/" ? address : "#/keys/";
+}
+
 function setUpTheme() {
   const select = /** @type {HTMLSelectElement} */ (find("#theme"));
   const apply = () => (document.documentElement.style.colorScheme = select.value);
@@ -92,6 +103,7 @@ addEventListener("hashchange", () => {
   main.focus({ preventScroll: true });
   showView();
 });
+find(".tools").prepend(keyspaceSelector(sectionAddress));
 setUpTheme();
 showAccount();
 showView();

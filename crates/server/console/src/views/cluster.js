@@ -21,7 +21,7 @@ function connection() {
   const others = overview?.members.filter(({ health }) => health.id !== overview.member_id) ?? [];
   const links = others.flatMap((member) => {
     const url = member.client_urls?.find((url) => /^https?:\/\//.test(url));
-    return url ? [" ", h("a", { href: `${url}/ui/` }, nameOf(member))] : [];
+    return url ? [" ", h("a", { href: `${url}/ui/${location.search}` }, nameOf(member))] : [];
   });
   const age = overview ? ` Showing the state at ${clock(time)}.` : "";
   return notice("bad", h("span", {}, `${error} Retrying.${age}`, links.length > 0 && " Other members:", ...links));

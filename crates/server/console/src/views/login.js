@@ -1,6 +1,6 @@
 // The sign-in form. It hides the current view instead of replacing it.
 
-import { currentUser, signIn } from "../api.js";
+import { currentUser, keyspace, signIn } from "../api.js";
 import { action, field, h } from "../dom.js";
 
 /** @type {Promise<void> | null} Shared by all the requests that wait for a token. */
@@ -26,6 +26,7 @@ export function login(main) {
       pending = null;
       resolve();
     });
+    const subject = keyspace ? `Keyspace ${keyspace}` : "This cluster";
     const form = h(
       "form",
       { class: "card login", submit },
@@ -33,7 +34,7 @@ export function login(main) {
       h(
         "p",
         { class: "muted" },
-        previous === null ? "This cluster requires authentication." : "Your session has expired.",
+        previous === null ? `${subject} requires authentication.` : "Your session has expired.",
       ),
       field("User", name),
       field("Password", password),

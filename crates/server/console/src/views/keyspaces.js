@@ -1,0 +1,179 @@
+// Lists, creates, changes and deletes keyspaces. These views work only in the default keyspace.
+
+import { call, keyspace as selected } from "../api.js";
+import { action, badge, card, describe, empty, facts, field, fill, h, heading } from "../dom.js";
+import { loading, notice, patch, sleep, table } from "../dom.js";
+import { count, size } from "../format.js";
+import { go, link } from "../navigation.js";
+import { keyspaceAddress, NAME_PATTERN } from "../selector.js";
+import { settingsForm } from "../settings.js";
+
+/** A listing queries every member, so it is repeated less often than the overview. */
+const REFRESH_MS = 3000;
+
+/** @type {Record<string, import("../dom.js").Tone>} The tones of keyspace states and replica roles. */
+const TONES = {
+  healthy: "good",
+  creating: "info",
+  moving: "info",
+  leader: "info",
+  degraded: "warning",
+  unavailable: "bad",
+  failed: "bad",
+  unreachable: "bad",
+};
+
+/** @type {(word: string) => HTMLElement} */
+const stateBadge = (word) => badge(TONES[word] ?? "plain", word.charAt(0).toUpperCase() + word.slice(1));
+
+/** @type {(name: string, label: string, style?: string) => HTMLElement} */
+const openLink = (name, label, style) => h("a", { href: keyspaceAddress(name, "#/keys/"), class: style }, label);
+
+/** @type {(view: View) => View} */
+const inDefaultKeyspace = (view) => async (main, argument, signal) => {
+  if (!selected) return view(main, argument, signal);
+  const change = h("a", { href: keyspaceAddress("", location.hash) }, "Switch to it");
+  fill(main, heading("Keyspaces"), empty("Keyspaces are managed from the default keyspace", change));
+};
+
+/** @type {(name: string, signal: AbortSignal) => Promise<Keyspace[]>} */
+const load = async (name, signal) =>
+  (await call("quorate/keyspace/list", { name }, { signal, needsLeader: false })).keyspaces;
+
+/**
+ * Renders fresh state into `parent` until the user leaves. After a failure the previous state stays, under the error.
+ * @type {(parent: Element, name: string, first: Keyspace[], signal: AbortSignal, render: (all: Keyspace[]) => Node[]) => Promise<void>}
+ */
+async function follow(parent, name, first, signal, render) {
+  let [keyspaces, failure] = [first, ""];
+  while (!signal.aborted) {
+    patch(parent, h("div", {}, failure !== "" && notice("bad", failure)), ...render(keyspaces));
+    await sleep(REFRESH_MS);
+    if (document.hidden) continue;
+    try {
+      [keyspaces, failure] = [await load(name, signal), ""];
+    } catch (error) {
+      failure = describe(error);
+    }
+  }
+}
+
+export const keyspacesView = inDefaultKeyspace(async (main, _, signal) => {
+  const content = h("div", { class: "page" }, loading());
+  fill(main, heading("Keyspaces", link("new-keyspace", "", "New keyspace", "button solid")), content);
+  await follow(content, "", await load("", signal), signal, (keyspaces) => {
+    const list = table({
+      Name: "",
+      State: "",
+      Keys: "number",
+      Size: "number",
+      Members: "half optional",
+      Problems: "half",
+    });
+    for (const { name, state, keys, size_bytes, replicas = [], problems = [] } of keyspaces) {
+      const members = replicas.map(({ member_name }) => member_name ?? "?").join(", ");
+      const cells = [
+        stateBadge(state),
+        count(keys),
+        size(size_bytes),
+        h("bdi", {}, members),
+        problems.join("; ") || "–",
+      ];
+      list.body.append(list.row(link("keyspace", name), ...cells));
+    }
+    return [list.element];
+  });
+});
+
+export const newKeyspaceView = inDefaultKeyspace(async (main) => {
+  const [problems, settings] = [h("div"), settingsForm({})];
+  const name = h("input", { class: "code", required: true, pattern: NAME_PATTERN, spellcheck: "false" });
+  const password = h("input", { type: "password", autocomplete: "new-password" });
+  const submit = action(problems, async () => {
+    const request = { name: name.value, settings: settings.changes(), root_password: password.value };
+    const { root_password } = await call("quorate/keyspace/create", request);
+    if (!root_password) return go("keyspace", request.name, "Created.");
+    const secret = card(
+      "Root password",
+      h("code", {}, root_password),
+      h("p", {}, "Store it now. It cannot be shown again."),
+      h("div", { class: "actions" }, link("keyspace", request.name, "Continue", "button solid")),
+    );
+    fill(main, heading(`Keyspace ${request.name} created`), secret);
+  });
+  const form = h(
+    "form",
+    { class: "card", submit },
+    field("Name", name, "Up to 63 lowercase letters, digits and inner hyphens."),
+    settings.element,
+    field(
+      "Root password",
+      password,
+      "Enables authentication. If empty, one is generated when the cluster requires it.",
+    ),
+    problems,
+    h(
+      "div",
+      { class: "actions" },
+      link("keyspaces", "", "Cancel", "button"),
+      h("button", { class: "solid" }, "Create"),
+    ),
+  );
+  fill(main, heading("New keyspace"), form);
+  name.focus();
+});
+
+export const keyspaceView = inDefaultKeyspace(async (main, wanted, signal) => {
+  const first = await load(wanted || "default", signal);
+  const [{ name, settings = {} }, content] = [first[0], h("div", { class: "page" })];
+  const forms = name === "default" ? [] : [updateForm(name, settings), deleteForm(name)];
+  fill(main, heading(`Keyspace ${name}`, openLink(name, "Open", "button")), content, ...forms);
+  await follow(content, name, first, signal, ([keyspace]) => details(keyspace));
+});
+
+/** @type {(keyspace: Keyspace) => Node[]} */
+function details({ state, keys, size_bytes, revision, problems = [], replicas = [] }) {
+  const list = table({ Member: "", Role: "", Zone: "", Revision: "number", Address: "code optional" });
+  for (const replica of replicas) {
+    const name = h("bdi", { class: "name" }, replica.member_name);
+    const role = h("span", {}, stateBadge(replica.role), replica.is_leaving && h("small", {}, " leaving"));
+    list.body.append(
+      list.row(name, role, replica.zone ?? "–", count(replica.revision), replica.client_urls?.join(", ")),
+    );
+  }
+  return [
+    facts({ State: stateBadge(state), Keys: count(keys), Size: size(size_bytes), Revision: count(revision) }),
+    h("div", { class: "page" }, ...problems.map((problem) => notice("warning", describe(problem)))),
+    list.element,
+  ];
+}
+
+/** @type {(name: string, current: KeyspaceSettings) => HTMLElement} */
+function updateForm(name, current) {
+  const [problems, settings] = [h("div"), settingsForm(current)];
+  const submit = action(problems, async () => {
+    await call("quorate/keyspace/update", { name, settings: settings.changes() });
+    go("keyspace", name, "Saved.");
+  });
+  const buttons = h("div", { class: "actions" }, h("button", { class: "solid" }, "Save"));
+  return h("form", { class: "card", submit }, h("h2", {}, "Settings"), settings.element, problems, buttons);
+}
+
+/** @type {(name: string) => HTMLElement} */
+function deleteForm(name) {
+  const problems = h("div");
+  const typed = h("input", { class: "code", required: true, autocomplete: "off", spellcheck: "false" });
+  const submit = action(problems, async () => {
+    if (typed.value.trim() !== name) throw new Error("The name does not match. Nothing was deleted.");
+    await call("quorate/keyspace/delete", { name });
+    go("keyspaces", "", `Deleted ${name}.`);
+  });
+  return h(
+    "form",
+    { class: "card", submit },
+    h("h2", {}, "Delete this keyspace"),
+    field("Type its name to confirm", typed, "Its keys, history, leases and users are deleted permanently."),
+    problems,
+    h("div", { class: "actions" }, h("button", { class: "danger" }, "Delete keyspace")),
+  );
+}
