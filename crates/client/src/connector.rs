@@ -12,6 +12,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use quorate_endpoint::{Endpoint, Stream};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint as Settings};
 use tower_service::Service;
 
@@ -104,15 +105,16 @@ impl Connector {
     }
 
     pub(crate) async fn connect(&self) -> io::Result<Established> {
-        let connecting = async {
-            let established = self.negotiate().await?;
-            if let Some(keyspace) = &self.named_keyspace {
-                keyspace.confirm(established.channel.clone()).await?;
-            }
-            Ok(established)
-        };
-        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection attempt timed out");
-        tokio::time::timeout(self.timeout, connecting).await.map_err(timed_out)?
+        let started = Instant::now();
+        let timed_out = |message: &str| io::Error::new(io::ErrorKind::TimedOut, message);
+        let negotiated = timeout(self.timeout, self.negotiate()).await;
+        let established = negotiated.map_err(|_| timed_out("connection attempt timed out"))??;
+        if let Some(keyspace) = &self.named_keyspace {
+            let left = self.timeout.saturating_sub(started.elapsed());
+            let confirmed = timeout(left, keyspace.confirm(established.channel.clone())).await;
+            confirmed.map_err(|_| timed_out("connected, but no replica of the keyspace responded in time"))??;
+        }
+        Ok(established)
     }
 
     async fn negotiate(&self) -> io::Result<Established> {
