@@ -75,9 +75,6 @@ async function post(path, request, { signal, needsLeader = false, timeoutMs = TI
     signal?.throwIfAborted();
     throw new ApiError("this member does not respond");
   });
-  if (response.ok && keyspace && response.headers.get("quorate-keyspace") !== keyspace) {
-    throw new ApiError("the server ignored the keyspace; check that no proxy removes the quorate-keyspace header");
-  }
   if (response.ok) return response;
   const text = await response.text();
   const failure = response.headers.get("content-type") === "application/json" ? JSON.parse(text) : { message: text };
