@@ -26,7 +26,7 @@ pub struct SettingArgs {
     #[arg(long, value_name = "NUMBER")]
     rate_limit: Option<u32>,
 
-    /// How long to keep history, such as 1h
+    /// How long to keep history, such as 1h; 0 for each member's --auto-compaction-retention
     #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
     retention: Option<Duration>,
 
