@@ -4,7 +4,7 @@ use crate::Error;
 use crate::common::error::Context;
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::fleet_v1::{CatalogChange, CatalogHeader, KeyspaceRecord, Row};
+use quorate_proto::fleet_v1::{CatalogChange, CatalogHeader, KeyspaceRecord, Replica, ReplicaState, Row};
 use quorate_storage::CatalogRows;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,10 +69,13 @@ impl Catalog {
 
     /// A keyspace that has a replica on `member`, and no available majority without it.
     pub fn depending_on(&self, member: u64, is_available: impl Fn(u64) -> bool) -> Option<&str> {
+        let helps = |replica: &Replica| replica.member_id != member && is_available(replica.member_id);
+        // A joining or retired replica may or may not vote, so assume whichever is worse.
+        let is_voter = |replica: &&Replica| !replica.is_joining && replica.state() != ReplicaState::Retired;
         let depends = |record: &&Arc<KeyspaceRecord>| {
-            let holders = || record.replicas.iter().map(|replica| replica.member_id);
-            let others = holders().filter(|id| *id != member && is_available(*id)).count();
-            holders().any(|id| id == member) && others <= record.replicas.len() / 2
+            let available = record.replicas.iter().filter(is_voter).filter(|replica| helps(replica)).count();
+            let unavailable = record.replicas.iter().filter(|replica| !helps(replica)).count();
+            record.replicas.iter().any(|replica| replica.member_id == member) && available <= unavailable
         };
         self.keyspaces().find(depends).map(|record| record.name.as_str())
     }
@@ -137,7 +140,6 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::fleet_v1::Replica;
 
     fn with_keyspace(members: &[u64]) -> Catalog {
         Catalog::default().edited(|edit| {
@@ -163,6 +165,19 @@ mod tests {
         {
             let catalog = with_keyspace(members);
             assert_eq!(catalog.depending_on(1, |id| id != down).is_some(), expected, "{members:?} without {down}");
+        }
+    }
+
+    #[test]
+    fn joining_and_retired_replicas_do_not_count_towards_a_majority() {
+        let changes: [fn(&mut Replica); 2] = [|it| it.is_joining = true, |it| it.set_state(ReplicaState::Retired)];
+        for change in changes {
+            let catalog = with_keyspace(&[1, 2, 3]).edited(|edit| {
+                let mut record = KeyspaceRecord::clone(edit.base.find("a").unwrap());
+                change(&mut record.replicas[2]);
+                edit.put(&record);
+            });
+            assert_eq!([1, 3].map(|member| catalog.depending_on(member, |_| true)), [Some("a"), None]);
         }
     }
 }

@@ -88,9 +88,12 @@ impl Fleet {
             let settings = old.settings.clone().unwrap_or_default();
             let settings = settings::merge(&settings, request.settings.unwrap_or_default())?;
             let new = KeyspaceRecord { settings: Some(settings), ..old.clone() };
-            if settings::replicas_wanted(&new) > settings::replicas_wanted(old)
-                || settings::zones(&new) != settings::zones(old)
-            {
+            let has_new_zones = settings::zones(&new) != settings::zones(old);
+            // Founders outside the new zones would not create their replicas, so there might never be a leader.
+            if has_new_zones && !old.is_ready {
+                return invalid(format!("keyspace {:?} is still being created; change its zones afterwards", old.name));
+            }
+            if has_new_zones || settings::replicas_wanted(&new) > settings::replicas_wanted(old) {
                 placement::check(&new, edit.base, &survey).map_err(KeyspaceError::Placement)?;
             }
             edit.put(&new);

@@ -75,7 +75,7 @@ impl Controller {
         let sent = steps.filter_map(|(id, step)| Some(send(&fleet, catalog.get(id)?, step, &survey)));
         let sent: Vec<_> = stream::iter(sent.collect::<Vec<_>>()).buffer_unordered(CHANGES_MAX).collect().await;
         let done: Vec<_> = sent.into_iter().flatten().collect();
-        if done.iter().any(|(_, step)| !matches!(step, Step::Group(..))) {
+        if done.iter().any(|(_, step)| step.changes_record()) {
             record(&fleet, &catalog, &done).await?;
         }
         Ok(!done.is_empty() || planner.is_busy())

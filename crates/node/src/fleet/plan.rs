@@ -124,7 +124,10 @@ impl<'a> Led<'a> {
     fn join(&self, replica: &Replica) -> Option<Step> {
         match self.member(replica) {
             None if self.survey.condition(replica) == Condition::Running => Some(GroupAction::AddLearner),
-            Some(member) if !member.is_voter && self.is_caught_up(replica) => Some(GroupAction::Promote),
+            // A promotion that the catalog has missed is repeated.
+            Some(member) if (!member.is_voter || replica.is_joining) && self.is_caught_up(replica) => {
+                Some(GroupAction::Promote)
+            }
             None | Some(_) => None,
         }
         .map(|action| Step::Group(action, *replica))
@@ -263,14 +266,26 @@ impl<'a> Planner<'a> {
 }
 
 impl Step {
+    pub fn changes_record(self) -> bool {
+        !matches!(self, Self::Group(action, _) if action != GroupAction::Promote)
+    }
+
     /// Applies a step to its keyspace's record. `allocate` gives the ID of a new replica.
     pub fn edit<E>(self, record: &mut KeyspaceRecord, allocate: impl FnOnce() -> Result<u32, E>) -> Result<(), E> {
         match self {
+            Self::Group(GroupAction::Promote, promoted) => {
+                record.replicas.iter_mut().filter(|it| it.id == promoted.id).for_each(|it| it.is_joining = false);
+            }
             Self::Group(..) => {}
             Self::Open => (record.is_ready, record.root_password_hash) = (true, Default::default()),
             Self::Add { member, replaces } => {
                 replaces.into_iter().for_each(|id| set_state(record, id, ReplicaState::Leaving));
-                record.replicas.push(Replica { id: allocate()?, member_id: member, ..Replica::default() });
+                record.replicas.push(Replica {
+                    id: allocate()?,
+                    member_id: member,
+                    is_joining: true,
+                    ..Replica::default()
+                });
             }
             Self::SetState(id, state) => set_state(record, id, state),
             Self::Release(id) => record.replicas.retain(|replica| replica.id != id),

@@ -16,6 +16,8 @@ pub const KEYSPACES_DIR: &str = "keyspaces";
 
 const LIVE: &str = "replica";
 const DELETED: &str = "deleted";
+/// What [`write_text`] leaves if it is interrupted.
+const INCOMPLETE: &str = "new";
 
 /// Every method blocks on the disk.
 pub(super) struct ReplicaFiles<'a> {
@@ -70,8 +72,11 @@ impl<'a> ReplicaFiles<'a> {
         self.finish_deletion(id, wal)
     }
 
-    /// Completes the deletions that a crash or an error interrupted.
+    /// Completes the deletions, and undoes the creations, that a crash or an error interrupted.
     pub fn finish_deletions(&self, wal: &Wal) -> Result<(), Error> {
+        for id in self.with_marker(INCOMPLETE)? {
+            remove_file(self.env.disk().as_ref(), &self.dir, &self.marker(id, INCOMPLETE))?;
+        }
         self.with_marker(DELETED)?.into_iter().try_for_each(|id| self.finish_deletion(id, wal))
     }
 
