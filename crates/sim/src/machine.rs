@@ -262,7 +262,7 @@ impl Machine {
         Ok(Some(key))
     }
 
-    /// Path of the engine file, if it exists yet.
+    /// Path of the default keyspace's engine file, if it exists yet.
     pub fn engine_file(&self) -> Option<PathBuf> {
         EngineKind::Redb.path(&self.config.data_dir).filter(|file| self.disk.files().contains(file))
     }
@@ -539,7 +539,7 @@ impl Env for SimEnv {
 
     fn begin_replacement(&self, dir: &Path) -> io::Result<PathBuf> {
         let new = dir.join("replacement");
-        self.remove_replacement(&new)?;
+        self.remove_files(&new)?;
         Ok(new)
     }
 
@@ -556,7 +556,12 @@ impl Env for SimEnv {
         // The rename crosses directories, so sync both.
         self.disk.sync_dir(&new)?;
         self.disk.sync_dir(dir)?;
-        self.remove_replacement(&new)
+        self.remove_files(&new)
+    }
+
+    fn remove_engine_dir(&self, dir: &Path) -> io::Result<()> {
+        self.remove_files(&dir.join("replacement"))?;
+        self.remove_files(dir)
     }
 
     fn connect(&self, url: String) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
@@ -601,11 +606,12 @@ impl Env for SimEnv {
 }
 
 impl SimEnv {
-    fn remove_replacement(&self, new: &Path) -> io::Result<()> {
-        for name in self.disk.list(new)? {
-            self.disk.remove(&new.join(name))?;
+    /// The simulated disk has no directories, so this is how one is removed.
+    fn remove_files(&self, dir: &Path) -> io::Result<()> {
+        for name in self.disk.list(dir)? {
+            self.disk.remove(&dir.join(name))?;
         }
-        self.disk.sync_dir(new)
+        self.disk.sync_dir(dir)
     }
 }
 

@@ -72,7 +72,10 @@ impl Cluster {
         let deadline = self.now + TIMEOUT;
         while !done(self) {
             assert!(self.now < deadline, "timed out waiting for {what}; failures: {:?}", self.failures());
-            self.machines.iter_mut().for_each(|machine| machine.tick(self.now, TICK));
+            crate::determinism::set_clock(self.now);
+            for machine in &mut self.machines {
+                tracing::error_span!("machine", index = machine.index).in_scope(|| machine.tick(self.now, TICK));
+            }
             self.now += TICK;
         }
     }

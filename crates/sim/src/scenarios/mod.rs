@@ -5,6 +5,8 @@
 mod autopilot;
 mod cluster;
 mod encryption;
+mod fleet;
+mod keyspaces;
 
 use self::cluster::Cluster;
 use quorate_node::Config;

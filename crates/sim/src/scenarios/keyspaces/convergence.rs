@@ -1,0 +1,93 @@
+//! Waits until every named keyspace is healthy, identical on its replicas, and stored nowhere else.
+
+use super::{is_allowed, replica_files};
+use crate::scenarios::fleet::Fleet;
+use quorate_core::Revision;
+use quorate_node::{DEFAULT_KEYSPACE, KeyspaceStatus, Node};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// In simulated time.
+const TIMEOUT: Duration = Duration::from_secs(90);
+const POLL: Duration = Duration::from_millis(500);
+
+fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(problem()) }
+}
+
+impl Fleet {
+    /// Runs until `check` succeeds. Panics with its last error after a timeout.
+    #[track_caller]
+    pub fn eventually<T>(&mut self, mut check: impl FnMut(&mut Self) -> Result<T, String>) -> T {
+        let deadline = self.cluster.now + TIMEOUT;
+        loop {
+            match check(self) {
+                Ok(value) => return value,
+                Err(problem) => assert!(self.cluster.now < deadline, "timed out: {problem}"),
+            }
+            self.run_for(POLL);
+        }
+    }
+
+    /// The named keyspaces, as the leader of the default keyspace sees them.
+    pub fn statuses(&mut self) -> Result<Vec<KeyspaceStatus>, String> {
+        let (leader, _) = self.leader().ok_or("the default keyspace has no leader")?;
+        let statuses = self.cluster.call(leader, |node| async move { node.keyspaces().await });
+        Ok(statuses.map_err(|error| error.to_string())?.split_off(1))
+    }
+
+    /// Waits until `size` members vote, and every machine that is up runs a member that responds to the leader.
+    #[track_caller]
+    pub fn wait_formed(&mut self, size: usize) {
+        let machines = self.cluster.machines.iter().filter(|machine| machine.is_up()).count();
+        self.wait("all members", |voters, learners| (voters.len(), learners.len()) == (size, machines - size));
+        self.eventually(|fleet| {
+            let leader = fleet.wait_leader();
+            let status = fleet.cluster.call(leader, |node| async move { node.keyspace_status(DEFAULT_KEYSPACE).await });
+            require(status.as_ref().is_ok_and(|status| status.state == "healthy"), || format!("{status:?}"))
+        });
+    }
+
+    /// The machines that serve a keyspace, each with a handle to it.
+    pub fn serving(&self, name: &str) -> Vec<(usize, Node)> {
+        let open = |(machine, node): (usize, Node)| Some((machine, node.in_keyspace(name).ok()?));
+        self.nodes().into_iter().filter_map(open).filter(|(_, replica)| !replica.status().is_learner).collect()
+    }
+
+    #[track_caller]
+    pub fn wait_healthy(&mut self) -> Vec<KeyspaceStatus> {
+        self.eventually(Self::check_healthy)
+    }
+
+    pub fn check_healthy(&mut self) -> Result<Vec<KeyspaceStatus>, String> {
+        let statuses = self.statuses()?;
+        statuses.iter().try_for_each(|status| self.check_replicas(status))?;
+        for (machine, node) in self.nodes() {
+            let replicas = node.local_replicas();
+            let mut running: Vec<_> = replicas.iter().map(|(_, replica)| replica.keyspace_name()).collect();
+            running.sort_unstable();
+            let is_here = |it: &&KeyspaceStatus| it.replicas.iter().any(|it| it.member_id == node.member_id().get());
+            let listed: Vec<_> = statuses.iter().filter(is_here).map(|status| status.name.as_str()).collect();
+            require(running == listed, || format!("m{machine} runs {running:?} instead of {listed:?}"))?;
+            let expected = replicas.iter().flat_map(|(id, _)| [format!("{id}.replica"), format!("{id}/engine.redb")]);
+            let (expected, files) = (expected.collect::<BTreeSet<_>>(), replica_files(&self.cluster.machines[machine]));
+            require(files == expected, || format!("m{machine} has the files {files:?} instead of {expected:?}"))?;
+        }
+        Ok(statuses)
+    }
+
+    fn check_replicas(&mut self, status: &KeyspaceStatus) -> Result<(), String> {
+        let (name, settings) = (&status.name, status.settings.as_ref().unwrap());
+        let serving = self.serving(name);
+        let is_placed = serving.len() == settings.replicas() as usize
+            && serving.iter().all(|(machine, _)| is_allowed(settings, &self.cluster.machines[*machine]));
+        let machines: Vec<_> = serving.iter().map(|(machine, _)| *machine).collect();
+        require(status.state == "healthy" && is_placed, || format!("served by {machines:?}: {status:?}"))?;
+        let mut hashes = Vec::new();
+        for (machine, replica) in serving {
+            let hash = self.cluster.call(machine, |_| async move { replica.hash_kv(Revision::new(0)).await });
+            hashes.push(hash.map_err(|error| format!("cannot hash {name} on m{machine}: {error}"))?.body);
+        }
+        require(hashes.iter().all(|hash| *hash == hashes[0]), || format!("{name} on {machines:?}: {hashes:?}"))
+    }
+}

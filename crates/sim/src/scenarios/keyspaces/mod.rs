@@ -1,0 +1,67 @@
+//! Named keyspaces: [`scripted`] scenarios, and a [`random`] simulation of faults and operator requests.
+
+mod convergence;
+mod operator;
+mod random;
+mod scripted;
+mod workload;
+
+use super::fleet::Fleet;
+use crate::machine::Machine;
+use quorate_core::MemberId;
+use quorate_node::{KEYSPACES_DIR, KeyspaceSettings, ZoneList};
+use std::collections::BTreeSet;
+
+/// As [`Fleet::new`] with three voters. Heartbeats take most of a debug build's time, so they are as rare as possible.
+fn new_fleet(zones: &str, seed: u64) -> Fleet {
+    let mut fleet = Fleet::new(zones, 3, seed);
+    for config in fleet.cluster.machines.iter_mut().map(Machine::config_mut) {
+        config.heartbeat_interval = config.election_timeout / 5;
+    }
+    fleet
+}
+
+/// Each letter of `zones` is a zone. Without any, all are allowed.
+fn settings(replicas: usize, zones: &str) -> KeyspaceSettings {
+    let (mut settings, mut list) = (KeyspaceSettings::default(), ZoneList::default());
+    list.names = zones.chars().map(String::from).collect();
+    (settings.replicas, settings.zones) = (Some(replicas as u32), Some(list));
+    settings
+}
+
+/// The files of a machine's replicas, relative to their directory.
+fn replica_files(machine: &Machine) -> BTreeSet<String> {
+    let dir = format!("/m{}/{KEYSPACES_DIR}/", machine.index);
+    machine.disk.files().iter().filter_map(|file| Some(file.to_str()?.strip_prefix(&dir)?.to_owned())).collect()
+}
+
+fn is_allowed(settings: &KeyspaceSettings, machine: &Machine) -> bool {
+    let zones = settings.zones.as_ref().map_or(&[][..], |zones| &zones.names);
+    zones.is_empty() || machine.options.zone.as_ref().is_some_and(|zone| zones.contains(zone))
+}
+
+impl Fleet {
+    /// The machine that leads the default keyspace.
+    #[track_caller]
+    fn wait_leader(&mut self) -> usize {
+        self.eventually(|fleet| Ok(fleet.leader().ok_or("the default keyspace has no leader")?.0))
+    }
+
+    #[track_caller]
+    fn create_keyspace(&mut self, name: &str, settings: KeyspaceSettings) {
+        let (leader, name) = (self.wait_leader(), name.to_owned());
+        self.cluster.call(leader, |node| async move { node.create_keyspace(&name, settings, None).await }).unwrap();
+    }
+
+    #[track_caller]
+    fn update_keyspace(&mut self, name: &str, settings: KeyspaceSettings) {
+        let (leader, name) = (self.wait_leader(), name.to_owned());
+        self.cluster.call(leader, |node| async move { node.update_keyspace(&name, settings).await }).unwrap();
+    }
+
+    #[track_caller]
+    fn set_draining(&mut self, id: MemberId, is_draining: bool) {
+        let leader = self.wait_leader();
+        self.cluster.call(leader, move |node| async move { node.set_draining(id, is_draining).await }).unwrap();
+    }
+}
