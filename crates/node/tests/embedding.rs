@@ -154,3 +154,19 @@ async fn a_keyspace_has_the_permissions_of_its_node_handle() {
     assert_eq!(anonymous.watch("k", None).await.err(), Some(WatchError::Node(denied)));
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_keyspaces_releases_its_files_when_it_is_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::open(dir.path()).await.unwrap();
+    node.create_keyspace("a", quorate_node::KeyspaceSettings::default(), None).await.unwrap();
+    node.open_keyspace("a").await.unwrap().put("k", "v").await.unwrap();
+    drop(node);
+
+    let node = Node::open(dir.path()).await.unwrap();
+    let keyspace = node.open_keyspace("a").await.unwrap();
+    assert_eq!(keyspace.get("k").await.unwrap().unwrap().value, "v");
+    node.delete_keyspace("a").await.unwrap();
+    assert_eq!(node.open_keyspace("a").await.err(), Some(quorate_node::KeyspaceError::NotFound("a".into())));
+    node.shutdown().await;
+}

@@ -150,8 +150,15 @@ impl Keyspace {
         // A member awaiting automatic promotion serves like a voter. Its reads get their index from the leader as
         // usual.
         let learner = self.group().role().is_learner
+            && !self.serves_as_learner()
             && membership::members(self.group())?.iter().any(|m| m.id.get() == me && m.is_learner);
         if learner { Err(Error::NotSupportedForLearner) } else { Ok(()) }
+    }
+
+    /// Once there are named keyspaces, autopilot's members beyond the voters are no longer standbys, and clients may
+    /// send them any request.
+    pub(super) fn serves_as_learner(&self) -> bool {
+        self.running.autopilot.is_some() && self.running.fleet.catalog().is_ok_and(|it| it.keyspaces().len() > 0)
     }
 
     /// Fails if the group has stopped or this member is quarantined.

@@ -162,6 +162,12 @@ impl Node {
         self.group().has_leader()
     }
 
+    /// Whether this member rejects most requests because it is a learner. With autopilot, a learner serves them once
+    /// the cluster has a named keyspace.
+    pub fn is_standby(&self) -> bool {
+        self.status().is_learner && !self.default.serves_as_learner()
+    }
+
     /// Whether this member believes that it is the leader.
     pub fn leads(&self) -> bool {
         self.group().role().is_leader

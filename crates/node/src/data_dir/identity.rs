@@ -16,6 +16,10 @@ const FORMAT: &str = "quorate-data-1";
 /// Adds the data key. Only encrypted directories have this version, so that builds without encryption reject them.
 const FORMAT_ENCRYPTED: &str = "quorate-data-2";
 
+/// The cluster has a catalog of keyspaces, which builds without keyspaces would take for corruption. The data key is
+/// optional.
+const FORMAT_CATALOG: &str = "quorate-data-3";
+
 /// The line that stands for [`DataIdentity::is_converting`].
 const CONVERTING: &str = "converting";
 
@@ -35,6 +39,8 @@ pub(crate) struct DataIdentity {
     pub data_key: Option<WrappedKey>,
     /// Whether encrypted copies of the log and the engine are complete, but may not have replaced the originals yet.
     pub is_converting: bool,
+    /// Whether this member has ever applied a change to the catalog.
+    pub has_catalog: bool,
 }
 
 /// Derives a member id as etcd does, from the SHA-1 of the sorted peer URLs, the cluster token and, for a member added
@@ -113,6 +119,12 @@ pub(crate) fn store_identity(config: &Config, env: &dyn Env, identity: &DataIden
     write_text(env.disk().as_ref(), &config.data_dir, &path, &format(identity))
 }
 
+/// Raises the directory's version, so that builds without keyspaces reject it.
+pub(crate) fn record_catalog(config: &Config, env: &dyn Env) -> Result<(), Error> {
+    let Some(identity) = stored_identity(&config.data_dir, env)?.filter(|it| !it.has_catalog) else { return Ok(()) };
+    store_identity(config, env, &DataIdentity { has_catalog: true, ..identity })
+}
+
 /// The name and peer URLs of each configured member, by id.
 pub(crate) type ConfiguredMembers = BTreeMap<u64, (String, Vec<String>)>;
 
@@ -165,11 +177,16 @@ pub(crate) fn new_identity(
         initial_members,
         data_key: None,
         is_converting: false,
+        has_catalog: false,
     }
 }
 
 fn format(identity: &DataIdentity) -> String {
-    let version = if identity.data_key.is_some() { FORMAT_ENCRYPTED } else { FORMAT };
+    let version = match (identity.has_catalog, identity.data_key) {
+        (true, _) => FORMAT_CATALOG,
+        (false, Some(_)) => FORMAT_ENCRYPTED,
+        (false, None) => FORMAT,
+    };
     let mut text = format!(
         "{version}\ncluster_id {:016x}\nmember_id {:016x}\ndata_dir_id {:016x}\nengine {}\n",
         identity.cluster_id.get(),
@@ -205,11 +222,13 @@ fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {
             path.display()
         ))
     };
-    let is_encrypted = text.starts_with(&format!("{FORMAT_ENCRYPTED}\n"));
-    if !is_encrypted && !text.starts_with(&format!("{FORMAT}\n")) {
+    let has_catalog = text.starts_with(&format!("{FORMAT_CATALOG}\n"));
+    let is_encrypted =
+        text.starts_with(&format!("{FORMAT_ENCRYPTED}\n")) || has_catalog && text.contains("\ndata_key ");
+    if !is_encrypted && !has_catalog && !text.starts_with(&format!("{FORMAT}\n")) {
         let first = text.lines().next().unwrap_or_default();
         return Err(Error::Fatal(format!(
-            "{}: the data directory has format {first:?}, this version knows {FORMAT:?} and {FORMAT_ENCRYPTED:?}: \
+            "{}: the data directory has format {first:?}, this version knows {FORMAT:?} to {FORMAT_CATALOG:?}: \
              start the version of Quorate that wrote it",
             path.display()
         )));
@@ -239,6 +258,7 @@ fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {
         initial_members,
         data_key: is_encrypted.then(data_key).transpose()?,
         is_converting: body.lines().any(|line| line == CONVERTING),
+        has_catalog,
     })
 }
 
@@ -272,9 +292,12 @@ mod tests {
             initial_members: BTreeMap::from([(2, vec!["http://a:1".into(), "http://b:2".into()])]),
             data_key: None,
             is_converting: false,
+            has_catalog: false,
         };
         let data_key = WrappedKey::from_bytes(&[0xab; WrappedKey::BYTES]);
         assert_round_trip(DataIdentity { data_key, is_converting: true, ..identity.clone() });
+        assert_round_trip(DataIdentity { data_key, has_catalog: true, ..identity.clone() });
+        assert_round_trip(DataIdentity { has_catalog: true, ..identity.clone() });
         assert_round_trip(identity);
     }
 

@@ -69,7 +69,7 @@ pub(crate) async fn open_store_with_retry(
 ) -> Result<Arc<Store>, StorageError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        match try_open_store(config, env, ciphers, check_bytes_max) {
+        match crate::env::blocking(|| try_open_store(config, env, ciphers, check_bytes_max)) {
             Err(StorageError::Engine(EngineError::InUse { .. })) if Instant::now() < deadline => {
                 tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
             }

@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{GroupAction, GroupChange, KeyspaceRecord};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ const CHANGES_MAX: usize = 16;
 const STABLE_ELECTIONS: u32 = 3;
 
 pub(crate) struct Controller {
-    fleet: Arc<Fleet>,
+    fleet: Weak<Fleet>,
     /// `None` unless this member leads.
     history: Option<History>,
 }
@@ -35,18 +35,22 @@ struct History {
 }
 
 impl Controller {
-    pub fn new(fleet: Arc<Fleet>) -> Self {
-        Self { fleet, history: None }
+    pub fn new(fleet: &Arc<Fleet>) -> Self {
+        Self { fleet: Arc::downgrade(fleet), history: None }
     }
 
-    /// Runs until it is aborted.
+    /// Runs until the fleet is dropped.
     pub async fn run(mut self) {
-        let (fleet, mut is_busy) = (self.fleet.clone(), false);
+        let Some((config, edited)) = self.fleet.upgrade().map(|it| (it.config.clone(), it.edited.clone())) else {
+            return;
+        };
+        let mut is_busy = false;
         loop {
-            let delay = if is_busy { fleet.config.heartbeat_interval } else { fleet.config.election_timeout };
+            let delay = if is_busy { config.heartbeat_interval } else { config.election_timeout };
             // A timeout is the normal case.
-            let _ = tokio::time::timeout(delay, fleet.edited.notified()).await;
-            is_busy = self.round().await.unwrap_or_else(|error| {
+            let _ = tokio::time::timeout(delay, edited.notified()).await;
+            let Some(fleet) = self.fleet.upgrade() else { return };
+            is_busy = self.round(&fleet).await.unwrap_or_else(|error| {
                 tracing::info!(%error, "placement deferred");
                 false
             });
@@ -54,15 +58,14 @@ impl Controller {
     }
 
     /// Returns whether more steps will follow soon.
-    async fn round(&mut self) -> Result<bool, KeyspaceError> {
-        let fleet = self.fleet.clone();
+    async fn round(&mut self, fleet: &Fleet) -> Result<bool, KeyspaceError> {
         if !fleet.cluster().role().is_leader || fleet.catalog()?.keyspaces().len() == 0 {
             self.history = None;
             return Ok(false);
         }
         let catalog = fleet.catalog()?;
         let mut survey = fleet.survey(None).await?;
-        let rebalance = self.observe(&mut survey);
+        let rebalance = self.observe(fleet, &mut survey);
         let mut planner = Planner::new(&catalog, &survey);
         let steps = planner.steps(rebalance);
         if steps.is_empty() {
@@ -72,19 +75,19 @@ impl Controller {
         fleet.cluster().linearize().await?;
         let current = fleet.catalog()?;
         let steps = steps.into_iter().filter(|(id, _)| current.get(*id) == catalog.get(*id));
-        let sent = steps.filter_map(|(id, step)| Some(send(&fleet, catalog.get(id)?, step, &survey)));
+        let sent = steps.filter_map(|(id, step)| Some(send(fleet, catalog.get(id)?, step, &survey)));
         let sent: Vec<_> = stream::iter(sent.collect::<Vec<_>>()).buffer_unordered(CHANGES_MAX).collect().await;
         let done: Vec<_> = sent.into_iter().flatten().collect();
         if done.iter().any(|(_, step)| step.changes_record()) {
-            record(&fleet, &catalog, &done).await?;
+            record(fleet, &catalog, &done).await?;
         }
         Ok(!done.is_empty() || planner.is_busy())
     }
 
     /// Marks dead members, and returns whether this round may rebalance.
-    fn observe(&mut self, survey: &mut Survey) -> bool {
-        let (now, election) = (Instant::now(), self.fleet.config.election_timeout);
-        let autopilot = self.fleet.options.autopilot.as_ref();
+    fn observe(&mut self, fleet: &Fleet, survey: &mut Survey) -> bool {
+        let (now, election) = (Instant::now(), fleet.config.election_timeout);
+        let autopilot = fleet.options.autopilot.as_ref();
         let timeout = autopilot.map_or(Autopilot::DEAD_MEMBER_TIMEOUT, |autopilot| autopilot.dead_member_timeout);
         let history = self.history.get_or_insert_with(|| History {
             last_round: now,

@@ -10,6 +10,7 @@ use super::replica_files::ReplicaFiles;
 use super::{Fleet, settings};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::data_dir::identity::record_catalog;
 use crate::env::blocking;
 use futures::future::join_all;
 use quorate_core::GroupId;
@@ -32,6 +33,7 @@ pub(crate) struct Host {
     matched: Weak<Catalog>,
     next_start: BTreeMap<u32, Instant>,
     last_error: Option<Error>,
+    has_recorded_catalog: bool,
 }
 
 /// The replicas that the catalog lists for this member, by ID.
@@ -45,7 +47,7 @@ fn assigned(catalog: &Catalog, me: u64) -> Assigned<'_> {
 impl Host {
     pub fn new(fleet: &Arc<Fleet>) -> Self {
         let (pool, matched, next_start) = Default::default();
-        Self { fleet: Arc::downgrade(fleet), pool, matched, next_start, last_error: None }
+        Self { fleet: Arc::downgrade(fleet), pool, matched, next_start, last_error: None, has_recorded_catalog: false }
     }
 
     /// Runs until the fleet is closed or dropped.
@@ -71,6 +73,10 @@ impl Host {
 
     async fn reconcile(&mut self, fleet: &Fleet) -> Result<(), Error> {
         fleet.named_replicas().iter().for_each(|replica| replica.quarantine_if_corrupt());
+        if !self.has_recorded_catalog {
+            blocking(|| record_catalog(&fleet.config, fleet.env().as_ref()))?;
+            self.has_recorded_catalog = true;
+        }
         let catalog = fleet.catalog()?;
         if self.matched.ptr_eq(&Arc::downgrade(&catalog)) && self.next_start.is_empty() {
             return Ok(());

@@ -62,7 +62,7 @@ pub(crate) struct Fleet {
     /// Held from reading the catalog until the change to it is applied or abandoned.
     editing: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the controller.
-    edited: Notify,
+    edited: Arc<Notify>,
     /// Held while replicas are started and stopped. True once the node shuts down.
     is_closed: tokio::sync::Mutex<bool>,
 }
@@ -88,7 +88,7 @@ impl Fleet {
             changes: watch::Sender::default(),
             catalog: Mutex::default(),
             editing: Arc::default(),
-            edited: Notify::new(),
+            edited: Arc::default(),
             is_closed: tokio::sync::Mutex::default(),
         })
     }

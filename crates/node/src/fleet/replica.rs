@@ -8,7 +8,7 @@ use super::settings::DEFAULT_KEYSPACE;
 use crate::cluster::membership;
 use crate::common::error::Context;
 use crate::data_dir::identity::keyspace_cluster_id;
-use crate::data_dir::storage::open_store;
+use crate::data_dir::storage::open_store_with_retry;
 use crate::env::blocking;
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::integrity::rebuild;
@@ -28,6 +28,10 @@ use tokio::task::JoinSet;
 
 /// A named keyspace's caches and write buffer are this fraction of the default keyspace's.
 const MEMORY_FRACTION: usize = 4;
+
+/// An idle group's cost is mostly its heartbeats and the timer behind them, so named keyspaces send no more than these.
+/// openraft accepts no fewer.
+const HEARTBEATS_PER_ELECTION: u32 = 5;
 
 /// How long stopping waits for Raft, and then for the last flush.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,13 +105,11 @@ impl Replica {
     ) -> Result<Arc<Self>, Error> {
         let (env, cluster) = (fleet.env(), fleet.cluster());
         let config = replica_config(fleet, id);
-        let store = blocking(|| {
-            let (disk, dir) = (env.disk(), &config.data_dir);
-            disk.create_dir_all(dir).context(dir.display())?;
-            let store = open_store(&config, env.as_ref(), fleet.ciphers.as_ref())?;
-            disk.sync_dir(dir).context(dir.display())?;
-            Ok::<_, Error>(store)
-        })?;
+        let (disk, dir) = (env.disk(), &config.data_dir);
+        blocking(|| disk.create_dir_all(dir)).context(dir.display())?;
+        let store =
+            open_store_with_retry(&config, env.as_ref(), fleet.ciphers.as_ref(), 0).await.map_err(Error::fatal)?;
+        blocking(|| disk.sync_dir(dir)).context(dir.display())?;
         let log = fleet.wal.group(id);
         if let Some(gap) = rebuild::gap_before_log(&log, &store) {
             return Err(Error::Fatal(gap));
@@ -238,6 +240,7 @@ fn replica_config(fleet: &Fleet, id: u32) -> Config {
         record_cache_bytes: config.record_cache_bytes.div_ceil(MEMORY_FRACTION),
         tail_bytes_max: config.tail_bytes_max.div_ceil(MEMORY_FRACTION),
         flush_observer: None,
+        heartbeat_interval: config.heartbeat_interval.max(config.election_timeout / HEARTBEATS_PER_ELECTION),
         ..config.clone()
     }
 }

@@ -46,7 +46,7 @@ impl Running {
             tasks.push(tokio::spawn(Controller::new(agent.clone()).run()));
         }
         tasks.push(tokio::spawn(Host::new(fleet).run()));
-        tasks.push(tokio::spawn(fleet::Controller::new(fleet.clone()).run()));
+        tasks.push(tokio::spawn(fleet::Controller::new(fleet).run()));
     }
 }
 

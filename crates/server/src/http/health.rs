@@ -210,7 +210,7 @@ async fn run_check(shared: &SharedState, kind: CheckKind) -> Result<(), String> 
         CheckKind::SerializableRead => check_read(shared, true).await,
         CheckKind::LinearizableRead => check_read(shared, false).await,
         CheckKind::NonLearner => {
-            if shared.system.status().is_learner {
+            if shared.system.is_standby() {
                 return Err("not supported for learner".to_owned());
             }
             Ok(())

@@ -132,6 +132,7 @@ mod tests {
             engine: EngineKind::Redb,
             data_key: None,
             is_converting: false,
+            has_catalog: false,
             initial_members,
         };
         let env = OsEnv::new();
