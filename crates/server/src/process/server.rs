@@ -344,7 +344,10 @@ fn warn_if_not_private(data_dir: &std::path::Path) {
 /// As in etcd, clients are not accepted until the member has caught up to its state before the restart, so that reads
 /// from this member never go back in time.
 async fn listen_when_ready(node: Node, acceptor: Acceptor, listener: Listener, stopping: CancellationToken) {
+    let is_named = matches!(&listener.scope, Scope::Keyspace(name) if **name != *quorate_node::DEFAULT_KEYSPACE);
     let ready = tokio::select! {
+        // A named keyspace's replica decides for itself, even while the default keyspace has no quorum.
+        () = std::future::ready(()), if is_named => true,
         ready = node.wait_ready() => ready.is_ok(),
         () = stopping.cancelled() => false,
     };

@@ -87,6 +87,8 @@ impl Forward {
         }
         let mut headers = relayed_headers(head.headers.clone());
         origin.write(&mut headers)?;
+        // A call from the JSON gateway has none.
+        headers.insert(http::header::CONTENT_TYPE, crate::grpc::CONTENT_TYPE);
         Ok(Self { shared: Arc::clone(shared), method, head, headers, message, requests, permit })
     }
 
@@ -142,9 +144,10 @@ impl Forward {
         }
         let responses =
             messages(Reader::new(Source::local(data), Encoding::Gzip, Arc::clone(&shared.inflight), usize::MAX));
-        let items = stream::unfold((responses, permit), move |(mut responses, permit)| {
+        let items = stream::unfold(Some((responses, permit)), move |open| {
             let (shared, invalid) = (Arc::clone(&shared), Arc::clone(&invalid));
             async move {
+                let (mut responses, permit) = open?;
                 let next = tokio::select! {
                     next = responses.next() => next,
                     () = shared.stopping.cancelled() => Some(Err(status(Error::Stopped))),
@@ -158,7 +161,8 @@ impl Forward {
                         .unwrap_or_else(|| Limit::of(&failure).map_or(failure, Limit::stream_error)))),
                     None => StreamItem::End(Ok(())),
                 };
-                Some((item, (responses, permit)))
+                let open = matches!(item, StreamItem::Messages(_)).then_some((responses, permit));
+                Some((item, open))
             }
         });
         ok_response(Body::Stream(Box::pin(items)))

@@ -48,12 +48,20 @@ pub fn has_selection(request: &Request<Source>) -> bool {
 }
 
 /// Serves a request that selects a keyspace.
-pub async fn serve(shared: Arc<SharedState>, mut request: Request<Source>) -> Response<Body> {
+pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
+    let selection = request.headers().get(KEYSPACE_HEADER).cloned();
+    let mut response = serve_selected(shared, request).await;
+    // Tells the client that this server has not ignored the metadata.
+    response.headers_mut().extend(selection.map(|name| (KEYSPACE_HEADER, name)));
+    response
+}
+
+async fn serve_selected(shared: Arc<SharedState>, mut request: Request<Source>) -> Response<Body> {
     let origin = match Origin::take(&mut request) {
         Ok(origin) => origin,
         Err(failure) => return reject(request, &failure),
     };
-    let mut response = match locate(&shared, &origin).await {
+    match locate(&shared, &origin).await {
         Ok(Location::Here(system)) => execute(shared, system, &origin, request).await,
         Ok(Location::Elsewhere(_)) if origin.is_forwarded => {
             let mut response = reject(request, &unavailable(&origin));
@@ -65,10 +73,7 @@ pub async fn serve(shared: Arc<SharedState>, mut request: Request<Source>) -> Re
             None => reject_unknown(request),
         },
         Err(failure) => reject(request, &failure),
-    };
-    // Tells the client that this server has not ignored the selection.
-    response.headers_mut().extend(HeaderValue::from_str(&origin.keyspace).map(|name| (KEYSPACE_HEADER, name)).ok());
-    response
+    }
 }
 
 enum Location {
