@@ -12,15 +12,21 @@ use quorate_tests::programs::Program;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{conda_program, script};
 
-fn start_apiserver(binary: &Path, cluster: &SecureCluster, port: u16) -> Process {
+pub fn start_apiserver(
+    binary: &Path,
+    cluster: &SecureCluster,
+    etcd: &[String],
+    certificate: &str,
+    port: u16,
+) -> Process {
     let dir = cluster.dir().join(format!("api{port}"));
     std::fs::create_dir(&dir).expect("a directory");
     let mut command = Command::new(binary);
     command.args([
-        format!("--etcd-servers={}", cluster.endpoints().join(",")),
+        format!("--etcd-servers={}", etcd.join(",")),
         format!("--etcd-cafile={}", cluster.file("ca.pem")),
-        format!("--etcd-certfile={}", cluster.file("root.pem")),
-        format!("--etcd-keyfile={}", cluster.file("root.key")),
+        format!("--etcd-certfile={}", cluster.file(&format!("{certificate}.pem"))),
+        format!("--etcd-keyfile={}", cluster.file(&format!("{certificate}.key"))),
         "--etcd-compaction-interval=20s".to_owned(),
         "--event-ttl=15s".to_owned(),
         format!("--cert-dir={}", dir.display()),
@@ -39,7 +45,7 @@ fn start_apiserver(binary: &Path, cluster: &SecureCluster, port: u16) -> Process
     Process::start(command, dir.join("log")).expect("kube-apiserver")
 }
 
-fn kube_apiserver() -> Option<PathBuf> {
+pub fn kube_apiserver() -> Option<PathBuf> {
     std::env::var_os("KUBE_APISERVER").map(PathBuf::from).or_else(|| conda_program("kube-apiserver"))
 }
 
@@ -50,7 +56,7 @@ async fn two_kube_apiservers_pass_the_api_tour() {
     cluster.write(&cluster.ca.issue("root", &[]), "root");
     std::fs::write(cluster.dir().join("tokens.csv"), "admin-token,admin,admin,system:masters\n").expect("a file");
     let ports = [(); 2].map(|()| free_port().expect("a port"));
-    let mut servers = ports.map(|port| start_apiserver(&binary, &cluster, port));
+    let mut servers = ports.map(|port| start_apiserver(&binary, &cluster, &cluster.endpoints(), "root", port));
     let mut command = Command::new("python3");
     command.arg("-u").arg(script("kube_apiserver_tour.py"));
     command.args(ports.map(|port| format!("https://127.0.0.1:{port}")));

@@ -38,7 +38,7 @@ const KEY_FLAG: &str = "--encryption-key-command=echo Zml4dHVyZS1maXh0dXJlLWZpeH
 /// The size limit of an archive in the repository.
 const PACKED_BYTES_MAX: u64 = 200_000;
 
-fn file(name: &str, suffix: &str) -> PathBuf {
+pub fn file(name: &str, suffix: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(format!("{name}.{suffix}"))
 }
 
@@ -148,7 +148,7 @@ async fn connect(cluster: &Cluster, user: Option<(&str, &str)>) -> Client {
     Client::connect([cluster.endpoint(0)], options).await.expect("a client")
 }
 
-fn tar(args: &[&str]) {
+pub fn tar(args: &[&str]) {
     let status = Command::new("tar").args(args).status().expect("tar");
     assert!(status.success(), "tar {args:?}: {status}");
 }

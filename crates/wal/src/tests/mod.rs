@@ -6,6 +6,7 @@ mod corruption;
 mod crash;
 mod faults;
 mod golden;
+mod groups;
 mod model;
 mod random;
 mod threads;

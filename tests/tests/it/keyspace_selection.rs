@@ -1,0 +1,85 @@
+//! How clients that know nothing of keyspaces select one, and that their identity is valid only there.
+
+use quorate_client::{Client, ConnectOptions, Error, KeyspaceOptions, TlsOptions};
+use quorate_proto::etcdserverpb::MemberListRequest;
+use quorate_testkit::free_port;
+use quorate_tests::cluster::WAIT_TIMEOUT;
+use quorate_tests::secure::SecureCluster;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
+    let mut cluster = SecureCluster::new(2, "https");
+    if !cluster.is_quorate() {
+        return;
+    }
+    let names = ["127.0.0.1", "localhost", "a.ks.test", "b.ks.test", "c.ks.test"];
+    cluster.write(&cluster.ca.issue("server", &names), "server");
+    for name in ["root", "root@a", "root@b"] {
+        cluster.write(&cluster.ca.issue(name, &[]), name);
+    }
+    let bound = [(); 2].map(|()| format!("https://127.0.0.1:{}", free_port().expect("a port")));
+    for (member, url) in bound.iter().enumerate() {
+        let own = vec!["--keyspace-domain=ks.test".to_owned(), format!("--listen-keyspace-urls=a={url}")];
+        let flags = [cluster.client_flags("server"), cluster.peer_flags("server"), own].concat();
+        cluster.set_flags(member, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    cluster.spawn_all();
+    (0..2).for_each(|member| cluster.wait_healthy(member));
+    let connect = async |endpoint: &str, server_name: &str, certificate: &str, options: ConnectOptions| {
+        let files = ["pem", "key"].map(|extension| cluster.file(&format!("{certificate}.{extension}")));
+        let tls = TlsOptions::new().ca_file(cluster.file("ca.pem")).identity(&files[0], &files[1]);
+        Client::connect([endpoint], options.tls(tls.server_name(server_name)).timeout(WAIT_TIMEOUT)).await
+    };
+    let get = async |client: Result<Client, Error>| match async { client?.get("k", None).await }.await {
+        Ok(response) => {
+            response.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()).unwrap_or_default()
+        }
+        Err(error) => error.to_string(),
+    };
+
+    let admin = connect(&cluster.endpoint(0), "localhost", "root", ConnectOptions::new()).await.expect("a client");
+    for name in ["a", "b"] {
+        admin.keyspace_create(name, KeyspaceOptions::new().replicas(1), Some(name)).await.expect("a keyspace");
+        let (server_name, certificate) = (format!("{name}.ks.test"), format!("root@{name}"));
+        let client = connect(&cluster.endpoint(0), &server_name, &certificate, ConnectOptions::new()).await;
+        client.expect("a client").put("k", format!("in {name}"), None).await.expect("a put");
+    }
+    // Each keyspace has one replica, so one of the two members forwards.
+    for (member, bound) in bound.iter().enumerate() {
+        let (any, plain) = (&cluster.endpoint(member), ConnectOptions::new);
+        for (endpoint, server_name, certificate, options, expected) in [
+            (any, "localhost", "root", plain(), ""),
+            (any, "a.ks.test", "root@a", plain(), "in a"),
+            (any, "b.ks.test", "root@b", plain(), "in b"),
+            (bound, "localhost", "root@a", plain(), "in a"),
+            (bound, "localhost", "root", plain().user("root", "a"), "in a"),
+            (any, "c.ks.test", "root", plain(), "quorate: keyspace \"c\" does not exist"),
+            (any, "a.ks.test", "root", plain(), "etcdserver: user name is empty"),
+            (any, "a.ks.test", "root@b", plain(), "etcdserver: user name is empty"),
+            (
+                any,
+                "a.ks.test",
+                "root",
+                plain().user("root", "b"),
+                "etcdserver: authentication failed, invalid user ID or password",
+            ),
+            (
+                bound,
+                "localhost",
+                "root@b",
+                plain().keyspace("b"),
+                "quorate: this connection serves only keyspace \"a\"",
+            ),
+        ] {
+            let found = get(connect(endpoint, server_name, certificate, options).await).await;
+            assert_eq!(found, expected, "{certificate} at {server_name} on {endpoint}");
+        }
+        let client = connect(bound, "localhost", "root@a", plain()).await.expect("a client");
+        let members = client.cluster().member_list(MemberListRequest::default()).await.expect("the members").members;
+        assert_eq!(
+            members[0].client_urls,
+            std::slice::from_ref(bound),
+            "a client that syncs must stay in its keyspace"
+        );
+    }
+}
