@@ -173,6 +173,11 @@ impl Cluster {
         &self.client_ports
     }
 
+    /// The members' process IDs.
+    pub fn pids(&self) -> impl Iterator<Item = u32> {
+        self.members.iter().map(Process::id)
+    }
+
     /// Checks that all members are still running.
     ///
     /// # Errors

@@ -29,6 +29,7 @@ pub struct Connection {
     sender: SendRequest<tonic::body::Body>,
     origin: http::Uri,
     token: Option<http::HeaderValue>,
+    keyspace: Option<http::HeaderValue>,
 }
 
 impl Connection {
@@ -49,7 +50,12 @@ impl Connection {
             None => ("http", handshake(stream).await?),
         };
         let token = credentials.and_then(|credentials| credentials.token.clone());
-        Ok(Connection { sender, origin: format!("{scheme}://127.0.0.1:{port}").parse()?, token })
+        Ok(Connection { sender, origin: format!("{scheme}://127.0.0.1:{port}").parse()?, token, keyspace: None })
+    }
+
+    /// The same connection, with calls that go to a named keyspace of Quorate.
+    pub fn in_keyspace(&self, name: &str) -> Result<Connection> {
+        Ok(Connection { keyspace: Some(name.parse()?), ..self.clone() })
     }
 
     /// The scheme and authority that requests on this connection carry.
@@ -99,6 +105,9 @@ impl tower::Service<http::Request<tonic::body::Body>> for Connection {
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
         if let Some(token) = &self.token {
             request.headers_mut().insert("token", token.clone());
+        }
+        if let Some(keyspace) = &self.keyspace {
+            request.headers_mut().insert("quorate-keyspace", keyspace.clone());
         }
         Box::pin(self.sender.send_request(request))
     }

@@ -1,0 +1,63 @@
+//! `quorate-fleet-bench`: measures named keyspaces on a cluster on loopback.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Parser, Subcommand};
+use quorate_benches::cluster::System;
+use quorate_benches::fleet::Fleet;
+use quorate_testkit::scratch_dir;
+
+/// Measure named keyspaces.
+#[derive(Parser)]
+#[command(version)]
+struct Args {
+    /// The `quorate` binary
+    #[arg(long, env = "QUORATE_BIN")]
+    bin: PathBuf,
+    /// Duration of each measurement
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+    #[command(subcommand)]
+    measurement: Measurement,
+}
+
+#[derive(Subcommand)]
+enum Measurement {
+    /// Memory, CPU, threads and WAL size with idle keyspaces
+    Idle { keyspaces: usize, members: usize },
+    /// Puts per second on 3 and on 9 members that have the same share of a core; needs root
+    Scale {
+        #[arg(default_value_t = 12)]
+        cpu_percent: u32,
+        #[arg(default_value_t = 32)]
+        clients_per_keyspace: usize,
+    },
+    /// A quiet keyspace's latency beside one that is over its rate limit
+    Neighbour {
+        #[arg(default_value_t = 500)]
+        rate_limit: u32,
+        #[arg(default_value_t = 32)]
+        clients: usize,
+    },
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let (system, dir, length) = (System::new(&args.bin, &[]), scratch_dir()?, Duration::from_secs(args.seconds));
+    let start = async |members: usize| Fleet::start(&system, &dir.path().join(members.to_string()), members).await;
+    match args.measurement {
+        Measurement::Idle { keyspaces, members } => start(members).await?.measure_idle(keyspaces, length).await,
+        Measurement::Scale { cpu_percent, clients_per_keyspace } => {
+            let three = start(3).await?.measure_writes(clients_per_keyspace, cpu_percent, length).await?;
+            let nine = start(9).await?.measure_writes(clients_per_keyspace, cpu_percent, length).await?;
+            println!("9 members sustain {:.2} times the writes of 3", nine / three);
+            Ok(())
+        }
+        Measurement::Neighbour { rate_limit, clients } => {
+            start(3).await?.measure_neighbour(clients, rate_limit, length).await
+        }
+    }
+}
