@@ -185,6 +185,8 @@ def test_every_dashboard_query_and_rule_selector_returns_data(
     main.write_text(main.read_text().replace("_interval: 15s", "_interval: 3s"))
     # A target without the cluster label, for the rule that reports one.
     add_targets(config, {}, f"{STAGING}:2379")
+    backup = ("--backup-url", (work / "orders-archive").as_uri())
+    production.cli("keyspace", "create", "orders", *backup, "--command-timeout=60s")
     start_prometheus(daemons, config)
 
     queries = {
