@@ -50,6 +50,10 @@ def test_lint(values: tuple[str, ...]) -> None:
     [
         ("quorate", "replicas=0", "replicas"),
         ("quorate", "replicas=4", "replicas"),
+        ("quorate", "extraMembers=-1", "extraMembers"),
+        ("quorate", "extraMembers=30", "at most 32 members"),
+        ("quorate", "keyspaceDomain=*.example.com", "keyspaceDomain"),
+        ("quorate", "keyspaceDomain=cluster.local", "choose a separate domain"),
         ("quorate", "replicaCount=5", "replicaCount"),
         ("quorate", "image.repository=", "image.repository is required"),
         ("quorate", "tls.source=cert-manager", "tls.issuerRef.name is required"),
@@ -89,6 +93,25 @@ def test_backup_and_encryption_are_off_until_set() -> None:
     assert container["envFrom"] == [{"secretRef": {"name": "store"}}]
     assert [volume["secret"]["secretName"] for volume in pod["spec"]["volumes"]] == ["quorate-member", "master"]
     assert (pod["spec"]["serviceAccountName"], pod["metadata"]["labels"]["identity"]) == ("writer", "used")
+
+
+def test_extra_members_join_and_scale_down_but_add_no_voters() -> None:
+    resources = render(*CERT_MANAGER, "--set=extraMembers=6,keyspaceDomain=db.example.com")
+    pods = [f"quorate-{pod}" for pod in range(9)]
+    members = resources["StatefulSet/quorate"]["spec"]
+    [server] = members["template"]["spec"]["containers"]
+    assert members["replicas"] == 9
+    assert {"--cluster-size=3", "--keyspace-domain=db.example.com"} <= set(server["args"])
+    [join] = [arg for arg in server["args"] if arg.startswith("--join=")]
+    assert re.findall(r"//([^.]+)", join) == pods
+    [hook] = resources["Job/quorate-scale-down"]["spec"]["template"]["spec"]["containers"]
+    assert hook["args"][:4] == ["member", "scale-down", "9", f"--keep={','.join(pods)}"]
+    deleted = {name for name in resources if name.startswith("PersistentVolumeClaim/")}
+    assert deleted == {f"PersistentVolumeClaim/data-quorate-{pod}" for pod in range(9, 32)}
+    assert "*.db.example.com" in resources["Certificate/quorate-member"]["spec"]["dnsNames"]
+
+    # A release from an older chart has neither value.
+    assert render(*CERT_MANAGER, "--set=extraMembers=null,keyspaceDomain=null") == render(*CERT_MANAGER)
 
 
 def test_an_empty_list_of_clients_allows_only_the_release() -> None:

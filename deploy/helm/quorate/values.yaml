@@ -8,6 +8,11 @@ imagePullSecrets: []
 
 # The number of voters: 1, 3, 5 or 7. Change it with `helm upgrade`, not `kubectl scale`.
 replicas: 3
+# Members beyond the voters, which add capacity for named keyspaces. A cluster has at most 32 members in all.
+# They are ready only while the cluster has a named keyspace, so create one first.
+extraMembers: 0
+# Lets the TLS server name NAME.DOMAIN select the keyspace NAME. You provide the DNS records. Empty turns it off.
+keyspaceDomain: ""
 
 autoCompactionRetention: 1h
 # More flags for `quorate server`, such as --log-level=debug.

@@ -29,8 +29,17 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ include "quorate.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* The number of pods. With --reuse-values, a release from an older chart has no extraMembers. */}}
+{{- define "quorate.members" -}}
+{{- $members := add .Values.replicas (.Values.extraMembers | default 0) -}}
+{{- if gt $members 32 -}}
+{{- fail (printf "replicas and extraMembers add up to %d, but a cluster has at most 32 members" $members) -}}
+{{- end -}}
+{{- $members -}}
+{{- end }}
+
 {{- define "quorate.podNames" -}}
-{{- range $ordinal := until (int .Values.replicas) }}{{ if $ordinal }},{{ end }}{{ include "quorate.name" $ }}-{{ $ordinal }}{{ end -}}
+{{- range $ordinal := until (include "quorate.members" . | int) }}{{ if $ordinal }},{{ end }}{{ include "quorate.name" $ }}-{{ $ordinal }}{{ end -}}
 {{- end }}
 
 {{/* The URLs of all pods. Takes (list $ PORT). */}}
@@ -45,6 +54,18 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- define "quorate.dnsNames" -}}
 {{- $name := include "quorate.name" . }}{{ $service := printf "%s.%s" $name .Release.Namespace -}}
 *.{{ include "quorate.podDomain" . }},{{ $name }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ .Values.clusterDomain }},localhost
+{{- with .Values.keyspaceDomain }},*.{{ . }}{{ end }}
+{{- end }}
+
+{{/* Every name under this domain selects a keyspace, so it must not contain the names of the pods or the Service. */}}
+{{- define "quorate.keyspaceDomain" -}}
+{{- $domain := .Values.keyspaceDomain -}}
+{{- range include "quorate.dnsNames" . | splitList "," | initial -}}
+{{- if hasSuffix (printf ".%s" $domain) . -}}
+{{- fail (printf "keyspaceDomain %q contains the cluster's own name %q: choose a separate domain" $domain .) -}}
+{{- end -}}
+{{- end -}}
+{{- $domain -}}
 {{- end }}
 
 {{- define "quorate.memberSecret" -}}

@@ -1,12 +1,13 @@
 {{- /*
-Removes members before their pods stop, and deletes their volumes afterwards.
+Drains and removes members before their pods stop, and deletes their volumes afterwards.
 
 An upgrade runs these hooks only if it shrinks the StatefulSet, so that other upgrades work without a quorum.
 A rollback replays hooks that were rendered earlier, so it always runs them.
 */}}
 {{- $name := include "quorate.name" . }}
-{{- $replicas := int .Values.replicas }}
-{{- $shrinks := gt (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int) $replicas }}
+{{- $members := include "quorate.members" . | int }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+{{- $shrinks := gt $running $members }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -25,14 +26,16 @@ spec:
     spec:
       {{- $keep := printf "--keep=%s" (include "quorate.podNames" .) }}
       {{- $endpoints := printf "--endpoints=%s" (include "quorate.podUrls" (list . 2379)) }}
-      {{- include "quorate.clientPod" (list . (list "member" "scale-down" (toString $replicas) $keep $endpoints)) | nindent 6 }}
+      {{- include "quorate.clientPod" (list . (list "member" "scale-down" (toString $members) $keep $endpoints)) | nindent 6 }}
 
 {{- /*
 A removed member cannot rejoin with its old data. Helm deletes any resource that has a hook's name before it creates
 the hook, so each placeholder below deletes a removed member's claim, and is then deleted too.
 persistentVolumeClaimRetentionPolicy would do the same, but would also erase the database on `kubectl scale --replicas=0`.
+A rollback cannot know how many pods it removes, so the range extends to the largest cluster of this kind.
 */}}
-{{- range $ordinal := untilStep $replicas 7 1 }}
+{{- $largest := max $running (ternary 7 32 (empty .Values.extraMembers)) | int }}
+{{- range $ordinal := untilStep $members $largest 1 }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

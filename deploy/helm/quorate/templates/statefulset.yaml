@@ -10,7 +10,7 @@ metadata:
   name: {{ include "quorate.name" . }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ include "quorate.members" . }}
   serviceName: {{ include "quorate.name" . }}-peers
   # No pod is ready before a quorum runs, so they cannot start one by one.
   podManagementPolicy: Parallel
@@ -68,6 +68,9 @@ spec:
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --auto-compaction-retention={{ .Values.autoCompactionRetention }}
             - --drain-delay=5s
+            {{- if .Values.keyspaceDomain }}
+            - --keyspace-domain={{ include "quorate.keyspaceDomain" . }}
+            {{- end }}
             {{- with $backup.url }}
             - {{ printf "--backup-url=%s" . | quote }}
             {{- with $backup.retention }}
@@ -107,6 +110,7 @@ spec:
             httpGet: {path: /livez, port: metrics}
             timeoutSeconds: 5
             failureThreshold: 6
+          {{- /* Excluding non_learner would put standbys, which reject most requests, behind the Service. */}}
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 2

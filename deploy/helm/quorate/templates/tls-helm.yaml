@@ -11,12 +11,14 @@
 {{- $caCert := b64enc $ca.Cert }}
 {{- $secrets := dict $caName (dict "tls.crt" $caCert "tls.key" (b64enc $ca.Key)) }}
 
-{{- $member := dict "secret" (include "quorate.memberSecret" .) "cn" .Values.tls.memberCommonName "ips" (list "127.0.0.1") "names" (include "quorate.dnsNames" . | splitList "," | concat) }}
+{{- $member := dict "secret" (include "quorate.memberSecret" .) "cn" .Values.tls.memberCommonName "domain" .Values.keyspaceDomain "ips" (list "127.0.0.1") "names" (include "quorate.dnsNames" . | splitList "," | concat) }}
 {{- $client := dict "secret" (include "quorate.clientSecret" .) "cn" "root" "ips" list "names" list }}
 {{- range list $member $client }}
-{{- /* Keep a certificate from this CA. Issue one if its Secret is missing. */}}
-{{- $data := (lookup "v1" "Secret" $.Release.Namespace .secret).data | default dict }}
-{{- if ne (get $data "ca.crt") $caCert }}
+{{- /* Keep a certificate from this CA. Issue one if its Secret is missing or lacks the keyspace domain. */}}
+{{- $secret := lookup "v1" "Secret" $.Release.Namespace .secret }}
+{{- $data := $secret.data | default dict }}
+{{- $lacksDomain := and .domain (ne .domain (dig "metadata" "annotations" "quorate/keyspace-domain" "" $secret)) }}
+{{- if or (ne (get $data "ca.crt") $caCert) $lacksDomain }}
 {{- $issued := genSignedCert .cn .ips .names $days $ca }}
 {{- $data = dict "ca.crt" $caCert "tls.crt" (b64enc $issued.Cert) "tls.key" (b64enc $issued.Key) }}
 {{- end }}
@@ -30,6 +32,10 @@ kind: Secret
 metadata:
   name: {{ quote $name }}
   labels: {{- include "quorate.labels" $ | nindent 4 }}
+  {{- if and $member.domain (eq $name $member.secret) }}
+  annotations:
+    quorate/keyspace-domain: {{ quote $member.domain }}
+  {{- end }}
 type: kubernetes.io/tls
 data: {{- toYaml $data | nindent 2 }}
 {{- end }}
