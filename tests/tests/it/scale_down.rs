@@ -1,6 +1,6 @@
 //! `quorate member scale-down` on real clusters.
 
-use quorate_client::{Client, ConnectOptions};
+use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_testkit::Server;
 use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
 use quorate_tests::quorate::Quorate;
@@ -56,6 +56,32 @@ async fn removes_dead_members_then_learners_then_members_of_the_crowded_zone() {
     assert_eq!(client(&cluster, 0).await.get("key", None).await.unwrap().kvs.len(), 1);
     let again = quorate.run(&["member", "scale-down", "3", "-w", "json", "--endpoints", &cluster.endpoint(0)]).unwrap();
     assert_eq!(again, "{\"removed\":[],\"size\":3}\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moves_keyspaces_and_the_vote_to_a_kept_learner() {
+    let Some(_) = Quorate::find() else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let admin = client(&cluster, 0).await;
+    let orders = async |endpoint: String| {
+        Client::connect([endpoint], ConnectOptions::new().keyspace("orders").timeout(WAIT_TIMEOUT)).await.unwrap()
+    };
+    // Its only replica is on m0.
+    admin.keyspace_create("orders", KeyspaceOptions::new(), None).await.unwrap();
+    orders(cluster.endpoint(0)).await.put("key", "value", None).await.unwrap();
+    let learner = cluster.prepare_member();
+    admin.member_add([cluster.peer_url(learner)], true).await.unwrap();
+    cluster.restart(learner);
+    client(&cluster, learner).await.status(&cluster.endpoint(learner)).await.unwrap();
+
+    admin.keyspace_create("wide", KeyspaceOptions::new().replicas(2), None).await.unwrap();
+    let error = scale_down(&cluster, 0, "1 --keep m1").unwrap_err();
+    assert!(error.contains("keyspace \"wide\" needs 2 members, but only 1 would remain"), "{error}");
+    admin.keyspace_delete("wide").await.unwrap();
+
+    assert_eq!(scale_down(&cluster, 0, "1 --keep m1").unwrap(), ["m0"]);
+    assert_eq!(names(&cluster, learner).await, ["m1"]);
+    assert_eq!(orders(cluster.endpoint(learner)).await.get("key", None).await.unwrap().kvs.len(), 1);
 }
 
 async fn remove_the_leader_through_itself(cluster: Cluster) {

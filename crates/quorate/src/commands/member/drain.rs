@@ -57,7 +57,17 @@ impl DrainArgs {
         }
         let mut drain = client.member_drain(id).await.map_err(failure)?;
         if !self.no_wait {
-            drain = wait(&client, id, drain).await?;
+            drain = wait(&client, id, drain).await.map_err(|error| match error {
+                DrainError::Stalled(problems) => CliError::failed(format!(
+                    "member {id:x} cannot be drained: {problems}. The drain resumes once that is fixed; to stop it, \
+                     run `quorate member drain {id:x} --cancel`"
+                )),
+                DrainError::Request(error @ Error::Unavailable { .. }) => CliError::failed(format!(
+                    "{}. The drain continues; run the command again to follow it",
+                    describe(&error)
+                )),
+                DrainError::Request(error) => error.into(),
+            })?;
         }
         let MemberDrainResponse { keyspaces, problems, .. } = &drain;
         if is_json {
@@ -72,8 +82,22 @@ impl DrainArgs {
     }
 }
 
+/// Why a member did not become empty. The drain stays in effect.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DrainError {
+    /// Holds the problems that the cluster reports.
+    #[error("{0}")]
+    Stalled(String),
+    #[error("{}", describe(.0))]
+    Request(#[from] Error),
+}
+
 /// Polls until the member is empty, and reports progress on standard error.
-async fn wait(client: &Client, id: u64, mut drain: MemberDrainResponse) -> Result<MemberDrainResponse, CliError> {
+pub(super) async fn wait(
+    client: &Client,
+    id: u64,
+    mut drain: MemberDrainResponse,
+) -> Result<MemberDrainResponse, DrainError> {
     let (mut stall, mut reported) = (Stall::new(Instant::now()), (Vec::new(), Vec::new()));
     while !drain.keyspaces.is_empty() {
         if drain.keyspaces != reported.0 {
@@ -83,21 +107,11 @@ async fn wait(client: &Client, id: u64, mut drain: MemberDrainResponse) -> Resul
             eprintln!("Warning: {problem}");
         }
         if stall.observe(Instant::now(), drain.keyspaces.len(), drain.problems.len()) {
-            return Err(CliError::failed(format!(
-                "member {id:x} cannot be drained: {}. The drain resumes once that is fixed; to stop it, run `quorate \
-                 member drain {id:x} --cancel`",
-                drain.problems.join("; ")
-            )));
+            return Err(DrainError::Stalled(drain.problems.join("; ")));
         }
         reported = (drain.keyspaces, drain.problems);
         tokio::time::sleep(POLL_INTERVAL).await;
-        drain = client.with_timeout(STALL_TIMEOUT).member_drain(id).await.map_err(|error| match error {
-            Error::Unavailable { .. } => CliError::failed(format!(
-                "{}. The drain continues; run the command again to follow it",
-                describe(&error)
-            )),
-            error => error.into(),
-        })?;
+        drain = client.with_timeout(STALL_TIMEOUT).member_drain(id).await?;
     }
     Ok(drain)
 }

@@ -53,9 +53,9 @@ pub enum MemberCommand {
     /// Remove members one at a time until SIZE remain
     #[command(
         after_help = "Removes unreachable members first, then learners, then voters from the largest zone, and the \
-                      leader last. Changes nothing unless the remaining members have a healthy quorum. If the command \
-                      is interrupted, run it again.\n\nExamples:\n  quorate member scale-down 3\n  quorate member \
-                      scale-down 3 --keep n1,n2,n3"
+                      leader last. Changes nothing unless the remaining members have a healthy quorum. Named keyspaces \
+                      are first moved off the members to be removed. If the command is interrupted, run it \
+                      again.\n\nExamples:\n  quorate member scale-down 3\n  quorate member scale-down 3 --keep n1,n2,n3"
     )]
     ScaleDown(ScaleDownArgs),
 }

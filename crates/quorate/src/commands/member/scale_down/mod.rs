@@ -2,7 +2,10 @@
 //!
 //! The whole plan is checked before the first removal, and the remaining members' quorum is checked again before each
 //! one. An interrupted run is completed by running the command again.
+//!
+//! Named keyspaces move off all the chosen members before the first one is removed.
 
+mod keyspaces;
 mod plan;
 mod survey;
 
@@ -15,10 +18,10 @@ use quorate_client::{Client, Code, Error};
 use crate::context::Context;
 use crate::error::{CliError, Exit, describe};
 use crate::output::{Format, print_line};
-use plan::{Candidate, check_quorum, plan};
+use plan::{Candidate, Plan, check_quorum, plan};
 use survey::{Survey, survey};
 
-/// How long one removal is retried. Covers an election, and the 5 s for which etcd wants all peers connected.
+/// How long one change is retried. Covers an election, and the 5 s for which etcd wants all peers connected.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -58,10 +61,23 @@ impl ScaleDownArgs {
             if options.dial_timeout.is_zero() { options.command_timeout } else { options.dial_timeout };
         let client = context.client().await?;
         let before = survey(&client, contact_timeout, &BTreeSet::new()).await?;
-        let mut removals = plan(&before.members, self.size, &keep)
+        let retrying = client.with_timeout(REMOVAL_TIMEOUT);
+        let keyspaces = if before.members.len() > self.size { keyspaces::list(&retrying).await? } else { Vec::new() };
+        let Plan { promotions, mut removals } = plan(&before.members, self.size, &keep, &keyspaces)
             .map_err(|rejection| CliError::failed(format!("{rejection}. No member was removed")))?;
         let planned: BTreeSet<u64> = removals.iter().map(|member| member.id).collect();
-        let urls = remaining_voter_urls(&before, &planned);
+        if !keyspaces.is_empty() {
+            keyspaces::drain(&retrying, &planned).await?;
+        }
+        for &id in &promotions {
+            retry(|| promote(&client, id)).await.map_err(|reason| {
+                CliError::failed(format!(
+                    "cannot promote member {id:x}: {reason}. No member was removed; run the command again"
+                ))
+            })?;
+            eprintln!("Member {id:x} promoted to replace a voter");
+        }
+        let urls = remaining_voter_urls(&before, &planned, &promotions);
         let client = if urls.is_empty() || removals.is_empty() {
             // Only --endpoints is reachable, so the member behind it must stay until the end.
             removals.sort_by_key(|member| member.id == before.served_by && member.is_healthy);
@@ -75,7 +91,8 @@ impl ScaleDownArgs {
         let remover = Remover { client, contact_timeout, planned };
         let mut removed = Vec::new();
         for member in &removals {
-            remover.remove(member.id).await.map_err(|reason| {
+            // Retrying is safe, because ids are never reused.
+            retry(|| remover.attempt(member.id)).await.map_err(|reason| {
                 let (id, count) = (member.id, removed.len());
                 let progress = format!("{count} of {} removals are complete", removals.len());
                 CliError::failed(format!("cannot remove member {id:x}: {reason}. {progress}; run the command again"))
@@ -100,10 +117,10 @@ impl ScaleDownArgs {
 }
 
 /// Endpoints that outlive the removals.
-fn remaining_voter_urls(survey: &Survey, planned: &BTreeSet<u64>) -> Vec<String> {
-    let voters = survey.members.iter().filter(|member| member.is_healthy && !member.is_learner);
+fn remaining_voter_urls(survey: &Survey, planned: &BTreeSet<u64>, promotions: &[u64]) -> Vec<String> {
+    let voters = survey.members.iter().filter(|member| !member.is_learner || promotions.contains(&member.id));
     voters
-        .filter(|member| !planned.contains(&member.id))
+        .filter(|member| member.is_healthy && !planned.contains(&member.id))
         .filter_map(|member| survey.urls.get(&member.id).cloned())
         .collect()
 }
@@ -137,21 +154,27 @@ impl From<Error> for AttemptError {
     }
 }
 
-impl Remover {
-    /// Returns when the member is out of the cluster. Retrying is safe, because ids are never reused.
-    async fn remove(&self, id: u64) -> Result<(), String> {
-        let deadline = Instant::now() + REMOVAL_TIMEOUT;
-        loop {
-            match self.attempt(id).await {
-                Ok(()) => return Ok(()),
-                Err(AttemptError::Transient(_)) if Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY_INTERVAL).await
-                }
-                Err(AttemptError::Transient(reason) | AttemptError::Permanent(reason)) => return Err(reason),
-            }
+/// Repeats `attempt` after transient errors, for up to [`REMOVAL_TIMEOUT`].
+async fn retry<F: Future<Output = Result<(), AttemptError>>>(attempt: impl Fn() -> F) -> Result<(), String> {
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    loop {
+        match attempt().await {
+            Ok(()) => return Ok(()),
+            Err(AttemptError::Transient(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
+            Err(AttemptError::Transient(reason) | AttemptError::Permanent(reason)) => return Err(reason),
         }
     }
+}
 
+async fn promote(client: &Client, id: u64) -> Result<(), AttemptError> {
+    // An earlier attempt whose response was lost, or autopilot, may have promoted it.
+    if client.member_list().await?.iter().any(|member| member.id == id && member.is_learner) {
+        client.member_promote(id).await?;
+    }
+    Ok(())
+}
+
+impl Remover {
     /// etcd holds an election after its leader is removed. A linearizable read succeeds once that is over.
     async fn wait_for_leader(&self) -> Result<(), Error> {
         self.client.with_timeout(REMOVAL_TIMEOUT).get("health", None).await.map(drop)

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+/// Learners are promoted to keep this many voters. A fixed number, so that repeating an interrupted run adds no more.
+const VOTERS_KEPT: usize = 3;
+
 /// The properties of a member that determine the removal order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidate {
@@ -13,6 +16,20 @@ pub struct Candidate {
     pub is_learner: bool,
     pub is_leader: bool,
     pub is_healthy: bool,
+}
+
+/// A named keyspace, and how many replicas it must have.
+pub struct Keyspace {
+    pub name: String,
+    pub replicas: usize,
+}
+
+/// The membership changes, in order.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// Learners that take over the votes of removed members.
+    pub promotions: Vec<u64>,
+    pub removals: Vec<Candidate>,
 }
 
 /// Why the cluster cannot be scaled down as requested.
@@ -29,15 +46,25 @@ pub enum Rejection {
          change --keep"
     )]
     NoQuorum { healthy: usize, voters: usize },
+    #[error(
+        "keyspace {name:?} needs {replicas} members, but only {size} would remain; lower its replicas with `quorate \
+         keyspace update`"
+    )]
+    TooManyReplicas { name: String, replicas: usize, size: usize },
 }
 
-/// The members to remove so that `size` remain, in order.
+/// The changes that leave `size` members.
 ///
 /// Unhealthy members go first, so every intermediate membership has a healthy quorum if the first and the last do.
-pub fn plan(members: &[Candidate], size: usize, keep: &BTreeSet<String>) -> Result<Vec<Candidate>, Rejection> {
+pub fn plan(
+    members: &[Candidate],
+    size: usize,
+    keep: &BTreeSet<String>,
+    keyspaces: &[Keyspace],
+) -> Result<Plan, Rejection> {
     // A cluster that has yet to grow to `size` cannot have all the members in `keep`, and loses none either way.
     if members.len() < size {
-        return Ok(Vec::new());
+        return Ok(Plan::default());
     }
     if let Some(unknown) = keep.iter().find(|name| !members.iter().any(|member| member.name == **name)) {
         return Err(Rejection::UnknownMember(unknown.clone()));
@@ -51,10 +78,34 @@ pub fn plan(members: &[Candidate], size: usize, keep: &BTreeSet<String>) -> Resu
         };
         removals.push(remaining.remove(index));
     }
-    if !removals.is_empty() {
-        check_quorum(&remaining)?;
+    if removals.is_empty() {
+        return Ok(Plan::default());
     }
-    Ok(removals)
+    if let Some(Keyspace { name, replicas }) = keyspaces.iter().find(|keyspace| keyspace.replicas > size) {
+        return Err(Rejection::TooManyReplicas { name: name.clone(), replicas: *replicas, size });
+    }
+    // With named keyspaces, learners are full members, and `keep` may name them without regard to who votes.
+    let voters = if keyspaces.is_empty() { 0 } else { count_voters(members).min(VOTERS_KEPT) };
+    let promotions = promote(&mut remaining, voters);
+    check_quorum(&remaining)?;
+    Ok(Plan { promotions, removals })
+}
+
+fn count_voters(members: &[Candidate]) -> usize {
+    members.iter().filter(|member| !member.is_learner).count()
+}
+
+/// Promotes healthy learners, from the zones with the fewest voters, until there are `voters`. Returns their IDs.
+fn promote(members: &mut [Candidate], voters: usize) -> Vec<u64> {
+    let mut promotions = Vec::new();
+    while count_voters(members) < voters {
+        let zone_voters = |zone| members.iter().filter(|other| !other.is_learner && other.zone == zone).count();
+        let learners = (0..members.len()).filter(|index| members[*index].is_learner && members[*index].is_healthy);
+        let Some(index) = learners.min_by_key(|index| zone_voters(members[*index].zone.clone())) else { break };
+        members[index].is_learner = false;
+        promotions.push(members[index].id);
+    }
+    promotions
 }
 
 /// The member with the greatest priority is removed next.
@@ -89,7 +140,7 @@ mod tests {
     use super::*;
 
     /// Each member is its name, followed by any of `@zone`, `/leader`, `/learner` and `/down`.
-    fn removals(cluster: &str, size: usize, keep: &[&str]) -> Result<String, Rejection> {
+    fn members(cluster: &str) -> Vec<Candidate> {
         let member = |(id, text): (u64, &str)| {
             let head = text.split('/').next().unwrap();
             Candidate {
@@ -101,9 +152,33 @@ mod tests {
                 is_healthy: !text.contains("/down"),
             }
         };
-        let members: Vec<_> = (1..).zip(cluster.split(' ')).map(member).collect();
-        let removals = plan(&members, size, &keep.iter().map(|name| (*name).to_owned()).collect())?;
-        Ok(removals.into_iter().map(|member| member.name).collect::<Vec<_>>().join(" "))
+        (1..).zip(cluster.split(' ')).map(member).collect()
+    }
+
+    fn removals(cluster: &str, size: usize, keep: &[&str]) -> Result<String, Rejection> {
+        let plan = plan(&members(cluster), size, &keep.iter().map(|name| (*name).to_owned()).collect(), &[])?;
+        assert!(plan.promotions.is_empty());
+        Ok(plan.removals.into_iter().map(|member| member.name).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn with_keyspaces_kept_learners_replace_removed_voters() {
+        let keyspaces = [Keyspace { name: "orders".into(), replicas: 1 }];
+        for (cluster, keep, expected) in [
+            ("a/leader b c d/learner e/learner", "a b c d", &[][..]),
+            ("a/learner b/learner c/learner d/leader e f", "a b c", &[1, 2, 3]),
+            ("a/learner b/learner c/leader", "a b", &[1]),
+            ("a@x/leader b@y c@x/learner d@z/learner/down e@z/learner f@z", "a b c d e", &[5]),
+            // The first run was interrupted after its promotion.
+            ("a/leader b c d/learner e", "a b c d", &[]),
+        ] {
+            let keep: BTreeSet<_> = keep.split(' ').map(str::to_owned).collect();
+            assert_eq!(
+                plan(&members(cluster), keep.len(), &keep, &keyspaces).unwrap().promotions,
+                expected,
+                "{cluster}"
+            );
+        }
     }
 
     #[test]

@@ -1,0 +1,61 @@
+//! Moves named keyspaces off the members that `member scale-down` removes.
+
+use std::collections::BTreeSet;
+
+use quorate_client::{Client, Code, Error};
+
+use super::plan::Keyspace;
+use crate::commands::member::drain::{DrainError, wait};
+use crate::error::{CliError, describe};
+
+/// The named keyspaces. etcd and older versions have none.
+pub async fn list(client: &Client) -> Result<Vec<Keyspace>, Error> {
+    let statuses = match client.keyspace_list().await {
+        Err(error) if error.is_unimplemented() => Vec::new(),
+        result => result?,
+    };
+    let named = statuses.into_iter().filter(|status| status.name != "default").map(|status| Keyspace {
+        replicas: status.settings.and_then(|settings| settings.replicas).unwrap_or(0) as usize,
+        name: status.name,
+    });
+    Ok(named.collect())
+}
+
+/// Returns once all `members` are empty. If one cannot be drained, cancels every drain.
+///
+/// Call it only if there are named keyspaces: a drain writes a catalog entry, which older versions cannot apply.
+pub async fn drain(client: &Client, members: &BTreeSet<u64>) -> Result<(), CliError> {
+    let Err((id, error)) = drain_all(client, members).await else { return Ok(()) };
+    for &id in members {
+        match client.member_cancel_drain(id).await {
+            Err(error) if !is_removed(&error) => eprintln!(
+                "Warning: member {id:x} may still be draining ({}); run `quorate member drain {id:x} --cancel`",
+                describe(&error)
+            ),
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Err(CliError::failed(format!("member {id:x} cannot be drained: {error}. No member was removed")))
+}
+
+async fn drain_all(client: &Client, members: &BTreeSet<u64>) -> Result<(), (u64, DrainError)> {
+    // All drains start first, so that replicas do not move to a member that is removed next.
+    for should_wait in [false, true] {
+        for &id in members {
+            let result = match client.member_drain(id).await {
+                Ok(progress) if should_wait => wait(client, id, progress).await.map(drop),
+                result => result.map(drop).map_err(DrainError::from),
+            };
+            match result {
+                Err(DrainError::Request(error)) if is_removed(&error) => {}
+                result => result.map_err(|error| (id, error))?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Autopilot may remove a dead member at any time.
+fn is_removed(error: &Error) -> bool {
+    error.code() == Some(Code::NotFound)
+}
