@@ -69,13 +69,13 @@ resource "aws_launch_template" "member" {
 # There is no instance_refresh: replace-members.sh rolls out a new template.
 resource "aws_autoscaling_group" "members" {
   name                = var.name
-  min_size            = var.cluster_size
-  max_size            = var.cluster_size
-  desired_capacity    = var.cluster_size
+  min_size            = local.instances
+  max_size            = local.instances
+  desired_capacity    = local.instances
   vpc_zone_identifier = values(var.subnets)
   target_group_arns   = [aws_lb_target_group.clients.arn]
 
-  # "ELB" would act on /readyz, and so delete the surviving members of a cluster that has lost quorum.
+  # "ELB" would act on /readyz, and so delete standbys, and the surviving members of a cluster that has lost quorum.
   health_check_type = "EC2"
   # Unhealthy instances are replaced one at a time. This gives each replacement time to become a voter.
   default_instance_warmup = var.dead_member_timeout_seconds + 300

@@ -24,7 +24,7 @@ resource "azurerm_linux_virtual_machine_scale_set" "members" {
   resource_group_name        = azurerm_resource_group.cluster.name
   location                   = var.location
   sku                        = var.vm_size
-  instances                  = var.cluster_size
+  instances                  = local.instances
   zones                      = local.zones
   zone_balance               = true
   admin_username             = "azureuser"
@@ -74,7 +74,7 @@ resource "azurerm_linux_virtual_machine_scale_set" "members" {
     }
   }
 
-  # Unlike /readyz, /livez does not depend on quorum.
+  # Unlike /readyz, /livez passes without a quorum and on a standby.
   extension {
     name                 = "health"
     publisher            = "Microsoft.ManagedServices"
@@ -112,9 +112,9 @@ resource "azurerm_monitor_autoscale_setting" "members" {
     name = "fixed"
 
     capacity {
-      minimum = var.cluster_size
-      default = var.cluster_size
-      maximum = var.cluster_size
+      minimum = local.instances
+      default = local.instances
+      maximum = local.instances
     }
   }
 }

@@ -63,7 +63,7 @@ resource "google_compute_region_instance_group_manager" "members" {
   region                           = var.region
   name                             = var.name
   base_instance_name               = var.name
-  target_size                      = var.cluster_size
+  target_size                      = local.instances
   distribution_policy_zones        = var.zones
   distribution_policy_target_shape = "EVEN"
 
@@ -107,7 +107,7 @@ resource "google_compute_region_instance_group_manager" "members" {
   ]
 }
 
-# Unlike /readyz, /livez does not depend on quorum.
+# Unlike /readyz, /livez passes without a quorum and on a standby.
 resource "google_compute_health_check" "live" {
   project             = var.project
   name                = "${var.name}-live"

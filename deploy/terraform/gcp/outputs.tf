@@ -12,6 +12,6 @@ output "replace_command" {
   value = join(" && ", [
     "gcloud compute instance-groups managed delete-instances ${local.group_arguments} --instances \"$1\"",
     "gcloud compute instance-groups managed wait-until ${local.group_arguments} --stable",
-    "gcloud compute instance-groups managed resize ${local.group_arguments} --size ${var.cluster_size}",
+    "gcloud compute instance-groups managed resize ${local.group_arguments} --size ${local.instances}",
   ])
 }

@@ -60,7 +60,7 @@ variable "ssh_cidrs" {
 }
 
 variable "cluster_size" {
-  description = "Number of instances and voters."
+  description = "Number of voters, and of instances unless extra_members adds more."
   type        = number
   default     = 3
   nullable    = false
@@ -68,6 +68,18 @@ variable "cluster_size" {
   validation {
     condition     = contains([3, 5], var.cluster_size)
     error_message = "The cluster size must be 3 or 5."
+  }
+}
+
+variable "extra_members" {
+  description = "Instances beyond cluster_size, which add capacity for named keyspaces. Drain and remove members before lowering it."
+  type        = number
+  default     = 0
+  nullable    = false
+
+  validation {
+    condition     = contains(range(33), var.extra_members) && var.cluster_size + var.extra_members <= 32
+    error_message = "The number must be whole and not negative, and a cluster has at most 32 members in all."
   }
 }
 
@@ -191,6 +203,8 @@ variable "server_settings" {
 }
 
 locals {
+  instances = var.cluster_size + var.extra_members
+
   # Each instance keeps this name in /etc/hosts, with the address of every instance in the group.
   peers_name = "peers.${var.name}.internal"
 

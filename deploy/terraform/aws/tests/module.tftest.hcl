@@ -90,6 +90,7 @@ run "defaults" {
 run "options" {
   variables {
     cluster_size          = 5
+    extra_members         = 4
     initial_cluster_state = "existing"
     ssh_cidrs             = ["10.1.0.0/24"]
     disk_kms_key_arn      = "arn:aws:kms:eu-west-1:111122223333:key/1"
@@ -98,8 +99,8 @@ run "options" {
   }
 
   assert {
-    condition     = aws_autoscaling_group.members.desired_capacity == 5 && strcontains(output.boot_script, "\"cluster-size\":5")
-    error_message = "The size must apply to both the group and the members."
+    condition     = aws_autoscaling_group.members.desired_capacity == 9 && strcontains(output.boot_script, "\"cluster-size\":5")
+    error_message = "Extra members must add instances, but no voters."
   }
   assert {
     condition = alltrue([

@@ -116,12 +116,13 @@ run "defaults" {
 
 run "options" {
   variables {
-    cluster_size = 5
-    ssh_cidrs    = ["10.1.0.0/24"]
+    cluster_size  = 5
+    extra_members = 4
+    ssh_cidrs     = ["10.1.0.0/24"]
   }
 
   assert {
-    condition     = azurerm_linux_virtual_machine_scale_set.members.instances == 5 && azurerm_monitor_autoscale_setting.members.profile[0].capacity[0].maximum == 5
+    condition     = azurerm_linux_virtual_machine_scale_set.members.instances == 9 && azurerm_monitor_autoscale_setting.members.profile[0].capacity[0].maximum == 9
     error_message = "The size must apply to both the scale set and its autoscale setting."
   }
   assert {

@@ -73,12 +73,13 @@ run "defaults" {
 run "options" {
   variables {
     cluster_size    = 5
+    extra_members   = 4
     ssh_cidrs       = ["35.235.240.0/20"]
     disk_kms_key_id = "projects/example/locations/europe-west1/keyRings/ring/cryptoKeys/disks"
   }
 
   assert {
-    condition     = google_compute_region_instance_group_manager.members.target_size == 5 && endswith(output.replace_command, "--size 5")
+    condition     = google_compute_region_instance_group_manager.members.target_size == 9 && endswith(output.replace_command, "--size 9")
     error_message = "The size must apply to both the group and the replace command."
   }
   assert {
@@ -89,6 +90,16 @@ run "options" {
     condition     = google_compute_firewall.ingress["ssh"].source_ranges == toset(var.ssh_cidrs)
     error_message = "SSH must be open to ssh_cidrs."
   }
+}
+
+run "too_many_members" {
+  command = plan
+
+  variables {
+    extra_members = 30
+  }
+
+  expect_failures = [var.extra_members]
 }
 
 run "continuous_backup_and_encryption" {
