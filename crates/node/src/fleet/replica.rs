@@ -136,6 +136,7 @@ impl Replica {
             }),
         );
         let (mut running, weak) = (JoinSet::new(), || Arc::downgrade(&group));
+        running.spawn(group.raft.clone().enable_elections(id));
         running.spawn(catch_up(Arc::downgrade(&replica)));
         running.spawn(stop_raft_on_failure(weak(), record.name.clone()));
         running.spawn(CorruptionChecks::new(weak(), hashing, Schedule::of(&config)).run());

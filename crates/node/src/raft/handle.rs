@@ -112,7 +112,10 @@ impl<H: ApplyHooks> RaftGroup<H> {
         hooks: Arc<H>,
         peers: Arc<Peers>,
     ) -> Result<Self, FatalError> {
-        let config = Arc::new(raft_config(options).validate().map_err(io::Error::other)?);
+        // A replica of a named keyspace campaigns only after `enable_elections`.
+        let replica = log.id();
+        let config = openraft::Config { enable_elect: group == GroupId::DEFAULT, ..raft_config(options) };
+        let config = Arc::new(config.validate().map_err(io::Error::other)?);
         let (purge_target, followers) = (Arc::<PurgeTarget>::default(), Arc::<FollowerAcks>::default());
         let election = options.election;
         let network = NetworkFactory::new(peers, options, purge_target.clone(), followers.clone());
@@ -123,7 +126,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             .await
             .context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
-        let role = watch_role(&raft, group, contact.clone());
+        let role = watch_role(&raft, group, replica, contact.clone());
         Ok(Self { raft, role, contact, purge_target, followers, durable, group, election, last_index_at_start })
     }
 
@@ -418,6 +421,18 @@ impl<H: ApplyHooks> RaftGroup<H> {
         wait.applied_index_at_least(committed(&metrics), "recovered log is applied").await.is_ok()
     }
 
+    /// Lets a named keyspace's replica campaign, once the membership lists it. No truncation can bring an earlier
+    /// replica on this member back, because its removal was committed before this one was added.
+    pub(crate) async fn enable_elections(self, replica: u32) {
+        let mut metrics = self.raft.server_metrics();
+        while is_listed(&metrics.borrow_watched(), replica) != Some(true) {
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+        self.raft.runtime_config().elect(true);
+    }
+
     /// Stops Raft.
     pub(crate) async fn shutdown(&self) {
         if let Err(error) = self.raft.shutdown().await {
@@ -468,12 +483,20 @@ fn raft_config(options: &RaftOptions) -> openraft::Config {
     }
 }
 
-fn read_role(metrics: &RaftServerMetrics<Types>) -> Role {
+/// Whether the effective membership has this replica, or `None` if it does not have this member at all.
+///
+/// Raft identifies nodes by member. While a new replica receives the log, it passes through memberships that list an
+/// earlier replica on its member. Campaigning in one of those would split the group.
+fn is_listed(metrics: &RaftServerMetrics<Types>, replica: u32) -> Option<bool> {
+    metrics.membership_config.membership().get_node(&metrics.id).map(|node| node.replica == replica)
+}
+
+fn read_role(metrics: &RaftServerMetrics<Types>, replica: u32) -> Role {
     Role {
         leader: metrics.current_leader,
         term: Term::new(metrics.vote.leader_id().term),
         is_leader: metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id),
-        is_learner: metrics.state == ServerState::Learner,
+        is_learner: metrics.state == ServerState::Learner || is_listed(metrics, replica) == Some(false),
         stopped: metrics.state == ServerState::Shutdown,
     }
 }
@@ -481,11 +504,12 @@ fn read_role(metrics: &RaftServerMetrics<Types>) -> Role {
 fn watch_role<H: ApplyHooks>(
     raft: &Raft<Types, StateMachine<H>>,
     group: GroupId,
+    replica: u32,
     contact: LeaderContact,
 ) -> watch::Receiver<Role> {
     let metrics = raft.server_metrics();
-    let (sender, receiver) = watch::channel(read_role(&metrics.borrow_watched()));
-    tokio::spawn(RoleWatcher { metrics, sender, group, contact }.run());
+    let (sender, receiver) = watch::channel(read_role(&metrics.borrow_watched(), replica));
+    tokio::spawn(RoleWatcher { metrics, sender, group, replica, contact }.run());
     receiver
 }
 
@@ -494,13 +518,14 @@ struct RoleWatcher {
     metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     sender: watch::Sender<Role>,
     group: GroupId,
+    replica: u32,
     contact: LeaderContact,
 }
 
 impl RoleWatcher {
     async fn run(mut self) {
         loop {
-            let role = read_role(&self.metrics.borrow_watched());
+            let role = read_role(&self.metrics.borrow_watched(), self.replica);
             self.sender.send_if_modified(|current| {
                 let changed = *current != role;
                 if changed && role.leader.is_some() {
