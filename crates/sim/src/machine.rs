@@ -242,8 +242,13 @@ impl Machine {
     /// Changes the value of one live key and keeps all checksums valid, so that this replica silently diverges. The
     /// machine must be off. Returns the key, or `None` if the store is empty.
     pub fn diverge(&self) -> Result<Option<Bytes>, String> {
+        self.diverge_engine(&self.config.data_dir)
+    }
+
+    /// As [`diverge`](Self::diverge), for the engine in `dir`.
+    pub fn diverge_engine(&self, dir: &Path) -> Result<Option<Bytes>, String> {
         let env = self.env(Arc::new(MachineClock::new(Duration::ZERO, 1.0)));
-        let engine = env.open_engine(EngineKind::Redb, &self.config.data_dir, EngineConfig::default());
+        let engine = env.open_engine(EngineKind::Redb, dir, EngineConfig::default());
         let engine = engine.map_err(|error| error.to_string())?;
         let store = Store::open(engine, GroupId::DEFAULT, StoreConfig::default()).map_err(|error| error.to_string())?;
         let mut live = None;
@@ -254,7 +259,7 @@ impl Machine {
         let Some((key, rev)) = live else { return Ok(None) };
         // Clear the rebuild record: a member with too many past rebuilds does not rebuild again, and old entries would
         // hide a new one.
-        let record = self.config.data_dir.join(REBUILD_FILE);
+        let record = dir.join(REBUILD_FILE);
         if self.disk.files().contains(&record) {
             env.disk().remove(&record).map_err(|error| error.to_string())?;
         }

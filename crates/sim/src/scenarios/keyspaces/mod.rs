@@ -1,6 +1,7 @@
 //! Named keyspaces: [`scripted`] scenarios, and a [`random`] simulation of faults and operator requests.
 
 mod convergence;
+mod failure_log;
 mod operator;
 mod random;
 mod scripted;
@@ -12,9 +13,9 @@ use quorate_core::MemberId;
 use quorate_node::{KEYSPACES_DIR, KeyspaceSettings, ZoneList};
 use std::collections::BTreeSet;
 
-/// As [`Fleet::new`] with three voters. Heartbeats take most of a debug build's time, so they are as rare as possible.
-fn new_fleet(zones: &str, seed: u64) -> Fleet {
-    let mut fleet = Fleet::new(zones, 3, seed);
+/// As [`Fleet::new`], with fewer heartbeats, because they take most of a debug build's time.
+fn new_fleet(zones: &str, size: usize, seed: u64) -> Fleet {
+    let mut fleet = Fleet::new(zones, size, seed);
     for config in fleet.cluster.machines.iter_mut().map(Machine::config_mut) {
         config.heartbeat_interval = config.election_timeout / 5;
     }

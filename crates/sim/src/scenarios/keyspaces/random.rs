@@ -2,6 +2,7 @@
 //!
 //! Each seed runs in its own process, as [`determinism`] requires: the test starts itself with `QUORATE_SIM_SEED` set.
 
+use super::failure_log::FailureLog;
 use super::operator::{KEYSPACES, Operator, assert_residency};
 use super::workload::Workload;
 use super::{is_allowed, new_fleet, settings};
@@ -46,14 +47,17 @@ fn run_in_child(seed: u64) -> String {
 }
 
 fn run_in_this_process(seed: u64) {
-    if std::env::var_os("RUST_LOG").is_some() {
-        let filter = tracing_subscriber::EnvFilter::from_default_env();
-        tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).init();
-    }
+    let failures = FailureLog::install();
+    // Tokio would contain a panic in one of a node's tasks.
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
     // The test harness has already seeded this thread's hash maps.
     let simulation = std::thread::spawn(move || {
         determinism::seed_process(seed);
-        Simulation::new(seed).run(seed);
+        Simulation::new(seed, failures).run(seed);
     });
     simulation.join().unwrap();
 }
@@ -62,16 +66,17 @@ struct Simulation {
     fleet: Fleet,
     workload: Workload,
     operator: Operator,
+    failures: FailureLog,
     random: Random,
     /// The machines that have not died for good.
     alive: Vec<usize>,
 }
 
 impl Simulation {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, failures: FailureLog) -> Self {
         let mut random = Random::new(seed).fork("keyspaces");
         let zones = *random.pick(&["aabc", "aabbc", "aabcc"]);
-        let mut fleet = new_fleet(zones, seed);
+        let mut fleet = new_fleet(zones, 3, seed);
         // With a short log, new replicas need a snapshot.
         let (keep_bytes, flush_ms) = (*random.pick(&[1 << 10, 64 << 20]), *random.pick(&[500, 5000]));
         for machine in &mut fleet.cluster.machines {
@@ -82,7 +87,7 @@ impl Simulation {
         }
         let names = KEYSPACES.iter().map(|(name, _)| *name).chain([DEFAULT_KEYSPACE]);
         let (workload, operator) = (Workload::new(names, random.fork("clients")), Operator::new(random.fork("admin")));
-        Self { fleet, workload, operator, random, alive: (0..zones.len()).collect() }
+        Self { fleet, workload, operator, failures, random, alive: (0..zones.len()).collect() }
     }
 
     fn run(mut self, seed: u64) {
@@ -99,6 +104,7 @@ impl Simulation {
             self.inject_faults();
             remaining = self.heal();
         }
+        self.assert_no_replica_failed();
         self.operator.verify(&remaining, &self.workload);
         let writes = self.workload.verify();
         assert!(writes >= 10, "only {writes} writes were acknowledged");
@@ -108,6 +114,7 @@ impl Simulation {
 
     fn step(&mut self, has_load: bool) {
         self.fleet.cluster.run_for(STEP);
+        self.assert_no_replica_failed();
         for machine in self.fleet.cluster.machines.iter_mut().filter(|machine| machine.disk.is_off()) {
             println!("{:?} m{} lost power", self.fleet.cluster.now, machine.index);
             machine.power_cut(self.random.number());
@@ -115,6 +122,13 @@ impl Simulation {
         self.fleet.supervise();
         self.workload.step(&self.fleet, has_load);
         self.operator.step(&self.fleet);
+    }
+
+    /// Only a disk that has just lost power may cause a failure.
+    fn assert_no_replica_failed(&self) {
+        let failures = self.failures.take();
+        let is_expected = self.fleet.cluster.machines.iter().any(|machine| machine.disk.is_off());
+        assert!(failures.is_empty() || is_expected, "{failures:#?}");
     }
 
     fn run_under_load(&mut self, length: Duration) {

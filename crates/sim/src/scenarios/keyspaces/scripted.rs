@@ -1,16 +1,19 @@
 //! Scripted scenarios for named keyspaces.
 
 use super::{new_fleet, replica_files, settings};
+use crate::scenarios::cluster::Cluster;
 use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet};
 use quorate_core::{KeyRange, Put, RangeRequest};
 use quorate_node::{Config, DEFAULT_KEYSPACE, Error, KEYSPACES_DIR, KeyspaceError, Node};
 use quorate_wal::Disk;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Starts the first `running` machines, of which three vote.
 fn start(zones: &str, running: usize, configure: impl Fn(&mut Config)) -> Fleet {
-    let (mut fleet, running) = (new_fleet(zones, 1), Vec::from_iter(0..running));
+    let (mut fleet, running) = (new_fleet(zones, 3, 1), Vec::from_iter(0..running));
     fleet.cluster.machines.iter_mut().for_each(|machine| configure(machine.config_mut()));
     fleet.set_dns(&Vec::from_iter(0..zones.len()), &running);
     fleet.boot(&running);
@@ -250,4 +253,87 @@ fn a_crash_while_a_replica_is_created_leaves_no_file_after_the_deletion() {
     fleet.boot(&[follower]);
     fleet.wait_healthy();
     assert!(!replica_files(&fleet.cluster.machines[follower]).contains("1.new"));
+}
+
+#[test]
+fn a_replica_that_has_diverged_is_replaced_and_its_alarm_cleared() {
+    let mut fleet = start("abc", 3, |config| config.corrupt_check_interval = Duration::from_secs(2));
+    fleet.create_keyspace("orders", settings(3, ""));
+    put(&mut fleet, "orders", "original");
+    fleet.run_for(Duration::from_secs(3));
+    let before = replica_id(&fleet, 2, "orders").unwrap();
+    let machine = &mut fleet.cluster.machines[2];
+    machine.kill();
+    assert!(machine.diverge_engine(format!("/m2/{KEYSPACES_DIR}/{before}").as_ref()).unwrap().is_some());
+    fleet.boot(&[2]);
+
+    fleet.wait_healthy();
+    assert!(replica_id(&fleet, 2, "orders").unwrap() > before);
+    assert_value(&mut fleet, "orders", "original");
+    put(&mut fleet, "orders", "writable");
+}
+
+#[test]
+fn a_replica_does_not_campaign_with_the_vote_of_an_earlier_one_on_its_member() {
+    let mut fleet = start("abc", 3, |_| {});
+    fleet.create_keyspace("nomad", settings(1, "a"));
+    // More than one message holds, so the log's first membership arrives well before the next.
+    (0..6).for_each(|_| put(&mut fleet, "nomad", &"v".repeat(512 << 10)));
+    fleet.update_keyspace("nomad", settings(1, "b"));
+    fleet.wait_healthy();
+    put(&mut fleet, "nomad", "latest");
+
+    fleet.update_keyspace("nomad", settings(1, "a"));
+    let replica = |cluster: &Cluster| cluster.handles[0].node().unwrap().local_replicas().pop().map(|(_, it)| it);
+    fleet
+        .cluster
+        .run_until("the first entries", |cluster| replica(cluster).is_some_and(|it| it.header().revision.get() > 1));
+    fleet.cluster.set_isolated(0, true);
+    fleet.run_for(Duration::from_secs(2));
+    let replica = replica(&fleet.cluster).unwrap();
+    assert!(!replica.leads(), "it elected itself as the only voter");
+    assert_eq!(holders(&fleet, "nomad"), [1]);
+
+    fleet.cluster.set_isolated(0, false);
+    fleet.wait_healthy();
+    assert_value(&mut fleet, "nomad", "latest");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn creation_and_deletion_survive_a_power_cut_at_every_disk_operation() {
+        for operation in 0.. {
+            let mut fleet = new_fleet("a", 1, 1);
+            fleet.boot(&[0]);
+            fleet.wait_formed(1);
+            let disk = fleet.cluster.machines[0].disk.clone();
+            disk.cut_power_at(disk.operations() + operation);
+            let progress = Arc::new(AtomicUsize::new(0));
+            let steps = progress.clone();
+            let done = fleet.cluster.spawn(0, |node| async move {
+                node.create_keyspace("brief", settings(1, ""), None).await?;
+                node.open_keyspace("brief").await?.put("k", "v").await?;
+                steps.store(1, Ordering::SeqCst);
+                node.delete_keyspace("brief").await?;
+                steps.store(2, Ordering::SeqCst);
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                Ok::<_, KeyspaceError>(())
+            });
+            fleet.cluster.run_until("the power cut", |_| disk.is_off() || !done.is_empty());
+            if !disk.is_off() {
+                assert_eq!(progress.load(Ordering::SeqCst), 2);
+                return;
+            }
+            fleet.cluster.machines[0].power_cut(operation);
+            fleet.boot(&[0]);
+            let exists = !fleet.wait_healthy().is_empty();
+            match progress.load(Ordering::SeqCst) {
+                1 if exists => assert_value(&mut fleet, "brief", "v"),
+                2 => assert!(!exists, "operation {operation}: the deletion was lost"),
+                _ => {}
+            }
+        }
+    }
 }
