@@ -1,8 +1,8 @@
 //! Accepts client connections, completes the TLS handshake, and serves each connection in its own task.
 //!
-//! At most `connections_max` client connections are open, plus a separate allowance for the metrics listeners; further
-//! ones wait in the kernel's backlog. A connection that sends no request in time is closed. At shutdown, in-flight
-//! requests get a limited time to finish.
+//! At most `connections_max` client connections are open, plus separate allowances for the metrics listeners and for
+//! other members' tunnels; further ones wait in the backlog. A connection that sends no request in time is closed. At
+//! shutdown, in-flight requests get a limited time to finish.
 
 use crate::config::{Limits, ServerConfig};
 use crate::connection::{Connection, Remote, Scope};
@@ -24,6 +24,9 @@ use tokio_util::task::TaskTracker;
 /// The first byte from a TLS client. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16];
 
+/// Each member keeps one tunnel open. The rest is for those that are still closing.
+const TUNNELS_MAX: usize = 256;
+
 /// Accepts and serves connections.
 #[derive(Clone)]
 pub struct Acceptor {
@@ -31,6 +34,7 @@ pub struct Acceptor {
     limits: Limits,
     connections: Arc<Semaphore>,
     probes: Arc<Semaphore>,
+    tunnels: Arc<Semaphore>,
     /// `--client-cert-auth`: the common name in a client's certificate is its user name.
     client_cert_auth: bool,
     keyspace_domain: Option<Arc<str>>,
@@ -57,6 +61,7 @@ impl Acceptor {
             limits: limits.clone(),
             connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
             probes: Arc::new(Semaphore::new(PROBE_CONNECTIONS_MAX)),
+            tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
             tasks: TaskTracker::new(),
             stop,
             force_close: CancellationToken::new(),
@@ -79,7 +84,11 @@ impl Acceptor {
     }
 
     async fn accept(self, mut listener: Listener) {
-        let permits = if listener.serves() == Serves::Metrics { &self.probes } else { &self.connections };
+        let permits = match (listener.serves(), &listener.scope) {
+            (Serves::Metrics, _) => &self.probes,
+            (_, Scope::Tunnel) => &self.tunnels,
+            _ => &self.connections,
+        };
         loop {
             // Acquire the permit first, so that connections over the limit wait in the kernel and use no resources
             // here.
