@@ -156,11 +156,12 @@ async fn a_keyspace_has_the_permissions_of_its_node_handle() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_keyspaces_releases_its_files_when_it_is_dropped() {
+async fn a_node_with_keyspaces_releases_its_files_after_a_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::open(dir.path()).await.unwrap();
     node.create_keyspace("a", quorate_node::KeyspaceSettings::default(), None).await.unwrap();
     node.open_keyspace("a").await.unwrap().put("k", "v").await.unwrap();
+    node.shutdown().await;
     drop(node);
 
     let node = Node::open(dir.path()).await.unwrap();

@@ -110,8 +110,8 @@ fn every_documented_flag_exists() {
         // Skip lines that show the flags of other programs.
         let ours = text.lines().filter(|line| {
             let is_cargo = line.replace("cargo xtask", "").contains("cargo ");
-            !is_cargo
-                && !["openssl ", "etcdctl ", "systemctl ", "sudo tar "].iter().any(|program| line.contains(program))
+            let others = ["openssl ", "etcdctl ", "systemctl ", "sudo tar ", "kube-apiserver --"];
+            !is_cargo && !others.iter().any(|program| line.contains(program))
         });
         for name in ours.flat_map(mentioned_flags) {
             seen += 1;
