@@ -30,6 +30,7 @@ pub mod load;
 pub mod manual;
 pub mod memory;
 pub mod network;
+pub mod poll;
 pub mod programs;
 pub mod quorate;
 pub mod secure;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_client::{Client, ConnectOptions, Error, KeyspaceOptions};
 use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
@@ -37,14 +37,6 @@ impl Cli {
     fn fails(&self, line: &str, expected: &str) {
         let (_, error) = self.quorate.run_failing(&self.words(line));
         assert!(error.contains(expected), "{line}: {error}");
-    }
-}
-
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -128,7 +120,7 @@ async fn the_client_follows_a_drained_replica_and_falls_back_to_its_endpoint() {
     let first = holder().await;
 
     let (firewalled, dialed) = recording_client(&cluster.endpoint((first + 1) % 3), true).await;
-    wait_until("the client dials the replica", async || dialed.lock().unwrap().len() > 1).await;
+    eventually("the client dials the replica", WAIT_TIMEOUT, async || dialed.lock().unwrap().len() > 1).await;
     let mut watch = firewalled.watch("key", None).await.unwrap();
     firewalled.put("key", "before", None).await.unwrap();
     assert_eq!(watch.next().await.unwrap().unwrap().events[0].kv.value, "before");
@@ -139,7 +131,7 @@ async fn the_client_follows_a_drained_replica_and_falls_back_to_its_endpoint() {
     assert_eq!(firewalled.get("key", None).await.unwrap().kvs[0].value, "before");
 
     let (direct, dialed) = recording_client(&cluster.endpoint(first), false).await;
-    wait_until("the client dials the replica", async || dialed.lock().unwrap().len() > 1).await;
+    eventually("the client dials the replica", WAIT_TIMEOUT, async || dialed.lock().unwrap().len() > 1).await;
     cluster.kill9(first);
     assert_eq!(direct.get("key", None).await.unwrap().kvs[0].value, "before");
 }

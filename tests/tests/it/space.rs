@@ -2,7 +2,7 @@
 //! clears once space is available.
 
 use std::future::Future;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{
@@ -13,6 +13,7 @@ use quorate_tests::client::Client;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
+use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{Etcdctl, skip};
 use tonic::{Code, Status};
@@ -87,14 +88,6 @@ async fn disarm(client: &Client) {
     }
 }
 
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "{what}: not within {WAIT_TIMEOUT:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 async fn with_cluster<F: Future<Output = ()>>(spec: ClusterSpec, test: impl FnOnce(Cluster) -> F) {
     if let Some(cluster) = Cluster::start(spec).await {
         test(cluster).await;
@@ -128,7 +121,7 @@ async fn an_exceeded_quota_rejects_only_requests_that_need_space() {
 
         free_space(&cluster, &other).await;
         if cluster.is_quorate() {
-            eventually("the alarm clears automatically", async || alarms(&client).await.is_empty()).await;
+            eventually("the alarm clears automatically", WAIT_TIMEOUT, async || alarms(&client).await.is_empty()).await;
         } else {
             disarm(&client).await;
         }
@@ -165,7 +158,7 @@ async fn a_leader_over_its_quota_rejects_forwarded_writes() {
         if !cluster.is_quorate() {
             disarm(&client).await;
         }
-        eventually("there is space again", async || client.put("small", "1").await.is_ok()).await;
+        eventually("there is space again", WAIT_TIMEOUT, async || client.put("small", "1").await.is_ok()).await;
     })
     .await;
 }
@@ -180,7 +173,7 @@ async fn the_reported_size_follows_the_data(engines: Engines) {
         assert_no_space(Err::<(), _>(fill(&client).await));
         // sled's files grow only when it flushes.
         let is_full = async || status(&client).await.db_size_in_use > (QUOTA * 3 / 4) as i64;
-        eventually("the size in use approaches the quota", is_full).await;
+        eventually("the size in use approaches the quota", WAIT_TIMEOUT, is_full).await;
         let full = status(&client).await;
         assert!(full.db_size >= full.db_size_in_use, "{full:?}");
         if cluster.is_quorate() {
@@ -188,7 +181,7 @@ async fn the_reported_size_follows_the_data(engines: Engines) {
         }
         free_space(&cluster, &client).await;
         let has_free_space = async || status(&client).await.db_size_in_use < (4 * VALUE) as i64;
-        eventually("space is counted as free", has_free_space).await;
+        eventually("space is counted as free", WAIT_TIMEOUT, has_free_space).await;
     })
     .await;
 }
@@ -221,7 +214,7 @@ async fn an_alarm_from_before_a_restart_clears_automatically() {
         if !cluster.is_quorate() {
             disarm(&client).await;
         }
-        eventually("there is space again", async || client.put("small", "1").await.is_ok()).await;
+        eventually("there is space again", WAIT_TIMEOUT, async || client.put("small", "1").await.is_ok()).await;
     })
     .await;
 }
