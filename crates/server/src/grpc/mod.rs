@@ -1,5 +1,6 @@
-//! Serves gRPC. A call is [routed](routing) to its keyspace, and passes through the tower layers in [`layer`]. A unary call then reaches one of tonic's
-//! generated services, implemented in [`service`], and a streaming call reaches its handler through [`stream`].
+//! Serves gRPC. A call is [routed](routing) to its keyspace, and passes through the tower layers in [`layer`]. A
+//! unary call then reaches one of tonic's generated services, implemented in [`service`], and a streaming call reaches
+//! its handler through [`stream`].
 
 mod call;
 mod codec;
