@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{CliError, Exit};
-use crate::output::{Format, print_line};
+use crate::output::{Format, print_line, printable};
 
 /// Arguments of `cert`.
 #[derive(Debug, Clone, Args)]
@@ -228,8 +228,6 @@ fn status(certificate: &Summary) -> &str {
 }
 
 fn print_table(certificates: &[Summary]) -> Result<(), CliError> {
-    // Other tools' certificates may hold control characters.
-    let printable = |text: String| text.replace(char::is_control, "\u{fffd}");
     let mut rows = vec![["NAME", "KIND", "COMMON NAME", "EXPIRES", "DAYS LEFT", "STATUS", "HOSTS"].map(String::from)];
     rows.extend(certificates.iter().map(|certificate| {
         [
@@ -241,7 +239,7 @@ fn print_table(certificates: &[Summary]) -> Result<(), CliError> {
             status(certificate).to_owned(),
             certificate.hosts.join(","),
         ]
-        .map(printable)
+        .map(|cell| printable(&cell))
     }));
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
     let widths: [usize; 7] = std::array::from_fn(width);

@@ -159,6 +159,11 @@ impl Printer {
     }
 }
 
+/// Replaces control characters, so that free text cannot control the terminal.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}")
+}
+
 /// Prints a line to standard output.
 pub fn print_line(text: impl std::fmt::Display) -> Result<(), CliError> {
     write(format!("{text}\n").as_bytes(), io::stdout().lock())

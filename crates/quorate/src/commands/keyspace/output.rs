@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::error::{CliError, Exit};
 use crate::go_compat::{duration, human_bytes};
-use crate::output::{Format, print_line, table, write};
+use crate::output::{Format, print_line, printable, table, write};
 
 /// A supported output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,11 +120,6 @@ impl Output {
             print_line(cells.join("  ").trim_end())
         })
     }
-}
-
-/// Member names and zones are free text, which must not control the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, "\u{fffd}")
 }
 
 fn warn_of_problems(keyspace: &KeyspaceStatus) {

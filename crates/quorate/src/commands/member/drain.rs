@@ -9,8 +9,8 @@ use serde_json::json;
 use super::{IdArgs, resolve_id};
 use crate::commands::browse::failure;
 use crate::context::Context;
-use crate::error::{CliError, Exit, describe};
-use crate::output::{Format, print_line};
+use crate::error::{CliError, describe};
+use crate::output::print_line;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -38,13 +38,7 @@ pub struct DrainArgs {
 impl DrainArgs {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
-        let is_json = match context.options.write_out {
-            Format::Simple => false,
-            Format::Json => true,
-            Format::Fields | Format::Table | Format::Protobuf => {
-                return Err(CliError::new(Exit::BadFeature, "--write-out must be simple or json"));
-            }
-        };
+        let is_json = super::is_json(context.options.write_out)?;
         let context = context.without_keyspace();
         let id = resolve_id(self.member.id.as_deref(), &context).await?;
         let client = context.client().await?;

@@ -16,8 +16,8 @@ use clap::Args;
 use quorate_client::{Client, Code, Error};
 
 use crate::context::Context;
-use crate::error::{CliError, Exit, describe};
-use crate::output::{Format, print_line};
+use crate::error::{CliError, describe};
+use crate::output::print_line;
 use plan::{Candidate, Plan, check_quorum, plan};
 use survey::{Survey, survey};
 
@@ -49,13 +49,7 @@ impl ScaleDownArgs {
                 plan::Rejection::TooManyKept { kept: keep.len(), size: self.size }.to_string(),
             ));
         }
-        let is_json = match context.options.write_out {
-            Format::Simple => false,
-            Format::Json => true,
-            Format::Fields | Format::Table | Format::Protobuf => {
-                return Err(CliError::new(Exit::BadFeature, "--write-out must be simple or json"));
-            }
-        };
+        let is_json = super::is_json(context.options.write_out)?;
         let options = &context.options;
         let contact_timeout =
             if options.dial_timeout.is_zero() { options.command_timeout } else { options.dial_timeout };
