@@ -217,7 +217,7 @@ impl ServerConfig {
         Ok(config)
     }
 
-    fn from_settings(settings: &mut Settings) -> Result<Self, StartError> {
+    fn from_settings(settings: &mut Settings, keyspace_listeners: &[(String, Endpoint)]) -> Result<Self, StartError> {
         check_fixed_choices(settings)?;
         read_feature_gates(settings)?;
         if settings.is_set("listen-client-urls") && !settings.is_set("advertise-client-urls") {
@@ -246,7 +246,7 @@ impl ServerConfig {
         let listen = |name| urls::listen(settings, name).map(|endpoints| (name, endpoints));
         let (client, http) = (listen("listen-client-urls")?, listen("listen-client-http-urls")?);
         let (metrics, peers) = (listen("listen-metrics-urls")?, listen("listen-peer-urls")?);
-        let bound = (KEYSPACE_LISTEN_FLAG, keyspaces::listeners(settings)?.into_iter().map(|(_, url)| url).collect());
+        let bound = (KEYSPACE_LISTEN_FLAG, keyspace_listeners.iter().map(|(_, url)| url.clone()).collect());
         let by_flag = [&client, &bound, &http, &metrics].map(|(flag, endpoints)| (*flag, endpoints.as_slice()));
         let client_tls = tls::clients(settings, &node.data_dir, &by_flag)?;
         let peer_tls = tls::peers(settings, &node.data_dir, &peers.1)?;

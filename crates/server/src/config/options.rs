@@ -49,18 +49,18 @@ impl ServerOptions {
         let mut node = NodeOptions::default();
         node.zone = Some(settings.text("zone").trim().to_owned()).filter(|zone| !zone.is_empty());
         node.autopilot = autopilot::read(settings)?;
-        let config = ServerConfig::from_settings(settings)?;
+        let keyspace_listeners = keyspaces::listeners(settings)?;
+        let config = ServerConfig::from_settings(settings, &keyspace_listeners)?;
         // The system's CAs would admit any host with a public certificate.
         let peers_authenticated = config.peer_tls.trusted_ca.is_some();
         node.check(&config.node, peers_authenticated).map_err(|error| StartError::config(error.to_string()))?;
         node.encryption = encryption::read(settings)?;
-        let mut options = Self { node, ..Self::default() };
+        let mut options = Self { node, keyspace_listeners, ..Self::default() };
         options.drain_delay = settings.duration("drain-delay")?;
         options.console = settings.boolean("enable-ui")?;
         if options.console && !config.gateway {
             return Err(StartError::config("--enable-ui needs the JSON gateway; remove --enable-grpc-gateway=false"));
         }
-        options.keyspace_listeners = keyspaces::listeners(settings)?;
         options.keyspace_domain = keyspaces::domain(settings)?;
         backup::read(settings, &mut options)?;
         Ok((config, options))
