@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Runs commands against one endpoint.
-struct Cli {
-    quorate: Quorate,
-    endpoint: String,
+pub struct Cli {
+    pub quorate: Quorate,
+    pub endpoint: String,
 }
 
 impl Cli {
@@ -25,16 +25,16 @@ impl Cli {
             .collect()
     }
 
-    fn run(&self, line: &str) -> String {
+    pub fn run(&self, line: &str) -> String {
         self.quorate.run(&self.words(line)).unwrap()
     }
 
-    fn json(&self, line: &str) -> Value {
+    pub fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.run(&format!("{line} -w json"))).unwrap()
     }
 
     #[track_caller]
-    fn fails(&self, line: &str, expected: &str) {
+    pub fn fails(&self, line: &str, expected: &str) {
         let (_, error) = self.quorate.run_failing(&self.words(line));
         assert!(error.contains(expected), "{line}: {error}");
     }
@@ -126,6 +126,7 @@ async fn the_client_follows_a_drained_replica_and_falls_back_to_its_endpoint() {
     assert_eq!(watch.next().await.unwrap().unwrap().events[0].kv.value, "before");
 
     let cli = Cli { quorate, endpoint: cluster.endpoint(first) };
+    cli.fails(&format!("member remove m{first}"), "Error: etcdserver: unhealthy cluster. The member holds replicas");
     assert_eq!(cli.json(&format!("member drain m{first}"))["state"], "drained");
     assert_ne!(holder().await, first);
     assert_eq!(firewalled.get("key", None).await.unwrap().kvs[0].value, "before");

@@ -191,16 +191,17 @@ async fn remove(client: &Client, id: u64) -> Result<MemberRemoveResponse, CliErr
 
 /// Suggests a drain if the member's keyspaces may be why it cannot be removed.
 async fn explain_removal_error(client: &Client, id: u64, error: &Error) -> String {
-    let reason = describe(error);
-    if !reason.ends_with("etcdserver: unhealthy cluster") {
-        return reason;
+    let reason = "etcdserver: unhealthy cluster";
+    // The client reports this as an unknown outcome because of its status code, but the member was not removed.
+    if !describe(error).ends_with(reason) {
+        return describe(error);
     }
     let keyspaces = client.keyspace_list().await.unwrap_or_default();
     let mut replicas = keyspaces.iter().filter(|keyspace| keyspace.name != "default").flat_map(|named| &named.replicas);
     if replicas.any(|replica| replica.member_id == id) {
         format!("{reason}. The member holds replicas of keyspaces; move them first with `quorate member drain {id:x}`")
     } else {
-        reason
+        reason.to_owned()
     }
 }
 
