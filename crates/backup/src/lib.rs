@@ -28,7 +28,7 @@ mod error;
 mod format;
 mod store;
 
-pub use archive::{Archive, Plan, Point, Target, Timeline, Window};
+pub use archive::{Archive, Plan, Point, PointSnapshot, Target, Timeline, Window};
 pub use archiver::{Archiver, BackupOptions, BackupStatus, StatusReader};
 pub use error::BackupError;
 pub use store::{BackupUrl, Location, Upload};

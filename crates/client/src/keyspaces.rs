@@ -22,7 +22,7 @@ const CREATION_WAIT: Duration = Duration::from_secs(20);
 /// ```
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct KeyspaceOptions {
-    settings: KeyspaceSettings,
+    pub(crate) settings: KeyspaceSettings,
 }
 
 impl KeyspaceOptions {

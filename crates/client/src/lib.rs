@@ -55,6 +55,7 @@ mod error;
 mod forward;
 mod handshake;
 pub mod health;
+mod keyspace_restore;
 mod keyspaces;
 mod kv;
 mod lease;
@@ -77,6 +78,7 @@ pub use client::Client;
 pub use election::{Leadership, Observer};
 pub use error::Error;
 pub use forward::Lane;
+pub use keyspace_restore::{KeyspaceUpload, RestoreOptions};
 pub use keyspaces::KeyspaceOptions;
 pub use kv::{DeleteOptions, DeleteResponse, GetOptions, GetResponse, PutOptions, PutResponse, SortBy};
 pub use lease::{GrantedLease, KeepAlive, LeaseInfo};
@@ -87,8 +89,8 @@ pub use quorate_endpoint::Endpoint;
 pub use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, Member, StatusResponse};
 pub use quorate_proto::mvccpb::KeyValue;
 pub use quorate_proto::quorate_v1::{
-    KeyChange, KeyspaceCreateResponse, KeyspaceSettings, KeyspaceStatus, ListEntry, MemberDrainResponse, PrefixUsage,
-    ReplicaStatus,
+    KeyChange, KeyspaceCreateResponse, KeyspaceRestoreResponse, KeyspaceSettings, KeyspaceStatus, ListEntry,
+    MemberDrainResponse, PrefixUsage, ReplicaStatus,
 };
 pub use quorate_proto::v3electionpb::LeaderResponse;
 pub use session::Session;

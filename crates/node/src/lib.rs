@@ -61,8 +61,8 @@ mod raft;
 mod snapshot;
 
 pub use api::{
-    Downgrade, Header, Keyspace, LeaseRenewer, LeaseTimeToLive, MaintenanceProgress, Node, NodeBuilder, QuotaUsage,
-    RangeReader, Status, WithHeader, archive, kv,
+    Downgrade, Header, Keyspace, KeyspaceRestore, KeyspaceUpload, LeaseRenewer, LeaseTimeToLive, MaintenanceProgress,
+    Node, NodeBuilder, QuotaUsage, RangeReader, RestoredKeyspace, Status, WithHeader, archive, kv,
 };
 pub use cluster::Member;
 pub use cluster::health::{MemberHealth, MemberState};

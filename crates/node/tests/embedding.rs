@@ -1,6 +1,6 @@
 //! The embedding API: `Node::open`, the builder and `Keyspace`.
 
-use quorate_node::core::{AuthCommand, Caller, Rejection};
+use quorate_node::core::{Alarm, AlarmKind, AuthCommand, Caller, MemberId, Rejection};
 use quorate_node::kv::{
     Compare, DeleteOptions, EventKind, GetOptions, Is, LeaseId, Op, OpResponse, PutOptions, SortBy, Txn, WatchError,
     WatchOptions,
@@ -170,4 +170,27 @@ async fn a_node_with_keyspaces_releases_its_files_after_a_shutdown() {
     node.delete_keyspace("a").await.unwrap();
     assert_eq!(node.open_keyspace("a").await.err(), Some(quorate_node::KeyspaceError::NotFound("a".into())));
     node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_is_restored_into_a_keyspace_without_its_alarms() {
+    for engine in [quorate_node::EngineKind::Redb, quorate_node::EngineKind::Sled] {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::builder(dir.path()).configure(|config| config.engine = engine).open().await.unwrap();
+        node.keyspace().put("k", "v").await.unwrap();
+        let alarm = Alarm { member: MemberId::new(1), kind: AlarmKind::NoSpace };
+        node.alarm_set(alarm, true).await.unwrap();
+        let (mut reader, mut file) = (node.snapshot().await.unwrap(), Vec::new());
+        while let Some(chunk) = reader.next().await.unwrap() {
+            file.extend(chunk);
+        }
+        let mut restore = quorate_node::KeyspaceRestore::default();
+        restore.skip_hash_check = true;
+        let restored = node.restore_keyspace("a", restore, file.as_slice()).await.unwrap();
+        assert_eq!((restored.status.revision, restored.status.keys), (2, 1));
+        let keyspace = node.open_keyspace("a").await.unwrap();
+        keyspace.put("other", "w").await.unwrap();
+        assert_eq!(keyspace.get("k").await.unwrap().unwrap().value, "v");
+        node.shutdown().await;
+    }
 }

@@ -294,6 +294,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             KeyspaceSettings ZoneList KeyspaceCreateRequest KeyspaceCreateResponse KeyspaceUpdateRequest
             KeyspaceUpdateResponse KeyspaceDeleteRequest KeyspaceDeleteResponse KeyspaceListRequest KeyspaceListResponse
             KeyspaceStatus ReplicaStatus MemberDrainRequest MemberDrainResponse
+            KeyspaceRestoreRequest KeyspaceRestoreStart KeyspaceRestoreResponse
         }
         "quorate.peer.v1" peer {
             Hello HelloReply LogId Vote Request Response Failure Append LogEntry AppendReply Matching VoteRequest

@@ -212,7 +212,7 @@ enum Commands {
     )]
     Elect(ElectArgs),
 
-    /// Create, inspect, change and delete keyspaces
+    /// Create, restore, inspect, change and delete keyspaces
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
 

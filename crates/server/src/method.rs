@@ -125,6 +125,7 @@ methods! {
     Usage Unary "/quorate.v1.Browse/Usage";
     PutWithTtl Unary "/quorate.v1.Browse/PutWithTtl";
     KeyspaceCreate Unary "/quorate.v1.Keyspaces/KeyspaceCreate";
+    KeyspaceRestore Bidi "/quorate.v1.Keyspaces/KeyspaceRestore";
     KeyspaceUpdate Unary "/quorate.v1.Keyspaces/KeyspaceUpdate";
     KeyspaceDelete Unary "/quorate.v1.Keyspaces/KeyspaceDelete";
     KeyspaceList Unary "/quorate.v1.Keyspaces/KeyspaceList";
@@ -199,6 +200,7 @@ impl Method {
                     | Self::AuthEnable
                     | Self::AuthDisable
                     | Self::KeyspaceCreate
+                    | Self::KeyspaceRestore
                     | Self::KeyspaceUpdate
                     | Self::KeyspaceDelete
             )

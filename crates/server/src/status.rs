@@ -112,7 +112,7 @@ pub fn keyspace_status(error: KeyspaceError) -> Status {
         KeyspaceError::NotFound(_) => Code::NotFound,
         KeyspaceError::Exists(_) => Code::AlreadyExists,
         KeyspaceError::Invalid(_) => Code::InvalidArgument,
-        KeyspaceError::Placement(_) => Code::FailedPrecondition,
+        KeyspaceError::Placement(_) | KeyspaceError::Upload(_) => Code::FailedPrecondition,
         _ => Code::Unavailable,
     };
     Status::new(code, error.to_string())

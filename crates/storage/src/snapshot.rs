@@ -113,6 +113,12 @@ impl SnapshotMeta {
         self.tables.versions
     }
 
+    /// Drops the alarms and the versions, for data that moves into a cluster which is already running.
+    pub fn clear_alarms_and_versions(&mut self) {
+        self.tables.alarms.clear();
+        self.tables.versions = ClusterVersions::default();
+    }
+
     /// Users and roles.
     pub fn auth(&self) -> &AuthState {
         &self.tables.auth

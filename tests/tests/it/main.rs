@@ -27,6 +27,7 @@ mod go;
 mod hostile;
 mod import_export;
 mod keyspace_cli;
+mod keyspace_restore;
 mod keyspace_selection;
 mod keyspaces;
 mod kube_apiserver;

@@ -3,9 +3,11 @@
 mod objects;
 mod plan;
 mod replay;
+mod snapshot;
 mod summary;
 
 pub use plan::{Plan, Target};
+pub use snapshot::PointSnapshot;
 pub use summary::{Point, Timeline, Window};
 
 use crate::catalog::{self, Catalog};
@@ -84,7 +86,7 @@ impl Archive {
             let scratch = scratch.map_err(|error| BackupError::io(&std::env::temp_dir(), error))?;
             let config = Config { data_dir: scratch.path().join("data"), ..Config::default() };
             let _lock = quorate_node::claim(&config, env.as_ref())?;
-            replayer.run(&config, keyring, &env, &mut |bytes| progress(done + bytes, total)).await?;
+            replayer.run(&config, keyring, keyring, &env, &mut |bytes| progress(done + bytes, total)).await?;
             done += replayer.bytes();
         }
         Ok(())

@@ -70,7 +70,7 @@ impl fmt::Display for Target {
 /// The objects that restore one point. Get one from [`Archive::plan`](super::Archive::plan).
 pub struct Plan {
     timeline: TimelineId,
-    replayer: Replayer,
+    pub(super) replayer: Replayer,
 }
 
 impl Plan {
@@ -108,7 +108,7 @@ impl Plan {
         mut progress: impl FnMut(u64, u64) + Send,
     ) -> Result<Restored> {
         let total = self.replayer.bytes();
-        let replay = self.replayer.run(config, keyring, env, &mut |done| progress(done, total)).await?;
+        let replay = self.replayer.run(config, keyring, keyring, env, &mut |done| progress(done, total)).await?;
         Ok(replay.finish(&self.timeline(), revision_bump).await?)
     }
 }

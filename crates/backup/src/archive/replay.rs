@@ -43,18 +43,19 @@ impl Replayer {
         objects
     }
 
-    /// Calls `progress` with the bytes read so far.
+    /// Reads with `keyring`, and encrypts the new store with `store_keyring`. Calls `progress` with the bytes read so far.
     pub(super) async fn run(
         &self,
         config: &Config,
         keyring: Option<&Keyring>,
+        store_keyring: Option<&Keyring>,
         env: &Arc<dyn Env>,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Replay> {
         let mut objects = Objects::new(&self.location, self.objects(), keyring, progress);
         let start = &self.span.bases[0].0;
         let name = start.path(self.timeline);
-        let mut install = BaseInstall::new(config, keyring, env.clone(), &header(&mut objects, &name).await?)?;
+        let mut install = BaseInstall::new(config, store_keyring, env.clone(), &header(&mut objects, &name).await?)?;
         while let Some(records) = next_records(&mut objects, &name).await? {
             records.into_iter().try_for_each(|record| install.push(record))?;
         }

@@ -30,7 +30,7 @@ impl Node {
         &self.running().fleet
     }
 
-    fn check_manager(&self) -> Result<(), Error> {
+    pub(super) fn check_manager(&self) -> Result<(), Error> {
         self.check_cluster_admin()?;
         self.default.check_running()
     }
@@ -66,7 +66,7 @@ impl Node {
     ) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_manager()?;
         let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
-        let create = pb::Create { name: name.to_owned(), settings: Some(settings), root_password_hash };
+        let create = pb::Create { name: name.to_owned(), settings: Some(settings), root_password_hash, staged: None };
         self.fleet().submit(Kind::Create(create)).await?;
         let is_creating = || self.fleet().catalog().is_ok_and(|it| it.find(name).is_some_and(|it| !it.is_ready));
         let mut changes = self.group().state.watch_membership();
@@ -122,7 +122,7 @@ impl Node {
         self.status_of(name).await
     }
 
-    async fn status_of(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
+    pub(super) async fn status_of(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
         fleet::statuses(self.fleet(), Some(name)).await?.pop().ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))
     }
 

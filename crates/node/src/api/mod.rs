@@ -5,6 +5,7 @@ mod auth;
 mod builder;
 mod default_keyspace;
 mod keyspace;
+mod keyspace_restore;
 mod keyspaces;
 pub mod kv;
 mod leases;
@@ -18,6 +19,7 @@ mod usage;
 
 pub use builder::NodeBuilder;
 pub use keyspace::Keyspace;
+pub use keyspace_restore::{KeyspaceRestore, KeyspaceUpload, RestoredKeyspace};
 pub use leases::LeaseRenewer;
 pub use membership::Downgrade;
 pub use node::Node;

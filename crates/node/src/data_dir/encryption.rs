@@ -7,7 +7,7 @@ use crate::Error;
 use crate::common::error::Context;
 use crate::data_dir::identity::{DataIdentity, stored_identity};
 use crate::env::{Env, thread_random_u64};
-use quorate_crypto::{DataKey, KEY_BYTES, Keyring, NameCipher, RecordCipher, WrappedKey};
+use quorate_crypto::{DataKey, KEY_BYTES, Keyring, MasterKey, NameCipher, RecordCipher, WrappedKey};
 use quorate_storage::Engine;
 use quorate_storage::engine::{EncryptedEngine, RowCipher};
 use quorate_wal::BodyCipher;
@@ -87,6 +87,13 @@ pub(crate) fn with_ciphers(engine: Arc<dyn Engine>, ciphers: Option<&Ciphers>) -
 pub fn check_key(data_dir: &Path, keyring: Option<&Keyring>, env: &dyn Env) -> Result<(), Error> {
     let Some(identity) = stored_identity(data_dir, env)? else { return Ok(()) };
     Ciphers::unlock(data_dir, &identity, keyring).map(drop)
+}
+
+/// A random key, for files that must be unreadable once the process has ended.
+pub(crate) fn temporary_keyring() -> Keyring {
+    let mut key = [0; KEY_BYTES];
+    fill_random(&mut key);
+    Keyring::new(MasterKey::new(key))
 }
 
 /// [`Env::random_u64`] need not be a cryptographic source. This one is, except in a simulation.

@@ -98,6 +98,16 @@ pub trait Env: Send + Sync + 'static {
         os::remove_dir(dir)
     }
 
+    /// Durably moves the directory of a closed engine, within one file system.
+    ///
+    /// # Errors
+    /// The file system fails.
+    fn move_engine_dir(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let disk = self.disk();
+        disk.rename(from, to)?;
+        [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| disk.sync_dir(parent))
+    }
+
     /// Dials a member's URL. See [`crate::urls`].
     fn connect(&self, url: String) -> BoxFuture<io::Result<Box<dyn ByteStream>>>;
 

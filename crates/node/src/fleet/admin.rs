@@ -9,8 +9,8 @@ use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::cluster::membership;
 use crate::raft;
 use quorate_core::GroupId;
-use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Replica};
-use quorate_proto::quorate_v1::KeyspaceUpdateRequest;
+use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Replica, Restore, Staged};
+use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceUpdateRequest};
 use tokio::sync::oneshot;
 
 /// The log index of a change.
@@ -47,33 +47,32 @@ impl Fleet {
     }
 
     /// Finds out which members are up, and their zones.
-    async fn survey_members(&self) -> Result<Survey, Error> {
+    pub(super) async fn survey_members(&self) -> Result<Survey, Error> {
         self.survey(Some(GroupId::DEFAULT.get())).await
     }
 
-    pub(super) async fn create(&self, Create { name, settings, root_password_hash }: Create) -> Edited {
-        settings::check_name(&name)?;
+    pub(super) async fn create(&self, Create { name, settings, root_password_hash, staged }: Create) -> Edited {
         let survey = self.survey_members().await?;
-        let settings = settings::merge(&settings::defaults(survey.members.len()), settings.unwrap_or_default())?;
-        let mut record =
-            KeyspaceRecord { name, settings: Some(settings), root_password_hash, ..KeyspaceRecord::default() };
+        let mut record = KeyspaceRecord { root_password_hash, ..new_record(name, settings, &survey)? };
         self.edit(|edit| {
-            if record.name == DEFAULT_KEYSPACE || edit.base.find(&record.name).is_some() {
-                return Err(KeyspaceError::Exists(record.name));
-            }
-            if edit.base.keyspaces().len() >= KEYSPACES_MAX {
-                return invalid(format!("the cluster has {KEYSPACES_MAX} keyspaces, which is the limit"));
-            }
-            if record.root_password_hash.is_empty() && self.cluster().state.store.auth().enabled() {
+            check_available(&record.name, edit.base, &survey)?;
+            let has_auth = !record.root_password_hash.is_empty() || staged.is_some_and(|staged| staged.has_auth);
+            if !has_auth && self.cluster().state.store.auth().enabled() {
                 return invalid("a keyspace needs a root password while the default keyspace has authentication on");
             }
-            check_supported(edit.base, &survey)?;
-            placement::check(&record, edit.base, &survey).map_err(KeyspaceError::Placement)?;
             record.id = edit.allocate()?;
-            for member_id in placement::founders(&record, edit.base, &survey, &Loads::of(edit.base, &survey)) {
-                record.replicas.push(Replica { id: edit.allocate()?, member_id, ..Replica::default() });
+            if let Some(Staged { member_id, upload_id, .. }) = staged {
+                // The placement was checked before the upload, which a member that is briefly down must not waste.
+                let replica_id = edit.allocate()?;
+                record.replicas.push(Replica { id: replica_id, member_id, ..Replica::default() });
+                record.restore = Some(Restore { replica_id, upload_id });
+            } else {
+                placement::check(&record, edit.base, &survey).map_err(KeyspaceError::Placement)?;
+                for member_id in placement::founders(&record, edit.base, &survey, &Loads::of(edit.base, &survey)) {
+                    record.replicas.push(Replica { id: edit.allocate()?, member_id, ..Replica::default() });
+                }
+                record.founders.clone_from(&record.replicas);
             }
-            record.founders.clone_from(&record.replicas);
             tracing::info!(keyspace = record.name, keyspace_id = record.id, "creating a keyspace");
             edit.put(&record);
             Ok(())
@@ -123,6 +122,28 @@ impl Fleet {
         })
         .await
     }
+}
+
+/// Validates the name and the settings of a new keyspace, and fills in the defaults.
+pub(super) fn new_record(
+    name: String,
+    settings: Option<KeyspaceSettings>,
+    survey: &Survey,
+) -> Result<KeyspaceRecord, KeyspaceError> {
+    settings::check_name(&name)?;
+    let settings = settings::merge(&settings::defaults(survey.members.len()), settings.unwrap_or_default())?;
+    Ok(KeyspaceRecord { name, settings: Some(settings), ..KeyspaceRecord::default() })
+}
+
+/// Checks that the catalog can take a keyspace with this name.
+pub(super) fn check_available(name: &str, catalog: &Catalog, survey: &Survey) -> Result<(), KeyspaceError> {
+    if name == DEFAULT_KEYSPACE || catalog.find(name).is_some() {
+        return Err(KeyspaceError::Exists(name.to_owned()));
+    }
+    if catalog.keyspaces().len() >= KEYSPACES_MAX {
+        return invalid(format!("the cluster has {KEYSPACES_MAX} keyspaces, which is the limit"));
+    }
+    check_supported(catalog, survey)
 }
 
 fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, KeyspaceError> {

@@ -4,7 +4,8 @@ use crate::Error;
 use quorate_core::{MemberId, Rejection};
 use quorate_proto::fleet_v1::{self as pb, RejectionKind};
 
-/// Why a keyspace could not be selected or managed. Except after [`KeyspaceError::Node`], nothing changed.
+/// Why a keyspace could not be selected or managed. Except after [`KeyspaceError::Node`] and
+/// [`KeyspaceError::RestoreStalled`], nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyspaceError {
@@ -29,9 +30,25 @@ pub enum KeyspaceError {
         /// The other members that have a replica. Empty while the keyspace is being created.
         members: Vec<MemberId>,
     },
+    /// A restore could not transfer or store its backup.
+    #[error("quorate: {0}")]
+    Upload(String),
+    /// A restored keyspace exists, but a quorum of its replicas cannot get the data. It serves once they have it.
+    #[error("quorate: the restore of keyspace {name:?} has stalled{}", list(.problems))]
+    #[non_exhaustive]
+    RestoreStalled {
+        /// The keyspace.
+        name: String,
+        /// As in its status.
+        problems: Vec<String>,
+    },
     /// A general failure, such as a missing permission or leader.
     #[error(transparent)]
     Node(#[from] Error),
+}
+
+fn list(problems: &[String]) -> String {
+    if problems.is_empty() { String::new() } else { format!(": {}", problems.join("; ")) }
 }
 
 impl From<Rejection> for KeyspaceError {
@@ -48,6 +65,8 @@ impl KeyspaceError {
             Self::Exists(name) => (RejectionKind::Exists, name),
             Self::Invalid(text) => (RejectionKind::Invalid, text),
             Self::Placement(text) => (RejectionKind::Placement, text),
+            Self::Upload(text) => (RejectionKind::Upload, text),
+            Self::RestoreStalled { .. } => return Err(Error::Timeout),
             Self::Node(error) => return Err(error),
         };
         Ok(pb::Rejection { kind: kind.into(), text })
@@ -59,6 +78,7 @@ impl KeyspaceError {
             RejectionKind::Exists => Self::Exists(rejection.text),
             RejectionKind::Invalid => Self::Invalid(rejection.text),
             RejectionKind::Placement => Self::Placement(rejection.text),
+            RejectionKind::Upload => Self::Upload(rejection.text),
         }
     }
 }

@@ -53,7 +53,10 @@ async fn set_up(group: &Group, root_password_hash: &[u8]) -> Result<(), Error> {
         let password = Some(PasswordHash::new(&String::from_utf8_lossy(root_password_hash)));
         let auth = store.auth();
         let commands = [
-            (!auth.users().contains_key(&user)).then(|| AuthCommand::UserAdd { user: user.clone(), password }),
+            // A restored keyspace may have a root with another password, or with none.
+            (!auth.enabled() && auth.users().contains_key(&user))
+                .then(|| AuthCommand::UserDelete { user: user.clone() }),
+            (!auth.enabled()).then(|| AuthCommand::UserAdd { user: user.clone(), password }),
             (!auth.roles().contains_key(&role)).then(|| AuthCommand::RoleAdd { role: role.clone() }),
             Some(AuthCommand::UserGrantRole { user, role }),
             (!auth.enabled()).then_some(AuthCommand::Enable),

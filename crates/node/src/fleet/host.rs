@@ -7,7 +7,7 @@
 use super::maintenance_pool::MaintenancePool;
 use super::replica::Replica;
 use super::replica_files::ReplicaFiles;
-use super::{Fleet, settings};
+use super::{Fleet, restore, settings};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::data_dir::identity::record_catalog;
@@ -127,7 +127,7 @@ impl Host {
         let _open = fleet.lock_open().await?;
         let started = async {
             if is_new {
-                create(fleet, record, id)?;
+                create(fleet, record, id).await?;
             }
             Replica::start(fleet, record, id, &mut self.pool).await
         };
@@ -149,10 +149,13 @@ impl Host {
     }
 }
 
-fn create(fleet: &Fleet, record: &KeyspaceRecord, id: u32) -> Result<(), Error> {
+async fn create(fleet: &Fleet, record: &KeyspaceRecord, id: u32) -> Result<(), Error> {
     // The member may have restarted in another zone since the leader chose it.
     if !settings::allows_zone(record, fleet.options.zone.as_deref().unwrap_or_default()) {
         return Err(Error::fatal("this member is outside the keyspace's zones"));
+    }
+    if let Some(restore) = record.restore.filter(|restore| restore.replica_id == id) {
+        return restore::create_first_replica(fleet, &record.name, restore).await;
     }
     blocking(|| ReplicaFiles::new(&fleet.config, fleet.env().as_ref()).create(id, &record.name))
 }
@@ -186,7 +189,7 @@ async fn delete_obsolete(
 
 impl Fleet {
     /// Delays the shutdown until the guard is dropped. Fails if it has begun.
-    async fn lock_open(&self) -> Result<impl Sized, Error> {
+    pub(super) async fn lock_open(&self) -> Result<impl Sized, Error> {
         Some(self.is_closed.lock().await).filter(|is_closed| !**is_closed).ok_or(Error::Stopped)
     }
 
@@ -199,6 +202,7 @@ impl Fleet {
     /// Stops the replicas of all named keyspaces, for good.
     pub async fn close(&self) {
         *self.is_closed.lock().await = true;
+        self.uploads.clear();
         join_all(self.named_replicas().iter().map(|replica| replica.stop())).await;
         self.replicas.write().clear();
         self.changes.send_replace(());

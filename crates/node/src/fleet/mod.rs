@@ -2,7 +2,8 @@
 //!
 //! The [catalog](crate::cluster::catalog) lists each keyspace's replicas. Every member runs those that are listed for
 //! it ([`host`]). The leader of the default keyspace changes the catalog for operators ([`admin`]), and moves replicas
-//! ([`controller`], [`plan`]) by having each keyspace's leader change its membership ([`group_change`]).
+//! ([`controller`], [`plan`]) by having each keyspace's leader change its membership ([`group_change`]). A
+//! keyspace can also start from a backup ([`restore`]).
 
 mod admin;
 mod controller;
@@ -16,6 +17,7 @@ mod rate_limit;
 mod replica;
 mod replica_files;
 mod report;
+mod restore;
 mod rpc;
 mod settings;
 mod status;
@@ -28,6 +30,7 @@ pub use replica::Work;
 pub(crate) use replica::{Replica, cluster_id};
 pub use replica_files::KEYSPACES_DIR;
 pub(crate) use replica_files::has_replicas;
+pub(crate) use restore::Relay;
 pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
 pub(crate) use status::{drain_progress, statuses};
 
@@ -39,6 +42,7 @@ use crate::{Config, Error, NodeOptions};
 use parking_lot::{Mutex, RwLock};
 use quorate_core::GroupId;
 use quorate_wal::Wal;
+use restore::Uploads;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -63,6 +67,7 @@ pub(crate) struct Fleet {
     editing: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the controller.
     edited: Arc<Notify>,
+    uploads: Uploads,
     /// Held while replicas are started and stopped. True once the node shuts down.
     is_closed: tokio::sync::Mutex<bool>,
 }
@@ -77,6 +82,7 @@ impl Fleet {
         default: Arc<Replica>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            uploads: Uploads::new(&config, default.group.state.env.as_ref()),
             config,
             options,
             wal,

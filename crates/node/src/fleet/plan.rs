@@ -107,8 +107,11 @@ impl<'a> Led<'a> {
         if self.leadership.is_joint {
             return of_leader(GroupAction::EndJoint);
         }
-        if !self.record.is_ready {
-            return if self.is_serving(self.leader) { Some(Step::Open) } else { of_leader(GroupAction::SetUp) };
+        if !self.record.is_ready && !self.is_serving(self.leader) {
+            return of_leader(GroupAction::SetUp);
+        }
+        if !self.record.is_ready && self.record.restore.is_none() {
+            return Some(Step::Open);
         }
         // A deposed controller's step may have arrived late.
         let is_listed = |member: &&GroupMember| self.record.replicas.iter().any(|it| it.id == member.replica_id);
@@ -119,6 +122,13 @@ impl<'a> Led<'a> {
         (self.in_state(ReplicaState::Retired).find_map(|replica| self.remove(replica)))
             .or_else(|| self.in_state(ReplicaState::Leaving).find_map(|replica| self.retire(replica)))
             .or_else(|| staying(self.record).find_map(|replica| self.join(replica)))
+    }
+
+    /// A restored keyspace starts with one replica. It opens once a quorum has the data, and no other is getting it.
+    fn open_restored(&self) -> Option<Step> {
+        let holders = staying(self.record).filter(|it| self.is_healthy_voter(it)).count();
+        let has_quorum = holders > settings::replicas_wanted(self.record) / 2;
+        (self.record.restore.is_some() && has_quorum && !self.is_copying()).then_some(Step::Open)
     }
 
     fn join(&self, replica: &Replica) -> Option<Step> {
@@ -171,7 +181,7 @@ impl<'a> Planner<'a> {
         let survey = self.survey;
         let (mut steps, mut idle) = (Vec::new(), Vec::new());
         for led in self.catalog.keyspaces().filter_map(|record| Led::new(record, survey)) {
-            match led.advance().or_else(|| self.repair(&led)) {
+            match led.advance().or_else(|| self.repair(&led)).or_else(|| led.open_restored()) {
                 Some(step) => steps.push((led.record.id, step)),
                 None => idle.extend((rebalance && led.is_settled()).then_some(led)),
             }
@@ -277,7 +287,9 @@ impl Step {
                 record.replicas.iter_mut().filter(|it| it.id == promoted.id).for_each(|it| it.is_joining = false);
             }
             Self::Group(..) => {}
-            Self::Open => (record.is_ready, record.root_password_hash) = (true, Default::default()),
+            Self::Open => {
+                (record.is_ready, record.root_password_hash, record.restore) = (true, Default::default(), None);
+            }
             Self::Add { member, replaces } => {
                 replaces.into_iter().for_each(|id| set_state(record, id, ReplicaState::Leaving));
                 record.replicas.push(Replica {

@@ -152,6 +152,7 @@ impl Replica {
 
     /// Applies the keyspace's settings. Returns whether they have changed.
     pub(super) fn configure(&self, fleet: &Fleet, record: &KeyspaceRecord) -> bool {
+        self.group.state.are_leases_paused.store(record.restore.is_some(), Ordering::Relaxed);
         let mut settings = self.settings.lock();
         let Some(new) = record.settings.as_ref().filter(|new| **new != *settings) else { return false };
         settings.clone_from(new);
@@ -233,7 +234,7 @@ impl Replica {
     }
 }
 
-fn replica_config(fleet: &Fleet, id: u32) -> Config {
+pub(super) fn replica_config(fleet: &Fleet, id: u32) -> Config {
     let config = &*fleet.config;
     Config {
         data_dir: ReplicaFiles::new(config, fleet.env().as_ref()).engine_dir(id),

@@ -19,12 +19,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a request is sent to the leader again.
 const LEADER_BACKOFF: Duration = Duration::from_millis(100);
 
-fn encode(kind: Kind) -> PeerRequest {
+pub(super) fn encode(kind: Kind) -> PeerRequest {
     PeerRequest::Fleet(pb::Request { kind: Some(kind) }.encode_to_vec().into())
 }
 
 /// [`Error::NotLeader`] means that the request had no effect.
-fn decode(response: Result<PeerResponse, PeerError>) -> Result<pb::Response, Error> {
+pub(super) fn decode(response: Result<PeerResponse, PeerError>) -> Result<pb::Response, Error> {
     match response {
         Ok(PeerResponse::Fleet(body)) => pb::Response::decode(body).map_err(|_| Error::TimeoutConnectionLost),
         Err(PeerError::Failed(failure)) if failure.code == 0 => Err(Error::NotCapable),
@@ -47,6 +47,12 @@ impl Fleet {
                 return Ok(pb::Response { report: Some(self.report(request.keyspace_id)?), ..Default::default() });
             }
             Kind::GroupChange(change) => return self.change_group(change).await.map(|()| pb::Response::default()),
+            Kind::Upload(upload) => {
+                return Ok(match self.upload(upload).await {
+                    Ok(state) => pb::Response { upload: Some(state), ..Default::default() },
+                    Err(error) => pb::Response { rejection: Some(error.into_rejection()?), ..Default::default() },
+                });
+            }
             Kind::Create(create) => self.create(create).await,
             Kind::Update(update) => self.update(update).await,
             Kind::Delete(delete) => self.delete(&delete.name).await,

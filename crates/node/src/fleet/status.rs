@@ -86,6 +86,7 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
     let is_moving = record.replicas.len() != settings::replicas_wanted(record)
         || status.replicas.iter().any(|it| it.is_leaving || is_joining(it));
     status.state = match leader {
+        _ if record.restore.is_some() => "restoring",
         _ if !record.is_ready => "creating",
         None => "unavailable",
         Some(_) if !problems.is_empty() => "degraded",

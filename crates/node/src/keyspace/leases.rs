@@ -242,7 +242,8 @@ impl Driver {
     /// the quorum, since an etcd leader would step down in that case.
     async fn sync_with_role(&mut self, role: &Role) {
         let Some(group) = self.group.upgrade() else { return };
-        let leads = role.is_leader && self.state.applied().term == role.term && group.has_leader();
+        let is_paused = self.state.are_leases_paused.load(Ordering::Relaxed);
+        let leads = role.is_leader && self.state.applied().term == role.term && group.has_leader() && !is_paused;
         if leads && self.running != Some(role.term) {
             // Earlier revocations from this term may still be in flight. Applying a no-op behind them ensures that they
             // have finished.

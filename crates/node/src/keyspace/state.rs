@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use quorate_core::{Change, Command, GroupId, MemberId, Record, Revision, SystemChange, Term};
 use quorate_storage::{SharedRecords, StorageError, Store};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
@@ -42,6 +42,8 @@ pub(crate) struct GroupState {
     lease_time: Mutex<AwakeTime>,
     /// Wakes the lease driver when deadlines may have changed.
     pub(super) leases_changed: Notify,
+    /// Set while clients cannot reach a restored keyspace to renew its leases.
+    pub(crate) are_leases_paused: AtomicBool,
     /// Advances with every applied entry.
     applied: watch::Sender<LogId>,
     /// A copy of the applied index that can be read without a lock.
@@ -139,6 +141,7 @@ impl GroupState {
             tokens,
             leases: Mutex::new(LeaseClock::new(LEASE_RETRY)),
             lease_time: Mutex::new(lease_time),
+            are_leases_paused: AtomicBool::new(false),
             leases_changed: Notify::new(),
             applied: watch::Sender::new(applied),
             applied_index: AtomicU64::new(applied.index),

@@ -3,6 +3,7 @@
 //! The commands run through the same state machine as on the old cluster, so they have the same results. Throughout,
 //! the store stays at the log position and the membership with which the new cluster starts.
 
+use super::SnapshotReader;
 use super::restore::{self, NewStore, Restored};
 use crate::data_dir::identity::{self, configured_members, local_member};
 use crate::env::Env;
@@ -140,6 +141,14 @@ impl Replay {
             && own.alarms().eq(base.alarms())
             && own.auth() == base.auth();
         Ok(BaseComparison { exporter, records: Vec::new().into_iter(), is_equal })
+    }
+
+    /// Streams the current state as a snapshot file, without the trailing SHA-256.
+    ///
+    /// # Errors
+    /// [`Error::Fatal`] if the disk fails.
+    pub fn snapshot(&self) -> Result<SnapshotReader, Error> {
+        SnapshotReader::new(self.target.store.export(), &|| false)
     }
 
     /// Makes the directory a member of the new cluster. The cluster id is derived from `origin`, which names the

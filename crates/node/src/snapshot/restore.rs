@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The entry after which a restored log starts. It is the same on all members.
-const RESTORED_LOG_ID: LogId = LogId { term: Term::new(1), index: 1 };
+pub(crate) const RESTORED_LOG_ID: LogId = LogId { term: Term::new(1), index: 1 };
 
 /// Records hashed between yields.
 const HASH_STEP_RECORDS: usize = 10_000;
@@ -172,6 +172,11 @@ pub(super) fn new_cluster(
     Ok(NewCluster { applied: raft::applied_of(RESTORED_LOG_ID), membership, revision_bump })
 }
 
+/// The start of a store whose membership is set later, or never.
+pub(crate) fn without_members(revision_bump: u64) -> NewCluster {
+    NewCluster { applied: raft::applied_of(RESTORED_LOG_ID), membership: Bytes::new(), revision_bump }
+}
+
 /// The store of a data directory that is being restored.
 pub(crate) struct NewStore {
     pub store: Arc<Store>,
@@ -281,8 +286,7 @@ pub async fn snapshot_hash_with(
     let file = open_and_validate(env, path, keyring, HashCheck::Skipped, &mut progress).await?;
     let store = create_store(&Config { data_dir: scratch.to_owned(), ..Config::default() }, env, keyring)?.store;
     let (installer, meta, _) = install(file, &store, &mut progress).await?;
-    let new = NewCluster { applied: raft::applied_of(RESTORED_LOG_ID), membership: Bytes::new(), revision_bump: 0 };
-    installer.finish_as_new(&meta, new)?;
+    installer.finish_as_new(&meta, without_members(0))?;
     hash_store(&store, revision).await
 }
 

@@ -65,6 +65,16 @@ pub struct RestoreArgs {
     #[command(flatten)]
     archive: ArchiveArgs,
 
+    #[command(flatten)]
+    point: PointArgs,
+
+    #[command(flatten)]
+    options: RestoreOptions,
+}
+
+/// The point to restore.
+#[derive(Debug, Clone, Args)]
+pub struct PointArgs {
     /// Restore the state at this time, such as 2026-03-01T14:29:59Z
     #[arg(long, value_name = "RFC3339", value_parser = Target::parse_time)]
     to_time: Option<Target>,
@@ -72,9 +82,13 @@ pub struct RestoreArgs {
     /// Restore the state at the end of this revision
     #[arg(long, value_name = "REVISION", conflicts_with = "to_time", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
+}
 
-    #[command(flatten)]
-    options: RestoreOptions,
+impl PointArgs {
+    /// `None` if no point is given.
+    pub(super) fn target(&self) -> Option<Target> {
+        self.to_time.or(self.to_revision.map(|revision| Target::Revision(offline::Revision::new(revision))))
+    }
 }
 
 impl BackupCommand {
@@ -125,11 +139,9 @@ async fn verify(archive: ArchiveArgs, keys: &KeyArgs, context: &Context) -> Resu
 
 impl RestoreArgs {
     async fn run(self) -> Result<(), CliError> {
-        let Self { archive, to_time, to_revision, options } = self;
-        let (revision_bump, keyring) = (options.revision_bump()?, options.keys.keyring()?);
-        let to_revision = to_revision.map(|revision| Target::Revision(offline::Revision::new(revision)));
-        let target = to_time.or(to_revision).unwrap_or(Target::Latest);
-        let plan = archive.open().await?.plan(target)?;
+        let Self { archive, point, options } = self;
+        let (revision_bump, keyring) = (options.content.revision_bump()?, options.keys.keyring()?);
+        let plan = archive.open().await?.plan(point.target().unwrap_or(Target::Latest))?;
         let progress = Progress::new("restoring", Unit::Bytes);
         let report = |done, total| progress.update(done, total);
         let restored = offline::restore_backup(&plan, options.flags(), keyring.as_ref(), revision_bump, report).await;

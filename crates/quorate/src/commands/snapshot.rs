@@ -135,6 +135,20 @@ pub struct RestoreOptions {
     #[arg(long, default_value = "redb", value_name = "ENGINE")]
     storage_engine: String,
 
+    #[command(flatten)]
+    pub(super) content: ContentArgs,
+
+    /// Ignored; accepted for etcdutl compatibility
+    #[arg(long, value_name = "BYTES", hide = true)]
+    initial_memory_map_size: Option<u64>,
+
+    #[command(flatten)]
+    pub(super) keys: KeyArgs,
+}
+
+/// How a restore checks a snapshot and continues its revisions.
+#[derive(Debug, Clone, Default, Args)]
+pub struct ContentArgs {
     /// Accept a file with a missing or wrong hash; block checksums are still verified
     #[arg(long)]
     pub(super) skip_hash_check: bool,
@@ -147,13 +161,6 @@ pub struct RestoreOptions {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_parser = go_compat::parse_bool, value_name = "BOOL")]
     mark_compacted: Option<bool>,
-
-    /// Ignored; accepted for etcdutl compatibility
-    #[arg(long, value_name = "BYTES", hide = true)]
-    initial_memory_map_size: Option<u64>,
-
-    #[command(flatten)]
-    pub(super) keys: KeyArgs,
 }
 
 impl SnapshotCommand {
@@ -343,12 +350,12 @@ fn status(file: &LocalSnapshot, keyring: Option<&Keyring>, context: &Context) ->
 impl RestoreArgs {
     async fn run(self) -> Result<(), CliError> {
         let Self { file, options } = self;
-        let (revision_bump, flags) = (options.revision_bump()?, options.flags());
+        let (revision_bump, flags) = (options.content.revision_bump()?, options.flags());
         let file = file.path("snapshot restore requires exactly one argument")?;
         let keyring = options.keys.keyring()?;
         let file = LocalSnapshot::open(file).await?;
         let snapshot = file.path.clone();
-        let request = RestoreRequest { check_hash: !options.skip_hash_check, revision_bump, flags, snapshot };
+        let request = RestoreRequest { check_hash: !options.content.skip_hash_check, revision_bump, flags, snapshot };
         let mut signals = Signals::new()?;
         let progress = Progress::new("restoring", Unit::Bytes);
         let restored = tokio::select! {
@@ -383,7 +390,7 @@ pub(super) fn print_restored(restored: &Restored, data_dir: &Path) -> Result<(),
     Ok(())
 }
 
-impl RestoreOptions {
+impl ContentArgs {
     /// As in etcdutl, the two options must be used together. With neither, the default bump applies.
     pub(super) fn revision_bump(&self) -> Result<u64, CliError> {
         match (self.bump_revision, self.mark_compacted) {
@@ -396,7 +403,9 @@ impl RestoreOptions {
             )),
         }
     }
+}
 
+impl RestoreOptions {
     /// The server flags that identify the new member.
     pub(super) fn flags(&self) -> Vec<OsString> {
         let flag = |name: &str, value: &std::ffi::OsStr| {
@@ -435,7 +444,7 @@ mod tests {
             (Some(7), Some(false), None),
             (Some(7), Some(true), Some(7)),
         ] {
-            let args = RestoreOptions { bump_revision, mark_compacted, ..RestoreOptions::default() };
+            let args = ContentArgs { bump_revision, mark_compacted, skip_hash_check: false };
             assert_eq!(args.revision_bump().ok(), expected, "{bump_revision:?} {mark_compacted:?}");
         }
     }

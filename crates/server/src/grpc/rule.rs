@@ -50,7 +50,7 @@ impl Method {
             Self::MemberAdd | Self::MemberRemove | Self::MemberUpdate | Self::MemberPromote => Rule::Root,
             Self::MoveLeader | Self::Downgrade => Rule::Root,
             Self::KeyspaceCreate | Self::KeyspaceUpdate | Self::KeyspaceDelete => Rule::Root,
-            Self::KeyspaceList | Self::MemberDrain => Rule::Root,
+            Self::KeyspaceRestore | Self::KeyspaceList | Self::MemberDrain => Rule::Root,
             Self::AuthEnable | Self::AuthDisable => Rule::Root,
             Self::UserAdd | Self::UserList | Self::UserDelete | Self::UserChangePassword => Rule::Root,
             Self::UserGrantRole | Self::UserRevokeRole => Rule::Root,

@@ -85,7 +85,8 @@ impl Namespace {
             | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd | RoleGet
             | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | HealthCheck | HealthWatch
             | Reflection | ReflectionAlpha | ClusterHealth | MaintenanceProgress | MemberZone | MemberReport
-            | ClusterOverview | KeyspaceCreate | KeyspaceUpdate | KeyspaceDelete | KeyspaceList | MemberDrain => {
+            | ClusterOverview | KeyspaceCreate | KeyspaceRestore | KeyspaceUpdate | KeyspaceDelete | KeyspaceList
+            | MemberDrain => {
                 return None;
             }
         })

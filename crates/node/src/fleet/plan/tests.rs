@@ -4,7 +4,7 @@ use super::*;
 use crate::cluster::Member;
 use crate::fleet::survey::Surveyed;
 use quorate_core::MemberId;
-use quorate_proto::fleet_v1::{MemberReport, ReplicaReport};
+use quorate_proto::fleet_v1::{MemberReport, ReplicaReport, Restore};
 use quorate_proto::quorate_v1::{KeyspaceSettings, ZoneList};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -195,6 +195,21 @@ fn a_failed_replica_is_replaced_even_on_the_same_member() {
     model.failed_replicas.insert(failed);
     assert_eq!(model.holders(id), [1, 2, 3]);
     assert!(model.record(id).replicas.iter().all(|replica| replica.id != failed));
+}
+
+#[test]
+fn a_restored_keyspace_opens_only_once_a_quorum_of_the_wanted_replicas_has_its_data() {
+    for (down, expected_voters) in [(&[][..], Some(3)), (&[3], Some(2)), (&[2, 3], None)] {
+        let mut model = Model::new("aaa");
+        let id = model.create(1, "");
+        model.update(id, 3, "");
+        let record = KeyspaceRecord { is_ready: false, restore: Some(Restore::default()), ..model.record(id).clone() };
+        model.catalog = model.catalog.edited(|edit| edit.put(&record));
+        model.down.extend(down);
+        while !model.record(id).is_ready && model.round() {}
+        let voters = model.groups[&id].1.iter().filter(|member| member.is_voter).count();
+        assert_eq!(model.record(id).is_ready.then_some(voters), expected_voters, "without {down:?}");
+    }
 }
 
 #[test]

@@ -1,7 +1,9 @@
-//! `keyspace create`, `list`, `status`, `update` and `delete`. They always connect to the default keyspace.
+//! `keyspace create`, `restore`, `list`, `status`, `update` and `delete`. They always connect to the default keyspace.
 
 mod output;
+mod restore;
 mod settings;
+mod source;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -16,6 +18,7 @@ use crate::error::{CliError, describe};
 use crate::go_compat::os_error;
 use crate::input::{self, Input};
 use output::Output;
+use restore::RestoreArgs;
 use settings::SettingArgs;
 
 /// Maximum length of a typed confirmation.
@@ -32,6 +35,14 @@ pub enum KeyspaceCommand {
                       --zones eu-1,eu-2,eu-3 --quota 2GiB --retention 1h"
     )]
     Create(CreateArgs),
+
+    /// Create a keyspace from a snapshot or a continuous backup
+    #[command(after_help = "Waits until a quorum of the replicas holds the data. The revision is bumped unless \
+                      --bump-revision=0, as by `quorate snapshot restore`. A backup with authentication enabled keeps \
+                      its users; otherwise root is set up as by `quorate keyspace create`. A continuous backup is \
+                      replayed in TMPDIR first.\n\nExamples:\n  quorate keyspace restore team-a team-a.db --quota \
+                      2GiB\n  quorate keyspace restore team-a-old s3://backups/team-a --to-time 2026-03-01T14:29:59Z")]
+    Restore(Box<RestoreArgs>),
 
     /// List the keyspaces
     #[command(after_help = "Example:\n  quorate keyspace list -w table")]
@@ -93,6 +104,7 @@ impl KeyspaceCommand {
         let context = context.without_keyspace();
         match self {
             Self::Create(args) => args.run(&context, output).await,
+            Self::Restore(args) => args.run(&context, output).await,
             Self::List => output.list(&context.client().await?.keyspace_list().await.map_err(failure)?),
             Self::Status { name } => {
                 output.status(&context.client().await?.keyspace_status(&name).await.map_err(failure)?)
@@ -120,8 +132,12 @@ impl KeyspaceCommand {
 }
 
 impl CreateArgs {
+    fn root_password(&self) -> Result<Option<String>, CliError> {
+        self.root_password_file.as_deref().map(read_password).transpose()
+    }
+
     async fn run(self, context: &Context, output: Output) -> Result<(), CliError> {
-        let password = self.root_password_file.as_deref().map(read_password).transpose()?;
+        let password = self.root_password()?;
         let client = context.client().await?;
         // An unreachable cluster fails here, within the normal timeout.
         client.maintenance().status(StatusRequest {}).await?;

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use quorate_client::{KeyspaceCreateResponse, KeyspaceSettings, KeyspaceStatus, ReplicaStatus};
+use quorate_client::{
+    KeyspaceCreateResponse, KeyspaceRestoreResponse, KeyspaceSettings, KeyspaceStatus, ReplicaStatus,
+};
 use serde_json::{Value, json};
 
 use crate::error::{CliError, Exit};
@@ -31,19 +33,29 @@ impl Output {
     }
 
     pub fn created(self, response: &KeyspaceCreateResponse) -> Result<(), CliError> {
+        self.new_keyspace(&response.keyspace.clone().unwrap_or_default(), "created", &response.root_password)
+    }
+
+    pub fn restored(self, response: &KeyspaceRestoreResponse) -> Result<(), CliError> {
         let keyspace = response.keyspace.clone().unwrap_or_default();
-        let password = Some(&response.root_password).filter(|password| !password.is_empty());
+        let auth = if response.has_backup_auth { ". Authentication is on, with the backup's users" } else { "" };
+        let event = format!("restored at revision {} (keys: {}){auth}", keyspace.revision, keyspace.keys);
+        self.new_keyspace(&keyspace, &event, &response.root_password)
+    }
+
+    fn new_keyspace(self, keyspace: &KeyspaceStatus, event: &str, password: &str) -> Result<(), CliError> {
+        let password = Some(password).filter(|password| !password.is_empty());
         if self == Self::Json {
-            let mut json = to_json(&keyspace);
+            let mut json = to_json(keyspace);
             json["root_password"] = json!(password);
             return print_line(json);
         }
-        print_line(format_args!("Keyspace {} created", keyspace.name))?;
+        print_line(format_args!("Keyspace {} {event}", keyspace.name))?;
         if let Some(password) = password {
             print_line(format_args!("Root password: {password}"))?;
             eprintln!("Store the password now. It cannot be shown again.");
         }
-        warn_of_problems(&keyspace);
+        warn_of_problems(keyspace);
         Ok(())
     }
 

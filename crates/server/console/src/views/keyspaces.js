@@ -15,6 +15,7 @@ const REFRESH_MS = 3000;
 const TONES = {
   healthy: "good",
   creating: "info",
+  restoring: "info",
   moving: "info",
   leader: "info",
   degraded: "warning",

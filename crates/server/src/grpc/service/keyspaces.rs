@@ -4,6 +4,7 @@ use super::Rpc;
 use super::stubs::keyspaces_server::Keyspaces;
 use crate::grpc::context::RequestContext;
 use crate::status::{keyspace_status, rejected};
+use quorate_core::auth::PasswordHash;
 use quorate_core::{MemberId, Rejection};
 use quorate_node::DEFAULT_KEYSPACE;
 use quorate_proto::quorate_v1 as pb;
@@ -16,14 +17,11 @@ const PASSWORD_CHARS: usize = 24;
 #[tonic::async_trait]
 impl Keyspaces for RequestContext {
     async fn keyspace_create(&self, request: Request<pb::KeyspaceCreateRequest>) -> Rpc<pb::KeyspaceCreateResponse> {
-        let pb::KeyspaceCreateRequest { name, settings, mut root_password, .. } = request.into_inner();
+        let pb::KeyspaceCreateRequest { name, settings, root_password, .. } = request.into_inner();
         let settings = self.checked(settings)?;
         let mut response = pb::KeyspaceCreateResponse::default();
-        if root_password.is_empty() && self.system.auth().enabled() {
-            root_password = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
-            response.root_password.clone_from(&root_password);
-        }
-        let hash = if root_password.is_empty() { None } else { Some(self.passwords.hash(root_password).await?) };
+        let (hash, generated) = self.root_password(root_password).await?;
+        response.root_password = generated;
         response.keyspace = Some(self.node.create_keyspace(&name, settings, hash).await.map_err(keyspace_status)?);
         Ok(Response::new(response))
     }
@@ -59,8 +57,20 @@ impl Keyspaces for RequestContext {
 }
 
 impl RequestContext {
+    /// Hashes the root password of a new keyspace. If there is none and one is needed, generates and returns it.
+    pub(super) async fn root_password(&self, given: String) -> Result<(Option<PasswordHash>, String), Status> {
+        if !given.is_empty() {
+            return Ok((Some(self.passwords.hash(given).await?), String::new()));
+        }
+        if !self.system.auth().enabled() {
+            return Ok((None, String::new()));
+        }
+        let generated = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
+        Ok((Some(self.passwords.hash(generated.clone()).await?), generated))
+    }
+
     /// Validates what the node cannot, once the caller is known to be allowed.
-    fn checked(&self, settings: Option<pb::KeyspaceSettings>) -> Result<pb::KeyspaceSettings, Status> {
+    pub(super) fn checked(&self, settings: Option<pb::KeyspaceSettings>) -> Result<pb::KeyspaceSettings, Status> {
         if self.node.keyspace_name() != DEFAULT_KEYSPACE {
             return Err(rejected(Rejection::PermissionDenied));
         }

@@ -12,6 +12,7 @@ mod election;
 mod extension;
 mod health;
 mod keep_alive;
+mod keyspace_restore;
 mod keyspaces;
 mod kv;
 mod lease;
@@ -86,6 +87,7 @@ pub async fn open_stream(call: Call) -> Result<Body, Status> {
     match call.method {
         Method::Watch => bidi(call, watch::watch).await,
         Method::LeaseKeepAlive => bidi(call, keep_alive::keep_alive).await,
+        Method::KeyspaceRestore => bidi(call, keyspace_restore::keyspace_restore).await,
         Method::Reflection | Method::ReflectionAlpha => bidi(call, reflection::reflect).await,
         Method::RangeStream => server_streaming(call, range_stream::range_stream).await,
         Method::Snapshot => server_streaming(call, maintenance::snapshot).await,

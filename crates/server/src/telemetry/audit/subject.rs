@@ -85,6 +85,7 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::Proclaim
         | Method::Resign
         | Method::KeyspaceCreate
+        | Method::KeyspaceRestore
         | Method::KeyspaceUpdate
         | Method::KeyspaceDelete
         | Method::MemberDrain => false,
@@ -155,6 +156,10 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         Method::MemberDrain => member(line, quorate_v1::MemberDrainRequest::decode(message)?.member_id),
         Method::KeyspaceCreate => {
             set(line, "target_keyspace", quorate_v1::KeyspaceCreateRequest::decode(message)?.name)
+        }
+        Method::KeyspaceRestore => {
+            let start = quorate_v1::KeyspaceRestoreRequest::decode(message)?.start;
+            set(line, "target_keyspace", start.unwrap_or_default().name)
         }
         Method::KeyspaceUpdate => {
             set(line, "target_keyspace", quorate_v1::KeyspaceUpdateRequest::decode(message)?.name)

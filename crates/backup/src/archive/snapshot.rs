@@ -1,0 +1,68 @@
+//! Turns a point in an archive into a snapshot file.
+
+use super::Plan;
+use crate::error::{BackupError, Result};
+use bytes::Bytes;
+use quorate_crypto::{Keyring, MasterKey};
+use quorate_node::archive::Replay;
+use quorate_node::env::{Env, OsEnv};
+use quorate_node::{Config, SnapshotReader};
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+use tempfile::TempDir;
+
+/// Streams an unencrypted snapshot file. Get one from [`Plan::snapshot`]. Dropping it deletes its temporary files.
+pub struct PointSnapshot {
+    reader: SnapshotReader,
+    /// `None` once the trailing hash has been returned.
+    sha256: Option<Sha256>,
+    _replay: Replay,
+    _scratch: TempDir,
+}
+
+impl Plan {
+    /// Replays the point in a temporary directory, which needs as much space as the data. Its files are encrypted with
+    /// a key that is never saved. Calls `progress` with the completed and total bytes, and blocks on disk I/O.
+    ///
+    /// # Errors
+    /// An object is missing or corrupt, a key is missing, or the store or the disk fails.
+    pub async fn snapshot(
+        &self,
+        keyring: Option<&Keyring>,
+        mut progress: impl FnMut(u64, u64) + Send,
+    ) -> Result<PointSnapshot> {
+        let scratch = tempfile::Builder::new().prefix("quorate-replay-").tempdir();
+        let scratch = scratch.map_err(|error| BackupError::io(&std::env::temp_dir(), error))?;
+        let config = Config { data_dir: scratch.path().join("data"), ..Config::default() };
+        let env: Arc<dyn Env> = Arc::new(OsEnv::new());
+        let _lock = quorate_node::claim(&config, env.as_ref())?;
+        let (temporary, total) = (Keyring::new(MasterKey::new(rand::random())), self.replayer.bytes());
+        let mut progress = |done| progress(done, total);
+        let replay = self.replayer.run(&config, keyring, Some(&temporary), &env, &mut progress).await?;
+        Ok(PointSnapshot {
+            reader: replay.snapshot()?,
+            sha256: Some(Sha256::new()),
+            _replay: replay,
+            _scratch: scratch,
+        })
+    }
+}
+
+impl PointSnapshot {
+    /// The bytes that have not been returned yet.
+    pub fn remaining_bytes(&self) -> u64 {
+        self.reader.remaining_bytes() + self.sha256.as_ref().map_or(0, |_| Sha256::output_size() as u64)
+    }
+
+    /// The next chunk, or `None` at the end.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub async fn next(&mut self) -> Result<Option<Bytes>> {
+        let Some(chunk) = self.reader.next().await? else {
+            return Ok(self.sha256.take().map(|sha256| sha256.finalize().to_vec().into()));
+        };
+        self.sha256.iter_mut().for_each(|sha256| sha256.update(&chunk));
+        Ok(Some(chunk))
+    }
+}

@@ -1,0 +1,116 @@
+//! Restores a snapshot file into a new keyspace of the running cluster.
+
+use crate::fleet::Relay;
+use crate::{KeyspaceError, KeyspaceSettings, KeyspaceStatus, Node};
+use quorate_core::auth::PasswordHash;
+use quorate_proto::fleet_v1::UploadBegin;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+const READ_BYTES: usize = 256 << 10;
+
+/// Parameters of [`Node::restore_keyspace`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct KeyspaceRestore {
+    /// As for [`Node::create_keyspace`]. The quota also limits the size of the file.
+    pub settings: KeyspaceSettings,
+    /// Turns authentication on, unless the snapshot has it on. Otherwise required if the default keyspace has it on.
+    pub root_password: Option<PasswordHash>,
+    /// How many revisions to skip ahead of the snapshot. If nonzero, all earlier revisions count as compacted.
+    pub revision_bump: u64,
+    /// Accepts a file whose trailing SHA-256 is missing or wrong. Embedded checksums are still verified.
+    pub skip_hash_check: bool,
+}
+
+/// The result of [`Node::restore_keyspace`].
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct RestoredKeyspace {
+    /// The keyspace, which serves requests.
+    pub status: KeyspaceStatus,
+    /// Whether the snapshot had authentication on. Its passwords then apply, and not the given one.
+    pub has_backup_auth: bool,
+}
+
+/// A restore that is receiving its snapshot. It is canceled if it is dropped, or gets less than 1 MiB in a minute.
+pub struct KeyspaceUpload {
+    node: Node,
+    name: String,
+    root_password: Option<PasswordHash>,
+    relay: Relay,
+}
+
+impl Node {
+    /// Creates a keyspace from an unencrypted snapshot file of Quorate or etcd, with its history, leases, users and
+    /// roles. Returns once a quorum of its replicas holds the data and it serves requests.
+    ///
+    /// ```no_run
+    /// # async fn example(node: quorate_node::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let snapshot = std::fs::read("orders.db")?;
+    /// node.restore_keyspace("orders", quorate_node::KeyspaceRestore::default(), snapshot.as_slice()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Node::begin_keyspace_restore`] and [`KeyspaceUpload::finish`]; [`KeyspaceError::Upload`] if reading fails.
+    pub async fn restore_keyspace(
+        &self,
+        name: &str,
+        restore: KeyspaceRestore,
+        mut snapshot: impl AsyncRead + Unpin,
+    ) -> Result<RestoredKeyspace, KeyspaceError> {
+        let mut upload = self.begin_keyspace_restore(name, restore).await?;
+        let mut buffer = vec![0; READ_BYTES];
+        loop {
+            match snapshot.read(&mut buffer).await {
+                Ok(0) => return upload.finish().await,
+                Ok(count) => upload.write(&buffer[..count]).await?,
+                Err(error) => return Err(KeyspaceError::Upload(format!("cannot read the snapshot: {error}"))),
+            }
+        }
+    }
+
+    /// Like [`Node::restore_keyspace`], for a caller that has the snapshot in pieces.
+    ///
+    /// # Errors
+    /// As [`Node::create_keyspace`]; [`KeyspaceError::Upload`].
+    pub async fn begin_keyspace_restore(
+        &self,
+        name: &str,
+        restore: KeyspaceRestore,
+    ) -> Result<KeyspaceUpload, KeyspaceError> {
+        self.check_manager()?;
+        let KeyspaceRestore { settings, root_password, revision_bump, skip_hash_check } = restore;
+        let request = UploadBegin { name: name.to_owned(), settings: Some(settings), revision_bump, skip_hash_check };
+        let relay = Relay::begin(self.running().fleet.clone(), request).await?;
+        Ok(KeyspaceUpload { node: self.clone(), name: name.to_owned(), root_password, relay })
+    }
+}
+
+impl KeyspaceUpload {
+    /// Adds the next bytes of the file. If this fails or is canceled, all later calls fail.
+    ///
+    /// # Errors
+    /// [`KeyspaceError::Invalid`] if the file is encrypted or exceeds the quota; [`KeyspaceError::Upload`].
+    pub async fn write(&mut self, data: &[u8]) -> Result<(), KeyspaceError> {
+        self.relay.write(data).await
+    }
+
+    /// Validates the file, creates the keyspace, and waits until a quorum of its replicas holds the data.
+    ///
+    /// # Errors
+    /// As [`KeyspaceUpload::write`] and [`Node::create_keyspace`]; [`KeyspaceError::Invalid`] if the file is corrupt or
+    /// truncated; [`KeyspaceError::RestoreStalled`].
+    pub async fn finish(self) -> Result<RestoredKeyspace, KeyspaceError> {
+        let hash = self.root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
+        let has_backup_auth = self.relay.finish(hash).await?;
+        Ok(RestoredKeyspace { status: self.node.status_of(&self.name).await?, has_backup_auth })
+    }
+}
+
+impl std::fmt::Debug for KeyspaceUpload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("KeyspaceUpload").field("name", &self.name).finish_non_exhaustive()
+    }
+}

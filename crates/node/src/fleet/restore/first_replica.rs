@@ -1,0 +1,55 @@
+//! Turns a staged engine into the first replica of a restored keyspace.
+
+use super::staging::Staged;
+use crate::Error;
+use crate::common::error::Context;
+use crate::data_dir::storage::wal_completion;
+use crate::env::blocking;
+use crate::fleet::Fleet;
+use crate::fleet::replica_files::ReplicaFiles;
+use crate::raft::{self, LogId, MemberNode};
+use crate::snapshot::restore::RESTORED_LOG_ID;
+use quorate_proto::fleet_v1::Restore;
+use quorate_wal::WalError;
+
+/// Creates the replica's files, with itself as the only voter. Its log starts after an entry that no other replica has,
+/// so they get a Raft snapshot.
+///
+/// The log is written before the marker. If the engine is then lost, the replica fails at that gap instead of starting
+/// empty.
+pub(in crate::fleet) async fn create_first_replica(
+    fleet: &Fleet,
+    keyspace: &str,
+    restore: Restore,
+) -> Result<(), Error> {
+    let lost = || Error::fatal("the restore was interrupted; delete the keyspace and restore it again");
+    let Staged { store, files: staged } = fleet.uploads.take(restore.upload_id).ok_or_else(lost)?;
+    let id = restore.replica_id;
+    let nodes = [(fleet.me(), MemberNode { replica: id, ..MemberNode::default() })].into();
+    let membership = raft::first_membership(nodes, RESTORED_LOG_ID)?;
+    blocking(move || {
+        let mut writer = store.writer();
+        writer.set_membership(membership, raft::applied_of(RESTORED_LOG_ID));
+        writer.publish();
+        drop(writer);
+        // A flush alone would write nothing back, because the log position has not changed.
+        while !store.write_back(usize::MAX)?.empty {}
+        store.flush()
+    })?;
+
+    let (LogId { term, index }, log) = (RESTORED_LOG_ID, fleet.wal.group(id));
+    let (completion, durable) = wal_completion();
+    log.purge(term.get(), index)?;
+    // Makes the first leader use a new term.
+    log.save_vote(raft::vote_of(term, fleet.me()), completion)?;
+    durable.await.unwrap_or(Err(WalError::Closed))?;
+
+    blocking(move || {
+        let files = ReplicaFiles::new(&fleet.config, fleet.env().as_ref());
+        files.create(id, keyspace)?;
+        let target = files.engine_dir(id);
+        fleet.env().move_engine_dir(&staged.engine, &target).context(target.display())?;
+        drop(staged);
+        Ok(())
+    })
+}

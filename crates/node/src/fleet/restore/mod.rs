@@ -1,0 +1,17 @@
+//! Restores a snapshot file into a new keyspace. `docs/adr/2026-12-26-keyspace-restore.md` gives the design.
+//!
+//! The member that the client calls [relays](relay) the file to a member in the keyspace's zones, which
+//! [receives](uploads) it and builds an [engine](staging). That engine [becomes](first_replica) the first replica, and
+//! Raft copies it to the others.
+//!
+//! INVARIANT(restore-staged): the catalog lists a restored keyspace only once its engine is complete, and its first
+//! replica is never created without that engine.
+
+mod first_replica;
+mod relay;
+mod staging;
+mod uploads;
+
+pub(super) use first_replica::create_first_replica;
+pub(crate) use relay::Relay;
+pub(super) use uploads::Uploads;

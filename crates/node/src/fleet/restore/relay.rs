@@ -1,0 +1,202 @@
+//! Drives a restore from the member that the client calls. The data only passes through this member's memory, unless
+//! it is the one chosen for the first replica.
+
+use crate::fleet::admin::{check_available, new_record};
+use crate::fleet::placement::{self, Loads};
+use crate::fleet::survey::{Condition, Survey};
+use crate::fleet::{Fleet, KeyspaceError, rpc, settings, statuses};
+use crate::peer::Connection;
+use bytes::{Bytes, BytesMut};
+use quorate_core::GroupId;
+use quorate_proto::fleet_v1::request::Kind;
+use quorate_proto::fleet_v1::upload::Step;
+use quorate_proto::fleet_v1::{self as pb, Create, KeyspaceRecord, UploadBegin, UploadState};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+/// The data in one request. Only one request is in flight.
+const CHUNK_BYTES: usize = 1 << 20;
+
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often the build and the catalog are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How often the replicas are surveyed while they copy the data, and how long they may be unable to.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A restore in progress. Dropping it cancels the upload, unless the keyspace may already be in the catalog.
+pub(crate) struct Relay {
+    target: Arc<Target>,
+    request: UploadBegin,
+    buffer: BytesMut,
+    /// Whether the target may hold an upload that nothing will use.
+    must_cancel: bool,
+    /// Whether a step has failed or was abandoned, so that the target may lack some of the data.
+    is_broken: bool,
+}
+
+/// The upload on the member that gets the first replica.
+struct Target {
+    fleet: Arc<Fleet>,
+    upload_id: u64,
+    member: u64,
+    member_name: String,
+    /// `None` if it is this member.
+    connection: Option<Connection>,
+}
+
+impl Target {
+    async fn send(&self, step: Step) -> Result<UploadState, KeyspaceError> {
+        let request = pb::Upload { id: self.upload_id, step: Some(step) };
+        let Some(connection) = &self.connection else { return self.fleet.upload(request).await };
+        let response = connection.call(GroupId::DEFAULT, rpc::encode(Kind::Upload(request)), STEP_TIMEOUT).await;
+        let response = rpc::decode(response).map_err(|_| unreachable(&self.member_name))?;
+        match response.rejection {
+            Some(rejection) => Err(KeyspaceError::from_rejection(rejection)),
+            None => Ok(response.upload.unwrap_or_default()),
+        }
+    }
+
+    async fn cancel(&self) {
+        // If this does not arrive, the upload times out.
+        let _ = self.send(Step::Cancel(pb::Empty {})).await;
+    }
+}
+
+fn unreachable(member: &str) -> KeyspaceError {
+    KeyspaceError::Upload(format!("member {member}, which receives the backup, does not respond; restore again"))
+}
+
+impl Relay {
+    /// Checks that the keyspace could be created, and starts an upload to a member that may hold it.
+    pub async fn begin(fleet: Arc<Fleet>, mut request: UploadBegin) -> Result<Self, KeyspaceError> {
+        fleet.cluster().linearize().await?;
+        let (catalog, survey) = (fleet.catalog()?, fleet.survey_members().await?);
+        let record = new_record(request.name.clone(), request.settings.take(), &survey)?;
+        check_available(&record.name, &catalog, &survey)?;
+        placement::check(&record, &catalog, &survey).map_err(KeyspaceError::Placement)?;
+        let founders = placement::founders(&record, &catalog, &survey, &Loads::of(&catalog, &survey));
+        // This member saves a hop.
+        let member = founders.iter().find(|id| **id == fleet.me()).or(founders.first());
+        let member = *member.ok_or_else(|| KeyspaceError::Placement("no member can hold the keyspace".into()))?;
+        let member_name = survey.name(member);
+        let mut connection = None;
+        if member != fleet.me() {
+            let connected = fleet.cluster().peers().connect_for_snapshot(member, STEP_TIMEOUT).await;
+            connection = Some(connected.map_err(|_| unreachable(&member_name))?);
+        }
+        request.settings = record.settings;
+        let upload_id = fleet.env().random_u64();
+        let target = Arc::new(Target { fleet, upload_id, member, member_name, connection });
+        let mut relay = Self { target, request, buffer: BytesMut::new(), must_cancel: true, is_broken: false };
+        relay.send(Step::Begin(relay.request.clone())).await?;
+        Ok(relay)
+    }
+
+    async fn send(&mut self, step: Step) -> Result<UploadState, KeyspaceError> {
+        self.check_intact()?;
+        self.is_broken = true;
+        let state = self.target.send(step).await?;
+        self.is_broken = false;
+        Ok(state)
+    }
+
+    fn check_intact(&self) -> Result<(), KeyspaceError> {
+        if self.is_broken { settings::invalid("an earlier write of this upload did not complete") } else { Ok(()) }
+    }
+
+    pub async fn write(&mut self, mut data: &[u8]) -> Result<(), KeyspaceError> {
+        self.check_intact()?;
+        while !data.is_empty() {
+            let (head, rest) = data.split_at(data.len().min(CHUNK_BYTES - self.buffer.len()));
+            self.buffer.extend_from_slice(head);
+            data = rest;
+            if self.buffer.len() == CHUNK_BYTES {
+                self.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), KeyspaceError> {
+        let data = self.buffer.split().freeze();
+        self.send(Step::Data(data)).await.map(drop)
+    }
+
+    /// Creates the keyspace, and waits until it serves. Returns whether the backup has authentication on, in which case
+    /// the password is not used.
+    pub async fn finish(mut self, root_password_hash: Bytes) -> Result<bool, KeyspaceError> {
+        self.flush().await?;
+        let has_auth = loop {
+            match self.send(Step::Build(pb::Empty {})).await? {
+                UploadState { is_built: true, has_auth } => break has_auth,
+                UploadState { is_built: false, .. } => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        };
+        let Target { fleet, upload_id, member, .. } = &*self.target;
+        let create = Create {
+            name: self.request.name.clone(),
+            settings: self.request.settings.clone(),
+            root_password_hash: if has_auth { Bytes::new() } else { root_password_hash },
+            staged: Some(pb::Staged { upload_id: *upload_id, member_id: *member, has_auth }),
+        };
+        self.must_cancel = false;
+        if let Err(error) = fleet.submit(Kind::Create(create)).await {
+            // After a general failure the record may still commit, and then needs the upload.
+            if !matches!(error, KeyspaceError::Node(_)) {
+                self.target.cancel().await;
+            }
+            return Err(error);
+        }
+        wait_until_ready(fleet, &self.request.name).await.map(|()| has_auth)
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        if self.must_cancel
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let target = self.target.clone();
+            runtime.spawn(async move { target.cancel().await });
+        }
+    }
+}
+
+/// Copying takes as long as the data needs, so this fails only while the replicas cannot make progress.
+async fn wait_until_ready(fleet: &Fleet, name: &str) -> Result<(), KeyspaceError> {
+    let deleted = || KeyspaceError::Upload(format!("keyspace {name:?} was deleted during its restore"));
+    let id = fleet.catalog()?.find(name).ok_or_else(deleted)?.id;
+    let (mut last_survey, mut last_progress) = (Instant::now(), Instant::now());
+    loop {
+        let record = fleet.catalog()?.get(id).cloned().ok_or_else(deleted)?;
+        if record.is_ready {
+            return Ok(());
+        }
+        if let Some(failure) = fleet.cluster().state.failure() {
+            return Err(failure.into());
+        }
+        if Instant::now() >= last_survey + SURVEY_INTERVAL {
+            let is_progressing = can_progress(&record, &fleet.survey(Some(id)).await?) && fleet.cluster().has_leader();
+            last_survey = Instant::now();
+            if is_progressing {
+                last_progress = last_survey;
+            } else if last_survey >= last_progress + STALL_TIMEOUT {
+                let problems = statuses(fleet, Some(name)).await?.into_iter().flat_map(|status| status.problems);
+                return Err(KeyspaceError::RestoreStalled { name: name.to_owned(), problems: problems.collect() });
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn can_progress(record: &KeyspaceRecord, survey: &Survey) -> bool {
+    let count = |condition| record.replicas.iter().filter(|replica| survey.condition(replica) == condition).count();
+    let (starting, running) = (count(Condition::Starting), count(Condition::Running));
+    starting == record.replicas.len()
+        || survey.leader(record).is_some() && starting + running > settings::replicas_wanted(record) / 2
+}

@@ -1,0 +1,193 @@
+//! The files of one upload: the snapshot, and then the engine that is built from it. Everything here blocks on the
+//! disk, and dropping a stage deletes its files.
+//!
+//! The snapshot needs a file because its format is not sequential. That file is encrypted with a key that is never
+//! saved.
+
+use crate::data_dir::encryption::{Ciphers, temporary_keyring};
+use crate::data_dir::storage::open_store;
+use crate::env::Env;
+use crate::fleet::replica::replica_config;
+use crate::fleet::settings::invalid;
+use crate::fleet::{Fleet, KeyspaceError};
+use crate::snapshot::restore::without_members;
+use crate::snapshot::{HashCheck, Opened, SNAPSHOT_CONTEXT};
+use crate::{Config, Error};
+use quorate_core::Record;
+use quorate_crypto::{Encryptor, Keyring, is_encrypted};
+use quorate_proto::fleet_v1::UploadBegin;
+use quorate_storage::Store;
+use quorate_wal::DiskFile;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The limits are checked each time that this much has been added to the engine.
+const CHECK_INTERVAL_BYTES: u64 = 4 << 20;
+
+/// Deletes the files of an upload when it is dropped. The snapshot is created first and deleted last, so that a restart
+/// finds the upload by it.
+pub(super) struct Files {
+    pub engine: PathBuf,
+    snapshot: PathBuf,
+    env: Arc<dyn Env>,
+}
+
+impl Drop for Files {
+    fn drop(&mut self) {
+        if let Err(error) =
+            self.env.remove_engine_dir(&self.engine).and_then(|()| self.env.disk().remove(&self.snapshot))
+        {
+            tracing::warn!(path = %self.engine.display(), %error, "cannot delete an upload; the next start deletes it");
+        }
+    }
+}
+
+/// What limits the size of an upload.
+struct Limits {
+    quota_bytes: Option<u64>,
+    /// The default keyspace's store, which is on the same disk.
+    neighbour: Arc<Store>,
+}
+
+impl Limits {
+    fn check(&self, bytes: u64) -> Result<(), KeyspaceError> {
+        if let Some(quota) = self.quota_bytes.filter(|quota| bytes > *quota) {
+            return invalid(format!(
+                "the backup exceeds the keyspace's quota of {quota} bytes; give it a larger quota"
+            ));
+        }
+        // Stops well before the running keyspaces would raise NOSPACE.
+        match self.neighbour.engine_disk().map_err(disk_error)? {
+            Some(disk) if disk.free_bytes < 2 * disk.reserve_bytes() => {
+                Err(disk_error("the disk is nearly full; a restore needs about twice the size of the backup"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+fn disk_error(error: impl Display) -> KeyspaceError {
+    KeyspaceError::Upload(format!("cannot store the backup: {error}"))
+}
+
+/// A snapshot that is being received.
+pub(super) struct Spool {
+    request: UploadBegin,
+    config: Config,
+    ciphers: Option<Ciphers>,
+    limits: Limits,
+    keyring: Keyring,
+    /// `None` once the file is complete.
+    encryptor: Option<Encryptor>,
+    file: Arc<dyn DiskFile>,
+    received_bytes: u64,
+    stored_bytes: u64,
+    files: Files,
+}
+
+/// A complete engine. Its membership is empty, because the replica has no ID yet.
+pub(super) struct Staged {
+    pub store: Arc<Store>,
+    /// After the store, so that the engine is closed before its files are deleted.
+    pub files: Files,
+}
+
+impl Spool {
+    pub fn create(fleet: &Fleet, dir: &Path, id: u64, request: UploadBegin) -> Result<Self, KeyspaceError> {
+        let config = Config { data_dir: dir.join(format!("{id:016x}")), ..replica_config(fleet, 0) };
+        if config.engine.path(&config.data_dir).is_none() {
+            return invalid(format!("cannot restore into the {} engine; use redb or sled", config.engine.name()));
+        }
+        let (disk, cluster) = (fleet.env().disk(), fleet.cluster());
+        let quota_bytes = request.settings.as_ref().and_then(|it| it.quota_bytes).or(cluster.options.quota_bytes);
+        let limits = Limits { quota_bytes, neighbour: cluster.state.store.clone() };
+        limits.check(0)?;
+        let (engine, snapshot) = (config.data_dir.clone(), config.data_dir.with_extension("snapshot"));
+        let file = disk.create_dir_all(dir).and_then(|()| disk.create(&snapshot)).map_err(disk_error)?;
+        let files = Files { engine, snapshot, env: fleet.env().clone() };
+        disk.sync_dir(dir).and_then(|()| disk.create_dir_all(&files.engine)).map_err(disk_error)?;
+        let keyring = temporary_keyring();
+        let encryptor = Some(Encryptor::new(&keyring, SNAPSHOT_CONTEXT).map_err(disk_error)?);
+        let ciphers = fleet.ciphers.clone();
+        Ok(Self {
+            request,
+            config,
+            ciphers,
+            limits,
+            keyring,
+            encryptor,
+            file,
+            received_bytes: 0,
+            stored_bytes: 0,
+            files,
+        })
+    }
+
+    pub fn write(&mut self, data: &[u8]) -> Result<(), KeyspaceError> {
+        if self.received_bytes == 0 && is_encrypted(data) {
+            return invalid("the snapshot is encrypted; restore it with `quorate keyspace restore` and its key");
+        }
+        self.received_bytes += data.len() as u64;
+        self.limits.check(self.received_bytes)?;
+        let mut sealed = Vec::new();
+        self.encryptor.iter_mut().try_for_each(|it| it.update(data, &mut sealed)).map_err(disk_error)?;
+        self.append(&sealed)
+    }
+
+    fn append(&mut self, sealed: &[u8]) -> Result<(), KeyspaceError> {
+        self.file.write_at(self.stored_bytes, sealed).map_err(disk_error)?;
+        self.stored_bytes += sealed.len() as u64;
+        Ok(())
+    }
+
+    /// Validates the snapshot and loads it into an engine. Fails as soon as `is_canceled` returns true.
+    pub fn build(mut self, is_canceled: impl Fn() -> bool) -> Result<Staged, KeyspaceError> {
+        let mut sealed = Vec::new();
+        self.encryptor.take().map_or(Ok(()), |it| it.finish(&mut sealed)).map_err(disk_error)?;
+        self.append(&sealed)?;
+        let store = self.install(is_canceled).map_err(|error| {
+            let KeyspaceError::Node(Error::Fatal(text)) = error else { return error };
+            // Errors in the file start with its path, which means nothing to the client.
+            match text.strip_prefix(&format!("{}: ", self.files.snapshot.display())) {
+                Some(reason) => KeyspaceError::Invalid(format!("the backup is invalid: {reason}")),
+                None => KeyspaceError::Upload(format!("cannot load the backup: {text}")),
+            }
+        })?;
+        self.limits.check(store.engine_usage().map_err(disk_error)?.used_bytes)?;
+        self.file.set_len(0).map_err(disk_error)?;
+        Ok(Staged { store, files: self.files })
+    }
+
+    fn install(&self, is_canceled: impl Fn() -> bool) -> Result<Arc<Store>, KeyspaceError> {
+        let env = self.files.env.as_ref();
+        let check_canceled = || if is_canceled() { Err(Error::Stopped) } else { Ok(()) };
+        let hash = if self.request.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
+        let mut opened = Opened::open(env.disk().as_ref(), &self.files.snapshot, Some(&self.keyring), hash)?;
+        while opened.scan_step()? {
+            check_canceled()?;
+        }
+        let mut file = opened.checked()?;
+        let store = open_store(&self.config, env, self.ciphers.as_ref())?;
+        let mut installer = store.begin_install().map_err(Error::from)?;
+        let (mut loaded_bytes, mut checked_bytes) = (0, 0);
+        while let records = file.next_records()?
+            && !records.is_empty()
+        {
+            check_canceled()?;
+            loaded_bytes += records.iter().map(Record::payload_bytes).sum::<usize>() as u64;
+            if loaded_bytes >= checked_bytes + CHECK_INTERVAL_BYTES {
+                self.limits.check(loaded_bytes)?;
+                checked_bytes = loaded_bytes;
+            }
+            file.install(records, &mut installer)?;
+        }
+        let (mut meta, _) = file.finish()?;
+        // The alarms name the old members. Without a version, no replica serves before the keyspace's setup.
+        meta.clear_alarms_and_versions();
+        let new = without_members(self.request.revision_bump);
+        installer.finish_as_new(&meta, new).map_err(Error::from)?;
+        env.disk().sync_dir(&self.config.data_dir).map_err(disk_error)?;
+        Ok(store)
+    }
+}

@@ -1,0 +1,127 @@
+//! Reads the source of `keyspace restore` as an unencrypted snapshot file, in chunks.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::PathBuf;
+
+use quorate_backup::{Archive, BackupError, BackupUrl, PointSnapshot, Target};
+use quorate_crypto::{Decryptor, Keyring, is_encrypted};
+use quorate_server::offline::SNAPSHOT_CONTEXT;
+
+use crate::commands::snapshot_url::LocalSnapshot;
+use crate::error::CliError;
+use crate::go_compat::os_error;
+use crate::output::progress::{Progress, Unit};
+
+const CHUNK_BYTES: u64 = 256 << 10;
+
+pub enum Source {
+    File(Box<SnapshotFile>),
+    Point(Box<PointSnapshot>),
+}
+
+impl Source {
+    /// A URL is a continuous backup, unless it holds none and may name a snapshot.
+    pub async fn open(
+        argument: PathBuf,
+        target: Option<Target>,
+        timeline: Option<&str>,
+        keyring: Option<&Keyring>,
+    ) -> Result<Self, CliError> {
+        let url = argument.to_str().filter(|text| BackupUrl::is_url(text)).map(str::parse::<BackupUrl>);
+        let url = url.transpose().map_err(CliError::usage)?;
+        let has_point = target.is_some() || timeline.is_some();
+        let Some(url) = url.filter(|url| !url.local_path().is_some_and(|path| path.is_file())) else {
+            if has_point {
+                let reason = "--to-time, --to-revision and --timeline need the URL of a continuous backup";
+                return Err(CliError::usage(reason));
+            }
+            if argument.is_dir() {
+                let reason = "is a directory; give a continuous backup as a file:// URL";
+                return Err(CliError::usage(format!("{} {reason}", argument.display())));
+            }
+            return SnapshotFile::open(LocalSnapshot::open(argument).await?, keyring);
+        };
+        let archive = match Archive::open(&url, timeline).await {
+            Err(BackupError::Target(no_backup)) if !has_point && url.local_path().is_none() => {
+                let neither = |error: CliError| {
+                    CliError::failed(format!("{no_backup}; as a snapshot: {}", error.message.unwrap_or_default()))
+                };
+                return SnapshotFile::open(LocalSnapshot::open(argument).await.map_err(neither)?, keyring);
+            }
+            archive => archive?,
+        };
+        let plan = archive.plan(target.unwrap_or(Target::Latest))?;
+        let progress = Progress::new("replaying", Unit::Bytes);
+        Ok(Self::Point(Box::new(plan.snapshot(keyring, |done, total| progress.update(done, total)).await?)))
+    }
+
+    /// For a progress bar. Never increases.
+    pub fn remaining_bytes(&self) -> u64 {
+        match self {
+            Self::File(file) => file.remaining_bytes,
+            Self::Point(point) => point.remaining_bytes(),
+        }
+    }
+
+    /// `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, CliError> {
+        match self {
+            Self::File(file) => file.next(),
+            Self::Point(point) => Ok(point.next().await?.map(Vec::from)),
+        }
+    }
+}
+
+pub struct SnapshotFile {
+    snapshot: LocalSnapshot,
+    file: File,
+    remaining_bytes: u64,
+    /// Read ahead, so that a missing key is found before the upload starts. `None` at the end.
+    next: Option<Vec<u8>>,
+    decryptor: Option<Decryptor>,
+}
+
+impl SnapshotFile {
+    fn open(snapshot: LocalSnapshot, keyring: Option<&Keyring>) -> Result<Source, CliError> {
+        let failed = |error| snapshot.error(format!("open {}: {}", snapshot.path.display(), os_error(&error)));
+        let file = File::open(&snapshot.path).map_err(failed)?;
+        let remaining_bytes = file.metadata().map_err(failed)?.len();
+        let mut source = Self { snapshot, file, remaining_bytes, next: None, decryptor: None };
+        let first = source.read()?;
+        source.decryptor = is_encrypted(&first).then(|| Decryptor::new(keyring, SNAPSHOT_CONTEXT));
+        source.next = source.decrypt(first)?;
+        Ok(Source::File(Box::new(source)))
+    }
+
+    fn next(&mut self) -> Result<Option<Vec<u8>>, CliError> {
+        let Some(chunk) = self.next.take() else { return Ok(None) };
+        let stored = self.read()?;
+        self.next = self.decrypt(stored)?;
+        Ok(Some(chunk))
+    }
+
+    /// Empty at the end of the file.
+    fn read(&mut self) -> Result<Vec<u8>, CliError> {
+        let mut stored = Vec::with_capacity(CHUNK_BYTES as usize);
+        (&self.file).take(CHUNK_BYTES).read_to_end(&mut stored).map_err(|error| self.error(os_error(&error)))?;
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(stored.len() as u64);
+        Ok(stored)
+    }
+
+    fn decrypt(&mut self, stored: Vec<u8>) -> Result<Option<Vec<u8>>, CliError> {
+        let Some(mut decryptor) = self.decryptor.take() else { return Ok(Some(stored).filter(|it| !it.is_empty())) };
+        let mut plaintext = Vec::new();
+        if stored.is_empty() {
+            decryptor.finish(&mut plaintext).map_err(|error| self.error(error))?;
+        } else {
+            decryptor.update(&stored, &mut plaintext).map_err(|error| self.error(error))?;
+            self.decryptor = Some(decryptor);
+        }
+        Ok(Some(plaintext))
+    }
+
+    fn error(&self, reason: impl std::fmt::Display) -> CliError {
+        self.snapshot.error(format!("{}: cannot read the snapshot: {reason}", self.snapshot.path.display()))
+    }
+}
