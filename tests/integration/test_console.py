@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import urllib.parse
 import urllib.request
 
 import pytest
@@ -54,8 +55,8 @@ def visit(page, cluster, view, index=0):
     page.goto(f"{cluster.endpoints[index]}/ui/#/{view}")
 
 
-def call(cluster, path, request):
-    with urllib.request.urlopen(f"{cluster.endpoints[0]}/v3/{path}", json.dumps(request).encode()) as response:
+def call(cluster, path, request, index=0):
+    with urllib.request.urlopen(f"{cluster.endpoints[index]}/v3/{path}", json.dumps(request).encode()) as response:
         return json.load(response)
 
 
@@ -87,6 +88,20 @@ def link(page, name):
 
 def fact(page, name):
     return page.locator(f".facts div:has(dt:text-is('{name}')) dd")
+
+
+def keyspaces(cluster):
+    return {it["name"]: it for it in call(cluster, "quorate/keyspace/list", {})["keyspaces"]}
+
+
+def selector(page):
+    return page.get_by_label("Selected keyspace")
+
+
+def select_keyspace(page, name):
+    with page.expect_event("load"):
+        selector(page).fill(name)
+        page.keyboard.press("Enter")
 
 
 def sign_in(page, user, password):
@@ -251,12 +266,161 @@ def test_a_prefix_is_paged_counted_and_deleted_by_keyboard(page, member):
     assert member.cli("ls").stdout == "jobs0\n"
 
 
+def test_a_keyspace_is_created_changed_and_deleted(page, member):
+    visit(page, member, "keyspaces/")
+    link(page, "New keyspace").click()
+    name = page.get_by_label("Name", exact=True)
+    name.fill("Team A")
+    expect(page.locator("main input:invalid")).to_have_count(1)
+    name.fill("team-a")
+    page.get_by_label("Replicas").fill("2")
+    page.get_by_label("Quota in MiB").fill("64")
+    button(page, "Create").click()
+    expect(page.get_by_role("alert")).to_contain_text("Cannot place 2 replicas")
+    page.get_by_label("Replicas").fill("1")
+    button(page, "Create").click()
+    expect(page.get_by_text("Created.")).to_be_visible()
+    expect(fact(page, "State")).to_have_text("Healthy")
+    expect(page.locator("tbody tr")).to_contain_text(["n1Leader"])
+    expect(page.get_by_label("Quota in MiB")).to_have_value("64")
+
+    # Saving sends only the edited fields, so it keeps a concurrent change to another.
+    member.cli("keyspace", "update", "team-a", "--quota", "128MiB")
+    page.get_by_label("Rate limit").fill("500")
+    page.get_by_label("Retention in seconds").fill("60")
+    page.get_by_label("Retention in revisions").fill("1000")
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("not both")
+    page.get_by_label("Retention in seconds").fill("")
+    button(page, "Save").click()
+    expect(page.get_by_text("Saved.")).to_be_visible()
+    expect(page.get_by_label("Quota in MiB")).to_have_value("128")
+    settings = {"replicas": 1, "quota_bytes": str(128 << 20), "requests_per_second": 500, "retention_revisions": "1000"}
+    assert keyspaces(member)["team-a"]["settings"] == settings
+
+    link(page, "Keyspaces").click()
+    expect(page.locator("tbody tr")).to_contain_text(["defaultHealthy0", "team-aHealthy0"])
+    member.cli("--keyspace", "team-a", "put", "k", "v")
+    expect(page.locator("tbody tr")).to_contain_text(["defaultHealthy0", "team-aHealthy1"])
+    link(page, "default").click()
+    expect(page.locator("main h1")).to_have_text("Keyspace default")
+    expect(page.locator("main form")).to_have_count(0)
+
+    visit(page, member, "keyspace/team-a")
+    page.get_by_label("Type its name to confirm").fill("team-b")
+    button(page, "Delete keyspace").click()
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was deleted")
+    assert "team-a" in keyspaces(member)
+    page.get_by_label("Type its name to confirm").fill("team-a")
+    button(page, "Delete keyspace").click()
+    expect(page.get_by_text("Deleted team-a.")).to_be_visible()
+    expect(page.locator("tbody tr")).to_have_count(1)
+    assert list(keyspaces(member)) == ["default"]
+
+
+def test_the_selector_switches_keyspaces_and_never_falls_back(page, member):
+    member.cli("keyspace", "create", "team-a")
+    put(member, "mode", "of default")
+    member.cli("--keyspace", "team-a", "put", "mode", "of team-a")
+    visit(page, member, "key/mode")
+    expect(page.locator("pre")).to_have_text("of default")
+    selector(page).focus()
+    expect(page.locator("#keyspaces option")).to_have_count(2)
+    expect(page.locator("#keyspaces option").last).to_have_attribute("value", "team-a")
+
+    select_keyspace(page, "team-a")
+    expect(page).to_have_url(f"{member.endpoints[0]}/ui/?keyspace=team-a#/keys/")
+    link(page, "mode").click()
+    expect(page.locator("pre")).to_have_text("of team-a")
+    link(page, "Edit").click()
+    page.get_by_label("Value").fill("edited")
+    button(page, "Save").click()
+    expect(page.get_by_text("Saved.")).to_be_visible()
+    assert member.cli("--keyspace", "team-a", "get", "mode").stdout == "mode\nedited\n"
+    assert get(member, "mode") == b"of default"
+
+    link(page, "Keyspaces").click()
+    link(page, "Switch to it").click()
+    expect(selector(page)).to_have_value("")
+    link(page, "team-a").click()
+    link(page, "Open").click()
+    expect(selector(page)).to_have_value("team-a")
+
+    select_keyspace(page, "missing")
+    expect(page.get_by_role("alert")).to_contain_text('"missing" does not exist')
+    expect(link(page, "mode")).to_have_count(0)
+    select_keyspace(page, "default")
+    link(page, "mode").click()
+    expect(page.locator("pre")).to_have_text("of default")
+
+
+def test_a_new_keyspace_has_its_own_password_and_sign_in(page, member):
+    for line in ["user add root:pw", "user grant-role root root", "auth enable"]:
+        member.cli(*line.split())
+    visit(page, member, "keyspaces/")
+    sign_in(page, "root", "pw")
+    link(page, "New keyspace").click()
+    page.get_by_label("Name", exact=True).fill("team-a")
+    button(page, "Create").click()
+    password = page.locator(".card:has(h2:text-is('Root password')) code").inner_text()
+    link(page, "Continue").click()
+    link(page, "Open").click()
+    expect(page.get_by_text("Keyspace team-a requires authentication")).to_be_visible()
+    sign_in(page, "root", "pw")
+    expect(page.get_by_role("alert")).to_contain_text("invalid user ID or password")
+    sign_in(page, "root", password)
+    expect(button(page, "Sign out")).to_be_visible()
+
+    select_keyspace(page, "default")
+    button(page, "Sign out").click()
+    expect(page.get_by_text("This cluster requires authentication")).to_be_visible()
+    select_keyspace(page, "team-a")
+    expect(page.get_by_text("Keyspace team-a requires authentication")).to_be_visible()
+
+
+def test_markup_in_keyspace_pages_stays_text(page, daemons, work):
+    name, zone = "<b>n1", '"><i>zone'
+    flags = [*FLAGS, f"--name={name}", f"--zone={zone}", f"--initial-cluster={name}=http://127.0.0.11:2380"]
+    member = Cluster(daemons, work, size=1, flags=lambda _: flags)
+    injected = page.locator("main img, main b, main i, .tools img")
+
+    visit(page, member, "new-keyspace/")
+    page.get_by_label("Name", exact=True).fill("team-a")
+    page.get_by_label("Zones").fill(MARKUP)
+    button(page, "Create").click()
+    expect(page.get_by_role("alert")).to_contain_text(MARKUP)
+    expect(injected).to_have_count(0)
+    page.get_by_label("Zones").fill(f"{zone}, {MARKUP}")
+    button(page, "Create").click()
+    expect(page.locator("tbody tr")).to_contain_text([f"{name}Leader{zone}"])
+    expect(page.get_by_label("Zones")).to_have_value(f"{zone}, {MARKUP}")
+    expect(injected).to_have_count(0)
+
+    # Draining the only member is a placement problem, whose text names the zones.
+    call(member, "quorate/member/drain", {"member_id": keyspaces(member)["team-a"]["replicas"][0]["member_id"]})
+    expect(page.locator("main .notice.warning")).to_contain_text(MARKUP)
+    expect(injected).to_have_count(0)
+    link(page, "Keyspaces").click()
+    expect(page.locator("tbody tr").last).to_contain_text(re.compile(f"Degraded.*{name}.*{re.escape(MARKUP)}"))
+    expect(injected).to_have_count(0)
+
+    # A link can put any text where a keyspace's name belongs.
+    for address in (f"#/keyspace/{urllib.parse.quote(MARKUP)}", f"?keyspace={urllib.parse.quote(MARKUP)}#/keys/"):
+        page.goto(f"{member.endpoints[0]}/ui/{address}")
+        expect(page.get_by_role("alert")).to_contain_text("name")
+        expect(injected).to_have_count(0)
+    expect(selector(page)).to_have_value(MARKUP)
+
+
 def test_no_view_overflows_a_narrow_screen(page, member):
     key = "a/" + "long" * 40
     member.cli("put", key, "value " * 100, "--ttl", "1h")
+    keyspace = "long" * 15
+    member.cli("keyspace", "create", keyspace)
     page.set_viewport_size({"width": 360, "height": 640})
-    backgrounds, lists = set(), ("changes/", "leases/", "usage/")
-    for view in ("cluster/", "keys/a/", f"key/{key}", f"edit/{key}", "new/", f"history/{key}", *lists):
+    backgrounds, lists = set(), ("changes/", "leases/", "usage/", "keyspaces/")
+    forms = (f"edit/{key}", "new/", f"keyspace/{keyspace}", "new-keyspace/")
+    for view in ("cluster/", "keys/a/", f"key/{key}", f"history/{key}", *forms, *lists):
         page.emulate_media(color_scheme="dark" if len(backgrounds) % 2 else "light")
         page.goto("about:blank")
         visit(page, member, view)
