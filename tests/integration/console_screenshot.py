@@ -1,0 +1,42 @@
+"""Retakes `docs/console.png`: two minutes of traffic, with the leader killed near the end. Not part of a suite."""
+
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+from test_console import FLAGS, QUIET, b64, call, fact, visit
+
+from harness.cluster import Cluster
+
+pytestmark = pytest.mark.tools(apt=["chromium", "fonts-dejavu-core"])
+
+IMAGE = Path(__file__).parents[2] / "docs/console.png"
+
+
+def send_traffic(cluster, index, seconds):
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        for path in ("kv/put", "kv/range", "kv/range", "kv/range"):
+            # Calls fail during the election.
+            with suppress(OSError):
+                call(cluster, path, {"key": b64("app/counter")}, index)
+            time.sleep(0.02)
+
+
+def test_take_the_screenshot(daemons, work):
+    flags = [*FLAGS, f"--backup-url=file://{work}/backup"]
+    cluster = Cluster(daemons, work, flags=lambda index: [*flags, f"--zone=eu-west-1{'abc'[index]}"])
+    leader = cluster.leader()
+    own = (leader + 1) % 3
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=QUIET)
+        page = browser.new_page(viewport={"width": 1200, "height": 800})
+        visit(page, cluster, "cluster/", own)
+        send_traffic(cluster, own, 100)
+        cluster.members[leader].kill()
+        send_traffic(cluster, own, 20)
+        expect(fact(page, "Voters up")).to_have_text("2 of 3")
+        page.screenshot(path=IMAGE, full_page=True)
