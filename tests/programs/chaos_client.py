@@ -1,8 +1,9 @@
 """A client in another language for `cargo xtask chaos`: puts, reads and compare-and-sets of a few keys through the Python package
 etcd3, and a line of JSON for each call in the file that is the first argument.
 
-Arguments: file, first number of its clients, how many, prefix, keys, seed, then the members' host:port. It stops when its input
-ends. Times are of the monotonic clock, in nanoseconds: the clock of the program that reads the file.
+Arguments: file, first number of its clients, how many, key prefix, keys, seed, value prefix, seconds between calls, then the
+members' host:port. It stops when its input ends. Times are of the monotonic clock, in nanoseconds: the clock of the program that
+reads the file.
 """
 
 import json
@@ -14,8 +15,8 @@ import time
 import etcd3
 from etcd3 import etcdrpc
 
-path, first, count, prefix, keys, seed = sys.argv[1:7]
-members = [argument.rsplit(":", 1) for argument in sys.argv[7:]]
+path, first, count, prefix, keys, seed, value_prefix, delay = sys.argv[1:9]
+members = [argument.rsplit(":", 1) for argument in sys.argv[9:]]
 stop = threading.Event()
 lock = threading.Lock()
 out = open(path, "w", buffering=1 << 16)
@@ -62,7 +63,7 @@ def work(number):
         calls += 1
         key = f"{prefix}/{rng.randrange(int(keys))}"
         op = rng.choice(["put", "put", "put", "cas", "cas", "get", "get", "get", "get", "stale"])
-        value, expected = f"{number}-{calls}", last_seen.get(key, 0)
+        value, expected = f"{value_prefix}{number}-{calls}", last_seen.get(key, 0)
         line = {"op": op, "key": key, "value": value, "expected": expected, "start": time.monotonic_ns()}
         try:
             revision, read = call(clients[at], op, key, value, expected)
@@ -74,7 +75,7 @@ def work(number):
         line["end"] = time.monotonic_ns()
         with lock:
             out.write(json.dumps(line) + "\n")
-        time.sleep(0.05 if "error" in line else 0.01)
+        time.sleep(0.05 if "error" in line else float(delay))
 
 
 threads = [threading.Thread(target=work, args=(int(first) + index,), daemon=True) for index in range(int(count))]

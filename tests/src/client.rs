@@ -19,7 +19,11 @@ use quorate_proto::etcdserverpb::{
     TxnRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quorate_v1::keyspaces_client::KeyspacesClient;
 use quorate_proto::v3lockpb::lock_client::LockClient;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
@@ -32,10 +36,72 @@ pub struct CasReply {
     pub found: Option<Option<KeyValue>>,
 }
 
+/// One keyspace, and the members through which clients reach it.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The name that clients send as metadata. `None` sends none, which selects the default keyspace.
+    pub keyspace: Option<String>,
+    /// The client URLs, by member index.
+    pub endpoints: Vec<String>,
+}
+
+impl Target {
+    /// The default keyspace.
+    pub fn new(endpoints: &[String]) -> Target {
+        Target { keyspace: None, endpoints: endpoints.to_vec() }
+    }
+
+    /// A named keyspace on the same members.
+    pub fn named(&self, keyspace: &str) -> Target {
+        Target { keyspace: Some(keyspace.to_owned()), endpoints: self.endpoints.clone() }
+    }
+
+    /// The keyspace's name.
+    pub fn name(&self) -> &str {
+        self.keyspace.as_deref().unwrap_or("default")
+    }
+
+    /// The start of every value that a workload writes, so that no two keyspaces hold the same value.
+    pub fn value_prefix(&self) -> String {
+        self.keyspace.as_ref().map(|name| format!("value-of-{name}:")).unwrap_or_default()
+    }
+
+    /// A client of one member.
+    ///
+    /// # Panics
+    /// When the keyspace's name is not ASCII.
+    pub fn client(&self, member: usize, deadline: Duration) -> Client {
+        let selection = Selection(self.keyspace.as_ref().map(|name| name.parse().expect("an ASCII name")));
+        Client { selection, ..Client::new(&self.endpoints[member], deadline) }
+    }
+
+    /// A client of each member.
+    pub fn clients(&self, deadline: Duration) -> Vec<Client> {
+        (0..self.endpoints.len()).map(|member| self.client(member, deadline)).collect()
+    }
+}
+
+/// Adds the metadata that selects a keyspace, if any, to every request.
+#[derive(Clone, Debug)]
+pub struct Selection(Option<AsciiMetadataValue>);
+
+impl Interceptor for Selection {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+        if let Some(name) = &self.0 {
+            request.metadata_mut().insert("quorate-keyspace", name.clone());
+        }
+        Ok(request)
+    }
+}
+
+/// The transport of a [`Client`].
+pub type Connection = InterceptedService<Channel, Selection>;
+
 /// A client of one member.
 #[derive(Clone, Debug)]
 pub struct Client {
     channel: Channel,
+    selection: Selection,
     deadline: Duration,
 }
 
@@ -52,37 +118,46 @@ impl Client {
             .http2_keep_alive_interval(Duration::from_secs(6))
             .keep_alive_timeout(Duration::from_secs(4))
             .connect_lazy();
-        Client { channel, deadline }
+        Client { channel, selection: Selection(None), deadline }
+    }
+
+    fn connection(&self) -> Connection {
+        InterceptedService::new(self.channel.clone(), self.selection.clone())
     }
 
     /// Key-value calls, without this client's deadline.
-    pub fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(self.channel.clone())
+    pub fn kv(&self) -> KvClient<Connection> {
+        KvClient::new(self.connection())
     }
 
     /// Lease calls, without this client's deadline.
-    pub fn lease(&self) -> LeaseClient<Channel> {
-        LeaseClient::new(self.channel.clone())
+    pub fn lease(&self) -> LeaseClient<Connection> {
+        LeaseClient::new(self.connection())
     }
 
     /// Watch streams.
-    pub fn watch(&self) -> WatchClient<Channel> {
-        WatchClient::new(self.channel.clone())
+    pub fn watch(&self) -> WatchClient<Connection> {
+        WatchClient::new(self.connection())
     }
 
     /// Membership calls, without this client's deadline.
-    pub fn cluster(&self) -> ClusterClient<Channel> {
-        ClusterClient::new(self.channel.clone())
+    pub fn cluster(&self) -> ClusterClient<Connection> {
+        ClusterClient::new(self.connection())
     }
 
     /// Lock calls, without this client's deadline.
-    pub fn locks(&self) -> LockClient<Channel> {
-        LockClient::new(self.channel.clone())
+    pub fn locks(&self) -> LockClient<Connection> {
+        LockClient::new(self.connection())
     }
 
     /// Maintenance calls, without this client's deadline.
-    pub fn maintenance(&self) -> MaintenanceClient<Channel> {
-        MaintenanceClient::new(self.channel.clone())
+    pub fn maintenance(&self) -> MaintenanceClient<Connection> {
+        MaintenanceClient::new(self.connection())
+    }
+
+    /// Calls that manage keyspaces, without this client's deadline. Quorate only.
+    pub fn keyspaces(&self) -> KeyspacesClient<Connection> {
+        KeyspacesClient::new(self.connection())
     }
 
     /// Runs a call under this client's deadline.

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
-use quorate_proto::etcdserverpb::{DowngradeRequest, HashKvRequest, MemberListRequest};
+use anyhow::{Context, Result};
+use quorate_proto::etcdserverpb::{DowngradeRequest, MemberListRequest};
 use quorate_testkit::relay::{Delay, Relay};
 use quorate_testkit::{Process, Server, Signal, log_tail, read_log};
 use tempfile::TempDir;
@@ -20,6 +20,7 @@ use crate::engines::Engines;
 use crate::http;
 use crate::memory::MemoryGroup;
 use crate::network::{Namespaces, Network, NetworkKind};
+use crate::replicas;
 use crate::tools::{scratch_dir, skip};
 
 /// How long a test waits for a running cluster to react.
@@ -53,6 +54,10 @@ pub struct ClusterSpec {
     pub memory_mib: Option<u32>,
     /// The initial one-way delay between members. `None` connects them directly, without relays.
     pub peer_delay: Option<Duration>,
+    /// The zones that members get in rotation. Quorate only.
+    pub zones: Vec<String>,
+    /// The keyspaces that have their own client port on every member. Quorate only.
+    pub keyspace_listeners: Vec<String>,
 }
 
 impl ClusterSpec {
@@ -70,6 +75,8 @@ impl ClusterSpec {
             clocks: false,
             memory_mib: None,
             peer_delay: None,
+            zones: Vec::new(),
+            keyspace_listeners: Vec::new(),
         }
     }
 
@@ -142,6 +149,8 @@ impl ClusterSpec {
 struct Member {
     client: String,
     peer: String,
+    /// The addresses for [`ClusterSpec::keyspace_listeners`], in the same order.
+    keyspace_addresses: Vec<String>,
     /// `--initial-cluster` and `--initial-cluster-state` of its first start.
     join: [String; 2],
     process: Option<Process>,
@@ -319,6 +328,7 @@ impl Cluster {
         self.members.push(Member {
             client,
             peer,
+            keyspace_addresses: self.network.extra_addresses(index, self.spec.keyspace_listeners.len()),
             join,
             process,
             paused: false,
@@ -359,6 +369,20 @@ impl Cluster {
     /// The client URLs of all members.
     pub fn endpoints(&self) -> Vec<String> {
         (0..self.len()).map(|member| self.endpoint(member)).collect()
+    }
+
+    /// The URL at which a member serves only `keyspace`.
+    ///
+    /// # Panics
+    /// Unless the keyspace is in [`ClusterSpec::keyspace_listeners`].
+    pub fn keyspace_endpoint(&self, member: usize, keyspace: &str) -> String {
+        let index = self.spec.keyspace_listeners.iter().position(|name| name == keyspace).expect("a listener");
+        format!("http://{}", self.members[member].keyspace_addresses[index])
+    }
+
+    /// The zone of a member, if members have zones.
+    pub fn zone(&self, member: usize) -> Option<&str> {
+        self.spec.zones.iter().cycle().nth(member).map(String::as_str)
     }
 
     /// The peer URL of a member.
@@ -443,7 +467,12 @@ impl Cluster {
             .args(&self.spec.flags)
             .args(extra_flags);
         if self.server.is_quorate() {
-            command.args(&self.spec.quorate_flags);
+            command.args(&self.spec.quorate_flags).args(self.zone(member).map(|zone| format!("--zone={zone}")));
+            let listener = |name: &String| format!("{name}={}", self.keyspace_endpoint(member, name));
+            let listeners: Vec<String> = self.spec.keyspace_listeners.iter().map(listener).collect();
+            if !listeners.is_empty() {
+                command.args(["--listen-keyspace-urls", &listeners.join(",")]);
+            }
             if self.spec.network == NetworkKind::Namespaces && self.server.knows("--insecure") {
                 // Plaintext on non-loopback addresses requires this flag.
                 command.arg("--insecure");
@@ -770,37 +799,13 @@ impl Cluster {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             // Members apply a compaction at different times, so retry.
-            match self.compare_replicas().await {
+            let clients: Vec<_> = self.running().into_iter().map(|member| (member, self.client(member))).collect();
+            match replicas::compare(&clients).await {
                 Ok(revision) => return println!("replicas are equal at revision {revision}"),
                 Err(error) => assert!(Instant::now() < deadline, "{error:#}"),
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-    }
-
-    async fn compare_replicas(&self) -> Result<i64> {
-        let running = self.running();
-        let Some(&first) = running.first() else { bail!("no member is running") };
-        let (revision, _) = self.client(first).get("probe", false).await?;
-        let mut hashes = Vec::new();
-        for member in running {
-            let client = self.client(member);
-            // After a linearizable read, the member has applied this revision.
-            client.get("probe", false).await?;
-            let mut response =
-                client.with_deadline(client.maintenance().hash_kv(HashKvRequest { revision: 0 })).await?;
-            // Pass the revision only if necessary: at a compacted revision, the hash depends on whether the member has
-            // restarted.
-            if response.hash_revision != revision {
-                response = client.with_deadline(client.maintenance().hash_kv(HashKvRequest { revision })).await?;
-            }
-            hashes.push((member, response.compact_revision, response.hash));
-        }
-        let same = hashes.windows(2).all(|pair| (pair[0].1, pair[0].2) == (pair[1].1, pair[1].2));
-        if !same {
-            bail!("at revision {revision} the members hold different data (member, compacted, hash): {hashes:?}");
-        }
-        Ok(revision)
     }
 }
 

@@ -6,6 +6,7 @@
 //! - [`client`] calls etcd's API on one member, and [`http`] sends plain HTTP requests.
 //! - [`engines`] selects storage engines. `engine_tests!` runs a test on several selections.
 //! - [`load`] runs concurrent clients and records a [`history`], which `quorate-checker` checks for linearizability.
+//! - [`replicas`] compares the members' data by hash.
 //! - [`burst`] sends thousands of messages at once, framed as grpc-go does.
 //! - [`chaos`] implements `cargo xtask chaos`, which combines all of these under a seeded fault schedule.
 //! - [`manual`] extracts the recipes from the manual.
@@ -33,6 +34,7 @@ pub mod network;
 pub mod poll;
 pub mod programs;
 pub mod quorate;
+pub mod replicas;
 pub mod secure;
 pub mod syncs;
 pub mod tools;

@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use crate::client::Client;
+use crate::client::{Client, Target};
 use crate::history::{Entry, History, Op, Outcome, seen};
 
 /// Detects a hang. `cargo xtask chaos` measures how long recovery takes.
@@ -54,7 +54,7 @@ impl Default for LoadSpec {
 #[derive(Debug)]
 pub struct Load {
     spec: LoadSpec,
-    endpoints: Vec<String>,
+    target: Target,
     history: Arc<History>,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
@@ -63,20 +63,20 @@ pub struct Load {
 impl Load {
     /// Starts the clients.
     pub fn start(spec: LoadSpec, endpoints: &[String]) -> Load {
-        Load::start_at(spec, endpoints, Instant::now())
+        Load::start_at(spec, &Target::new(endpoints), Instant::now())
     }
 
-    /// Like [`start`](Self::start), with timestamps relative to `epoch`.
-    pub fn start_at(spec: LoadSpec, endpoints: &[String], epoch: Instant) -> Load {
+    /// Like [`start`](Self::start), in any keyspace and with timestamps relative to `epoch`.
+    pub fn start_at(spec: LoadSpec, target: &Target, epoch: Instant) -> Load {
         let history = Arc::new(History::since(epoch));
         let stop = Arc::new(AtomicBool::new(false));
         let tasks = (0..spec.clients)
             .map(|number| {
-                let clients = endpoints.iter().map(|endpoint| Client::new(endpoint, spec.deadline)).collect();
                 let worker = Worker {
                     number,
-                    clients,
-                    current: number % endpoints.len(),
+                    value_prefix: target.value_prefix(),
+                    clients: target.clients(spec.deadline),
+                    current: number % target.endpoints.len(),
                     random: SmallRng::seed_from_u64(spec.seed.wrapping_mul(1_000_003) + number as u64),
                     last_seen: vec![0; spec.keys],
                     spec: spec.clone(),
@@ -85,7 +85,7 @@ impl Load {
                 tokio::spawn(worker.run(stop.clone()))
             })
             .collect();
-        Load { spec, endpoints: endpoints.to_vec(), history, stop, tasks }
+        Load { spec, target: target.clone(), history, stop, tasks }
     }
 
     /// The number of successful requests so far.
@@ -132,8 +132,7 @@ impl Load {
         for task in self.tasks {
             task.await.expect("a client of the load panicked");
         }
-        for endpoint in &self.endpoints {
-            let client = Client::new(endpoint, Duration::from_secs(10));
+        for (endpoint, client) in self.target.endpoints.iter().zip(self.target.clients(Duration::from_secs(10))) {
             for key in 0..self.spec.keys {
                 let op = Op::Get { key: key_name(&self.spec, key), serializable: false };
                 let start = self.history.now();
@@ -152,6 +151,7 @@ fn key_name(spec: &LoadSpec, key: usize) -> String {
 
 struct Worker {
     number: usize,
+    value_prefix: String,
     clients: Vec<Client>,
     /// The index of the member in use.
     current: usize,
@@ -189,7 +189,7 @@ impl Worker {
 
     fn next_op(&mut self, key: usize, count: usize) -> Op {
         let name = key_name(&self.spec, key);
-        let value = format!("{}-{count}", self.number);
+        let value = format!("{}{}-{count}", self.value_prefix, self.number);
         match self.random.random_range(0..10) {
             0..3 => Op::Put { key: name, value },
             3..5 => Op::Cas { key: name, expected: self.last_seen[key], value },

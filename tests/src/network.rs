@@ -19,6 +19,7 @@ const UNUSED_MAC: &str = "02:00:00:00:00:ff";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const RELAYED_PEER_PORT: u16 = 2381;
+const FIRST_EXTRA_PORT: u16 = 2391;
 
 /// Which kind of network a cluster gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +64,15 @@ impl Network {
                 Ok((format!("{address}:{CLIENT_PORT}"), format!("{address}:{PEER_PORT}")))
             }
         }
+    }
+
+    /// Returns `count` more addresses for member `index` to listen on. Call it once per member.
+    pub fn extra_addresses(&self, index: usize, count: usize) -> Vec<String> {
+        let address = |port| match self {
+            Network::Loopback => free_address(),
+            Network::Namespaces(namespaces) => format!("{}:{port}", namespaces.address(index)),
+        };
+        (FIRST_EXTRA_PORT..).take(count).map(address).collect()
     }
 
     /// Starts a relay on the advertised `peer` address of member `index`, which must then listen on the relay's target.

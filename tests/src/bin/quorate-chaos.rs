@@ -31,6 +31,14 @@ struct Args {
     /// Storage engine: redb, sled or mixed. Default: derived from the seed.
     #[arg(long)]
     engine: Option<Engines>,
+    /// Add N named keyspaces (1 to 8) on five members in three zones, and move their replicas during the faults.
+    #[arg(
+        long,
+        value_name = "N",
+        value_parser = clap::value_parser!(u8).range(1..=8),
+        conflicts_with_all = ["members", "count_kills", "count_power_cuts"]
+    )]
+    keyspaces: Option<u8>,
     /// Run only N process kills, and verify every acknowledged write after each.
     #[arg(long, value_name = "N", conflicts_with_all = ["count_power_cuts", "minutes", "hours", "faults"])]
     count_kills: Option<usize>,
@@ -75,5 +83,6 @@ async fn run(args: Args) -> anyhow::Result<()> {
     }
     let faults = if args.faults.is_empty() { Fault::all().collect() } else { args.faults };
     let length = Duration::try_from_secs_f64(args.hours.map_or(args.minutes * 60.0, |hours| hours * 3600.0))?;
-    chaos::run(&Options { seed: args.seed, length, faults, members, engines: args.engine, flags }).await
+    let keyspaces = args.keyspaces.map_or(0, usize::from);
+    chaos::run(&Options { seed: args.seed, length, faults, members, engines: args.engine, keyspaces, flags }).await
 }

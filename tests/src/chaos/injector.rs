@@ -12,12 +12,14 @@ use quorate_proto::etcdserverpb::{
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::bursts;
 use super::fault::Fault;
+use super::keyspaces::Operator;
 use super::plan::{Step, Victim};
 use super::resources::Pids;
 use super::timeline::Timeline;
-use crate::client::Client;
+use super::workload::dedicated_endpoint;
+use super::{bursts, probes};
+use crate::client::{Client, Target};
 use crate::cluster::Cluster;
 use crate::syncs;
 
@@ -36,15 +38,27 @@ pub struct FaultInjector {
     pub cluster: Cluster,
     /// The planned cluster size, excluding a temporary learner.
     members: usize,
+    /// The keyspaces that have a workload, starting with the default.
+    targets: Vec<Target>,
+    /// `None` without named keyspaces.
+    operator: Option<Operator>,
     timeline: Arc<Timeline>,
     pids: Pids,
     recoveries: Vec<Duration>,
 }
 
 impl FaultInjector {
-    /// Creates an injector. All members must be running.
-    pub fn new(cluster: Cluster, members: usize, timeline: Arc<Timeline>) -> FaultInjector {
-        let injector = FaultInjector { cluster, members, timeline, pids: Pids::default(), recoveries: Vec::new() };
+    /// Creates an injector. All members of `default` must be running.
+    pub fn new(
+        cluster: Cluster,
+        default: Target,
+        operator: Option<Operator>,
+        timeline: Arc<Timeline>,
+    ) -> FaultInjector {
+        let members = default.endpoints.len();
+        let targets = [default].into_iter().chain(operator.iter().flat_map(Operator::targets)).collect();
+        let (pids, recoveries) = Default::default();
+        let injector = FaultInjector { cluster, members, targets, operator, timeline, pids, recoveries };
         injector.update_pids();
         injector
     }
@@ -52,6 +66,22 @@ impl FaultInjector {
     /// Returns the members' process IDs, which are updated on every restart.
     pub fn pids(&self) -> Pids {
         self.pids.clone()
+    }
+
+    /// The keyspaces that must recover from every fault, starting with the default.
+    pub fn targets(&self) -> &[Target] {
+        &self.targets
+    }
+
+    /// The operator of the named keyspaces, if there are any.
+    pub fn operator(&self) -> Option<&Operator> {
+        self.operator.as_ref()
+    }
+
+    /// The keyspace whose leader the step targets, and which gets its bursts and maintenance.
+    fn target(&self, step: &Step) -> &Target {
+        // The division decouples this choice from the others that the variant makes.
+        &self.targets[step.variant / 60 % self.targets.len()]
     }
 
     /// How long each recovery took.
@@ -74,14 +104,18 @@ impl FaultInjector {
         let names: Vec<String> = victims.iter().map(|victim| format!("m{victim}")).collect();
         let with = if step.maintenance { ", with maintenance" } else { "" };
         let hold = step.hold;
-        self.timeline.log(&format!(
+        let pending = match (&self.operator, step.operation) {
+            (Some(operator), Some(operation)) => Some(operator.begin(operation, step.variant).await?),
+            (None, _) | (_, None) => None,
+        };
+        self.timeline.for_keyspace(self.target(step).keyspace.as_deref()).log(&format!(
             "{} of {} ({}) for {hold:?}{with}",
             step.fault.name(),
             step.victim,
             names.join(" ")
         ));
         let maintenance = (step.maintenance || step.fault == Fault::Maintenance).then(|| {
-            let clients = (0..self.members).map(|member| self.cluster.client(member)).collect();
+            let clients = self.target(step).clients(Duration::from_secs(5));
             tokio::spawn(run_maintenance(clients, step.variant))
         });
         self.inject(step, &victims).await?;
@@ -91,6 +125,12 @@ impl FaultInjector {
         }
         let took = self.recover(step.fault).await?;
         self.timeline.log(&format!("  recovered within {:.2} s", took.as_secs_f64()));
+        if let Some(operator) = &self.operator {
+            if let Some(pending) = pending {
+                operator.complete(pending).await?;
+            }
+            operator.check_zones(&self.cluster)?;
+        }
         Ok(())
     }
 
@@ -101,7 +141,11 @@ impl FaultInjector {
             Victim::Member(member) => vec![member % self.members],
             // The temporary learner may briefly lead after its promotion.
             Victim::Leader => {
-                vec![self.cluster.leader().await.filter(|leader| *leader < self.members).unwrap_or(fallback)]
+                let leader = match (&self.operator, &self.target(step).keyspace) {
+                    (Some(operator), Some(keyspace)) => operator.leader(keyspace).await,
+                    (None, _) | (_, None) => self.cluster.leader().await,
+                };
+                vec![leader.filter(|leader| *leader < self.members).unwrap_or(fallback)]
             }
         }
     }
@@ -144,7 +188,8 @@ impl FaultInjector {
             }
             Fault::Burst => {
                 self.cluster.set_peer_delay(Duration::from_millis([0, 10, 20][step.variant % 3]));
-                if let Err(error) = bursts::run(&self.cluster.endpoint(victim), step.hold).await {
+                let endpoint = dedicated_endpoint(&self.cluster, self.target(step), victim);
+                if let Err(error) = bursts::run(&endpoint, step.hold).await {
                     self.timeline.violation(format!("a burst at m{victim} failed: {error:#}"));
                 }
                 self.cluster.set_peer_delay(Duration::ZERO);
@@ -183,6 +228,10 @@ impl FaultInjector {
     async fn cut(&self, step: &Step, victim: usize) -> Result<()> {
         let others = self.others(victim);
         let links = self.cluster.links();
+        let majorities = match &self.operator {
+            Some(operator) => operator.odd_placements().await?,
+            None => Vec::new(),
+        };
         match step.fault {
             Fault::Chain => links.split(&[victim], &others[..1])?,
             Fault::Split => {
@@ -206,27 +255,20 @@ impl FaultInjector {
         let deadline = Instant::now() + RECOVERY_MAX;
         tokio::time::sleep(step.hold).await;
         // Each of these partitions leaves at least one member connected to a majority.
-        while !self.any_member_accepts_writes().await {
-            if Instant::now() > deadline {
-                self.timeline.violation(format!("no member accepted a write within {RECOVERY_MAX:?} of the partition"));
-                break;
+        let violation = || format!("no member accepted a write within {RECOVERY_MAX:?} of the partition");
+        if !probes::accepts_writes_by(&self.targets[0], deadline).await {
+            self.timeline.violation(violation());
+        }
+        if let Some(operator) = &self.operator {
+            for placement in majorities {
+                let target = self.targets[0].named(&placement.keyspace);
+                // A move passes through an even number of voters, which a partition can split in half.
+                if !probes::accepts_writes_by(&target, deadline).await && operator.is_unchanged(&placement).await {
+                    self.timeline.for_keyspace(Some(&placement.keyspace)).violation(violation());
+                }
             }
         }
         links.heal()
-    }
-
-    async fn any_member_accepts_writes(&self) -> bool {
-        let mut puts = JoinSet::new();
-        for member in 0..self.members {
-            let client = Client::new(&self.cluster.endpoint(member), Duration::from_secs(1));
-            puts.spawn(async move { client.put("probe", "x").await });
-        }
-        while let Some(put) = puts.join_next().await {
-            if matches!(put, Ok(Ok(_))) {
-                return true;
-            }
-        }
-        false
     }
 
     async fn shape(&self, victims: &[usize], qdisc: &str, hold: Duration) -> Result<()> {
@@ -296,12 +338,12 @@ impl FaultInjector {
         self.promote(learner).await?;
         self.timeline.log(&format!("  m{learner} was promoted"));
         tokio::time::sleep(step.hold).await;
-        self.remove(learner).await
+        self.remove(learner, true).await
     }
 
     /// Removes a member and adds it again with an empty data directory and a new ID.
     async fn replace(&mut self, step: &Step, victim: usize) -> Result<()> {
-        self.remove(victim).await?;
+        self.remove(victim, step.variant.is_multiple_of(2)).await?;
         self.cluster.rejoin(victim, &self.others(victim));
         self.add(victim, false).await?;
         self.inject_leader_fault(step).await;
@@ -350,7 +392,11 @@ impl FaultInjector {
         .await
     }
 
-    async fn remove(&mut self, member: usize) -> Result<()> {
+    /// Without `drain`, the member's replicas of named keyspaces must be rebuilt from the others.
+    async fn remove(&mut self, member: usize, drain: bool) -> Result<()> {
+        if let Some(operator) = &self.operator {
+            operator.prepare_removal(member, drain).await?;
+        }
         let url = self.cluster.peer_url(member);
         self.change_membership("the member to be removed", async |client, members| match find(members, &url) {
             None => Ok(true),
@@ -412,24 +458,28 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Waits until every member serves a linearizable read and a write. A member may exit shortly after the fault ends,
-    /// so every retry checks for exited members.
+    /// Waits until every member serves a linearizable read and a write in every keyspace. A member may exit shortly
+    /// after the fault ends, so this keeps checking for exited members.
     async fn recover(&mut self, fault: Fault) -> Result<Duration> {
         let start = Instant::now();
         self.restart_exited(fault)?;
-        for member in 0..self.members {
-            let client = Client::new(&self.cluster.endpoint(member), Duration::from_secs(2));
-            loop {
-                let outcome = match client.get("probe", false).await {
-                    Ok(_) => client.put("probe", "x").await,
-                    Err(status) => Err(status),
-                };
-                let Err(status) = outcome else { break };
-                if start.elapsed() > RECOVERY_TIMEOUT {
-                    bail!("m{member} did not recover within {RECOVERY_TIMEOUT:?}: {status}");
+        let members = 0..self.members;
+        let probes: Vec<_> =
+            self.targets.iter().flat_map(|target| members.clone().map(|member| (target.clone(), member))).collect();
+        // One at a time, the probes of many keyspaces would measure their own latency instead of the recovery.
+        let concurrency = if self.operator.is_some() { probes.len() } else { 1 };
+        for batch in probes.chunks(concurrency) {
+            let deadline = start + RECOVERY_TIMEOUT;
+            let mut running: JoinSet<_> =
+                batch.iter().cloned().map(|(target, member)| probes::wait_serving(target, member, deadline)).collect();
+            while !running.is_empty() {
+                match tokio::time::timeout(probes::BACKOFF, running.join_next()).await {
+                    Ok(None) => {}
+                    Ok(Some(outcome)) => {
+                        outcome?.with_context(|| format!("no recovery within {RECOVERY_TIMEOUT:?}"))?
+                    }
+                    Err(_) => self.restart_exited(fault)?,
                 }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                self.restart_exited(fault)?;
             }
         }
         let took = start.elapsed();

@@ -16,13 +16,12 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::timeline::Timeline;
-use crate::client::{Client, bytes};
+use crate::client::{Client, Target, bytes};
 
 /// One election timeout plus one second.
 const GRACE: Duration = Duration::from_secs(2);
 /// A leader cannot have lost its quorum between two writes acknowledged this close together.
 const WRITE_GAP_MAX: Duration = Duration::from_millis(500);
-const WORKERS: usize = 4;
 
 /// A period in which one leader committed writes continuously.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,12 +49,11 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// Starts the clients.
-    pub fn start(seed: u64, endpoints: &[String], timeline: &Arc<Timeline>) -> Leases {
+    /// Starts `holders` clients.
+    pub fn start(seed: u64, holders: usize, target: &Target, timeline: &Arc<Timeline>) -> Leases {
         let stop = Arc::new(AtomicBool::new(false));
-        let tasks = (0..WORKERS).map(|number| {
-            let clients: Vec<Client> =
-                endpoints.iter().map(|endpoint| Client::new(endpoint, Duration::from_secs(2))).collect();
+        let tasks = (0..holders).map(|number| {
+            let clients = target.clients(Duration::from_secs(2));
             let holder = Holder {
                 number,
                 current: number % clients.len(),

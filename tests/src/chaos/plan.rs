@@ -35,6 +35,31 @@ impl fmt::Display for Victim {
     }
 }
 
+/// A change to the named keyspaces, which a fault interrupts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Drains a member. The drain is cancelled once the member is empty.
+    Drain,
+    /// Drains a member. The drain is cancelled right after the fault, complete or not.
+    CancelledDrain,
+    /// Changes a keyspace's number of replicas, and restores it once the change is complete.
+    Resize,
+    /// Creates the scratch keyspace and writes to it.
+    CreateScratch,
+    /// Deletes the scratch keyspace.
+    DeleteScratch,
+}
+
+/// The operations of consecutive steps. The order is fixed, so that a short run has all of them.
+const OPERATIONS: [Option<Operation>; 6] = [
+    Some(Operation::CreateScratch),
+    Some(Operation::Drain),
+    Some(Operation::Resize),
+    Some(Operation::DeleteScratch),
+    Some(Operation::CancelledDrain),
+    None,
+];
+
 /// One fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
@@ -52,6 +77,8 @@ pub struct Step {
     pub leader_fault: Option<Fault>,
     /// Selects among the variants of the fault.
     pub variant: usize,
+    /// Begins just before the fault.
+    pub operation: Option<Operation>,
 }
 
 /// A cluster configuration and its fault schedule.
@@ -108,6 +135,13 @@ impl Plan {
         }
         Plan { members, engines, is_leak_check, steps }
     }
+
+    /// Adds operations on named keyspaces, and leaves the faults as they are.
+    pub fn add_operations(&mut self) {
+        // A replacement may drain its member, and two drains at once would leave too few members.
+        let steps = self.steps.iter_mut().filter(|step| step.fault != Fault::Replace);
+        steps.zip(OPERATIONS.iter().cycle()).for_each(|(step, operation)| step.operation = *operation);
+    }
 }
 
 fn generate_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
@@ -145,6 +179,7 @@ fn generate_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
         maintenance: random.random_range(0..4) == 0,
         leader_fault: [None, Some(Fault::Kill), Some(Fault::Pause)][random.random_range(0..3)],
         variant: random.random_range(0..1000),
+        operation: None,
     }
 }
 
@@ -161,6 +196,20 @@ mod tests {
     fn the_seed_determines_the_plan() {
         assert_eq!(generate(7).steps, generate(7).steps);
         assert_ne!(generate(7).steps, generate(8).steps);
+    }
+
+    #[test]
+    fn operations_leave_the_faults_unchanged() {
+        let mut plan = generate(7);
+        assert!(plan.steps.iter().all(|step| step.operation.is_none()));
+        plan.add_operations();
+        let scratch = plan.steps.iter().filter_map(|step| step.operation);
+        let scratch: Vec<_> =
+            scratch.filter(|it| matches!(it, Operation::CreateScratch | Operation::DeleteScratch)).collect();
+        assert_eq!(scratch[0], Operation::CreateScratch);
+        assert!(scratch.windows(2).all(|pair| pair[0] != pair[1]), "{scratch:?}");
+        plan.steps.iter_mut().for_each(|step| step.operation = None);
+        assert_eq!(plan.steps, generate(7).steps);
     }
 
     #[test]

@@ -25,14 +25,22 @@ pub struct PythonClient {
 }
 
 impl PythonClient {
-    /// Starts the clients on the keys of `spec`, with timestamps relative to `epoch`. Reports a skip and returns `None`
-    /// if Python or the package is missing.
-    pub fn start(spec: &LoadSpec, endpoints: &[String], epoch: Instant, file: &Path) -> Option<PythonClient> {
+    /// Starts the clients with the keys and the delay of `spec`, and with timestamps relative to `epoch`. They send no
+    /// metadata, so `endpoints` must select the keyspace. Reports a skip and returns `None` if Python or the package is
+    /// missing.
+    pub fn start(
+        spec: &LoadSpec,
+        value_prefix: &str,
+        endpoints: &[String],
+        epoch: Instant,
+        file: &Path,
+    ) -> Option<PythonClient> {
         let python = Python::of("python-etcd3", "etcd3")?;
         let mut command = python.command(&script("chaos_client.py"));
         let numbers = [FIRST_NUMBER, CLIENTS].map(|number| number.to_string());
         let keys = [spec.keys.to_string(), spec.seed.to_string()];
         command.arg(file).args(numbers).arg(spec.prefix).args(keys);
+        command.arg(value_prefix).arg(spec.pause.as_secs_f64().to_string());
         command.args(endpoints.iter().map(|endpoint| endpoint.trim_start_matches("http://")));
         let epoch_ns = monotonic_ns() - epoch.elapsed().as_nanos() as i128;
         let mut program = Program::start(command);

@@ -1,6 +1,7 @@
 //! Samples the members' memory and file descriptors, and checks for leaks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::memory::Usage;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The RSS limit per member. It covers the default caches, write buffer and queues, and the small data set.
 const RESIDENT_BYTES_MAX: u64 = 700 << 20;
-/// The descriptor limit per member. It covers files and all peer and client connections.
+/// The descriptor limit per member. It covers files and all peer and client connections, but not
+/// [`replica_files`].
 const DESCRIPTORS_MAX: usize = 512;
 /// How many more descriptors a member may hold after all clients disconnect than before they connected.
 const DESCRIPTOR_GROWTH_MAX: usize = 32;
@@ -82,7 +84,22 @@ impl Resources {
 fn usages(pids: &Pids) -> Vec<(usize, u32, Usage)> {
     let pids = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
     // A process may have exited in the meantime.
-    pids.into_iter().filter_map(|(member, pid)| Some((member, pid, Usage::of(pid).ok()?))).collect()
+    pids.into_iter().filter_map(|(member, pid)| Some((member, pid, usage(pid)?))).collect()
+}
+
+fn usage(pid: u32) -> Option<Usage> {
+    let usage = Usage::of(pid).ok()?;
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
+    let open: Vec<PathBuf> = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok()).collect();
+    Some(Usage { descriptors: open.len() - replica_files(&open), ..usage })
+}
+
+/// Counts the open files of named keyspaces, which depend on how many replicas the member has at the moment. A deleted
+/// file and a second descriptor of a file are not among them, so they still show up as a leak.
+fn replica_files(open: &[PathBuf]) -> usize {
+    let is_of_replica = |path: &&PathBuf| path.iter().any(|part| part == "keyspaces");
+    let is_deleted = |path: &PathBuf| path.to_string_lossy().ends_with(" (deleted)");
+    open.iter().filter(is_of_replica).filter(|path| !is_deleted(path)).collect::<BTreeSet<_>>().len()
 }
 
 async fn sample(pids: Pids, samples: Arc<Mutex<BTreeMap<u32, Vec<Usage>>>>) {
@@ -129,6 +146,18 @@ mod tests {
 
     fn usages(mib: impl Fn(u64) -> u64, count: u64) -> Vec<Usage> {
         (0..count).map(|number| Usage { resident_bytes: mib(number) << 20, descriptors: 50 }).collect()
+    }
+
+    #[test]
+    fn only_the_files_of_existing_replicas_are_exempt() {
+        let open = [
+            "/m0/keyspaces/2/engine.redb",
+            "/m0/keyspaces/2/engine.redb",
+            "/m0/keyspaces/5/engine.redb (deleted)",
+            "/m0/engine.redb",
+            "socket:[7]",
+        ];
+        assert_eq!(replica_files(&open.map(PathBuf::from)), 1);
     }
 
     #[test]

@@ -1,13 +1,15 @@
 //! A chronological log of an episode.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The timeline of one episode. Each line is also printed immediately.
 #[derive(Debug)]
 pub struct Timeline {
     epoch: Instant,
-    state: Mutex<State>,
+    /// The start of every line that this handle logs.
+    label: String,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
@@ -19,7 +21,13 @@ struct State {
 impl Timeline {
     /// Starts an empty timeline.
     pub fn start() -> Timeline {
-        Timeline { epoch: Instant::now(), state: Mutex::default() }
+        Timeline { epoch: Instant::now(), label: String::new(), state: Arc::default() }
+    }
+
+    /// Returns a handle to the same timeline that starts each line with the keyspace's name, if there is one.
+    pub fn for_keyspace(&self, keyspace: Option<&str>) -> Timeline {
+        let label = keyspace.map(|name| format!("{name}: ")).unwrap_or_default();
+        Timeline { epoch: self.epoch, label, state: self.state.clone() }
     }
 
     /// The start time.
@@ -34,7 +42,7 @@ impl Timeline {
 
     /// Logs a line.
     pub fn log(&self, text: &str) {
-        let line = format!("{:8.2} s  {text}", self.now().as_secs_f64());
+        let line = format!("{:8.2} s  {}{text}", self.now().as_secs_f64(), self.label);
         println!("{line}");
         self.locked(|state| state.lines.push(line));
     }
@@ -42,7 +50,7 @@ impl Timeline {
     /// Records and logs a violation by the server.
     pub fn violation(&self, text: String) {
         self.log(&format!("VIOLATION: {text}"));
-        self.locked(|state| state.violations.push(text));
+        self.locked(|state| state.violations.push(format!("{}{text}", self.label)));
     }
 
     /// Returns all violations so far.

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::client::{Client, bytes, prefix_end};
+use crate::client::{Client, Target, bytes, prefix_end};
 
 /// A watcher moves to the next member after this long without a message, in case its member is partitioned.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -58,11 +58,11 @@ pub struct Watchers {
 
 impl Watchers {
     /// Starts one watcher per endpoint.
-    pub fn start(prefix: &str, endpoints: &[String]) -> Watchers {
+    pub fn start(prefix: &str, target: &Target) -> Watchers {
         let end = Arc::new(AtomicI64::new(i64::MAX));
-        let seen: Vec<Arc<AtomicI64>> = endpoints.iter().map(|_| Arc::default()).collect();
+        let seen: Vec<Arc<AtomicI64>> = target.endpoints.iter().map(|_| Arc::default()).collect();
         let tasks = seen.iter().enumerate().map(|(current, seen)| {
-            let clients = endpoints.iter().map(|endpoint| Client::new(endpoint, Duration::from_secs(2))).collect();
+            let clients = target.clients(Duration::from_secs(2));
             let watcher = Watcher {
                 prefix: prefix.to_owned(),
                 clients,
