@@ -14,6 +14,10 @@ const CI_MINUTES: &str = "1.2";
 /// Fixed, so that every commit is tested with the same faults.
 const CI_SEED: &str = "20812";
 
+/// Six faults, which between them interrupt every kind of operation on keyspaces.
+const CI_KEYSPACE_ARGS: &str =
+    "--keyspaces 2 --seed 22 --minutes 0.4 --engine redb --faults kill,pause,isolate,split,power-cut,replace";
+
 /// Builds and runs `quorate-chaos`. `--dev` selects debug builds, and all other arguments are forwarded.
 pub fn run(args: &[String]) -> Result<()> {
     let is_dev = args.iter().any(|arg| arg == "--dev");
@@ -32,8 +36,16 @@ pub fn run(args: &[String]) -> Result<()> {
 
 /// The short run in the slow suite. The binaries must already be built.
 pub fn sample() -> Result<()> {
+    run_built(["--seed", CI_SEED, "--minutes", CI_MINUTES, "--members", "3", "--engine", "mixed"])
+}
+
+/// As [`sample`], with named keyspaces.
+pub fn sample_keyspaces() -> Result<()> {
+    run_built(CI_KEYSPACE_ARGS.split(' '))
+}
+
+fn run_built<'a>(args: impl IntoIterator<Item = &'a str>) -> Result<()> {
     let bin = target_dir().join("debug");
     let mut command = Command::new(bin.join("quorate-chaos"));
-    command.args(["--seed", CI_SEED, "--minutes", CI_MINUTES, "--members", "3", "--engine", "mixed"]);
-    exec(command.env("QUORATE_BIN", bin.join("quorate")).env("PATH", tools::search_path()))
+    exec(command.args(args).env("QUORATE_BIN", bin.join("quorate")).env("PATH", tools::search_path()))
 }

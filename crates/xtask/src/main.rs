@@ -35,7 +35,7 @@ const USAGE: &str = "\
 usage: cargo xtask <command>
 
   test                  fetch tools, build, run the default suite and list what was skipped
-  test --slow           run the long fault tests, third-party software and a short chaos test
+  test --slow           run the long fault tests, third-party software and short chaos tests
   test ARGS...          run the tests that ARGS select, as for `cargo nextest run`
   ci [--no-tests]       check formatting, lints and documentation; run both suites and the examples
   integration [--quick] [NAME...]
