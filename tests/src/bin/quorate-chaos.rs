@@ -32,18 +32,13 @@ struct Args {
     #[arg(long)]
     engine: Option<Engines>,
     /// Add N named keyspaces (1 to 8) on five members in three zones, and move their replicas during the faults.
-    #[arg(
-        long,
-        value_name = "N",
-        value_parser = clap::value_parser!(u8).range(1..=8),
-        conflicts_with_all = ["members", "count_kills", "count_power_cuts"]
-    )]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8), conflicts_with = "members")]
     keyspaces: Option<u8>,
     /// Run only N process kills, and verify every acknowledged write after each.
-    #[arg(long, value_name = "N", conflicts_with_all = ["count_power_cuts", "minutes", "hours", "faults"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["count_power_cuts", "minutes", "hours", "faults", "keyspaces"])]
     count_kills: Option<usize>,
     /// Run only N power cuts, and verify every acknowledged write after each.
-    #[arg(long, value_name = "N", conflicts_with_all = ["minutes", "hours", "faults"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["minutes", "hours", "faults", "keyspaces"])]
     count_power_cuts: Option<usize>,
     /// Disable fsync so that power cuts lose acknowledged writes. The run must then fail, which tests the checker.
     #[arg(long)]
