@@ -176,8 +176,8 @@ impl LogCheck<'_> {
                 return Ok(());
             }
             let problem = match reader.record(at)? {
-                Ok((record, frame)) => {
-                    let bytes = record_bytes(frame.body_bytes) as u64;
+                Ok((record, _)) => {
+                    let bytes = record.replayed_bytes();
                     self.summary.records += 1;
                     self.summary.bytes += bytes;
                     let applied = self.apply(record.group, record.kind, record.term, record.index, record.body);
@@ -244,7 +244,7 @@ impl LogCheck<'_> {
                 }
                 self.visitor.entry(group, LogEntry { term, index, body: Bytes::copy_from_slice(body) })
             }
-            Kind::Truncate => {
+            Kind::Truncate | Kind::Rewrite => {
                 state.next = state.next.min(index).max(state.first);
                 Ok(())
             }

@@ -101,6 +101,8 @@ pub(crate) enum Kind {
     Floor,
     /// Written on clean shutdown to show that all earlier records are durable. Belongs to no group.
     Mark,
+    /// As `Truncate`. The body consists of `Append` records that restore the removed entries.
+    Rewrite,
 }
 
 impl Kind {
@@ -113,6 +115,7 @@ impl Kind {
             Kind::Purge => 5,
             Kind::Floor => 6,
             Kind::Mark => 7,
+            Kind::Rewrite => 8,
         }
     }
 
@@ -125,6 +128,7 @@ impl Kind {
             5 => Some(Kind::Purge),
             6 => Some(Kind::Floor),
             7 => Some(Kind::Mark),
+            8 => Some(Kind::Rewrite),
             _ => None,
         }
     }
@@ -138,6 +142,13 @@ pub(crate) struct Record<'a> {
     pub term: u64,
     pub index: u64,
     pub body: &'a [u8],
+}
+
+impl Record<'_> {
+    /// The distance to the next record to replay, which for a rewrite is the first one in its body.
+    pub(crate) fn replayed_bytes(&self) -> u64 {
+        record_bytes(if self.kind == Kind::Rewrite { 0 } else { self.body.len() }) as u64
+    }
 }
 
 /// Appends the framed and padded record to `out`. `batch_start` is the segment offset of the record's batch; everything

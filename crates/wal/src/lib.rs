@@ -17,7 +17,7 @@
 //! The exception is an fsync that runs out of space, because the written data may be lost.
 //!
 //! Segments are freed oldest first, so one old entry of an idle group keeps all later segments. Its owner must purge it
-//! (see [`GroupLog::last_pinning`]), or [remove the group](Wal::remove_group).
+//! (see [`GroupLog::last_pinning`]), [rewrite](GroupLog::rewrite) it, or [remove the group](Wal::remove_group).
 //!
 //! # The format, version 1
 //!
@@ -67,6 +67,7 @@
 //! | 5 | purge | removes the group's entries up to and including `index`, whose term is `term` |
 //! | 6 | floor | segments with a sequence below `index` may be freed; group is 0 |
 //! | 7 | mark | written on clean shutdown to show that all earlier records are durable; group is 0 |
+//! | 8 | rewrite | as truncate, then replays the append records in its body; only in logs with named keyspaces |
 //!
 //! **Batches.** A batch is a run of records written and synced together. Only the last batch can be unsynced. A batch
 //! never spans segments, and a segment exceeds its nominal size only to fit a single oversized record. The first batch

@@ -10,7 +10,7 @@ use crate::queue::{Completion, Op};
 use crate::recover;
 use crate::segment::Segment;
 use crate::shared::{FatalHook, Shared, WalMetrics};
-use crate::state::{Entry, Group, Location, LogEntry, LogState};
+use crate::state::{Entry, Group, GroupState, Location, LogEntry, LogState};
 use crate::writer::Writer;
 use bytes::Bytes;
 use std::ops::Range;
@@ -216,14 +216,47 @@ impl GroupLog {
         let first_ticket = state.next_ticket;
         let added = entries.clone();
         shared.queue.push(Op::Append { group: Arc::clone(&self.group), first_ticket, entries, permits, done })?;
-        shared.add_to_cache(&self.group, first_ticket, &added);
-        for entry in added {
+        self.push_queued(&mut state, added);
+        Ok(())
+    }
+
+    /// Queues a copy of all the group's entries, so that the old segments that hold them can be freed. A crash leaves
+    /// either the originals or the copies. `entries` must come from [`read`](Self::read). Returns false, and does
+    /// nothing, unless they are still exactly the group's entries. Waits as [`append`](Self::append) does.
+    ///
+    /// Version 0.1.0 cannot open a log that contains such a copy.
+    ///
+    /// # Errors
+    /// [`WalError::RecordTooLarge`] if they exceed the size of one record, [`WalError::Closed`], [`WalError::Stopped`].
+    pub async fn rewrite(&self, entries: Vec<LogEntry>) -> Result<bool, WalError> {
+        let shared = self.shared();
+        let permits = shared.queue.reserve(&entries).await?;
+        let mut state = self.group.state.lock();
+        let live = (state.first_index..).zip(&state.entries).map(|(index, entry)| (index, entry.term));
+        let is_current = !entries.is_empty() && live.eq(entries.iter().map(|entry| (entry.index, entry.term)));
+        let fits = check_body(state.record_bytes as usize);
+        if !is_current || fits.is_err() {
+            shared.queue.release(permits);
+            return fits.map(|()| false);
+        }
+        let (group, first_ticket) = (Arc::clone(&self.group), state.next_ticket);
+        shared.queue.push(Op::Rewrite { group, first_ticket, entries: entries.clone(), permits })?;
+        state.truncate(0);
+        self.push_queued(&mut state, entries);
+        Ok(true)
+    }
+
+    /// Makes entries readable that have just been queued.
+    fn push_queued(&self, state: &mut GroupState, entries: Vec<LogEntry>) {
+        let shared = self.shared();
+        let overhead = shared.cipher.as_ref().map_or(0, |cipher| cipher.overhead_bytes());
+        shared.add_to_cache(&self.group, state.next_ticket, &entries);
+        for entry in entries {
             let location = Location::Queued(state.next_ticket);
             state.next_ticket += 1;
             let body_bytes = (entry.body.len() + overhead) as u32;
             state.push(entry.index, Entry { term: entry.term, body_bytes, location, body: Some(entry.body) });
         }
-        Ok(())
     }
 
     /// Saves the vote; `done` is called when it is durable.

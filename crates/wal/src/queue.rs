@@ -45,6 +45,7 @@ impl std::fmt::Debug for Completion {
 #[derive(Debug)]
 pub(crate) enum Op {
     Append { group: Arc<Group>, first_ticket: u64, entries: Vec<LogEntry>, permits: u32, done: Completion },
+    Rewrite { group: Arc<Group>, first_ticket: u64, entries: Vec<LogEntry>, permits: u32 },
     Vote { group: Arc<Group>, vote: Bytes, done: Completion },
     Committed { group: Arc<Group>, committed: Bytes },
     Truncate { group: Arc<Group>, first_removed: u64 },
@@ -56,7 +57,9 @@ impl Op {
     pub fn into_completion(self) -> Option<Completion> {
         match self {
             Op::Append { done, .. } | Op::Vote { done, .. } => Some(done),
-            Op::Committed { .. } | Op::Truncate { .. } | Op::Purge { .. } | Op::Forget { .. } => None,
+            Op::Rewrite { .. } | Op::Committed { .. } | Op::Truncate { .. } | Op::Purge { .. } | Op::Forget { .. } => {
+                None
+            }
         }
     }
 }

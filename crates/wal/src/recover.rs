@@ -249,9 +249,9 @@ impl Replay {
         let mut at = SEGMENT_HEADER_BYTES;
         while at < end {
             match reader.record(at)? {
-                Ok((record, frame)) => {
+                Ok((record, _)) => {
                     self.apply(segment, at, &record)?;
-                    at += record_bytes(frame.body_bytes) as u64;
+                    at += record.replayed_bytes();
                 }
                 Err(problem) => return Err(WalError::corrupt(&segment.path, at, problem)),
             }
@@ -276,7 +276,7 @@ impl Replay {
                 Ok((record, frame)) => {
                     self.apply(segment, end.position, &record)?;
                     end.batch_start = frame.batch_start;
-                    end.position += record_bytes(frame.body_bytes) as u64;
+                    end.position += record.replayed_bytes();
                 }
                 Err(problem) => break problem,
             }
@@ -322,7 +322,7 @@ impl Replay {
             }
             Kind::Vote => state.vote = Some(Bytes::copy_from_slice(body)),
             Kind::Committed => state.committed = Some(Bytes::copy_from_slice(body)),
-            Kind::Truncate => {
+            Kind::Truncate | Kind::Rewrite => {
                 state.truncate(index);
             }
             Kind::Purge => {

@@ -7,7 +7,7 @@
 
 use crate::cipher::seal_body;
 use crate::error::WalError;
-use crate::format::{Kind, Record, encode_record, record_bytes};
+use crate::format::{Kind, RECORD_HEADER_BYTES, Record, encode_record, record_bytes};
 use crate::queue::{Completion, Op};
 use crate::segment::Segment;
 use crate::shared::Shared;
@@ -145,6 +145,11 @@ impl Writer {
                 self.batch.done.push(done);
                 outcome
             }
+            Op::Rewrite { group, first_ticket, entries, permits } => {
+                self.encode_rewrite(&group, first_ticket, &entries).await?;
+                self.batch.permits += permits;
+                Ok(())
+            }
             Op::Vote { group, vote, done } => {
                 let record = Record { group: group.id, kind: Kind::Vote, term: 0, index: 0, body: &vote };
                 let outcome = self.encode_record(&record).await;
@@ -187,18 +192,57 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds a record to the batch and returns its offset. Rolls to a new segment if the current one is full.
+    /// Puts all entries into one record, so that recovery finds either all the copies or none.
+    async fn encode_rewrite(
+        &mut self,
+        group: &Arc<Group>,
+        first_ticket: u64,
+        entries: &[LogEntry],
+    ) -> Result<(), WalError> {
+        let Some(first) = entries.first().map(|entry| entry.index) else { return Ok(()) };
+        let cipher = self.shared.cipher.clone();
+        let overhead = cipher.as_ref().map_or(0, |cipher| cipher.overhead_bytes());
+        let body_bytes = entries.iter().map(|entry| record_bytes(entry.body.len() + overhead)).sum();
+        let body_offset = self.next_offset(body_bytes).await? + RECORD_HEADER_BYTES as u64;
+        let (nonce, batch_start) = (self.segment.nonce, offset_u32(self.position));
+        let written = self.written.entry(group.id).or_default();
+        written.truncate(first);
+        let mut copies = Vec::with_capacity(body_bytes);
+        for (ticket, entry) in (first_ticket..).zip(entries) {
+            let (term, index, offset) = (entry.term, entry.index, body_offset + copies.len() as u64);
+            let sealed = cipher.as_deref().map(|cipher| seal_body(cipher, group.id, entry));
+            let body = sealed.as_deref().unwrap_or(&entry.body);
+            encode_record(
+                &mut copies,
+                nonce,
+                batch_start,
+                &Record { group: group.id, kind: Kind::Append, term, index, body },
+            );
+            written.append(index, self.segment.sequence);
+            self.batch.appended.push(Appended { group: Arc::clone(group), index, ticket, offset });
+        }
+        let record = Record { group: group.id, kind: Kind::Rewrite, term: 0, index: first, body: &copies };
+        encode_record(&mut self.batch.bytes, nonce, batch_start, &record);
+        Ok(())
+    }
+
+    /// Adds a record to the batch and returns its offset.
     async fn encode_record(&mut self, record: &Record<'_>) -> Result<u64, WalError> {
-        let bytes = record_bytes(record.body.len()) as u64;
+        let offset = self.next_offset(record.body.len()).await?;
+        encode_record(&mut self.batch.bytes, self.segment.nonce, offset_u32(self.position), record);
+        Ok(offset)
+    }
+
+    /// The offset of the next record. Rolls to a new segment if the current one cannot hold it.
+    async fn next_offset(&mut self, body_bytes: usize) -> Result<u64, WalError> {
+        let bytes = record_bytes(body_bytes) as u64;
         let empty = self.position == self.preamble_end && self.batch.bytes.is_empty();
         let full = self.position + self.batch.bytes.len() as u64 + bytes > self.shared.options.segment_bytes;
         if !empty && (full || rarely!(WalRoll)) {
             self.flush().await?;
             self.roll().await?;
         }
-        let offset = self.position + self.batch.bytes.len() as u64;
-        encode_record(&mut self.batch.bytes, self.segment.nonce, offset_u32(self.position), record);
-        Ok(offset)
+        Ok(self.position + self.batch.bytes.len() as u64)
     }
 
     /// Writes and syncs the batch, then completes the operations that are fully written.

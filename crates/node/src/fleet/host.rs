@@ -77,6 +77,9 @@ impl Host {
             blocking(|| record_catalog(&fleet.config, fleet.env().as_ref()))?;
             self.has_recorded_catalog = true;
         }
+        if let Err(error) = fleet.rewrite_stuck_logs().await {
+            tracing::warn!(%error, "cannot free old WAL segments");
+        }
         let catalog = fleet.catalog()?;
         if self.matched.ptr_eq(&Arc::downgrade(&catalog)) && self.next_start.is_empty() {
             return Ok(());

@@ -21,6 +21,7 @@ mod restore;
 mod rpc;
 mod settings;
 mod status;
+mod stuck_logs;
 mod survey;
 
 pub(crate) use controller::Controller;

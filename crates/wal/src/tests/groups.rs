@@ -1,8 +1,8 @@
 //! Groups that are idle or removed must not keep the shared segments.
 
-use super::{all, append, entry, open, options, run, settle, vote};
-use crate::GroupLog;
+use super::{all, append, entry, open, options, run, segment_path, settle, vote};
 use crate::fault::FaultDisk;
+use crate::{Disk, GroupLog, LogEntry};
 
 const SEGMENT_BYTES: u64 = 4 << 10;
 
@@ -54,6 +54,65 @@ fn a_removed_group_has_no_entries_and_eventually_disappears() {
 
         let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
         assert_eq!(log.wal.groups(), [2]);
+        log.close().await;
+    });
+}
+
+/// Several sectors, so that a power cut can tear their copy.
+fn stuck_entries() -> Vec<LogEntry> {
+    (5..9).map(|index| entry(2, index, [index as u8; 400])).collect()
+}
+
+#[test]
+fn a_rewrite_frees_old_segments_and_survives_a_power_cut_at_any_step() {
+    for (operations, seed) in (0..12).flat_map(|operations| (0..8).map(move |seed| (operations, seed))) {
+        run(async {
+            let disk = FaultDisk::new();
+            let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
+            let stuck = log.wal.group(1);
+            append(&stuck, stuck_entries()).await.unwrap();
+            churn(&log.wal.group(2), 1..6).await;
+            disk.cut_power_at(disk.operations() + operations);
+            assert!(stuck.rewrite(all(&stuck)).await.unwrap());
+            settle().await;
+            log.abandon().await;
+            disk.power_cut(seed);
+
+            let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
+            let stuck = log.wal.group(1);
+            assert_eq!(all(&stuck), stuck_entries(), "cut after {operations} operations with seed {seed}");
+            assert!(stuck.rewrite(all(&stuck)).await.unwrap());
+            append(&stuck, vec![entry(2, 9, [9; 3 << 10])]).await.unwrap();
+            settle().await;
+            assert_eq!(all(&stuck)[..4], stuck_entries(), "the copies have left the cache");
+            assert!(!disk.files().contains(&segment_path(4)));
+            log.close().await;
+        });
+    }
+}
+
+#[test]
+fn a_rewrite_of_outdated_entries_does_nothing() {
+    run(async {
+        let log = open(&FaultDisk::new(), &options(SEGMENT_BYTES)).unwrap();
+        let group = log.wal.group(1);
+        append(&group, stuck_entries()).await.unwrap();
+        group.truncate_after(Some(7)).unwrap();
+        append(&group, vec![entry(3, 8, "new")]).await.unwrap();
+        assert!(!group.rewrite(stuck_entries()).await.unwrap());
+        assert_eq!(all(&group).pop(), Some(entry(3, 8, "new")));
+        log.close().await;
+    });
+}
+
+/// The fixture has [`stuck_entries`] in group 1, followed by their rewrite.
+#[test]
+fn a_stored_rewrite_record_keeps_opening() {
+    run(async {
+        let disk = FaultDisk::new();
+        disk.create(&segment_path(1)).unwrap().write_at(0, include_bytes!("rewrite.wal")).unwrap();
+        let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
+        assert_eq!(all(&log.wal.group(1)), stuck_entries());
         log.close().await;
     });
 }
