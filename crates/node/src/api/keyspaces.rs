@@ -141,7 +141,8 @@ impl Node {
     /// Opens a keyspace that has a replica on this member, and waits a while for that replica to be ready.
     ///
     /// The handle fails with [`Error::Stopped`] once the replica has moved away. To keep a keyspace on every member,
-    /// give it as many replicas as there are members.
+    /// give it as many replicas as there are members. After an [`Error::Fatal`], drop the handle and open the keyspace
+    /// again: the replica cannot restart while the old handle keeps its engine open.
     ///
     /// # Errors
     /// As [`Node::in_keyspace`].

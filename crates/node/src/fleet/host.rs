@@ -7,6 +7,7 @@
 use super::maintenance_pool::MaintenancePool;
 use super::replica::Replica;
 use super::replica_files::ReplicaFiles;
+use super::restart::{Restart, sync_log};
 use super::{Fleet, restore, settings};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
@@ -18,20 +19,16 @@ use quorate_proto::fleet_v1::KeyspaceRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// How often replicas are checked for corruption, and failed work is retried.
 const TICK: Duration = Duration::from_secs(1);
-
-/// The delay before a replica that did not start is tried again.
-const START_BACKOFF: Duration = Duration::from_secs(10);
 
 pub(crate) struct Host {
     fleet: Weak<Fleet>,
     pool: MaintenancePool,
     /// The version that the replicas fully match.
     matched: Weak<Catalog>,
-    next_start: BTreeMap<u32, Instant>,
+    next_start: BTreeMap<u32, Restart>,
     last_error: Option<Error>,
     has_recorded_catalog: bool,
 }
@@ -73,6 +70,7 @@ impl Host {
 
     async fn reconcile(&mut self, fleet: &Fleet) -> Result<(), Error> {
         fleet.named_replicas().iter().for_each(|replica| replica.quarantine_if_corrupt());
+        self.stop_failed(fleet).await?;
         if !self.has_recorded_catalog {
             blocking(|| record_catalog(&fleet.config, fleet.env().as_ref()))?;
             self.has_recorded_catalog = true;
@@ -98,6 +96,21 @@ impl Host {
         Ok(())
     }
 
+    /// Stops the replicas that a restart may repair.
+    async fn stop_failed(&mut self, fleet: &Fleet) -> Result<(), Error> {
+        for replica in fleet.named_replicas() {
+            let state = &replica.group.state;
+            let Some(error) = state.failure().filter(|_| state.store.corruption().is_none()) else { continue };
+            let _open = fleet.lock_open().await?;
+            if replica.stop().await {
+                fleet.start_errors.lock().insert(replica.id, error.to_string());
+                fleet.forget(&replica);
+                self.next_start.insert(replica.id, Restart::after_failure(&state.store));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns false if replicas remain to be created.
     async fn apply(&mut self, fleet: &Fleet, catalog: &Catalog, may_create: bool) -> Result<bool, Error> {
         let assigned = assigned(catalog, fleet.me());
@@ -113,7 +126,7 @@ impl Host {
                 if replica.configure(fleet, record) {
                     fleet.changes.send_replace(());
                 }
-            } else if self.next_start.get(&id).is_none_or(|next| *next <= Instant::now()) {
+            } else if self.next_start.get(&id).is_none_or(Restart::is_due) {
                 let is_new = !existing.contains(&id);
                 if is_new && !may_create {
                     is_complete = false;
@@ -131,6 +144,8 @@ impl Host {
         let started = async {
             if is_new {
                 create(fleet, record, id).await?;
+            } else if self.next_start.contains_key(&id) {
+                sync_log(&fleet.wal.group(id)).await?;
             }
             Replica::start(fleet, record, id, &mut self.pool).await
         };
@@ -144,7 +159,7 @@ impl Host {
             }
             Err(error) => {
                 tracing::error!(keyspace = record.name, replica = id, %error, "cannot start a replica");
-                self.next_start.insert(id, Instant::now() + START_BACKOFF);
+                self.next_start.entry(id).or_default().postpone();
                 fleet.start_errors.lock().insert(id, error.to_string());
             }
         }
@@ -177,8 +192,7 @@ async fn delete_obsolete(
             if !replica.stop().await {
                 return Err(Error::Timeout);
             }
-            fleet.replicas.write().retain(|_, other| other.id != id);
-            fleet.changes.send_replace(());
+            fleet.forget(&replica);
             tracing::info!(keyspace = replica.keyspace, replica = id, "deleting a replica");
         }
         blocking(|| files.delete(id, &fleet.wal))?;
@@ -191,6 +205,11 @@ async fn delete_obsolete(
 }
 
 impl Fleet {
+    fn forget(&self, stopped: &Replica) {
+        self.replicas.write().retain(|_, other| other.id != stopped.id);
+        self.changes.send_replace(());
+    }
+
     /// Delays the shutdown until the guard is dropped. Fails if it has begun.
     pub(super) async fn lock_open(&self) -> Result<impl Sized, Error> {
         Some(self.is_closed.lock().await).filter(|is_closed| !**is_closed).ok_or(Error::Stopped)

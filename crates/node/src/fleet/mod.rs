@@ -17,6 +17,7 @@ mod rate_limit;
 mod replica;
 mod replica_files;
 mod report;
+mod restart;
 mod restore;
 mod rpc;
 mod settings;
@@ -58,7 +59,7 @@ pub(crate) struct Fleet {
     pub(crate) default: Arc<Replica>,
     /// The running replicas of named keyspaces, each under its own ID and under its keyspace's.
     replicas: RwLock<BTreeMap<u32, Arc<Replica>>>,
-    /// Why replicas did not start, by their IDs.
+    /// Why replicas did not start or were stopped, by their IDs.
     start_errors: Mutex<BTreeMap<u32, String>>,
     /// Changes whenever a replica of a named keyspace starts, stops or gets new settings.
     changes: watch::Sender<()>,
@@ -131,6 +132,13 @@ impl Fleet {
     /// The running replicas of named keyspaces.
     pub fn named_replicas(&self) -> Vec<Arc<Replica>> {
         self.replicas.read().iter().filter(|(id, replica)| **id == replica.id).map(|(_, it)| it.clone()).collect()
+    }
+
+    /// The replicas of named keyspaces that have failed, by ID, each with the reason.
+    pub fn failures(&self) -> BTreeMap<u32, String> {
+        let mut failures = self.start_errors.lock().clone();
+        failures.extend(self.named_replicas().iter().filter_map(|replica| Some((replica.id, replica.failure()?))));
+        failures
     }
 
     pub fn watch_changes(&self) -> watch::Receiver<()> {

@@ -264,7 +264,7 @@ async fn catch_up(replica: Weak<Replica>) {
 async fn stop_raft_on_failure(group: Weak<Group>, keyspace: String) {
     let Some(mut failure) = group.upgrade().map(|group| group.state.watch_failure()) else { return };
     let Ok(Some(error)) = failure.wait_for(Option::is_some).await.map(|error| error.clone()) else { return };
-    tracing::error!(keyspace, %error, "replica failed; it will be replaced if the others have a quorum");
+    tracing::error!(keyspace, %error, "replica failed; it will be restarted or replaced");
     if let Some(group) = group.upgrade() {
         group.raft.shutdown().await;
     }
