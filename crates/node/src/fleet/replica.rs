@@ -107,8 +107,10 @@ impl Replica {
         let config = replica_config(fleet, id);
         let (disk, dir) = (env.disk(), &config.data_dir);
         blocking(|| disk.create_dir_all(dir)).context(dir.display())?;
-        let store =
-            open_store_with_retry(&config, env.as_ref(), fleet.ciphers.as_ref(), 0).await.map_err(Error::fatal)?;
+        // One corrupt page must not make the rest of the only copy inaccessible.
+        let check_bytes_max = if record.replicas.len() > 1 { config.initial_corrupt_check_bytes_max } else { 0 };
+        let store = open_store_with_retry(&config, env.as_ref(), fleet.ciphers.as_ref(), check_bytes_max);
+        let store = store.await.map_err(Error::fatal)?;
         blocking(|| disk.sync_dir(dir)).context(dir.display())?;
         let log = fleet.wal.group(id);
         if let Some(gap) = rebuild::gap_before_log(&log, &store) {

@@ -1,11 +1,12 @@
 //! The scrubber slowly rereads the data on disk, to find corruption before the data is needed. Each round covers the
-//! sealed WAL segments and then every row of the engine.
+//! sealed WAL segments and then every row of each keyspace's engine.
 //!
 //! It verifies checksums only. Data cached by the operating system or the engine is read from that cache.
 
 use crate::env::Env;
 use crate::keyspace::Group;
-use quorate_storage::{Scrubber, StorageError};
+use quorate_core::GroupId;
+use quorate_storage::Scrubber;
 use quorate_wal::{SealedSegment, Wal, WalError};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -18,9 +19,13 @@ const STEP_BYTES: u64 = 128 << 10;
 /// Sleep interval between rounds.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Scrubs one group's data on disk. Runs until the group is dropped.
+/// Lists the groups of the member's named keyspaces.
+pub(crate) type NamedGroups = Box<dyn Fn() -> Vec<Weak<Group>> + Send + Sync>;
+
+/// Scrubs the member's data on disk. Runs until the default keyspace's group is dropped.
 pub(crate) struct Scrub {
     group: Weak<Group>,
+    named: NamedGroups,
     wal: Wal,
     env: Arc<dyn Env>,
     bytes_per_second: u64,
@@ -35,13 +40,15 @@ enum Cursor {
     /// After the WAL segment with this sequence number.
     AfterSegment(u64),
     InSegment(SealedSegment),
-    InEngine(Scrubber),
+    /// In the engine of the last of these groups, which remain in this round.
+    InEngine(Vec<Weak<Group>>, Scrubber),
 }
 
 impl Scrub {
     /// The first round starts after a tenth of the interval.
     pub(crate) fn new(
         group: &Arc<Group>,
+        named: NamedGroups,
         wal: Wal,
         env: Arc<dyn Env>,
         bytes_per_second: u64,
@@ -49,7 +56,7 @@ impl Scrub {
     ) -> Self {
         let next_round = Instant::now() + interval / 10;
         let group = Arc::downgrade(group);
-        Self { group, wal, env, bytes_per_second, interval, next_round, cursor: Cursor::Idle }
+        Self { group, named, wal, env, bytes_per_second, interval, next_round, cursor: Cursor::Idle }
     }
 
     /// Scrubs until the group is dropped. A rate of 0 disables scrubbing. Blocks on the disk.
@@ -82,7 +89,9 @@ impl Scrub {
             }
             Cursor::AfterSegment(before) => match self.wal.sealed_after(before) {
                 Ok(Some(segment)) => (Cursor::InSegment(segment), 0),
-                Ok(None) => (Cursor::InEngine(Scrubber::default()), 0),
+                Ok(None) => {
+                    (Cursor::InEngine([(self.named)(), vec![self.group.clone()]].concat(), Scrubber::default()), 0)
+                }
                 Err((corrupt, error)) => {
                     log_fault(group, &error);
                     (Cursor::AfterSegment(corrupt), 0)
@@ -96,24 +105,20 @@ impl Scrub {
                     (Cursor::AfterSegment(segment.sequence()), 0)
                 }
             },
-            Cursor::InEngine(mut scrubber) => match group.state.store.scrub(&mut scrubber, STEP_BYTES as usize) {
-                Ok(scrubbed) => {
-                    for fault in &scrubbed.faults {
-                        engine_fault(group, format!("{}: {}", fault.row, fault.problem));
-                    }
-                    if scrubbed.round_done {
-                        metrics.scrub_rounds.fetch_add(1, Relaxed);
-                        metrics.scrub_completed_s.store(self.env.wall_clock_ms() / 1000, Relaxed);
-                        (Cursor::Idle, scrubbed.bytes)
-                    } else {
-                        (Cursor::InEngine(scrubber), scrubbed.bytes)
-                    }
+            Cursor::InEngine(groups, _) if groups.is_empty() => {
+                metrics.scrub_rounds.fetch_add(1, Relaxed);
+                metrics.scrub_completed_s.store(self.env.wall_clock_ms() / 1000, Relaxed);
+                (Cursor::Idle, 0)
+            }
+            Cursor::InEngine(mut groups, mut scrubber) => {
+                let current = groups.last().and_then(Weak::upgrade).filter(|it| it.state.failure().is_none());
+                let (bytes, is_done) = current.map_or((0, true), |it| scrub_engine(group, &it, &mut scrubber));
+                if is_done {
+                    groups.pop();
+                    scrubber = Scrubber::default();
                 }
-                Err(error) => {
-                    read_error(group, &error);
-                    (Cursor::Idle, 0)
-                }
-            },
+                (Cursor::InEngine(groups, scrubber), bytes)
+            }
         };
         self.cursor = next;
         metrics.scrub_bytes.fetch_add(bytes, Relaxed);
@@ -131,16 +136,23 @@ fn log_fault(group: &Group, error: &WalError) {
     );
 }
 
-fn engine_fault(group: &Group, what: String) {
-    group.state.metrics.scrub_faults.fetch_add(1, Relaxed);
-    tracing::error!(what, "the storage engine is corrupt");
-    group.state.store.record_corruption(what);
-}
-
-fn read_error(group: &Group, error: &StorageError) {
-    if error.is_corruption() {
-        engine_fault(group, error.to_string());
-    } else {
-        tracing::warn!(%error, "scrubber cannot read the storage engine");
+/// Runs one step in the engine of `scrubbed`, and counts faults in the metrics of `default`. Returns the bytes read,
+/// and whether this round is done with the engine.
+fn scrub_engine(default: &Group, scrubbed: &Group, scrubber: &mut Scrubber) -> (u64, bool) {
+    let store = &scrubbed.state.store;
+    let keyspace_id = Some(scrubbed.state.group).filter(|id| *id != GroupId::DEFAULT).map(GroupId::get);
+    let report = |what: String| {
+        default.state.metrics.scrub_faults.fetch_add(1, Relaxed);
+        tracing::error!(what, keyspace_id, "the storage engine is corrupt");
+        store.record_corruption(what);
+    };
+    match store.scrub(scrubber, STEP_BYTES as usize) {
+        Ok(step) => {
+            step.faults.iter().for_each(|fault| report(format!("{}: {}", fault.row, fault.problem)));
+            return (step.bytes, step.round_done);
+        }
+        Err(error) if error.is_corruption() => report(error.to_string()),
+        Err(error) => tracing::warn!(%error, keyspace_id, "scrubber cannot read the storage engine"),
     }
+    (0, true)
 }

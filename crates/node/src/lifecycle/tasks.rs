@@ -9,10 +9,10 @@ use crate::cluster::versions::VersionMonitor;
 use crate::cluster::{membership, slow_disk};
 use crate::common::stop_signal::stop;
 use crate::env::Env;
-use crate::fleet::{self, Host};
+use crate::fleet::{self, Fleet, Host};
 use crate::integrity::corruption::{CorruptionChecks, Schedule};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
-use crate::integrity::scrub::Scrub;
+use crate::integrity::scrub::{NamedGroups, Scrub};
 use crate::keyspace::{Group, Maintenance, inherit_alarm, maintenance_options};
 use crate::{Config, Error};
 use quorate_wal::Wal;
@@ -27,7 +27,8 @@ impl Running {
         let (weak, peers) = (|| Arc::downgrade(group), || group.peers().clone());
         let monitor =
             IntegrityMonitor::new(group, hashing.clone(), config.clone(), env.clone(), stopped.clone(), rebuilds);
-        let scrub = Scrub::new(group, wal.clone(), env.clone(), config.scrub_bytes_per_second, config.scrub_interval);
+        let (rate, interval) = (config.scrub_bytes_per_second, config.scrub_interval);
+        let scrub = Scrub::new(group, named_groups(Arc::downgrade(fleet)), wal.clone(), env.clone(), rate, interval);
         let mut tasks = self.tasks.lock();
         tasks.push(tokio::spawn(VersionMonitor::new(weak(), config.version_check_interval).run()));
         tasks.push(tokio::spawn(CorruptionChecks::new(weak(), hashing.clone(), Schedule::of(config)).run()));
@@ -48,6 +49,13 @@ impl Running {
         tasks.push(tokio::spawn(Host::new(fleet).run()));
         tasks.push(tokio::spawn(fleet::Controller::new(fleet).run()));
     }
+}
+
+fn named_groups(fleet: Weak<Fleet>) -> NamedGroups {
+    Box::new(move || {
+        let replicas = fleet.upgrade().map(|fleet| fleet.named_replicas()).unwrap_or_default();
+        replicas.iter().map(|replica| Arc::downgrade(&replica.group)).collect()
+    })
 }
 
 /// Starts background maintenance. Returns its stop signal and a flag that is set once it has stopped.
