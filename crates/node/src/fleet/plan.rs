@@ -143,15 +143,23 @@ impl<'a> Led<'a> {
         .map(|action| Step::Group(action, *replica))
     }
 
-    fn retire(&self, replica: &Replica) -> Option<Step> {
+    /// Whether the keyspace has all the replicas that it needs without those that are leaving.
+    fn has_successors(&self) -> bool {
         let successors = staying(self.record).filter(|it| self.is_healthy_voter(it) && self.is_serving(it)).count();
+        successors >= settings::replicas_wanted(self.record)
+    }
+
+    fn retire(&self, replica: &Replica) -> Option<Step> {
         let is_useless = !self.is_voter(replica) || self.survey.condition(replica) == Condition::Lost;
-        let may_go = is_useless || successors >= settings::replicas_wanted(self.record);
+        let may_go = is_useless || self.has_successors();
         (may_go && self.has_quorum_without(replica)).then_some(Step::SetState(replica.id, ReplicaState::Retired))
     }
 
     fn remove(&self, replica: &Replica) -> Option<Step> {
-        if replica.id == self.leader.id {
+        if self.is_healthy_voter(replica) && !self.has_successors() {
+            // Its successor has failed since, or it has recovered itself. It may be the only copy that can serve.
+            Some(Step::SetState(replica.id, ReplicaState::Leaving))
+        } else if replica.id == self.leader.id {
             let transferee = staying(self.record).find(|it| self.is_healthy_voter(it))?;
             Some(Step::Group(GroupAction::TransferLeadership, *transferee))
         } else if self.member(replica).is_none() {

@@ -238,6 +238,17 @@ fn a_move_recovers_from_the_loss_of_its_target_at_any_step() {
 }
 
 #[test]
+fn a_retired_replica_serves_again_if_it_is_needed() {
+    let mut model = Model::new("a");
+    let id = model.create(1, "");
+    let mut record = model.record(id).clone();
+    record.replicas[0].set_state(ReplicaState::Retired);
+    model.catalog = model.catalog.edited(|edit| edit.put(&record));
+    model.settle();
+    assert_eq!(model.record(id).replicas[0].state(), ReplicaState::Staying);
+}
+
+#[test]
 fn new_members_get_an_even_share_without_needless_copies() {
     let mut model = Model::new("abc");
     for _ in 0..30 {
