@@ -10,6 +10,7 @@ use quorate_proto::fleet_v1::{self as pb, ReplicaState};
 use quorate_proto::quorate_v1::{
     KeyspaceDeleteRequest, KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse,
 };
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -220,6 +221,18 @@ impl Node {
     #[doc(hidden)]
     pub fn local_replicas(&self) -> Vec<(u32, Self)> {
         self.fleet().named_replicas().into_iter().map(|replica| (replica.id, self.with_replica(replica))).collect()
+    }
+
+    /// For up to 30 seconds after the start, a keyspace that this member has yet to rejoin. Until this is `None`,
+    /// stopping another member may cost that keyspace its quorum.
+    pub fn rejoining_keyspace(&self) -> Option<String> {
+        self.fleet().rejoining_keyspace()
+    }
+
+    /// The replicas of named keyspaces that have failed here, by ID, each with the reason.
+    #[doc(hidden)]
+    pub fn failed_replicas(&self) -> BTreeMap<u32, String> {
+        self.fleet().failures()
     }
 
     /// Changes whenever [`Node::local_replicas`] or their settings have.

@@ -21,6 +21,8 @@ mod restart;
 mod restore;
 mod rpc;
 mod settings;
+mod shares;
+mod startup;
 mod status;
 mod stuck_logs;
 mod survey;
@@ -47,7 +49,9 @@ use quorate_wal::Wal;
 use restore::Uploads;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::Instant;
 
 /// This member's replicas, and the resources that they share.
 pub(crate) struct Fleet {
@@ -70,6 +74,9 @@ pub(crate) struct Fleet {
     /// Wakes the controller.
     edited: Arc<Notify>,
     uploads: Uploads,
+    started: Instant,
+    /// Whether the member has rejoined its keyspaces since then, or has stopped waiting for that.
+    has_rejoined: AtomicBool,
     /// Held while replicas are started and stopped. True once the node shuts down.
     is_closed: tokio::sync::Mutex<bool>,
 }
@@ -97,6 +104,8 @@ impl Fleet {
             catalog: Mutex::default(),
             editing: Arc::default(),
             edited: Arc::default(),
+            started: Instant::now(),
+            has_rejoined: AtomicBool::new(false),
             is_closed: tokio::sync::Mutex::default(),
         })
     }

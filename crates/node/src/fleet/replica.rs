@@ -3,7 +3,6 @@
 use super::Fleet;
 use super::maintenance_pool::MaintenancePool;
 use super::rate_limit::RateLimit;
-use super::replica_files::ReplicaFiles;
 use super::settings::DEFAULT_KEYSPACE;
 use crate::cluster::membership;
 use crate::common::error::Context;
@@ -12,11 +11,11 @@ use crate::data_dir::storage::open_store_with_retry;
 use crate::env::blocking;
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::integrity::rebuild;
-use crate::keyspace::{Group, GroupOptions, Maintenance, group_options, inherit_alarm, maintenance_options};
-use crate::raft::MemberNode;
+use crate::keyspace::{Group, Maintenance, group_options, inherit_alarm, maintenance_options};
+use crate::raft::{MemberNode, RaftMember, members_of};
 use crate::{Config, Error};
 use parking_lot::Mutex;
-use quorate_core::{AlarmKind, ClusterId, GroupId};
+use quorate_core::{Alarm, AlarmKind, ClusterId, GroupId};
 use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord};
 use quorate_proto::quorate_v1::KeyspaceSettings;
 use quorate_wal::LogState;
@@ -25,13 +24,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
-
-/// A named keyspace's caches and write buffer are this fraction of the default keyspace's.
-const MEMORY_FRACTION: usize = 4;
-
-/// An idle group's cost is mostly its heartbeats and the timer behind them, so named keyspaces send no more than these.
-/// openraft accepts no fewer.
-const HEARTBEATS_PER_ELECTION: u32 = 5;
 
 /// How long stopping waits for Raft, and then for the last flush.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -104,7 +96,7 @@ impl Replica {
         pool: &mut MaintenancePool,
     ) -> Result<Arc<Self>, Error> {
         let (env, cluster) = (fleet.env(), fleet.cluster());
-        let config = replica_config(fleet, id);
+        let config = fleet.replica_config(id);
         let (disk, dir) = (env.disk(), &config.data_dir);
         blocking(|| disk.create_dir_all(dir)).context(dir.display())?;
         // One corrupt page must not make the rest of the only copy inaccessible.
@@ -120,7 +112,8 @@ impl Replica {
             .await?;
         let has_run = log.state() != LogState::default();
         let hashing = HashRunner::new(env.clone(), store.clone(), fleet.full_scans.clone());
-        let options = GroupOptions { cluster_store: Some(cluster.state.store.clone()), ..group_options(&config, env) };
+        let mut options = group_options(&config, env);
+        (options.cluster_store, options.raft.ticks) = (Some(cluster.state.store.clone()), Some(fleet.tick_grid()));
         let (keyspace, me, peers) = (GroupId::new(record.id), cluster.state.member, cluster.peers().clone());
         let group = Group::start(keyspace, me, env.clone(), options, store, log, peers).await?;
         let replica = Arc::new(Self::new(id, &record.name, cluster_id(fleet, record), group.clone(), hashing.clone()));
@@ -186,8 +179,10 @@ impl Replica {
     /// Why it has stopped or cannot be trusted.
     pub(super) fn failure(&self) -> Option<String> {
         let state = &self.group.state;
-        let is_suspect =
-            || state.store.alarms().iter().any(|it| it.member == state.member && it.kind == AlarmKind::Corrupt);
+        let is_suspect = || {
+            let members = || members_of(&state.store.membership()).unwrap_or_default();
+            state.store.alarms().into_iter().any(|alarm| accuses(alarm, self.id, &members()))
+        };
         (state.failure().map(|error| error.to_string()))
             .or_else(|| state.store.corruption())
             .or_else(|| is_suspect().then(|| "its data differs from that of the other replicas".to_owned()))
@@ -236,17 +231,10 @@ impl Replica {
     }
 }
 
-pub(super) fn replica_config(fleet: &Fleet, id: u32) -> Config {
-    let config = &*fleet.config;
-    Config {
-        data_dir: ReplicaFiles::new(config, fleet.env().as_ref()).engine_dir(id),
-        engine_cache_bytes: config.engine_cache_bytes.div_ceil(MEMORY_FRACTION),
-        record_cache_bytes: config.record_cache_bytes.div_ceil(MEMORY_FRACTION),
-        tail_bytes_max: config.tail_bytes_max.div_ceil(MEMORY_FRACTION),
-        flush_observer: None,
-        heartbeat_interval: config.heartbeat_interval.max(config.election_timeout / HEARTBEATS_PER_ELECTION),
-        ..config.clone()
-    }
+/// Alarms name members. Until it is in the membership, a new replica replays those of its predecessor on the member.
+fn accuses(alarm: Alarm, replica: u32, members: &[RaftMember]) -> bool {
+    alarm.kind == AlarmKind::Corrupt
+        && members.iter().any(|it| it.id == alarm.member.get() && it.node.replica == replica)
 }
 
 /// The setup ends by setting the cluster version. Before that, authentication may not be on yet.
@@ -277,11 +265,24 @@ async fn stop_raft_on_failure(group: Weak<Group>, keyspace: String) {
 async fn initialize(group: Weak<Group>, founders: Vec<pb::Replica>, rank: usize) {
     let Some(timing) = group.upgrade().map(|group| group.options.raft.clone()) else { return };
     if founders.len() > 1 {
-        tokio::time::sleep(timing.heartbeat + timing.election * 2 * rank as u32).await;
+        tokio::time::sleep(timing.heartbeat * 2 + timing.election * 2 * rank as u32).await;
     }
     let Some(group) = group.upgrade() else { return };
     let nodes = founders.iter().map(|it| (it.member_id, MemberNode { replica: it.id, ..MemberNode::default() }));
     if let Err(error) = group.raft.initialize(nodes.collect()).await {
         group.state.fail(error.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::MemberId;
+
+    #[test]
+    fn a_corrupt_alarm_does_not_accuse_the_next_replica_on_the_member() {
+        let alarm = Alarm { member: MemberId::new(7), kind: AlarmKind::Corrupt };
+        let members = [RaftMember { id: 7, voter: true, node: MemberNode { replica: 2, ..MemberNode::default() } }];
+        assert_eq!([2, 3].map(|replica| accuses(alarm, replica, &members)), [true, false]);
     }
 }

@@ -8,6 +8,7 @@ use super::log_store::LogStore;
 use super::network::NetworkFactory;
 use super::purge::PurgeTarget;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
+use super::tick_grid::{self, TickGrid};
 use super::types::{Callback, CommittedLeaderId, EntryData, LogId, MemberNode, SnapshotMeta, Types};
 use crate::common::error::{Context, FatalError};
 use crate::peer::Peers;
@@ -39,6 +40,8 @@ pub(crate) struct RaftOptions {
     pub heartbeat: Duration,
     pub election: Duration,
     pub pre_vote: bool,
+    /// With a grid, its period replaces `heartbeat` as the interval between heartbeats.
+    pub ticks: Option<TickGrid>,
 }
 
 /// This member's view of the group's leadership.
@@ -122,9 +125,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store, hooks, durable.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
-        let raft = Raft::new(id, config, network, LogStore::new(log, durable.clone()), state_machine)
-            .await
-            .context(format_args!("cannot start Raft for group {group}"))?;
+        let raft = Raft::new(id, config, network, LogStore::new(log, durable.clone()), state_machine);
+        let raft =
+            tick_grid::scope(options.ticks, raft).await.context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
         let role = watch_role(&raft, group, replica, contact.clone());
         Ok(Self { raft, role, contact, purge_target, followers, durable, group, election, last_index_at_start })

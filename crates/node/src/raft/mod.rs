@@ -15,6 +15,7 @@ mod runtime;
 mod state_machine;
 #[cfg(test)]
 mod tests;
+mod tick_grid;
 mod types;
 
 pub(crate) use codec::{
@@ -24,4 +25,5 @@ pub(crate) use codec::{
 pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions, Role, entry_body};
 pub(crate) use offline::apply_whole_log;
 pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes};
+pub(crate) use tick_grid::TickGrid;
 pub(crate) use types::{LogId, MemberNode};

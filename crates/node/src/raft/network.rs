@@ -411,7 +411,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     fn options(election: Duration) -> RaftOptions {
-        RaftOptions { heartbeat: election / 10, election, pre_vote: true }
+        RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None }
     }
 
     /// A peer that stalls on the first append for longer than the append timeout.

@@ -119,7 +119,7 @@ async fn leader_contact_is_recorded_while_the_disk_stalls() {
         }
     });
     let election = Duration::from_secs(1);
-    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true };
+    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None };
     let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
     let (log, hooks) = (wal.group(0), Arc::new(TestHooks::default()));
     let (store, peers) = (Arc::new(store), Peers::for_test(election));

@@ -165,6 +165,11 @@ async fn run_checks(State(shared): State<Arc<SharedState>>, uri: Uri, query: Que
     if path == "readyz" && shared.is_draining() {
         return Err(Failure::unavailable(format!("[-]shutdown failed: {DRAINING}\n")));
     }
+    if path == "readyz"
+        && let Some(keyspace) = shared.system.rejoining_keyspace()
+    {
+        return Err(Failure::unavailable(format!("[-]keyspaces failed: still rejoining {keyspace}\n")));
+    }
     let mut report = String::new();
     let mut failed = false;
     for (index, check) in find_checks(path) {

@@ -7,7 +7,6 @@
 use crate::data_dir::encryption::{Ciphers, temporary_keyring};
 use crate::data_dir::storage::open_store;
 use crate::env::Env;
-use crate::fleet::replica::replica_config;
 use crate::fleet::settings::invalid;
 use crate::fleet::{Fleet, KeyspaceError};
 use crate::snapshot::restore::without_members;
@@ -95,7 +94,7 @@ pub(super) struct Staged {
 
 impl Spool {
     pub fn create(fleet: &Fleet, dir: &Path, id: u64, request: UploadBegin) -> Result<Self, KeyspaceError> {
-        let config = Config { data_dir: dir.join(format!("{id:016x}")), ..replica_config(fleet, 0) };
+        let config = Config { data_dir: dir.join(format!("{id:016x}")), ..fleet.replica_config(0) };
         if config.engine.path(&config.data_dir).is_none() {
             return invalid(format!("cannot restore into the {} engine; use redb or sled", config.engine.name()));
         }
