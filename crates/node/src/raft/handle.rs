@@ -426,9 +426,15 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Lets a named keyspace's replica campaign, once the membership lists it. No truncation can bring an earlier
     /// replica on this member back, because its removal was committed before this one was added.
+    ///
+    /// It also campaigns while its removal is not committed, because it may be the only one that has that entry.
     pub(crate) async fn enable_elections(self, replica: u32) {
+        let may_campaign = |metrics: &RaftServerMetrics<Types>| {
+            let committed = metrics.committed_membership_config.membership().get_node(&metrics.id);
+            is_listed(metrics, replica).unwrap_or(committed.is_some_and(|node| node.replica == replica))
+        };
         let mut metrics = self.raft.server_metrics();
-        while is_listed(&metrics.borrow_watched(), replica) != Some(true) {
+        while !may_campaign(&metrics.borrow_watched()) {
             if metrics.changed().await.is_err() {
                 return;
             }
