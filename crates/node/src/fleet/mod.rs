@@ -22,6 +22,7 @@ mod restore;
 mod rpc;
 mod settings;
 mod shares;
+mod start_check;
 mod startup;
 mod status;
 mod stuck_logs;
@@ -60,6 +61,7 @@ pub(crate) struct Fleet {
     wal: Wal,
     ciphers: Option<Ciphers>,
     full_scans: Arc<Semaphore>,
+    start_checks: Arc<Semaphore>,
     pub(crate) default: Arc<Replica>,
     /// The running replicas of named keyspaces, each under its own ID and under its keyspace's.
     replicas: RwLock<BTreeMap<u32, Arc<Replica>>>,
@@ -97,6 +99,7 @@ impl Fleet {
             wal,
             ciphers,
             full_scans,
+            start_checks: Arc::new(Semaphore::new(start_check::CONCURRENT_MAX)),
             default,
             replicas: RwLock::default(),
             start_errors: Mutex::default(),

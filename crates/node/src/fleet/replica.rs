@@ -4,6 +4,7 @@ use super::Fleet;
 use super::maintenance_pool::MaintenancePool;
 use super::rate_limit::RateLimit;
 use super::settings::DEFAULT_KEYSPACE;
+use super::start_check::{DIVERGED, StartCheck};
 use crate::cluster::membership;
 use crate::common::error::Context;
 use crate::data_dir::identity::keyspace_cluster_id;
@@ -131,8 +132,7 @@ impl Replica {
             }),
         );
         let (mut running, weak) = (JoinSet::new(), || Arc::downgrade(&group));
-        running.spawn(group.raft.clone().enable_elections(id));
-        running.spawn(catch_up(Arc::downgrade(&replica)));
+        running.spawn(take_part(Arc::downgrade(&replica), has_run.then(|| StartCheck::new(fleet))));
         running.spawn(stop_raft_on_failure(weak(), record.name.clone()));
         running.spawn(CorruptionChecks::new(weak(), hashing, Schedule::of(&config)).run());
         if has_run {
@@ -185,7 +185,7 @@ impl Replica {
         };
         (state.failure().map(|error| error.to_string()))
             .or_else(|| state.store.corruption())
-            .or_else(|| is_suspect().then(|| "its data differs from that of the other replicas".to_owned()))
+            .or_else(|| is_suspect().then(|| DIVERGED.to_owned()))
     }
 
     /// Stops serving clients once a corrupt row has been found, unless this is the only copy. It keeps voting.
@@ -235,6 +235,17 @@ impl Replica {
 fn accuses(alarm: Alarm, replica: u32, members: &[RaftMember]) -> bool {
     alarm.kind == AlarmKind::Corrupt
         && members.iter().any(|it| it.id == alarm.member.get() && it.node.replica == replica)
+}
+
+/// Lets the replica campaign and serve as soon as each is safe. It votes in any case.
+async fn take_part(replica: Weak<Replica>, check: Option<StartCheck>) {
+    if let Some(check) = check
+        && !check.passes(&replica).await
+    {
+        return;
+    }
+    let Some((raft, id)) = replica.upgrade().map(|it| (it.group.raft.clone(), it.id)) else { return };
+    tokio::join!(raft.enable_elections(id), catch_up(replica));
 }
 
 /// The setup ends by setting the cluster version. Before that, authentication may not be on yet.

@@ -140,7 +140,7 @@ pub(super) async fn check_data(
     hashing: &HashRunner,
     peers: &Peers,
 ) -> Result<(), Error> {
-    let checked = corruption::check_at_start(config, member, hashing, peers).await;
+    let checked = corruption::check_at_start(config, GroupId::DEFAULT, member, hashing, peers).await;
     let store = hashing.store();
     let (failure, reason) = match (checked, store.corruption()) {
         (Ok(None), _) => return Ok(()),

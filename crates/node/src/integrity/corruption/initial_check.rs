@@ -9,7 +9,7 @@ use crate::{Config, Error};
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::MemberId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::peer as pb;
 use quorate_storage::HashKv;
 use std::path::Path;
@@ -36,6 +36,7 @@ pub(crate) struct HashMismatch {
 /// [`Error::Fatal`] if its own data cannot be read.
 pub(crate) async fn check_at_start(
     config: &Config,
+    group: GroupId,
     me: MemberId,
     hashing: &HashRunner,
     peers: &Peers,
@@ -58,16 +59,9 @@ pub(crate) async fn check_at_start(
     let request = pb::HashRequest { revision: own.hash_revision.get(), at_once: true };
     let responses = join_all(others.iter().map(async |member| {
         let query = PeerRequest::Hash(request);
-        let response = peers
-            .call_once(
-                member.id,
-                &member.node.peer_urls,
-                quorate_core::GroupId::DEFAULT,
-                query,
-                CONNECT_TIMEOUT,
-                HASH_TIMEOUT,
-            )
-            .await;
+        // The memberships of named keyspaces have no addresses.
+        let urls = if group == GroupId::DEFAULT { member.node.peer_urls.clone() } else { peers.urls(member.id) };
+        let response = peers.call_once(member.id, &urls, group, query, CONNECT_TIMEOUT, HASH_TIMEOUT).await;
         match response {
             Ok(PeerResponse::Hash(reply)) => Some((MemberId::new(member.id), of_reply(&reply))),
             Ok(_) => None,

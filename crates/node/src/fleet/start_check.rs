@@ -1,0 +1,47 @@
+//! Compares a restarted replica with its peers before it campaigns or serves.
+//!
+//! A replica that has diverged must not lead: its snapshots would turn the correct replicas into the minority.
+
+use super::Fleet;
+use super::replica::Replica;
+use crate::Config;
+use crate::integrity::corruption::check_at_start;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Each check takes one of the few permits for full scans, here and on the peers.
+pub(super) const CONCURRENT_MAX: usize = 2;
+
+/// A replica that has waited this long starts unchecked, which leaves it to the leader's periodic check.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) const DIVERGED: &str = "its data differs from that of the other replicas";
+
+pub(super) struct StartCheck {
+    config: Arc<Config>,
+    permits: Arc<Semaphore>,
+}
+
+impl StartCheck {
+    pub fn new(fleet: &Fleet) -> Self {
+        Self { config: fleet.config.clone(), permits: fleet.start_checks.clone() }
+    }
+
+    /// Returns false, and marks the replica as corrupt, if a majority has other data.
+    pub async fn passes(self, replica: &Weak<Replica>) -> bool {
+        let Some(replica) = replica.upgrade() else { return false };
+        let (group, state) = (&replica.group, &replica.group.state);
+        let checked = tokio::time::timeout(TIMEOUT, async {
+            let _permit = self.permits.acquire().await;
+            check_at_start(&self.config, state.group, state.member, &replica.hashing, group.peers()).await
+        });
+        // The store itself records a corrupt row that the hash has read.
+        let has_diverged = matches!(checked.await, Ok(Ok(Some(mismatch))) if mismatch.by_majority);
+        if has_diverged {
+            tracing::error!(keyspace = replica.keyspace, "this replica's data differs from that of a majority");
+            state.store.record_corruption(DIVERGED.into());
+        }
+        !has_diverged
+    }
+}
