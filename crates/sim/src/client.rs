@@ -26,6 +26,8 @@ pub struct Rpc {
     pub network: Network,
     /// The client machine's clock.
     pub clock: Arc<MachineClock>,
+    /// The keyspace of all calls.
+    pub keyspace: &'static str,
     pub history: SharedHistory,
     /// Index of the client machine.
     pub me: usize,
@@ -36,7 +38,17 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Runs `job` on `member`'s node. Returns `None` if the member is down or the deadline passes.
+    /// The machines that serve the keyspace.
+    pub fn replicas(&self) -> Vec<usize> {
+        (0..self.handles.len()).filter(|machine| self.handles[*machine].replica(self.keyspace).is_some()).collect()
+    }
+
+    /// The first machine that believes it leads the keyspace.
+    pub fn leader(&self) -> Option<usize> {
+        self.handles.iter().position(|handle| handle.replica(self.keyspace).is_some_and(|replica| replica.leads()))
+    }
+
+    /// Runs `job` on `member`'s replica. Returns `None` if it has none, is down, or the deadline passes.
     pub async fn call<T, F>(&self, member: usize, job: impl FnOnce(Node) -> F + Send + 'static) -> Option<T>
     where
         T: Send + 'static,
@@ -49,10 +61,11 @@ impl Rpc {
             if network.is_blocked(me, member) {
                 std::future::pending::<()>().await;
             }
-            let sender_handle = handle.clone();
+            let (sender_handle, keyspace) = (handle.clone(), self.keyspace);
             let sent = handle.send(Box::new(move |node| {
                 Box::pin(async move {
-                    let result = job(node).await;
+                    let Ok(replica) = node.in_keyspace(keyspace) else { return };
+                    let result = job(replica).await;
                     // A process sends nothing after a fatal error, but responses sent before it still arrive.
                     if sender_handle.fatal().is_none() {
                         let _ = sender.send(result);

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
+use quorate_node::DEFAULT_KEYSPACE;
 use quorate_node::env::ByteStream;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -40,8 +41,8 @@ impl JsonCall {
     }
 
     /// Sends the request over a new connection and decodes the response.
-    pub async fn send(self, stream: Box<dyn ByteStream>, op: &Op) -> Outcome {
-        let Some((status, response)) = self.exchange(stream).await else { return Outcome::Unknown };
+    pub async fn send(self, stream: Box<dyn ByteStream>, keyspace: &str, op: &Op) -> Outcome {
+        let Some((status, response)) = self.exchange(stream, keyspace).await else { return Outcome::Unknown };
         if status == http::StatusCode::OK {
             return read(op, &response);
         }
@@ -54,15 +55,15 @@ impl JsonCall {
         }
     }
 
-    async fn exchange(self, stream: Box<dyn ByteStream>) -> Option<(http::StatusCode, Value)> {
+    async fn exchange(self, stream: Box<dyn ByteStream>, keyspace: &str) -> Option<(http::StatusCode, Value)> {
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
         // The task ends after the response, or when the connection closes.
         tokio::spawn(connection);
         let request = http::Request::post(self.path)
             .header(http::header::HOST, "member")
-            .header(http::header::CONTENT_TYPE, "application/json")
-            .body(Full::new(Bytes::from(self.body.to_string())))
-            .ok()?;
+            .header(http::header::CONTENT_TYPE, "application/json");
+        let request = if keyspace == DEFAULT_KEYSPACE { request } else { request.header("quorate-keyspace", keyspace) };
+        let request = request.body(Full::new(Bytes::from(self.body.to_string()))).ok()?;
         let response = sender.send_request(request).await.ok()?;
         let status = response.status();
         let body = response.into_body().collect().await.ok()?.to_bytes();

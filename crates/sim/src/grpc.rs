@@ -13,6 +13,7 @@ use quorate_client::{
     Client, Compare, ConnectOptions, DeleteOptions, Error, Event, EventKind, GetOptions, GetResponse, Is, KeyValue,
     Op as ClientOp, OpResponse, PutOptions, Txn, TxnResponse, WatchOptions,
 };
+use quorate_node::DEFAULT_KEYSPACE;
 use quorate_node::env::ByteStream;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest, ResponseHeader,
@@ -57,8 +58,8 @@ pub struct ClientProfile {
 impl GrpcClient {
     /// Opens new connections, and logs in if the profile has a user. Must be called inside the clients' runtime.
     pub async fn new(rpc: &Rpc, profile: ClientProfile) -> Result<GrpcClient, Error> {
-        let Rpc { handles, network, clock, me, deadline, .. } = rpc.clone();
-        GrpcClient::connect(Dialer { handles, network, clock, me, deadline }, profile).await
+        let Rpc { handles, network, clock, keyspace, me, deadline, .. } = rpc.clone();
+        GrpcClient::connect(Dialer { handles, network, clock, keyspace, me, deadline }, profile).await
     }
 
     async fn connect(dialer: Dialer, profile: ClientProfile) -> Result<GrpcClient, Error> {
@@ -72,6 +73,7 @@ impl GrpcClient {
             .ping(profile.ping_interval, Duration::from_secs(3))
             .watch_buffer(profile.watch_buffer)
             .dialer(move |endpoint| factory.clone().dial(endpoint.address()));
+        let options = if dialer.keyspace == DEFAULT_KEYSPACE { options } else { options.keyspace(dialer.keyspace) };
         let all = Client::connect(&urls, options).await?;
         let pinned_urls = urls.iter().filter(|_| profile.pins_member);
         let pinned = pinned_urls.map(|url| all.at(url)).collect::<Result<_, _>>()?;
@@ -342,6 +344,7 @@ struct Dialer {
     handles: MachineHandles,
     network: Network,
     clock: Arc<MachineClock>,
+    keyspace: &'static str,
     /// Index of the client machine.
     me: usize,
     deadline: Duration,
@@ -362,7 +365,7 @@ impl Dialer {
     async fn call_json(&self, member: usize, call: JsonCall, op: &Op) -> Outcome {
         let attempt = async {
             match self.clone().dial(format!("m{member}:{CLIENT_PORT}")).await {
-                Ok(stream) => call.send(stream, op).await,
+                Ok(stream) => call.send(stream, self.keyspace, op).await,
                 Err(_) => Outcome::Unknown,
             }
         };

@@ -13,7 +13,7 @@ use quorate_core::{GroupId, KeyRange, View};
 use quorate_node::env::{Accepted, BoxFuture, ByteStream, Env, Listener};
 use quorate_node::urls::{self, Address};
 use quorate_node::{Config, Node, NodeOptions, Restore, Restored};
-use quorate_server::{Endpoint, Server, ServerConfig};
+use quorate_server::{Endpoint, Server, ServerConfig, ServerOptions};
 use quorate_storage::engine::RedbEngine;
 use quorate_storage::testing::alter_values;
 use quorate_storage::{Engine, EngineConfig, EngineError, EngineKind, Store, StoreConfig};
@@ -70,6 +70,11 @@ impl MachineHandle {
         self.inner.lock().node.clone()
     }
 
+    /// The node's handle to a keyspace, if it serves that keyspace.
+    pub fn replica(&self, keyspace: &str) -> Option<Node> {
+        self.node()?.in_keyspace(keyspace).ok()
+    }
+
     /// The machine's clock, while the machine is up.
     pub fn clock(&self) -> Option<Arc<MachineClock>> {
         self.inner.lock().clock.clone()
@@ -116,7 +121,6 @@ pub struct Machine {
     /// Survives process restarts.
     pub disk: FaultDisk,
     pub pages: PageCheck,
-    /// Only used when the node runs without a server.
     pub options: NodeOptions,
     sync_times: Arc<SyncTimes>,
     network: Network,
@@ -170,10 +174,19 @@ impl Machine {
         self.boot.is_some()
     }
 
-    /// Whether the node has heard from a leader recently. Enters the machine's runtime, since this reads its clock.
+    /// Whether the node has heard from a leader recently.
     pub fn has_leader(&self) -> bool {
+        self.enter(|| self.handle().node().is_some_and(|node| node.has_leader()))
+    }
+
+    /// Runs `query` in the machine's runtime, so that it reads the machine's clock.
+    pub fn enter<T>(&self, query: impl FnOnce() -> T) -> T {
         let _within = self.boot.as_ref().map(|boot| boot.runtime.enter());
-        self.handle().node().is_some_and(|node| node.has_leader())
+        query()
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        &self.config.data_dir
     }
 
     /// The configuration for the next start.
@@ -396,7 +409,10 @@ impl Process {
                 Node::start_with(config, options, env).await.map(Process::Node).map_err(|error| error.to_string())
             }
             ProcessKind::Server { request_bytes_max } => {
-                let server = Server::start_in(server_config(config, request_bytes_max)?, env).await;
+                let mut server_options = ServerOptions::default();
+                server_options.node = options;
+                let server =
+                    Server::start_in_with(server_config(config, request_bytes_max)?, &server_options, env).await;
                 server.map(|server| Process::Server(Box::new(server))).map_err(|error| error.to_string())
             }
         }

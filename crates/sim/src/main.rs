@@ -28,6 +28,10 @@ impl Arguments {
         }
     }
 
+    fn plan(&self, seed: u64) -> Plan {
+        if self.keyspaces { Plan::for_keyspaces(seed, self.mode()) } else { Plan::new(seed, self.mode()) }
+    }
+
     fn mode(&self) -> Mode {
         match self.mode {
             Some(ModeName::Fast) => Mode::Fast,
@@ -44,6 +48,9 @@ struct Arguments {
     /// How clients reach the members. Defaults to `fast`, or to `full` if --bug requires it.
     #[arg(long, value_enum)]
     mode: Option<ModeName>,
+    /// Run the clients in named keyspaces, which are created, moved and deleted under the faults.
+    #[arg(long)]
+    keyspaces: bool,
     /// First seed to run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -133,11 +140,12 @@ fn run_in_process(arguments: &Arguments) -> Result<ExitCode> {
     }
     sabotage::arm(arguments.seed, arguments.bug.as_deref())?;
     determinism::seed_process(arguments.seed);
-    let (plan, reduction) = (Plan::new(arguments.seed, arguments.mode()), arguments.reduction());
+    let (plan, reduction) = (arguments.plan(arguments.seed), arguments.reduction());
     if arguments.verbose || arguments.calls || arguments.story {
         print_plan(&plan, &reduction);
     }
-    let mut world = World::new(plan.reduced(&reduction));
+    let plan = plan.reduced(&reduction);
+    let mut world = if arguments.keyspaces { World::with_keyspaces(plan) } else { World::new(plan) };
     world.verbose = arguments.verbose;
     let report = world.run();
     if arguments.calls {
@@ -266,7 +274,7 @@ fn describe_failure(seed: u64, arguments: &Arguments, error: &anyhow::Error, may
     let fails = |reduction: &Reduction| {
         run_process(seed, &args(reduction)).is_err_and(|error| violated_rule(&error.to_string()) == rule)
     };
-    let plan = Plan::new(seed, arguments.mode());
+    let plan = arguments.plan(seed);
     let reduction = shrink::shrink(&plan, fails);
     let mut timeline_args = args(&reduction);
     timeline_args.push("--story".to_owned());
@@ -295,7 +303,7 @@ fn fixed_args(arguments: &Arguments) -> Vec<String> {
         Mode::Full => Some(["--mode".to_owned(), "full".to_owned()]),
     };
     let bug = arguments.bug.iter().map(|bug| ["--bug".to_owned(), bug.clone()]);
-    mode.into_iter().chain(bug).flatten().collect()
+    mode.into_iter().chain(bug).flatten().chain(arguments.keyspaces.then(|| "--keyspaces".to_owned())).collect()
 }
 
 fn run_process(seed: u64, arguments: &[String]) -> Result<String> {

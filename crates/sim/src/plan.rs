@@ -357,17 +357,36 @@ pub struct ServerSettings {
 impl Plan {
     /// Derives the plan for `seed`.
     pub fn new(seed: u64, mode: Mode) -> Plan {
+        Plan::fast(seed, &[1, 3, 3, 3, 3, 5], 30, |_| 250).in_mode(mode)
+    }
+
+    /// Derives the plan for a run [with keyspaces](crate::World::with_keyspaces). Most have a machine to spare for
+    /// moves. The run is shorter and its clients are slower, because it has more Raft groups.
+    pub fn for_keyspaces(seed: u64, mode: Mode) -> Plan {
+        let mut plan = Plan::fast(seed, &[3, 3, 5], 20, |members| if members == 3 { 800 } else { 0 });
+        plan.load.pause_ms = plan.load.pause_ms.max(100);
+        let mut random = Random::new(seed).fork("replica faults");
+        // Dense faults leave the cluster no time to move a replica.
+        let kept = *random.pick(&[200, 500, 1000]);
+        plan.faults.retain(|_| random.chance(kept));
+        plan.faults.extend(draw_replica_faults(&mut random, plan.members, plan.length));
+        plan.faults.sort_by_key(|(at, _)| *at);
+        plan.in_mode(mode)
+    }
+
+    fn in_mode(self, mode: Mode) -> Plan {
         match mode {
-            Mode::Fast => Plan::fast(seed),
-            Mode::Full => Plan::full(seed),
+            Mode::Fast => self,
+            Mode::Full => self.into_full(),
         }
     }
 
-    fn fast(seed: u64) -> Plan {
+    /// `learner_chance` maps the number of voters to the per-mille probability of a learner.
+    fn fast(seed: u64, sizes: &[usize], seconds_max: u64, learner_chance: fn(usize) -> u64) -> Plan {
         let root = Random::new(seed);
         let mut random = root.fork("plan");
-        let members = *random.pick(&[1, 3, 3, 3, 3, 5]);
-        let length = Duration::from_secs(random.between(8, 30));
+        let members = *random.pick(sizes);
+        let length = Duration::from_secs(random.between(8, seconds_max));
         let link = Link {
             blocked: false,
             delay_ms: *random.pick(&[(1, 2), (1, 5), (1, 20), (5, 50)]),
@@ -404,7 +423,7 @@ impl Plan {
             compaction: Duration::from_millis(*random.pick(&[0, 500, 2000, 5000])),
             deadline: random.millis(500, 8000),
         };
-        let learners = usize::from(extra.chance(250));
+        let learners = usize::from(extra.chance(learner_chance(members)));
         let machines = members + learners;
         let (mut faults, drifts) = draw_faults(&mut root.fork("faults"), members, machines, length);
         faults.extend(draw_rare_faults(&mut root.fork("more faults"), members, learners, length));
@@ -456,8 +475,8 @@ impl Plan {
 
 impl Plan {
     /// Extends the `fast` plan with faults between clients and members. The run is shorter because calls cost more.
-    fn full(seed: u64) -> Plan {
-        let mut plan = Plan { mode: Mode::Full, ..Plan::fast(seed) };
+    fn into_full(self) -> Plan {
+        let (seed, mut plan) = (self.seed, Plan { mode: Mode::Full, ..self });
         let mut random = Random::new(seed).fork("full");
         plan.length = plan.length.min(Duration::from_secs(random.between(8, 16)));
         // Deleting all keys would also delete the locks.
@@ -636,6 +655,21 @@ fn add_long_leader_pause(
 fn draw_compaction_crashes(random: &mut Random, machines: usize, length: Duration) -> Vec<(Duration, Fault)> {
     let family = FaultFamily { kinds: 1, chance: 500, max: 3 };
     draw_family(random, family, machines, length, |_, _, machine| Some(Fault::CrashInCompaction { machine }))
+}
+
+/// More of the disk faults that stop one keyspace's replica instead of the process.
+fn draw_replica_faults(random: &mut Random, members: usize, length: Duration) -> Vec<(Duration, Fault)> {
+    let family = FaultFamily { kinds: 3, chance: 300, max: 3 };
+    draw_family(random, family, members, length, |random, kind, machine| {
+        Some(match kind {
+            0 => {
+                let kind = *random.pick(&[Corruption::BitFlip, Corruption::LostSector, Corruption::MisplacedSector]);
+                Fault::Corruption { machine, kind, selector: random.number(), live: random.chance(500) }
+            }
+            1 => Fault::FullDisk { machine, free_bytes: random.below(100_000), length: random.millis(500, 6000) },
+            _ => Fault::FailSync { machine },
+        })
+    })
 }
 
 /// Faults that can leave the engine with less data than the log assumes.

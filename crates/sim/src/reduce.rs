@@ -67,7 +67,7 @@ impl Plan {
 }
 
 impl Load {
-    fn clients_of_each_kind(&mut self) -> [&mut usize; 15] {
+    pub(crate) fn clients_of_each_kind(&mut self) -> [&mut usize; 15] {
         [
             &mut self.clients,
             &mut self.lease_clients,

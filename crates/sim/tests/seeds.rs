@@ -25,7 +25,17 @@ fn grpc_simulation_passes_and_is_deterministic() {
     run("full", SHORT);
 }
 
+#[test]
+fn keyspace_simulation_passes_and_is_deterministic() {
+    run("fast", &[SHORT, &["--keyspaces"]].concat());
+}
+
 mod slow {
+    #[test]
+    fn full_length_keyspace_simulation() {
+        super::run("full", &["--keyspaces"]);
+    }
+
     #[test]
     fn full_length_node_simulation() {
         super::run("fast", &[]);

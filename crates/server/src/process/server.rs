@@ -178,6 +178,19 @@ impl Server {
     /// # Errors
     /// As [`Server::start`].
     pub async fn start_in(config: ServerConfig, env: Arc<dyn Env>) -> Result<Self, StartError> {
+        Self::start_in_with(config, &ServerOptions::default(), env).await
+    }
+
+    /// As [`Server::start_in`], with optional features.
+    ///
+    /// # Errors
+    /// As [`Server::start`].
+    #[doc(hidden)]
+    pub async fn start_in_with(
+        config: ServerConfig,
+        options: &ServerOptions,
+        env: Arc<dyn Env>,
+    ) -> Result<Self, StartError> {
         let security = Security::new(&config)?;
         let mut listeners = Vec::new();
         for endpoint in &config.listen_client {
@@ -187,7 +200,7 @@ impl Server {
             let tls = security.clients.clone().filter(|_| endpoint.is_tls());
             listeners.push(Listener::from_env(socket, url, Serves::All, tls));
         }
-        Self::serve(config, &ServerOptions::default(), security, listeners, env).await
+        Self::serve(config, options, security, listeners, env).await
     }
 
     async fn serve(

@@ -7,6 +7,7 @@ mod auth;
 mod backup;
 mod election;
 mod grpc_auth;
+mod incarnations;
 mod low_rate;
 mod random_txn;
 mod recipes;
@@ -16,6 +17,9 @@ mod watch;
 pub use backup::Backup;
 pub use election::{candidates, written_by};
 pub use grpc_auth::ROOT;
+pub use incarnations::Incarnations;
+#[cfg(test)]
+pub use incarnations::execute_register_op;
 pub use low_rate::QUIET_KEY;
 pub use transactional::{ACCOUNTS, TOTAL_BALANCE, account_balance};
 pub use watch::WatchPace;
@@ -27,6 +31,7 @@ use crate::oracle::{REGISTER_KEY, Rule};
 use crate::plan::Load;
 use crate::random::Random;
 use parking_lot::Mutex;
+use quorate_node::DEFAULT_KEYSPACE;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -65,13 +70,14 @@ pub struct Worker {
 
 impl Worker {
     fn any_member(&mut self) -> usize {
-        self.random.below(self.members as u64) as usize
+        self.any_of(self.members)
     }
 
-    /// The first member that believes it is the leader.
-    fn leader(&self) -> Option<usize> {
-        let leads = |member: &usize| self.rpc.handles[*member].node().is_some_and(|node| node.leads());
-        (0..self.members).find(leads)
+    /// One of the first `count` machines. Without a server to forward a call, it must go to a replica instead.
+    fn any_of(&mut self, count: usize) -> usize {
+        let needs_replica = self.rpc.keyspace != DEFAULT_KEYSPACE && self.rpc.grpc.is_none();
+        let replicas = if needs_replica { self.rpc.replicas() } else { Vec::new() };
+        if replicas.is_empty() { self.random.below(count as u64) as usize } else { *self.random.pick(&replicas) }
     }
 
     async fn pause(&mut self) {
@@ -87,6 +93,13 @@ impl Worker {
             && let Ok(new) = grpc.reconnect().await
         {
             *grpc = new;
+        }
+    }
+
+    /// Waits until a named keyspace has been created.
+    pub async fn wait_for_keyspace(&self) {
+        while self.rpc.keyspace != DEFAULT_KEYSPACE && self.rpc.replicas().is_empty() && !self.stop.is_set() {
+            tokio::time::sleep(CONNECT_BACKOFF).await;
         }
     }
 
@@ -197,7 +210,7 @@ impl Worker {
             // and retry quickly: a deposed leader may not notice for longer than the TTL.
             let sticky = self.random.chance(500);
             let follows_leader = sticky && self.random.chance(550);
-            let member = if follows_leader { self.leader().unwrap_or(member) } else { member };
+            let member = if follows_leader { self.rpc.leader().unwrap_or(member) } else { member };
             let ttl = if follows_leader { 2 } else { self.random.between(2, 5) as i64 };
             counter += 1;
             let lease = self.new_lease(counter);

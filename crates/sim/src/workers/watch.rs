@@ -69,7 +69,7 @@ struct OpenWatch {
 
 impl Worker {
     fn any_machine(&mut self) -> usize {
-        self.random.below(self.machines as u64) as usize
+        self.any_of(self.machines)
     }
 
     async fn delay_consumption(&mut self, pace: WatchPace) {

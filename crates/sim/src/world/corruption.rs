@@ -4,6 +4,7 @@
 //! file is corrupted anywhere if its pages are verified before use. Otherwise only client values are, because a corrupt
 //! internal page can make redb abort the process, which here hosts every machine.
 
+use super::keyspaces::replica_of;
 use super::{Deferred, World};
 use crate::plan::{Corruption, PageCheck};
 use quorate_wal::fault::{FaultDisk, SECTOR_BYTES};
@@ -20,9 +21,9 @@ impl World {
     /// Corrupts one of a machine's files, killing the process first unless `live` is set. With self-rebuild, only the
     /// engine is corrupted, because a corrupt WAL needs an operator.
     pub(super) fn corrupt(&mut self, machine: usize, kind: Corruption, selector: u64, live: bool) {
-        let rebuilds = self.plan.self_rebuild;
-        let live = live && rebuilds && !self.states.iter().any(|state| state.rebuilds);
-        if !self.may_corrupt(machine) {
+        let (rebuilds, named) = (self.plan.self_rebuild, self.named_engine(machine, selector));
+        let live = live && (named.is_some() || rebuilds && !self.states.iter().any(|state| state.rebuilds));
+        if !self.may_corrupt(machine, named.is_some()) {
             return;
         }
         if !live {
@@ -33,55 +34,72 @@ impl World {
         if !rebuilds {
             files.extend(sealed_segments(disk));
         }
-        let Some(file) = files.get(selector as usize % files.len().max(1)) else { return };
+        let Some(file) = named.as_ref().or(files.get(selector as usize % files.len().max(1))) else { return };
         let values_only = file.ends_with("engine.redb") && (live || self.plan.pages == PageCheck::Trusted);
         let Some(what) = corrupt_file(disk, file, kind, selector >> 8, values_only) else { return };
-        self.record_corruption(machine, live, &format!("{what} of {}", file.display()));
+        self.record_corruption(machine, file, live, &format!("{what} of {}", file.display()));
     }
 
-    /// Saves the current engine file, to find out later which pages were written.
+    /// For most selectors, the engine file of one of the machine's named keyspaces, if it has any.
+    fn named_engine(&self, machine: usize, selector: u64) -> Option<PathBuf> {
+        let (files, selector) = (self.replica_engines(machine), (selector >> 48) as usize);
+        files.get(selector / 3 % files.len().max(1)).filter(|_| !selector.is_multiple_of(3)).cloned()
+    }
+
+    /// Saves an engine file, to find out later which pages were written.
     pub(super) fn schedule_misdirected_write(&mut self, machine: usize, selector: u64) {
-        if let Some(file) = self.machines[machine].engine_file() {
+        if let Some(file) = self.named_engine(machine, selector).or_else(|| self.machines[machine].engine_file()) {
             let before = self.machines[machine].disk.content(&file);
-            self.deferred.push((self.now + FLUSH_TIME, Deferred::Misdirect(machine, selector, before)));
+            self.deferred.push((self.now + FLUSH_TIME, Deferred::Misdirect(machine, selector, file, before)));
         }
     }
 
     /// Reverts one page written since `before`, and half of the time writes its new contents to another page. Kills the
     /// process first, because the page cache would hide this from a running one.
-    pub(super) fn misdirect(&mut self, machine: usize, selector: u64, before: &[u8]) {
-        let allowed = self.healed.is_none() && self.may_corrupt(machine);
-        let Some(file) = self.machines[machine].engine_file().filter(|_| allowed) else { return };
+    pub(super) fn misdirect(&mut self, machine: usize, selector: u64, file: &Path, before: &[u8]) {
+        let exists = self.machines[machine].disk.files().iter().any(|other| other == file);
+        if self.healed.is_some() || !exists || !self.may_corrupt(machine, replica_of(file).is_some()) {
+            return;
+        }
         self.kill(machine, Duration::from_millis(200));
         let disk = &self.machines[machine].disk;
-        let now = disk.content(&file);
+        let now = disk.content(file);
         let pages = now.chunks_exact(PAGE).zip(before.chunks_exact(PAGE)).enumerate();
         let written: Vec<usize> = pages.filter(|(_, (new, old))| new != old).map(|(page, _)| page * PAGE).collect();
         let Some(intended) = pick(&written, selector >> 8) else { return };
-        disk.overwrite(&file, intended, &before[intended..intended + PAGE]);
+        disk.overwrite(file, intended, &before[intended..intended + PAGE]);
         let landed = pick(&in_use(&now, PAGE), selector >> 32).filter(|_| selector.is_multiple_of(2));
         if let Some(at) = landed {
-            disk.overwrite(&file, at, &now[intended..intended + PAGE]);
+            disk.overwrite(file, at, &now[intended..intended + PAGE]);
         }
         self.record_corruption(
             machine,
+            file,
             false,
             &format!("write to {intended} of {} misdirected to {landed:?}", file.display()),
         );
     }
 
-    fn may_corrupt(&self, machine: usize) -> bool {
-        let allowed = if self.plan.self_rebuild { self.has_rebuild_source(machine) } else { self.can_spare(machine) };
+    fn may_corrupt(&self, machine: usize, is_named: bool) -> bool {
+        let allowed = match (is_named, self.plan.self_rebuild) {
+            (true, _) => self.keyspaces_can_lose_a_replica(),
+            (false, true) => self.has_rebuild_source(machine),
+            (false, false) => self.can_spare(machine),
+        };
         allowed && self.states[machine].member.is_some() && self.machines[machine].is_up()
     }
 
-    fn record_corruption(&mut self, machine: usize, live: bool, what: &str) {
+    fn record_corruption(&mut self, machine: usize, file: &Path, live: bool, what: &str) {
+        self.log(format!("m{machine}: {what}"));
+        if let Some(id) = replica_of(file) {
+            self.states[machine].replica_corrupted_live |= live;
+            return self.record_corrupt_replica(machine, id);
+        }
         let (state, rebuilds) = (&mut self.states[machine], self.plan.self_rebuild);
         state.needs_replacement = !rebuilds;
         state.rebuilds = rebuilds;
         state.corrupted_live = live;
         state.was_corrupted |= rebuilds;
-        self.log(format!("m{machine}: {what}"));
     }
 
     /// Whether a member other than `machine` is intact and at least as up to date as every corrupt member, so that they
@@ -101,7 +119,10 @@ impl World {
     /// reads all of it.
     pub(super) fn restart_corrupted(&mut self) {
         for index in 0..self.machines.len() {
-            if std::mem::take(&mut self.states[index].corrupted_live) && self.machines[index].is_up() {
+            let state = &mut self.states[index];
+            let is_corrupt =
+                std::mem::take(&mut state.corrupted_live) | std::mem::take(&mut state.replica_corrupted_live);
+            if is_corrupt && self.machines[index].is_up() {
                 self.machines[index].kill();
                 self.machines[index].start(self.now);
             }

@@ -2,6 +2,7 @@
 
 use super::compaction::CompactionStep;
 use super::operator::AdminOp;
+use super::tenant::DEFAULT;
 use super::{Deferred, RECOVERY, World};
 use crate::oracle::Rule;
 use crate::plan::{Fault, Mode};
@@ -49,12 +50,16 @@ impl World {
             Fault::MoveLeader => self.move_leader(),
             // An operator would not replace a member while another one is corrupt.
             Fault::Replace { machine }
-                if self.states.iter().all(|state| !state.needs_replacement && !state.rebuilds) =>
+                if self.keyspaces_are_redundant()
+                    && self.states.iter().all(|state| !state.needs_replacement && !state.rebuilds) =>
             {
                 self.replace(machine);
             }
             Fault::Replace { .. } => {}
-            Fault::Defragment { machine } => drop(self.submit_admin(machine, AdminOp::Defragment)),
+            Fault::Defragment { machine } => {
+                let tenant = self.any_tenant();
+                drop(self.submit_in(tenant, machine, AdminOp::Defragment));
+            }
             Fault::Restart { machine } => self.restart(machine),
             Fault::FullDisk { machine, free_bytes, length } => {
                 let disk = &self.machines[machine].disk;
@@ -95,10 +100,10 @@ impl World {
         }
     }
 
-    /// Partitions the leader from its peers. Returns its index, or `None` if there is no leader.
+    /// Partitions a keyspace's leader from its peers. Returns its index, or `None` if there is no leader.
     fn isolate_leader(&mut self, clients: bool, length: Duration) -> Option<usize> {
-        let leads = |index: &usize| self.handles[*index].node().is_some_and(|node| node.leads());
-        let leader = (0..self.machines.len()).find(leads)?;
+        let tenant = self.any_tenant();
+        let leader = self.rpc(tenant).leader()?;
         let others = (0..self.machines.len() + usize::from(clients)).filter(|other| *other != leader);
         let cut: Vec<(usize, usize)> = others.flat_map(|other| [(leader, other), (other, leader)]).collect();
         for (from, to) in &cut {
@@ -152,17 +157,16 @@ impl World {
         machine: usize,
         job: impl FnOnce(Node) -> F + Send + 'static,
     ) {
-        let rpc = self.rpc();
+        let rpc = self.rpc(DEFAULT);
         self.clients.spawn(async move { rpc.call(machine, job).await });
     }
 
     fn move_leader(&mut self) {
-        let nodes: Vec<(usize, Node)> =
-            self.handles.iter().enumerate().filter_map(|(index, handle)| Some((index, handle.node()?))).collect();
-        let transferee = nodes.get(self.random.below(nodes.len() as u64) as usize).map(|(_, node)| node.member_id());
-        let leader = nodes.iter().find(|(_, node)| node.leads()).map(|(index, _)| *index);
-        if let (Some(leader), Some(transferee)) = (leader, transferee) {
-            drop(self.submit_admin(leader, AdminOp::MoveLeader(transferee)));
+        let tenant = self.any_tenant();
+        let nodes: Vec<Node> = self.handles.iter().filter_map(|it| it.replica(self.tenants[tenant].keyspace)).collect();
+        let transferee = nodes.get(self.random.below(nodes.len() as u64) as usize).map(Node::member_id);
+        if let (Some(leader), Some(transferee)) = (self.rpc(tenant).leader(), transferee) {
+            drop(self.submit_in(tenant, leader, AdminOp::MoveLeader(transferee)));
         }
     }
 
@@ -170,6 +174,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.log("healing all faults".into());
         self.healed = Some(self.now);
+        self.stop_keyspace_operator();
         let deferred = std::mem::take(&mut self.deferred);
         deferred.into_iter().for_each(|(_, deferred)| self.run_deferred(deferred));
         let clients = self.machines.len();

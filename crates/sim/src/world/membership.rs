@@ -1,6 +1,7 @@
 //! Drives member replacement, including lost disks and removed members that restart.
 
 use super::operator::AdminOp;
+use super::tenant::DEFAULT;
 use super::{RECOVERY, World, describe_state, peer_url};
 use crate::oracle::Rule;
 use crate::replacement::{Next, Reason, Replacement, Stage};
@@ -16,6 +17,7 @@ impl World {
     /// of them vote.
     pub(super) fn can_spare(&self, machine: usize) -> bool {
         self.replacement.is_none()
+            && self.keyspaces_can_lose_a_replica()
             && !self.states.iter().any(|state| state.needs_replacement || state.rebuilds)
             && (0..self.plan.members).all(|index| index == machine || self.votes(index))
     }
@@ -84,7 +86,7 @@ impl World {
             // The earlier removal may still be in flight. Only a retry settles the outcome.
             Next::Remove => self.remove(machine, replacement.old),
             Next::ListMembers => {
-                let members = self.fetch(self.other_member(machine), |node| async move {
+                let members = self.fetch(DEFAULT, self.other_member(machine), |node| async move {
                     node.members(true).await.map(|response| response.body).unwrap_or_default()
                 });
                 match replacement.stage {

@@ -4,33 +4,39 @@ mod compaction;
 mod corruption;
 mod divergence;
 mod faults;
+mod keyspaces;
 mod membership;
 mod monitor;
 mod operator;
 mod restore;
+mod tenant;
 mod verify;
 mod workload;
 
 use self::compaction::CompactionStep;
+use self::keyspaces::Keyspaces;
+use self::monitor::Terms;
 use self::operator::AdminOp;
+use self::tenant::{DEFAULT, Tenant};
 use crate::client::Rpc;
 use crate::clock::MachineClock;
 use crate::determinism;
 use crate::grpc::GrpcClient;
-use crate::history::{History, Op, Outcome, SharedHistory, Span, WatchLog};
+use crate::history::{Op, Outcome, Span};
 use crate::machine::{Machine, MachineHandle, MachineHandles, ProcessKind, paused_runtime};
 use crate::network::Network;
-use crate::oracle::{LeaseTimes, Rule};
+use crate::oracle::Rule;
 use crate::plan::{Mode, Plan};
 use crate::random::Random;
 use crate::replacement::{Replacement, ResponseSlot};
 use crate::timeline::{self, Line};
-use crate::workers::{Backup, Stop};
+use crate::workers::Stop;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_core::MemberId;
-use quorate_node::{Config, InitialClusterState, Node};
+use quorate_node::{Config, DEFAULT_KEYSPACE, InitialClusterState, Node};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -56,7 +62,7 @@ pub struct Report {
     pub calls: (usize, usize),
     /// Number of times a lock or leadership was held.
     pub holds: usize,
-    /// The final revision.
+    /// The final revision, summed over the keyspaces.
     pub revision: i64,
     /// Simulated time.
     pub simulated: Duration,
@@ -76,11 +82,13 @@ pub struct World {
     random: Random,
     clients: Runtime,
     client_clock: Arc<MachineClock>,
-    history: SharedHistory,
+    /// The default keyspace comes first.
+    tenants: Vec<Tenant>,
+    /// `None` in a run without named keyspaces.
+    keyspaces: Option<Keyspaces>,
     stop: Stop,
     /// Number of workers started so far.
     workers: usize,
-    recorder: Arc<Mutex<WatchLog>>,
     /// Scheduled actions and their due times.
     deferred: Vec<(Duration, Deferred)>,
     /// Indexed by machine.
@@ -88,12 +96,9 @@ pub struct World {
     replacement: Option<Replacement>,
     /// The operator's client, in `full` mode.
     operator: Arc<Mutex<Option<GrpcClient>>>,
-    /// Operator requests that failed since the last tick.
-    admin_errors: Arc<Mutex<Vec<String>>>,
-    last_admin_error: Option<String>,
-    backup: Backup,
-    /// Since this time, all members have been serving under one leader.
-    settled: Duration,
+    /// What the operators have logged since the last tick.
+    admin_log: Arc<Mutex<Vec<String>>>,
+    last_admin_line: Option<String>,
     /// When all faults were healed.
     healed: Option<Duration>,
     leaders: BTreeMap<u64, String>,
@@ -119,6 +124,8 @@ struct MachineState {
     rebuilds: bool,
     /// The corruption was injected while it was running, so it may not have noticed yet.
     corrupted_live: bool,
+    /// The same, for a replica of a named keyspace.
+    replica_corrupted_live: bool,
     /// This disk was corrupted at some point. The corruption may be in data that only the scrubber reads, such as
     /// compacted revisions.
     was_corrupted: bool,
@@ -131,9 +138,7 @@ struct MachineState {
     cut_at_term: Option<(Duration, u64)>,
     /// Kill the process when it reaches this compaction step.
     crash_at: Option<CompactionStep>,
-    /// The term at the last check, and the highest term observed at two checks.
-    term: u64,
-    confirmed_term: u64,
+    terms: Terms,
     /// Number of failed fsyncs accounted for, and when a further one was first observed.
     failed_syncs: u64,
     sync_failed_at: Option<Duration>,
@@ -155,8 +160,8 @@ enum Deferred {
     RestoreDisk(usize),
     PowerCut(usize, Duration, u64),
     Kill(usize),
-    /// Machine, page selector and the earlier contents of the engine file.
-    Misdirect(usize, u64, Vec<u8>),
+    /// Machine, page selector, an engine file and its earlier contents.
+    Misdirect(usize, u64, PathBuf, Vec<u8>),
 }
 
 impl World {
@@ -183,7 +188,6 @@ impl World {
             machine
         };
         let machines = (0..count).map(machine).collect();
-        let recorder = WatchLog { name: "recorder".into(), span: Span::all(), from: 1, ..WatchLog::default() };
         World {
             now: Duration::ZERO,
             machines,
@@ -192,18 +196,16 @@ impl World {
             random: root.fork("world"),
             clients: paused_runtime(),
             client_clock: Arc::new(MachineClock::new(Duration::ZERO, 1.0)),
-            history: Arc::new(Mutex::new(History::default())),
+            tenants: vec![Tenant::new(DEFAULT_KEYSPACE, plan.load.clone())],
+            keyspaces: None,
             stop: Stop::default(),
             workers: 0,
-            recorder: Arc::new(Mutex::new(recorder)),
             deferred: Vec::new(),
             states: vec![MachineState::default(); count],
             replacement: None,
             operator: Arc::default(),
-            admin_errors: Arc::default(),
-            last_admin_error: None,
-            backup: Backup::default(),
-            settled: Duration::ZERO,
+            admin_log: Arc::default(),
+            last_admin_line: None,
             healed: None,
             leaders: BTreeMap::new(),
             violations: Vec::new(),
@@ -221,7 +223,8 @@ impl World {
         }
         self.connect_operator();
         self.add_learners();
-        self.start_load();
+        self.start_keyspaces();
+        (0..self.tenants.len()).for_each(|tenant| self.start_load(tenant));
         let mut faults = std::mem::take(&mut self.plan.faults);
         faults.reverse();
         let begin = self.now;
@@ -243,16 +246,25 @@ impl World {
             );
         }
         self.log(format!("all members serving after {:?}", self.now - healed));
-        self.settled = self.now;
-        let leases = self.wind_down();
+        for tenant in DEFAULT + 1..self.tenants.len() {
+            if !self.wait_until(RECOVERY, |world| world.replicas_serve(tenant)) {
+                let name = self.tenants[tenant].keyspace;
+                self.violation(Rule::Recovery, format!("{name} is not serving {RECOVERY:?} after the members"));
+            }
+        }
+        let recovered = self.now;
+        self.tenants.iter_mut().for_each(|tenant| tenant.settled = recovered);
+        self.wind_down();
         self.check_unexpected_rebuilds();
+        self.wait_for_placement(recovered);
         self.diverge_one_member();
-        self.verify(&leases)
+        self.check_placement();
+        self.verify()
     }
 
-    /// Lets the clients run briefly, stops them and waits for their leases to expire, polling the lease list
+    /// Lets the clients run briefly, stops them and waits for their leases to expire, polling the lease lists
     /// throughout.
-    fn wind_down(&mut self) -> LeaseTimes {
+    fn wind_down(&mut self) {
         let stop = self.now + Duration::from_secs(2);
         let quiet = stop + self.plan.load.deadline + Duration::from_secs(9);
         let mut lists = Vec::new();
@@ -261,21 +273,26 @@ impl World {
             if self.now >= stop {
                 self.stop.stop();
             }
-            lists.push((self.now, self.fetch(0, |node| async move { node.leases().await })));
+            for tenant in 0..self.tenants.len() {
+                let list = self.fetch(tenant, self.first_replica(tenant), |node| async move { node.leases().await });
+                lists.push((tenant, self.now, list));
+            }
             self.run_for(Duration::from_millis(250));
         }
-        let mut last_seen = BTreeMap::new();
-        for (requested_at, list) in lists {
+        for (tenant, requested_at, list) in lists {
             if let Some(Some(Ok(list))) = list.lock().take() {
-                last_seen.extend(list.body.iter().map(|lease| (lease.get(), requested_at)));
+                self.tenants[tenant].last_seen.extend(list.body.iter().map(|lease| (lease.get(), requested_at)));
             }
         }
-        LeaseTimes {
-            ttl_factor_min: 1.0 / self.plan.rate_max,
-            ttl_factor_max: self.plan.rate_max,
-            settled: self.settled,
-            last_seen,
-        }
+    }
+
+    /// The machines that should hold a tenant's data.
+    fn replicas(&self, tenant: usize) -> Vec<usize> {
+        if tenant == DEFAULT { (0..self.machines.len()).collect() } else { self.rpc(tenant).replicas() }
+    }
+
+    fn first_replica(&self, tenant: usize) -> usize {
+        self.replicas(tenant).first().copied().unwrap_or(0)
     }
 
     /// Adds the learners before any fault is injected.
@@ -329,12 +346,12 @@ impl World {
             tokio::time::sleep_until(end).await;
         });
         self.now += self.plan.tick;
-        let admin_errors = std::mem::take(&mut *self.admin_errors.lock());
-        for text in admin_errors {
+        let admin_log = std::mem::take(&mut *self.admin_log.lock());
+        for text in admin_log {
             // The operator retries many times per second, so skip repeated errors.
-            if self.last_admin_error.as_ref() != Some(&text) {
+            if self.last_admin_line.as_ref() != Some(&text) {
                 self.log(text.clone());
-                self.last_admin_error = Some(text);
+                self.last_admin_line = Some(text);
             }
         }
         self.monitor();
@@ -370,7 +387,7 @@ impl World {
                 self.log(format!("m{index} loses power"));
                 self.power_cut(index, down, seed);
             }
-            Deferred::Misdirect(index, selector, before) => self.misdirect(index, selector, &before),
+            Deferred::Misdirect(index, selector, file, before) => self.misdirect(index, selector, &file, &before),
             Deferred::Kill(index) => self.kill(index, Duration::from_millis(20)),
         }
     }
@@ -402,22 +419,30 @@ impl World {
     }
 
     fn has_no_leases(&mut self) -> bool {
-        self.handles.iter().filter_map(|handle| handle.node()).all(|node| node.lease_count() == 0)
+        let replicas = self.tenants.iter().flat_map(|it| self.handles.iter().map(|handle| handle.replica(it.keyspace)));
+        replicas.flatten().all(|replica| replica.lease_count() == 0)
     }
 
     fn all_serve(&mut self) -> bool {
-        self.serving().into_iter().all(|serves| serves)
+        self.replicas_serve(DEFAULT)
+    }
+
+    fn replicas_serve(&mut self, tenant: usize) -> bool {
+        let serving = self.serving(tenant);
+        !serving.is_empty() && !serving.contains(&false)
     }
 
     fn a_voter_serves(&mut self) -> bool {
-        self.serving()[..self.plan.members].contains(&true)
+        self.serving(DEFAULT)[..self.plan.members].contains(&true)
     }
 
-    /// Probes each member. A voter must serve a linearizable read and a write, and a learner a serializable read.
-    fn serving(&mut self) -> Vec<bool> {
+    /// Probes each replica. A voter must serve a linearizable read and a write, and a learner a serializable read.
+    fn serving(&mut self, tenant: usize) -> Vec<bool> {
         let probe = |member: usize| {
-            let (rpc, is_learner) = (Rpc { deadline: PROBE_TIME, ..self.rpc() }, member >= self.plan.members);
-            let put = Op::Put { key: PROBE_KEY.into(), value: format!("m{member} at {:?}", self.now), lease: 0 };
+            let rpc = Rpc { deadline: PROBE_TIME, ..self.rpc(tenant) };
+            let is_learner = tenant == DEFAULT && member >= self.plan.members;
+            let value = format!("{} m{member} at {:?}", probe_value(rpc.keyspace), self.now);
+            let put = Op::Put { key: PROBE_KEY.into(), value, lease: 0 };
             let get = Op::Get { span: Span::key(PROBE_KEY), serializable: is_learner, revision: 0 };
             self.clients.spawn(async move {
                 let writes = async { is_learner || matches!(rpc.run(0, member, put).await, Outcome::Done { .. }) };
@@ -425,20 +450,21 @@ impl World {
                 writes && matches!(read, Outcome::Read { .. })
             })
         };
-        let probes: Vec<_> = (0..self.machines.len()).map(probe).collect();
+        let replicas = self.replicas(tenant);
+        let probes: Vec<_> = replicas.iter().copied().map(probe).collect();
         self.wait_until(PROBE_TIME, |_| probes.iter().all(JoinHandle::is_finished));
         let responded = probes.into_iter().map(|probe| matches!(probe.now_or_never(), Some(Ok(true))));
-        responded.zip(&self.machines).map(|(responded, machine)| responded && machine.has_leader()).collect()
+        responded.zip(replicas).map(|(responded, machine)| responded && self.machines[machine].has_leader()).collect()
     }
 
     /// Starts a background call that is not recorded in the history.
-    fn fetch<T, F>(&self, member: usize, job: impl FnOnce(Node) -> F + Send + 'static) -> ResponseSlot<T>
+    fn fetch<T, F>(&self, tenant: usize, member: usize, job: impl FnOnce(Node) -> F + Send + 'static) -> ResponseSlot<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
         let slot = Arc::new(Mutex::new(None));
-        let (rpc, result_slot) = (Rpc { deadline: Duration::from_secs(20), ..self.rpc() }, slot.clone());
+        let (rpc, result_slot) = (Rpc { deadline: Duration::from_secs(20), ..self.rpc(tenant) }, slot.clone());
         self.clients.spawn(async move {
             let result = rpc.call(member, job).await;
             *result_slot.lock() = Some(result);
@@ -447,12 +473,17 @@ impl World {
     }
 
     /// Like `fetch`, and runs the world until the call completes.
-    fn wait_for<T, F>(&mut self, member: usize, job: impl FnOnce(Node) -> F + Send + 'static) -> Option<T>
+    fn wait_for<T, F>(
+        &mut self,
+        tenant: usize,
+        member: usize,
+        job: impl FnOnce(Node) -> F + Send + 'static,
+    ) -> Option<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let slot = self.fetch(member, job);
+        let slot = self.fetch(tenant, member, job);
         self.wait_until(Duration::from_secs(25), |_| slot.lock().is_some());
         let result = slot.lock().take().flatten();
         if result.is_none() {
@@ -466,6 +497,11 @@ impl World {
         }
         result
     }
+}
+
+/// The start of the values that probes write to a keyspace.
+fn probe_value(keyspace: &str) -> String {
+    format!("probe of {keyspace}")
 }
 
 fn describe_state(handle: &MachineHandle) -> String {

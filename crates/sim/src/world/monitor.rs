@@ -1,13 +1,25 @@
 //! Checks that run after every tick: process exits, failed fsyncs and Raft invariants.
 
+use super::tenant::DEFAULT;
 use super::{Deferred, SYNC_FAILURE_MAX, World};
 use crate::oracle::Rule;
-use quorate_node::Node;
+use quorate_node::{DEFAULT_KEYSPACE, KEYSPACES_DIR, Node};
+use std::path::PathBuf;
 use std::time::Duration;
+
+/// The terms that one replica has reported.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Terms {
+    /// At the last check.
+    last: u64,
+    /// The highest that was observed at two checks.
+    confirmed: u64,
+}
 
 impl World {
     pub(super) fn monitor(&mut self) {
         self.advance_replacement();
+        self.monitor_replicas();
         for index in 0..self.machines.len() {
             if !self.machines[index].is_up() {
                 self.states[index].sync_failed_at = None;
@@ -104,11 +116,12 @@ impl World {
         }
     }
 
-    /// A process must exit after a failed fsync.
+    /// A process must exit after a failed fsync, unless the file belongs to a named keyspace.
     fn check_disk(&mut self, index: usize) {
         let failed = self.machines[index].disk.failed_syncs();
-        if self.states[index].rebuilds {
-            // A rebuild may discard its temporary files and fetch the data again.
+        let is_named = |file: PathBuf| file.components().any(|part| part.as_os_str() == KEYSPACES_DIR);
+        // A rebuild may discard its temporary files and fetch the data again.
+        if self.states[index].rebuilds || self.machines[index].disk.last_failed_sync().is_some_and(is_named) {
             self.states[index].failed_syncs = failed;
         }
         if failed == self.states[index].failed_syncs || self.machines[index].is_paused() {
@@ -126,7 +139,7 @@ impl World {
     /// not participate.
     fn check_node(&mut self, index: usize, node: &Node) {
         let (header, leads) = (node.header(), node.leads());
-        let (term, is_off) = (header.raft_term.get(), self.machines[index].disk.is_off());
+        let term = header.raft_term.get();
         let state = &mut self.states[index];
         state.member = Some(node.member_id());
         state.revision = header.revision.get();
@@ -134,23 +147,9 @@ impl World {
             // A member only enters service after it has read and verified all of its data.
             state.rebuilds = false;
         }
-        let (before, confirmed) = (state.term, state.confirmed_term);
-        if !is_off {
-            state.term = term;
-            state.confirmed_term = confirmed.max(before.min(term));
-        }
-        if before > 0
-            && term > before
-            && let Some((down, seed)) = state.cut_at_term.take()
-        {
-            let ticks = self.random.between(1, 3) as u32;
-            self.deferred.push((self.now + self.plan.tick * ticks, Deferred::PowerCut(index, down, seed)));
-        }
-        // A member reports term 0 right after startup.
-        if term > 0 && term < confirmed {
-            self.states[index].confirmed_term = 0;
-            self.violation(Rule::Leadership, format!("m{index} went back from term {confirmed} to term {term}"));
-        }
+        let mut terms = state.terms;
+        self.check_term(index, &mut terms, term, DEFAULT_KEYSPACE);
+        self.states[index].terms = terms;
         if self.must_not_participate(index) && self.machines[index].has_leader() {
             self.violation(Rule::Membership, format!("m{index} participates after losing its disk"));
         }
@@ -162,7 +161,7 @@ impl World {
         }
         // Lease timers restart when a leader is elected or regains its quorum.
         if !self.leaders.contains_key(&term) || !self.machines[index].has_leader() {
-            self.settled = self.now;
+            self.tenants[DEFAULT].settled = self.now;
         }
         let name = format!("m{index}");
         match self.leaders.get(&term) {
@@ -175,6 +174,29 @@ impl World {
                 self.violation(Rule::Leadership, text);
             }
             Some(_) => {}
+        }
+    }
+
+    /// Checks that a replica's term never decreases, and triggers a power cut that waits for a new term.
+    pub(super) fn check_term(&mut self, index: usize, terms: &mut Terms, term: u64, keyspace: &str) {
+        let Terms { last, confirmed } = *terms;
+        if !self.machines[index].disk.is_off() {
+            *terms = Terms { last: term, confirmed: confirmed.max(last.min(term)) };
+        }
+        if last > 0
+            && term > last
+            && let Some((down, seed)) = self.states[index].cut_at_term.take()
+        {
+            let ticks = self.random.between(1, 3) as u32;
+            self.deferred.push((self.now + self.plan.tick * ticks, Deferred::PowerCut(index, down, seed)));
+        }
+        // A replica reports term 0 right after startup.
+        if term > 0 && term < confirmed {
+            terms.confirmed = 0;
+            self.violation(
+                Rule::Leadership,
+                format!("m{index} went back from term {confirmed} to {term} in {keyspace}"),
+            );
         }
     }
 }

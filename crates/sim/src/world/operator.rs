@@ -1,6 +1,7 @@
 //! Administrative requests, sent directly to a node in `fast` mode and through the client library in `full` mode.
 
 use super::World;
+use super::tenant::DEFAULT;
 use crate::client::Rpc;
 use crate::grpc::{GrpcClient, client_url};
 use crate::replacement::ResponseSlot;
@@ -58,10 +59,16 @@ impl World {
     /// Sends `op` in the background, to `member` unless the client library picks one. The slot receives whether it
     /// succeeded.
     pub(super) fn submit_admin(&self, member: usize, op: AdminOp) -> ResponseSlot<bool> {
+        self.submit_in(DEFAULT, member, op)
+    }
+
+    /// As [`World::submit_admin`], for any keyspace. Requests for a named one always go directly to the node.
+    pub(super) fn submit_in(&self, tenant: usize, member: usize, op: AdminOp) -> ResponseSlot<bool> {
         let slot: ResponseSlot<bool> = Arc::new(Mutex::new(None));
         let result_slot = slot.clone();
-        let (rpc, operator) = (Rpc { deadline: ADMIN_TIMEOUT, ..self.rpc() }, self.operator.lock().clone());
-        let admin_errors = self.admin_errors.clone();
+        let rpc = Rpc { deadline: ADMIN_TIMEOUT, ..self.rpc(tenant) };
+        let operator = self.operator.lock().clone().filter(|_| tenant == DEFAULT);
+        let admin_log = self.admin_log.clone();
         self.clients.spawn(async move {
             let request = op.clone();
             let result = match operator {
@@ -69,7 +76,7 @@ impl World {
                 None => rpc.call(member, move |node| request.send_to_node(node)).await,
             };
             if let Some(Err(text)) = &result {
-                admin_errors.lock().push(format!("{op:?} failed: {text}"));
+                admin_log.lock().push(format!("{op:?} failed: {text}"));
             }
             *result_slot.lock() = Some(result.map(|result| result.is_ok()));
         });

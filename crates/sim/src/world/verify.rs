@@ -1,5 +1,6 @@
 //! Final verification: reads every member's data, compares the replicas and runs the oracle.
 
+use super::tenant::DEFAULT;
 use super::{Report, World};
 use crate::client::{event, key_state};
 use crate::determinism::TraceHash;
@@ -12,64 +13,76 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl World {
-    pub(super) fn verify(mut self, leases: &LeaseTimes) -> Report {
-        let ledger = self.read_ledger();
-        let snapshot = self.backup.lock().take();
-        let snapshot = snapshot.filter(|_| ledger.newest > 0);
-        if let Some(text) = snapshot.and_then(|snapshot| super::restore::check(&snapshot, &self.plan, &ledger).err()) {
-            self.violation(Rule::Backup, text);
-        }
-        let newest = ledger.newest;
-        let history = self.history.clone();
-        let history = history.lock();
-        let mut violations = std::mem::take(&mut self.violations);
-        // If the ledger could not be read, that violation is already recorded and the oracle cannot run.
-        if newest > 0 {
-            violations.extend(oracle::check(&ledger, &history, leases));
-        }
-        let answered = history.entries.iter().filter(|entry| entry.outcome != Outcome::Unknown).count();
-        let calls = (history.entries.len(), answered);
-        let mut hash = TraceHash::default();
+    pub(super) fn verify(mut self) -> Report {
+        let revision = (0..self.tenants.len()).map(|tenant| self.verify_tenant(tenant)).sum();
+        let (mut calls, mut holds, mut call_lines, mut hash) = ((0, 0), 0, Vec::new(), TraceHash::default());
         hash.add_u64(self.network.wire_hash());
-        for entry in &history.entries {
-            hash.add(oracle::show(entry).as_bytes());
-            hash.add(format!("{:?}", entry.outcome).as_bytes());
+        for tenant in &self.tenants {
+            let history = tenant.history.lock();
+            calls.0 += history.entries.len();
+            calls.1 += history.entries.iter().filter(|entry| entry.outcome != Outcome::Unknown).count();
+            holds += history.holds.len();
+            call_lines.extend(timeline::calls(&history));
+            for entry in &history.entries {
+                hash.add(oracle::show(entry).as_bytes());
+                hash.add(format!("{:?}", entry.outcome).as_bytes());
+            }
         }
         self.timeline.iter().for_each(|(_, line)| hash.add(line.as_bytes()));
-        let call_lines = timeline::calls(&history);
-        let holds = history.holds.len();
-        drop(history);
         Report {
-            violations,
+            violations: self.violations,
             hash: hash.value(),
             calls,
             holds,
-            revision: newest,
+            revision,
             simulated: self.now,
             timeline: self.timeline,
             call_lines,
         }
     }
 
+    /// Returns the tenant's final revision.
+    fn verify_tenant(&mut self, index: usize) -> i64 {
+        let before = self.violations.len();
+        let ledger = self.read_ledger(index);
+        // If the ledger could not be read, that violation is already recorded and the oracle cannot run.
+        if ledger.newest > 0 {
+            let snapshot = self.tenants[index].backup.lock().take();
+            if let Some(Err(text)) = snapshot.map(|snapshot| super::restore::check(&snapshot, &self.plan, &ledger)) {
+                self.violation(Rule::Backup, text);
+            }
+            let tenant = &mut self.tenants[index];
+            let leases = LeaseTimes {
+                ttl_factor_min: 1.0 / self.plan.rate_max,
+                ttl_factor_max: self.plan.rate_max,
+                settled: tenant.settled,
+                last_seen: std::mem::take(&mut tenant.last_seen),
+            };
+            self.violations.extend(oracle::check(&ledger, &tenant.history.lock(), &leases));
+        }
+        for violation in self.violations[before..].iter_mut().filter(|_| index != DEFAULT) {
+            *violation = violation.replacen(": ", &format!(": in {}: ", self.tenants[index].keyspace), 1);
+        }
+        ledger.newest
+    }
+
     /// Builds the ledger from the members' final state, which must be the same on all of them.
-    fn read_ledger(&mut self) -> Ledger {
+    fn read_ledger(&mut self, tenant: usize) -> Ledger {
         let mut ledger = Ledger::default();
         let all = || RangeRequest::new(KeyRange::From { start: "".into() });
-        let first = self.wait_for(0, move |node| async move { node.range(all()).await });
+        let first =
+            self.wait_for(tenant, self.first_replica(tenant), move |node| async move { node.range(all()).await });
         let newest = match first {
             Some(Ok(response)) => response.header.revision.get(),
             other => {
-                self.violation(
-                    Rule::Recovery,
-                    format!("final read from m0 failed: {:?}", other.map(|r| r.map(|_| ()))),
-                );
+                self.violation(Rule::Recovery, format!("final read failed: {:?}", other.map(|r| r.map(|_| ()))));
                 return ledger;
             }
         };
         let mut dumps = Vec::new();
-        for member in 0..self.machines.len() {
+        for member in self.replicas(tenant) {
             if let Some(dump) = self
-                .wait_for(member, move |node| dump_member(node, newest))
+                .wait_for(tenant, member, move |node| dump_member(node, newest))
                 .and_then(|dump| dump.map_err(|text| self.violation(Rule::Replicas, format!("m{member}: {text}"))).ok())
             {
                 dumps.push((member, dump));
@@ -88,7 +101,7 @@ impl World {
         ledger.newest = newest;
         self.compare_tables(&dumps);
         let mut lost = None;
-        let recorder = self.recorder.lock();
+        let recorder = self.tenants[tenant].recorder.lock();
         for (_, event) in &recorder.events {
             ledger.revisions.entry(event.revision()).or_default().push(event.clone());
         }
@@ -116,7 +129,7 @@ impl World {
                 }
             }
         }
-        self.check_hash(&ledger, &dumps);
+        self.check_hash(tenant, &ledger, &dumps);
         ledger
     }
 
@@ -132,11 +145,11 @@ impl World {
     }
 
     /// The members' hash must match the one computed from the ledger.
-    fn check_hash(&mut self, ledger: &Ledger, dumps: &[(usize, MemberDump)]) {
+    fn check_hash(&mut self, tenant: usize, ledger: &Ledger, dumps: &[(usize, MemberDump)]) {
         for (member, dump) in dumps.iter().take(1) {
             let expected = oracle::hash_kv(ledger, dump.hash_compacted);
             if expected.is_some_and(|hash| hash != dump.hash) {
-                let first = self.first_difference(*member, ledger, dump.hash_compacted);
+                let first = self.first_difference(tenant, *member, ledger, dump.hash_compacted);
                 let text = format!(
                     "m{member} has hash {:08x} at revision {} (compacted {}), expected {expected:08x?}; {first}",
                     dump.hash, ledger.newest, dump.hash_compacted
@@ -147,14 +160,15 @@ impl World {
     }
 
     /// Describes the first revision at which a member's hash differs from the ledger's.
-    fn first_difference(&mut self, member: usize, ledger: &Ledger, compacted: i64) -> String {
+    fn first_difference(&mut self, tenant: usize, member: usize, ledger: &Ledger, compacted: i64) -> String {
         for revision in compacted.max(1)..=ledger.newest {
             let before = Ledger {
                 newest: revision,
                 revisions: ledger.revisions.range(..=revision).map(|(at, events)| (*at, events.clone())).collect(),
                 ..Ledger::default()
             };
-            let hash = self.wait_for(member, move |node| async move { node.hash_kv(Revision::new(revision)).await });
+            let hash =
+                self.wait_for(tenant, member, move |node| async move { node.hash_kv(Revision::new(revision)).await });
             let hash = hash.and_then(Result::ok).map(|response| response.body.hash);
             if hash != oracle::hash_kv(&before, compacted) {
                 return format!("first difference at {revision}: {:?}", ledger.revisions.get(&revision));

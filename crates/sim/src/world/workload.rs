@@ -1,5 +1,6 @@
 //! Starts the workload's clients.
 
+use super::tenant::DEFAULT;
 use super::{RECOVERY, World};
 use crate::client::Rpc;
 use crate::grpc::{ClientProfile, GrpcClient};
@@ -12,12 +13,13 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 impl World {
-    pub(super) fn rpc(&self) -> Rpc {
+    pub(super) fn rpc(&self, tenant: usize) -> Rpc {
         Rpc {
             handles: self.handles.clone(),
             network: self.network.clone(),
             clock: self.client_clock.clone(),
-            history: self.history.clone(),
+            keyspace: self.tenants[tenant].keyspace,
+            history: self.tenants[tenant].history.clone(),
             me: self.machines.len(),
             deadline: self.plan.load.deadline,
             grpc: None,
@@ -25,30 +27,30 @@ impl World {
     }
 
     /// Creates a worker and, in `full` mode, the profile of its gRPC client.
-    fn next_worker(&mut self) -> (Worker, Option<ClientProfile>) {
+    pub(super) fn next_worker(&mut self, tenant: usize) -> (Worker, Option<ClientProfile>) {
         self.workers += 1;
         let number = self.workers;
         let worker = Worker {
-            rpc: self.rpc(),
+            rpc: self.rpc(tenant),
             number,
             members: self.plan.members,
             machines: self.machines.len(),
-            load: self.plan.load.clone(),
+            load: self.tenants[tenant].load.clone(),
             random: Random::new(self.plan.seed).fork(&format!("worker {number}")),
             stop: self.stop.clone(),
         };
-        (worker, self.client_profile(number))
+        (worker, self.client_profile(tenant, number))
     }
 
-    fn client_profile(&self, number: usize) -> Option<ClientProfile> {
+    fn client_profile(&self, tenant: usize, number: usize) -> Option<ClientProfile> {
         let mut random = Random::new(self.plan.seed).fork(&format!("library {number}"));
         let profile = ClientProfile {
             pins_member: random.chance(300),
             connect_timeout: random.millis(300, 2500),
             ping_interval: random.millis(5000, 10_000),
             watch_buffer: *random.pick(&[1, 4, 64]),
-            json: !self.plan.load.auth && random.chance(200),
-            user: self.plan.load.auth.then_some(ROOT),
+            json: !self.tenants[tenant].load.auth && random.chance(200),
+            user: self.tenants[tenant].load.auth.then_some(ROOT),
         };
         match self.plan.mode {
             Mode::Fast => None,
@@ -58,8 +60,8 @@ impl World {
 
     /// Connects the operator's client in `full` mode. Must run before authentication is enabled.
     pub(super) fn connect_operator(&mut self) {
-        let Some(profile) = self.client_profile(0) else { return };
-        let (rpc, operator) = (self.rpc(), self.operator.clone());
+        let Some(profile) = self.client_profile(DEFAULT, 0) else { return };
+        let (rpc, operator) = (self.rpc(DEFAULT), self.operator.clone());
         self.clients.spawn(async move {
             while operator.lock().is_none() {
                 match GrpcClient::new(&rpc, profile.clone()).await {
@@ -77,47 +79,48 @@ impl World {
     /// Starts `count` clients that run `work`.
     fn spawn<F: Future<Output = ()> + Send + 'static>(
         &mut self,
+        tenant: usize,
         count: usize,
         work: impl Fn(Worker) -> F + Clone + Send + 'static,
     ) {
         for _ in 0..count {
-            let (worker, profile) = self.next_worker();
+            let (worker, profile) = self.next_worker(tenant);
             let work = work.clone();
-            match profile {
-                None => drop(self.clients.spawn(work(worker))),
-                Some(profile) => {
-                    self.clients.spawn(async move {
-                        if let Some(worker) = worker.with_grpc_client(profile).await {
-                            work(worker).await;
-                        }
-                    });
+            self.clients.spawn(async move {
+                worker.wait_for_keyspace().await;
+                let worker = match profile {
+                    None => Some(worker),
+                    Some(profile) => worker.with_grpc_client(profile).await,
+                };
+                if let Some(worker) = worker {
+                    work(worker).await;
                 }
-            }
+            });
         }
     }
 
-    pub(super) fn start_load(&mut self) {
-        let load = self.plan.load.clone();
-        self.spawn(load.clients, Worker::read_and_write);
-        self.spawn(load.lease_clients, Worker::hold_leases);
-        self.spawn(load.account_clients, Worker::transfer_money);
-        self.spawn(load.list_clients, Worker::grow_lists);
-        self.spawn(load.set_clients, Worker::update_set);
-        self.spawn(load.lock_clients, Worker::take_locks);
-        self.spawn(load.object_clients, Worker::update_objects);
-        self.spawn(load.txn_clients, Worker::run_random_txns);
-        self.spawn(load.recipe_clients, Worker::use_recipes);
+    pub(super) fn start_load(&mut self, tenant: usize) {
+        let load = self.tenants[tenant].load.clone();
+        self.spawn(tenant, load.clients, Worker::read_and_write);
+        self.spawn(tenant, load.lease_clients, Worker::hold_leases);
+        self.spawn(tenant, load.account_clients, Worker::transfer_money);
+        self.spawn(tenant, load.list_clients, Worker::grow_lists);
+        self.spawn(tenant, load.set_clients, Worker::update_set);
+        self.spawn(tenant, load.lock_clients, Worker::take_locks);
+        self.spawn(tenant, load.object_clients, Worker::update_objects);
+        self.spawn(tenant, load.txn_clients, Worker::run_random_txns);
+        self.spawn(tenant, load.recipe_clients, Worker::use_recipes);
         match self.plan.mode {
-            Mode::Fast => self.spawn(usize::from(load.auth), Worker::check_permissions),
-            Mode::Full => self.spawn(usize::from(load.auth), Worker::check_grpc_permissions),
+            Mode::Fast => self.spawn(tenant, usize::from(load.auth), Worker::check_permissions),
+            Mode::Full => self.spawn(tenant, usize::from(load.auth), Worker::check_grpc_permissions),
         }
-        let latest = self.backup.clone();
-        self.spawn(usize::from(load.snapshots), move |worker| worker.save_snapshots(latest.clone()));
-        let recorder = self.recorder.clone();
-        self.history.lock().watch_logs.push(recorder.clone());
+        let latest = self.tenants[tenant].backup.clone();
+        self.spawn(tenant, usize::from(load.snapshots), move |worker| worker.save_snapshots(latest.clone()));
+        let recorder = self.tenants[tenant].recorder.clone();
+        self.tenants[tenant].history.lock().watch_logs.push(recorder.clone());
         let progress = recorder.clone();
-        self.spawn(1, move |worker| worker.compact(progress.clone()));
-        self.spawn(1, move |worker| worker.watch(recorder.clone(), WatchPace::Prompt));
+        self.spawn(tenant, 1, move |worker| worker.compact(progress.clone()));
+        self.spawn(tenant, 1, move |worker| worker.watch(recorder.clone(), WatchPace::Prompt));
         for _ in 0..load.watchers {
             let key = self.random.below(load.keys);
             let span = match self.random.below(3) {
@@ -129,27 +132,31 @@ impl World {
             let from = if self.random.chance(500) { 1 } else { 0 };
             let pace = if self.random.chance(400) { WatchPace::Intermittent } else { WatchPace::Prompt };
             let (no_put, no_delete) = (filter == 0, filter == 1);
-            self.add_watcher(WatchLog { span, from, no_put, no_delete, ..WatchLog::default() }, pace);
+            self.add_watcher(tenant, WatchLog { span, from, no_put, no_delete, ..WatchLog::default() }, pace);
         }
-        self.spawn(load.election_clients, Worker::campaign_and_lead);
-        self.spawn(load.slow_readers, Worker::read_slowly);
+        self.spawn(tenant, load.election_clients, Worker::campaign_and_lead);
+        self.spawn(tenant, load.slow_readers, Worker::read_slowly);
         if load.quiet_watchers > 0 {
-            self.spawn(1, Worker::write_quiet_key);
+            self.spawn(tenant, 1, Worker::write_quiet_key);
         }
         for _ in 0..load.quiet_watchers {
-            self.add_watcher(WatchLog { span: Span::key(QUIET_KEY), from: 1, ..WatchLog::default() }, WatchPace::Slow);
+            self.add_watcher(
+                tenant,
+                WatchLog { span: Span::key(QUIET_KEY), from: 1, ..WatchLog::default() },
+                WatchPace::Slow,
+            );
         }
         for _ in 0..load.late_watchers {
-            self.add_watcher(WatchLog { span: Span::all(), from: 1, ..WatchLog::default() }, WatchPace::Late);
+            self.add_watcher(tenant, WatchLog { span: Span::all(), from: 1, ..WatchLog::default() }, WatchPace::Late);
         }
-        self.spawn(1, Worker::watch_for_stalls);
-        self.spawn(load.register_clients, Worker::use_register_key);
+        self.spawn(tenant, 1, Worker::watch_for_stalls);
+        self.spawn(tenant, load.register_clients, Worker::use_register_key);
     }
 
-    fn add_watcher(&mut self, watch_log: WatchLog, pace: WatchPace) {
+    fn add_watcher(&mut self, tenant: usize, watch_log: WatchLog, pace: WatchPace) {
         let name = format!("watcher {}", self.workers + 1);
         let watch_log = Arc::new(Mutex::new(WatchLog { name, ..watch_log }));
-        self.history.lock().watch_logs.push(watch_log.clone());
-        self.spawn(1, move |worker| worker.watch(watch_log.clone(), pace));
+        self.tenants[tenant].history.lock().watch_logs.push(watch_log.clone());
+        self.spawn(tenant, 1, move |worker| worker.watch(watch_log.clone(), pace));
     }
 }

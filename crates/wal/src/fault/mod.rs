@@ -44,6 +44,7 @@ struct Machine {
     syncs: u64,
     fail_sync_at: Option<u64>,
     failed_syncs: u64,
+    last_failed_sync: Option<PathBuf>,
     capacity_bytes: Option<u64>,
     renames_and_removes_fail: bool,
     sync_timer: Option<SyncTimer>,
@@ -236,6 +237,11 @@ impl FaultDisk {
     /// The number of failed syncs so far.
     pub fn failed_syncs(&self) -> u64 {
         self.machine.lock().failed_syncs
+    }
+
+    /// The file whose sync failed last, if it had a name.
+    pub fn last_failed_sync(&self) -> Option<PathBuf> {
+        self.machine.lock().last_failed_sync.clone()
     }
 
     /// Sets the source of sync latency. See [`Disk::sync_time`].
@@ -516,6 +522,8 @@ impl DiskFile for FaultFile {
             let pending = std::mem::take(&mut inode.pending);
             if failed {
                 machine.failed_syncs += 1;
+                machine.last_failed_sync =
+                    machine.names.iter().find(|(_, file)| **file == self.file).map(|(name, _)| name.clone());
                 let lengths = pending.into_iter().filter(|change| matches!(change, Change::SetLen(_)));
                 inode.pending = lengths.collect();
                 return Err(io::Error::other("injected sync failure"));

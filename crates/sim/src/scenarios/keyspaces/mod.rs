@@ -1,7 +1,8 @@
-//! Named keyspaces: [`scripted`] scenarios, and a [`random`] simulation of faults and operator requests.
+//! Named keyspaces: [`scripted`] scenarios, their [`failures`], and a [`random`] simulation with autopilot.
 
 mod convergence;
 mod failure_log;
+mod failures;
 mod operator;
 mod random;
 mod scripted;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Starts the first `running` machines, of which three vote.
-fn start(zones: &str, running: usize, configure: impl Fn(&mut Config)) -> Fleet {
+pub(super) fn start(zones: &str, running: usize, configure: impl Fn(&mut Config)) -> Fleet {
     let (mut fleet, running) = (new_fleet(zones, 3, 1), Vec::from_iter(0..running));
     fleet.cluster.machines.iter_mut().for_each(|machine| configure(machine.config_mut()));
     fleet.set_dns(&Vec::from_iter(0..zones.len()), &running);
@@ -26,14 +26,14 @@ fn holders(fleet: &Fleet, keyspace: &str) -> Vec<usize> {
 }
 
 #[track_caller]
-fn put(fleet: &mut Fleet, keyspace: &str, value: &str) {
+pub(super) fn put(fleet: &mut Fleet, keyspace: &str, value: &str) {
     let (machine, replica) = fleet.serving(keyspace).pop().expect("no member serves the keyspace");
     let put = Put { key: "k".into(), value: value.to_owned().into(), ..Put::default() };
     fleet.cluster.call(machine, |_| async move { replica.put(put).await }).unwrap();
 }
 
 #[track_caller]
-fn assert_value(fleet: &mut Fleet, keyspace: &str, expected: &str) {
+pub(super) fn assert_value(fleet: &mut Fleet, keyspace: &str, expected: &str) {
     let (machine, replica) = fleet.serving(keyspace).pop().expect("no member serves the keyspace");
     let request = RangeRequest::new(KeyRange::Single("k".into()));
     let response = fleet.cluster.call(machine, |_| async move { replica.range(request).await });
@@ -48,7 +48,7 @@ fn wait_for_leader_of(fleet: &mut Fleet, keyspace: &str) {
 }
 
 /// The ID of a machine's replica of a keyspace.
-fn replica_id(fleet: &Fleet, machine: usize, keyspace: &str) -> Option<u32> {
+pub(super) fn replica_id(fleet: &Fleet, machine: usize, keyspace: &str) -> Option<u32> {
     let replicas = fleet.cluster.handles[machine].node()?.local_replicas();
     replicas.iter().find(|(_, replica)| replica.keyspace_name() == keyspace).map(|(id, _)| *id)
 }
@@ -253,24 +253,6 @@ fn a_crash_while_a_replica_is_created_leaves_no_file_after_the_deletion() {
     fleet.boot(&[follower]);
     fleet.wait_healthy();
     assert!(!replica_files(&fleet.cluster.machines[follower]).contains("1.new"));
-}
-
-#[test]
-fn a_replica_that_has_diverged_is_replaced_and_its_alarm_cleared() {
-    let mut fleet = start("abc", 3, |config| config.corrupt_check_interval = Duration::from_secs(2));
-    fleet.create_keyspace("orders", settings(3, ""));
-    put(&mut fleet, "orders", "original");
-    fleet.run_for(Duration::from_secs(3));
-    let before = replica_id(&fleet, 2, "orders").unwrap();
-    let machine = &mut fleet.cluster.machines[2];
-    machine.kill();
-    assert!(machine.diverge_engine(format!("/m2/{KEYSPACES_DIR}/{before}").as_ref()).unwrap().is_some());
-    fleet.boot(&[2]);
-
-    fleet.wait_healthy();
-    assert!(replica_id(&fleet, 2, "orders").unwrap() > before);
-    assert_value(&mut fleet, "orders", "original");
-    put(&mut fleet, "orders", "writable");
 }
 
 #[test]

@@ -6,9 +6,9 @@
 use crate::clock::MachineClock;
 use crate::random::Random;
 use crate::scenarios::fleet::Fleet;
-use quorate_checker::history::{Entry, Op, Outcome, Seen};
+use crate::workers::execute_register_op;
+use quorate_checker::history::{Entry, Op, Outcome};
 use quorate_checker::register;
-use quorate_core::{KeyRange, Put, RangeRequest};
 use quorate_node::Node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,29 +55,6 @@ fn incarnation(replica: &Node) -> Incarnation {
     (replica.keyspace_name().to_owned(), replica.cluster_id().get())
 }
 
-async fn execute(replica: Node, op: Op) -> Outcome {
-    let outcome = match op {
-        Op::Put { key, value } => {
-            let response = replica.put(Put { key: key.into(), value: value.into(), ..Put::default() }).await;
-            response.map(|response| Outcome::Wrote { revision: response.header.revision.get() })
-        }
-        Op::Get { key, .. } => {
-            let response = replica.range(RangeRequest::new(KeyRange::Single(key.into()))).await;
-            response.map(|response| Outcome::Read {
-                revision: response.header.revision.get(),
-                seen: response.body.kvs.first().map(|kv| Seen {
-                    value: String::from_utf8_lossy(&kv.value).into_owned(),
-                    create_revision: kv.create_revision.get(),
-                    mod_revision: kv.mod_revision.get(),
-                    version: kv.version,
-                }),
-            })
-        }
-        Op::Cas { .. } => unreachable!("no client sends one"),
-    };
-    outcome.unwrap_or(Outcome::Unknown)
-}
-
 impl Client {
     fn finish_call(&mut self, now: Duration) -> Option<(Incarnation, Entry)> {
         let outcome = match self.call.as_mut()?.outcome.try_recv() {
@@ -115,7 +92,7 @@ impl Client {
             None => Op::Put { key, value: format!("{}-{:x}", self.keyspace, random.number()) },
         };
         let (target, request) = (replica.clone(), op.clone());
-        let outcome = fleet.cluster.spawn(*machine, |_| execute(target, request));
+        let outcome = fleet.cluster.spawn(*machine, |_| execute_register_op(target, request));
         self.call = Some(Call { incarnation: incarnation(replica), start: now, op, outcome });
     }
 }
@@ -155,7 +132,7 @@ impl Workload {
             let (start, op) = (fleet.cluster.now, Op::Get { key: key.into(), serializable: false });
             let (machine, replica) = self.random.pick(&fleet.serving(keyspace)).clone();
             let (history, request) = (self.histories.entry(incarnation(&replica)).or_default(), op.clone());
-            let outcome = fleet.cluster.call(machine, |_| execute(replica, request));
+            let outcome = fleet.cluster.call(machine, |_| execute_register_op(replica, request));
             assert_ne!(outcome, Outcome::Unknown, "m{machine} cannot read from {keyspace}");
             history.push(Entry { start, end: fleet.cluster.now, op, outcome });
         }
