@@ -444,7 +444,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Stops Raft.
     pub(crate) async fn shutdown(&self) {
-        if let Err(error) = self.raft.shutdown().await {
+        // If openraft's shutdown is canceled, every later call panics.
+        let raft = self.raft.clone();
+        if let Err(error) = tokio::spawn(async move { raft.shutdown().await }).await.flatten() {
             tracing::warn!(group = self.group.get(), %error, "raft did not stop cleanly");
         }
     }

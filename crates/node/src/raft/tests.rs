@@ -7,15 +7,17 @@ use super::log_store::LogStore;
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::{LogId, MemberNode, Types};
 use crate::peer::Peers;
+use futures::FutureExt;
 use openraft::StorageError;
 use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
 use quorate_core::codec::{BatchEncoder, encode_entry};
-use quorate_core::{Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Revision, SystemChange, Txn};
+use quorate_core::{Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Revision, SystemChange, Term, Txn};
 use quorate_proto::peer as pb;
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{Store, StoreConfig};
 use quorate_wal::{Completion, LogEntry, OsDisk, Wal, WalOptions};
+use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -147,37 +149,47 @@ async fn leader_contact_is_recorded_while_the_disk_stalls() {
     assert!(replied.try_recv().is_err(), "nothing is durable yet");
 }
 
-/// If the other voter lacks the last entry, it needs this replica's vote but cannot get it.
-#[tokio::test]
-async fn a_restarted_replica_campaigns_while_its_removal_is_uncommitted() {
-    let dir = tempfile::tempdir().unwrap();
+/// Starts member 1's replica of a named keyspace, whose log holds these memberships.
+async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHooks> {
     let fatal = Arc::new(|error: &quorate_wal::WalError| panic!("{error}"));
-    let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::new(dir.path().join("wal")) };
+    let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::new(dir.join("wal")) };
     let (wal, writer, preparer) = Wal::open(Arc::new(OsDisk), options, fatal).unwrap();
     tokio::spawn(preparer.run());
     tokio::spawn(writer.run());
     let node = |member: &u64| (*member, MemberNode { replica: *member as u32 + 10, ..MemberNode::default() });
-    let membership = |index, members: &[u64]| LogEntry {
+    let membership = |(index, members): (u64, &&[u64])| LogEntry {
         term: index,
         index,
         body: codec::membership_body(members.iter().map(node).collect()).unwrap(),
     };
     let log = wal.group(11);
-    log.append(vec![membership(0, &[1, 2]), membership(1, &[2])], Completion::none()).await.unwrap();
-    log.save_vote(
-        prost::Message::encode_to_vec(&pb::Vote { term: 1, node_id: 1, committed: false }).into(),
-        Completion::none(),
-    )
-    .unwrap();
+    log.append((0..).zip(memberships).map(membership).collect(), Completion::none()).await.unwrap();
+    log.save_vote(codec::vote_of(Term::new(1), 1), Completion::none()).unwrap();
 
     let election = Duration::from_millis(100);
     let options = RaftOptions { heartbeat: election / 10, election, pre_vote: false, ticks: None };
     let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
     let (store, hooks, peers) = (Arc::new(store), Arc::new(TestHooks::default()), Peers::for_test(election));
-    let group = RaftGroup::start(1, GroupId::new(10), &options, log, store, hooks, peers).await.unwrap();
+    RaftGroup::start(1, GroupId::new(10), &options, log, store, hooks, peers).await.unwrap()
+}
+
+/// If the other voter lacks the last entry, it needs this replica's vote but cannot get it.
+#[tokio::test]
+async fn a_restarted_replica_campaigns_while_its_removal_is_uncommitted() {
+    let dir = tempfile::tempdir().unwrap();
+    let group = start_replica(dir.path(), &[&[1, 2], &[2]]).await;
     let campaigned = async {
         group.clone().enable_elections(11).await;
         group.role().wait_for(|role| role.term.get() > 1).await.map(drop)
     };
     tokio::time::timeout(Duration::from_secs(20), campaigned).await.expect("it should campaign").unwrap();
+}
+
+#[tokio::test]
+async fn calls_fail_without_a_panic_after_a_canceled_shutdown() {
+    let dir = tempfile::tempdir().unwrap();
+    let group = start_replica(dir.path(), &[&[1, 2]]).await;
+    assert!(group.shutdown().now_or_never().is_none());
+    group.shutdown().await;
+    assert!(group.initialize([(1, MemberNode::default())].into()).await.is_err());
 }
