@@ -1,6 +1,6 @@
 //! Executes the controller's steps on the leader of a keyspace.
 
-use super::Fleet;
+use super::{Fleet, alarms};
 use crate::Error;
 use crate::cluster::membership;
 use crate::common::version::API_VERSION;
@@ -23,7 +23,7 @@ impl Fleet {
         let subject = change.replica.unwrap_or_default();
         let id = subject.member_id;
         let outcome = match change.action() {
-            GroupAction::Confirm => return clear_orphaned_alarms(group).await,
+            GroupAction::Confirm => return Ok(()),
             GroupAction::SetUp => return set_up(group, &change.root_password_hash).await,
             GroupAction::TransferLeadership => {
                 let is_voter = membership::find(group, id)?.voter;
@@ -31,6 +31,8 @@ impl Fleet {
                 return if has_moved { Ok(()) } else { Err(Error::BadLeaderTransferee) };
             }
             GroupAction::AddLearner => {
+                // It must not inherit those of an earlier replica on its member.
+                alarms::clear_orphaned(group).await?;
                 let node = MemberNode { replica: subject.id, ..MemberNode::default() };
                 group.raft.set_nodes([(id, node)].into(), true).await
             }
@@ -66,14 +68,4 @@ async fn set_up(group: &Group, root_password_hash: &[u8]) -> Result<(), Error> {
         }
     }
     group.write(Command::ClusterVersionSet(API_VERSION)).await.map(drop)
-}
-
-/// The alarm of a replica that was removed would block writes forever.
-async fn clear_orphaned_alarms(group: &Group) -> Result<(), Error> {
-    for alarm in group.state.store.alarms() {
-        if membership::find(group, alarm.member.get()) == Err(Error::MemberNotFound) {
-            group.write(Command::AlarmDeactivate(alarm)).await?;
-        }
-    }
-    Ok(())
 }

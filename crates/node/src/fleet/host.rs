@@ -71,6 +71,7 @@ impl Host {
     async fn reconcile(&mut self, fleet: &Fleet) -> Result<(), Error> {
         fleet.named_replicas().iter().for_each(|replica| replica.quarantine_if_corrupt());
         self.stop_failed(fleet).await?;
+        fleet.clear_orphaned_alarms().await;
         if !self.has_recorded_catalog {
             blocking(|| record_catalog(&fleet.config, fleet.env().as_ref()))?;
             self.has_recorded_catalog = true;

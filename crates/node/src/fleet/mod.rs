@@ -6,6 +6,7 @@
 //! keyspace can also start from a backup ([`restore`]).
 
 mod admin;
+mod alarms;
 mod controller;
 mod error;
 mod group_change;

@@ -18,6 +18,7 @@ pub(crate) use majority::HashComparison;
 
 use crate::cluster::{Member, membership};
 use crate::keyspace::Group;
+use crate::raft::RaftMember;
 use crate::{Config, Error};
 use futures::future::join_all;
 use initial_check::CONNECT_TIMEOUT;
@@ -156,6 +157,7 @@ async fn compare(group: &Group, hashing: &HashRunner, revision: Revision) -> Res
 
 /// Compares all members at `revision`, and raises the alarm for those that are wrong.
 async fn check(group: &Group, hashing: &HashRunner, revision: Revision) -> Result<(), Error> {
+    let before = membership::raft_members(group)?;
     let Some(Compared { own, found, members: all, verdict }) = compare(group, hashing, revision).await? else {
         return Ok(());
     };
@@ -168,7 +170,12 @@ async fn check(group: &Group, hashing: &HashRunner, revision: Revision) -> Resul
         }
         HashComparison::Wrong(wrong) => {
             metrics.corruption_found.fetch_add(1, Ordering::Relaxed);
-            for member in wrong {
+            // Hashing can outlast a replica's replacement by another on the same member.
+            let now = membership::raft_members(group)?;
+            let replica = |members: &[RaftMember], id: &MemberId| {
+                members.iter().find(|member| member.id == id.get()).map(|member| member.node.replica)
+            };
+            for member in wrong.into_iter().filter(|id| replica(&before, id) == replica(&now, id)) {
                 raise_alarm(group, member, own, &found).await?;
             }
         }
