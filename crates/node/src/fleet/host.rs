@@ -91,7 +91,12 @@ impl Host {
         fleet.cluster().linearize().await?;
         let catalog = fleet.catalog()?;
         // After a restart, the catalog must list the new replicas even if the default keyspace has no quorum.
-        blocking(|| fleet.cluster().state.store.flush())?;
+        let state = &fleet.cluster().state;
+        blocking(|| state.store.flush()).inspect_err(|error| {
+            if !error.is_disk_full() {
+                state.fail_storage(error);
+            }
+        })?;
         self.apply(fleet, &catalog, true).await?;
         self.matched = Arc::downgrade(&catalog);
         Ok(())
