@@ -9,6 +9,7 @@ mod admin;
 mod alarms;
 mod controller;
 mod error;
+mod founding;
 mod group_change;
 mod host;
 mod maintenance_pool;

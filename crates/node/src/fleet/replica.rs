@@ -1,10 +1,10 @@
 //! [`Replica`]: this member's copy of one keyspace.
 
-use super::Fleet;
 use super::maintenance_pool::MaintenancePool;
 use super::rate_limit::RateLimit;
 use super::settings::DEFAULT_KEYSPACE;
 use super::start_check::{DIVERGED, StartCheck};
+use super::{Fleet, founding};
 use crate::cluster::membership;
 use crate::common::error::Context;
 use crate::data_dir::identity::keyspace_cluster_id;
@@ -13,11 +13,11 @@ use crate::env::blocking;
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::integrity::rebuild;
 use crate::keyspace::{Group, Maintenance, group_options, inherit_alarm, maintenance_options};
-use crate::raft::{MemberNode, RaftMember, members_of};
+use crate::raft::{RaftMember, members_of};
 use crate::{Config, Error};
 use parking_lot::Mutex;
 use quorate_core::{Alarm, AlarmKind, ClusterId, GroupId};
-use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord};
+use quorate_proto::fleet_v1::KeyspaceRecord;
 use quorate_proto::quorate_v1::KeyspaceSettings;
 use quorate_wal::LogState;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -112,6 +112,7 @@ impl Replica {
         rebuild::align_log(&log, store.applied(), || blocking(|| store.flush()).map(drop).map_err(Error::fatal))
             .await?;
         let has_run = log.state() != LogState::default();
+        let rank = founding::write_first_entry(&log, &record.founders).await?;
         let hashing = HashRunner::new(env.clone(), store.clone(), fleet.full_scans.clone());
         let mut options = group_options(&config, env);
         (options.cluster_store, options.raft.ticks) = (Some(cluster.state.store.clone()), Some(fleet.tick_grid()));
@@ -132,14 +133,11 @@ impl Replica {
             }),
         );
         let (mut running, weak) = (JoinSet::new(), || Arc::downgrade(&group));
-        running.spawn(take_part(Arc::downgrade(&replica), has_run.then(|| StartCheck::new(fleet))));
+        running.spawn(take_part(Arc::downgrade(&replica), has_run.then(|| StartCheck::new(fleet)), rank));
         running.spawn(stop_raft_on_failure(weak(), record.name.clone()));
         running.spawn(CorruptionChecks::new(weak(), hashing, Schedule::of(&config)).run());
         if has_run {
             running.spawn(inherit_alarm(weak()));
-        }
-        if let Some(rank) = record.founders.iter().position(|founder| founder.id == id) {
-            running.spawn(initialize(weak(), record.founders.clone(), rank));
         }
         *replica.tasks.lock() = Some(Tasks { running, stop_maintenance, maintenance_done });
         Ok(replica)
@@ -238,13 +236,18 @@ fn accuses(alarm: Alarm, replica: u32, members: &[RaftMember]) -> bool {
 }
 
 /// Lets the replica campaign and serve as soon as each is safe. It votes in any case.
-async fn take_part(replica: Weak<Replica>, check: Option<StartCheck>) {
+async fn take_part(replica: Weak<Replica>, check: Option<StartCheck>, founder_rank: Option<u32>) {
     if let Some(check) = check
         && !check.passes(&replica).await
     {
         return;
     }
-    let Some((raft, id)) = replica.upgrade().map(|it| (it.group.raft.clone(), it.id)) else { return };
+    let Some((group, id)) = replica.upgrade().map(|it| (it.group.clone(), it.id)) else { return };
+    if let Some(rank) = founder_rank {
+        founding::wait_for_turn(&group, rank).await;
+    }
+    let raft = group.raft.clone();
+    drop(group);
     tokio::join!(raft.enable_elections(id), catch_up(replica));
 }
 
@@ -271,23 +274,10 @@ async fn stop_raft_on_failure(group: Weak<Group>, keyspace: String) {
     }
 }
 
-/// Gives a new group its first membership, which has no effect once there is a log or a vote. This starts an election,
-/// so the founders take turns. The first waits only for the others to create their replicas.
-async fn initialize(group: Weak<Group>, founders: Vec<pb::Replica>, rank: usize) {
-    let Some(timing) = group.upgrade().map(|group| group.options.raft.clone()) else { return };
-    if founders.len() > 1 {
-        tokio::time::sleep(timing.heartbeat * 2 + timing.election * 2 * rank as u32).await;
-    }
-    let Some(group) = group.upgrade() else { return };
-    let nodes = founders.iter().map(|it| (it.member_id, MemberNode { replica: it.id, ..MemberNode::default() }));
-    if let Err(error) = group.raft.initialize(nodes.collect()).await {
-        group.state.fail(error.into());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::MemberNode;
     use quorate_core::MemberId;
 
     #[test]

@@ -1,0 +1,32 @@
+//! Starts the Raft group of a new keyspace.
+//!
+//! Every founder writes the same first entry before it runs Raft. openraft's own initialization has no effect once a
+//! replica has voted, so the loss of the first candidate would leave the others without a membership.
+
+use crate::Error;
+use crate::data_dir::storage::wal_completion;
+use crate::keyspace::Group;
+use crate::raft::{self, MemberNode};
+use quorate_proto::fleet_v1::Replica;
+use quorate_wal::{GroupLog, LogEntry};
+use std::time::Duration;
+
+/// Writes the first membership if this replica is a founder with an empty log. Returns its rank among them if so.
+pub(super) async fn write_first_entry(log: &GroupLog, founders: &[Replica]) -> Result<Option<u32>, Error> {
+    let rank = founders.iter().position(|founder| founder.id == log.id()).filter(|_| log.state().last.is_none());
+    let Some(rank) = rank else { return Ok(None) };
+    let nodes = founders.iter().map(|it| (it.member_id, MemberNode { replica: it.id, ..MemberNode::default() }));
+    let entry = LogEntry { term: 0, index: 0, body: raft::membership_body(nodes.collect())? };
+    let (completion, durable) = wal_completion();
+    log.append(vec![entry], completion).await?;
+    durable.await.map_err(|_| Error::Stopped)??;
+    Ok(Some(rank as u32))
+}
+
+/// Founders campaign in turn, until there is a leader. The first waits only for the others to create their replicas.
+pub(super) async fn wait_for_turn(group: &Group, rank: u32) {
+    let (timing, mut role) = (&group.options.raft, group.raft.role());
+    let delay = if group.raft.is_sole_voter() { Duration::ZERO } else { timing.heartbeat + timing.election * 2 * rank };
+    // A timeout is this founder's turn.
+    let _ = tokio::time::timeout(delay, role.wait_for(|role| role.leader.is_some())).await;
+}
