@@ -68,8 +68,8 @@ impl Catalog {
     }
 
     /// A keyspace that has a replica on `member`, and no available majority without it.
-    pub fn depending_on(&self, member: u64, is_available: impl Fn(u64) -> bool) -> Option<&str> {
-        let helps = |replica: &Replica| replica.member_id != member && is_available(replica.member_id);
+    pub fn depending_on(&self, member: u64, is_available: impl Fn(&Replica) -> bool) -> Option<&str> {
+        let helps = |replica: &Replica| replica.member_id != member && is_available(replica);
         // A joining or retired replica may or may not vote, so assume whichever is worse.
         let is_voter = |replica: &&Replica| !replica.is_joining && replica.state() != ReplicaState::Retired;
         let depends = |record: &&Arc<KeyspaceRecord>| {
@@ -164,7 +164,11 @@ mod tests {
             [(&[1][..], 0, true), (&[2], 0, false), (&[1, 2], 0, true), (&[1, 2, 3], 0, false), (&[1, 2, 3], 3, true)]
         {
             let catalog = with_keyspace(members);
-            assert_eq!(catalog.depending_on(1, |id| id != down).is_some(), expected, "{members:?} without {down}");
+            assert_eq!(
+                catalog.depending_on(1, |it| it.member_id != down).is_some(),
+                expected,
+                "{members:?} without {down}"
+            );
         }
     }
 

@@ -10,6 +10,7 @@ use crate::raft::{MemberNode, ProposeError, RaftMember};
 use crate::{Config, Error};
 use pb::member_change::Change;
 use quorate_core::{Command, MemberAttributes, MemberId};
+use quorate_proto::fleet_v1::Replica;
 use quorate_proto::peer as pb;
 use quorate_storage::Store;
 use std::cmp::Reverse;
@@ -243,7 +244,9 @@ async fn remove(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, 
 
 /// A named keyspace that would have no quorum without this member. Leader only.
 pub(crate) fn dependent_keyspace(group: &Group, config: &Config, id: u64) -> Result<Option<String>, Error> {
-    Ok(Catalog::decode(group.state.store.catalog())?.depending_on(id, active(group, config)).map(str::to_owned))
+    let (is_active, working) = (active(group, config), group.working_replicas.lock().clone());
+    let is_available = |replica: &Replica| is_active(replica.member_id) && working.contains(&replica.id);
+    Ok(Catalog::decode(group.state.store.catalog())?.depending_on(id, is_available).map(str::to_owned))
 }
 
 /// The first half of a removal: the Raft membership change. If this leader does not finish the second half, the next

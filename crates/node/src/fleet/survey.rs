@@ -2,9 +2,11 @@
 
 use super::Fleet;
 use crate::Error;
-use crate::cluster::{Member, membership};
+use crate::cluster::Member;
+use crate::cluster::membership::{self, ChangeOutcome};
 use futures::future::join_all;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, MemberReport, Replica, ReplicaReport};
+use quorate_proto::peer::member_change::Change;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -87,6 +89,20 @@ impl Fleet {
             let id = member.id.get();
             (id, Surveyed::new(member, self.fetch_report(id, keyspace).await))
         });
-        Ok(Survey { members: join_all(queries).await.into_iter().collect() })
+        let survey = Survey { members: join_all(queries).await.into_iter().collect() };
+        if keyspace.is_none() {
+            let reports = survey.members.values().flat_map(|member| &member.replicas).flat_map(BTreeMap::values);
+            *self.cluster().working_replicas.lock() =
+                reports.filter(|it| it.failure.is_empty()).map(|it| it.id).collect();
+        }
+        Ok(survey)
+    }
+
+    /// Changes the cluster's membership. A removal is checked against a new survey. Leader only.
+    pub async fn change_membership(&self, change: Change) -> Result<ChangeOutcome, Error> {
+        if matches!(change, Change::Remove(_)) && self.catalog()?.keyspaces().len() > 0 {
+            self.survey(None).await?;
+        }
+        membership::change(self.cluster(), &self.config, change).await
     }
 }

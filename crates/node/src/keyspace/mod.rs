@@ -43,6 +43,7 @@ use quorate_wal::GroupLog;
 use quota::Space;
 use read_index::ReadIndex;
 use replay::ReplayWriteBack;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -94,6 +95,8 @@ pub(crate) struct Group {
     pub(crate) archive_hold: ArchiveHold,
     /// Serializes membership changes.
     pub(crate) changing: tokio::sync::Mutex<()>,
+    /// In the default keyspace's group: the IDs of all members' working replicas, as of this member's last survey.
+    pub(crate) working_replicas: parking_lot::Mutex<BTreeSet<u32>>,
 }
 
 /// The result of a write.
@@ -174,6 +177,7 @@ impl Group {
             log,
             archive_hold: ArchiveHold::default(),
             changing: tokio::sync::Mutex::default(),
+            working_replicas: parking_lot::Mutex::default(),
         });
         tokio::spawn(leases::Driver::new(&group).run());
         tokio::spawn(fail_with_raft(group.state.clone(), group.raft.clone()));

@@ -178,7 +178,7 @@ impl Service {
                 if !group.role().is_leader {
                     return Err(Error::NotLeader);
                 }
-                let ChangeOutcome { added, index } = Box::pin(membership::change(group, &self.config, change)).await?;
+                let ChangeOutcome { added, index } = Box::pin(self.fleet.change_membership(change)).await?;
                 Ok(PeerResponse::MemberChange(pb::MemberChangeReply { added: added.map_or(0, MemberId::get), index }))
             }
             PeerRequest::ClusterInfo(request) => {
