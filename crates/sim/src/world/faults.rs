@@ -51,6 +51,7 @@ impl World {
             // An operator would not replace a member while another one is corrupt.
             Fault::Replace { machine }
                 if self.keyspaces_are_redundant()
+                    && !self.has_corrupt_replica()
                     && self.states.iter().all(|state| !state.needs_replacement && !state.rebuilds) =>
             {
                 self.replace(machine);

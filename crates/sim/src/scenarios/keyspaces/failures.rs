@@ -1,10 +1,12 @@
 //! A keyspace whose replica fails or whose quorum is lost recovers, and does not harm the others.
 
 use super::scripted::{assert_value, put, replica_id, start};
-use super::settings;
+use super::{new_fleet, settings};
+use crate::scenarios::cluster::Cluster;
 use crate::scenarios::fleet::Fleet;
-use quorate_core::Put;
-use quorate_node::{Config, KEYSPACES_DIR};
+use futures::FutureExt;
+use quorate_core::{Alarm, AlarmKind, Put};
+use quorate_node::{Config, Error, KEYSPACES_DIR};
 use quorate_wal::Disk;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -128,4 +130,80 @@ fn check_divergence_is_repaired(configure: impl Fn(&mut Config)) {
     assert!(replica_id(&fleet, 2, "orders").unwrap() > before);
     assert_value(&mut fleet, "orders", "original");
     put(&mut fleet, "orders", "writable");
+}
+
+#[test]
+fn the_alarm_of_a_replica_that_has_left_is_cleared() {
+    let mut fleet = start("abc", 3, |_| {});
+    fleet.create_keyspace("orders", settings(2, "ab"));
+    fleet.wait_healthy();
+    let alarm = Alarm { member: fleet.cluster.handles[2].node().unwrap().member_id(), kind: AlarmKind::Corrupt };
+    let (machine, replica) = fleet.serving("orders").remove(0);
+    fleet.cluster.call(machine, move |_| async move { replica.alarm_set(alarm, true).await }).unwrap();
+    fleet.run_for(Duration::from_secs(3));
+    put(&mut fleet, "orders", "writable");
+}
+
+#[test]
+fn a_failed_flush_of_the_catalog_stops_the_member_at_once() {
+    let mut failed_flushes = 0;
+    for sync in 0..4 {
+        let mut fleet = new_fleet("a", 1, 1);
+        fleet.boot(&[0]);
+        fleet.wait_formed(1);
+        fleet.run_for(Duration::from_secs(3));
+        let (disk, node) = (fleet.cluster.machines[0].disk.clone(), fleet.cluster.handles[0].node().unwrap());
+        disk.fail_sync_at(disk.syncs() + sync);
+        drop(fleet.cluster.spawn(0, |node| async move { node.create_keyspace("a", settings(1, ""), None).await }));
+        fleet.cluster.run_until("the failed sync", |_| disk.failed_syncs() > 0);
+        fleet.cluster.run_for(Duration::from_millis(100));
+        if disk.last_failed_sync() == Some("/m0/engine.redb".into()) {
+            assert!(node.stopped().now_or_never().is_some(), "sync {sync}");
+            failed_flushes += 1;
+        }
+    }
+    assert!(failed_flushes > 0);
+}
+
+#[test]
+fn a_keyspace_is_created_although_its_first_candidate_dies_after_the_votes() {
+    let mut fleet = start("abc", 3, |_| {});
+    drop(fleet.cluster.spawn(0, |node| async move { node.create_keyspace("orders", settings(3, ""), None).await }));
+    let has_voted = |cluster: &Cluster, machine: usize| {
+        let replicas = cluster.handles[machine].node().unwrap().local_replicas();
+        replicas.iter().any(|(_, replica)| replica.header().raft_term.get() > 0)
+    };
+    fleet.cluster.run_until("a candidate", |cluster| (0..3).any(|machine| has_voted(cluster, machine)));
+    let candidate = (0..3).find(|machine| has_voted(&fleet.cluster, *machine)).unwrap();
+    // It receives no vote, so it sends no entry.
+    (0..3).for_each(|from| fleet.cluster.network.set_link(from, candidate, |link| link.blocked = true));
+    fleet.cluster.run_until("the votes", |cluster| (0..3).all(|machine| has_voted(cluster, machine)));
+    fleet.cluster.machines[candidate].kill();
+    fleet.eventually(|fleet| (fleet.serving("orders").len() == 2).then_some(()).ok_or("it does not serve".into()));
+    put(&mut fleet, "orders", "writable");
+}
+
+#[test]
+fn a_failed_replica_on_a_live_member_does_not_justify_removing_another() {
+    let mut fleet = start("abc", 3, |_| {});
+    fleet.create_keyspace("orders", settings(3, ""));
+    fleet.wait_healthy();
+    let leader = fleet.wait_leader();
+    let (failed, removed) = ((leader + 1) % 3, (leader + 2) % 3);
+    // Without the keyspace's quorum, the failed replica is not replaced.
+    for machine in [failed, removed] {
+        let file =
+            format!("/m{machine}/{KEYSPACES_DIR}/{}/engine.redb", replica_id(&fleet, machine, "orders").unwrap());
+        fleet.cluster.machines[machine].kill();
+        fleet.cluster.machines[machine].disk.overwrite(file.as_ref(), 0, &[0xff; 512]);
+        fleet.boot(&[machine]);
+    }
+    fleet.run_for(Duration::from_secs(10));
+    let (leader, id) = (fleet.wait_leader(), fleet.cluster.handles[removed].node().unwrap().member_id());
+    let remove = |fleet: &mut Fleet| {
+        fleet.cluster.call(leader, move |node| async move { node.member_remove(id).await.map(drop) })
+    };
+    assert_eq!(remove(&mut fleet), Err(Error::UnhealthyCluster));
+    fleet.cluster.call(leader, |node| async move { node.delete_keyspace("orders").await }).unwrap();
+    assert_eq!(remove(&mut fleet), Ok(()), "nothing else prevented it");
 }

@@ -38,6 +38,10 @@ impl World {
         }
     }
 
+    pub(in crate::world) fn has_corrupt_replica(&self) -> bool {
+        self.keyspaces.as_ref().is_some_and(|keyspaces| !keyspaces.replicas.corrupt.is_empty())
+    }
+
     pub(in crate::world) fn monitor_replicas(&mut self) {
         let Some(mut keyspaces) = self.keyspaces.take_if(|it| it.replicas.next_check <= self.now) else { return };
         let replicas = &mut keyspaces.replicas;
