@@ -2,7 +2,7 @@
 
 use crate::cluster::ClusterSpec;
 
-/// The cluster size. Members get [`ZONES`] in rotation, so only m2 and a temporary learner are in the last.
+/// The cluster size. Members get the zones in rotation, so only m2 and a temporary learner are in the last.
 pub const MEMBERS: usize = 5;
 const ZONES: [&str; 3] = ["a", "b", "c"];
 /// These have four members, so a keyspace with three replicas can leave any one of them.
