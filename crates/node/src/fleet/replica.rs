@@ -183,6 +183,8 @@ impl Replica {
         };
         (state.failure().map(|error| error.to_string()))
             .or_else(|| state.store.corruption())
+            // A snapshot clears the corruption, but a quarantined replica never serves again.
+            .or_else(|| state.quarantine_reason().map(str::to_owned))
             .or_else(|| is_suspect().then(|| DIVERGED.to_owned()))
     }
 

@@ -28,7 +28,7 @@ impl StartCheck {
         Self { config: fleet.config.clone(), permits: fleet.start_checks.clone() }
     }
 
-    /// Returns false, and marks the replica as corrupt, if a majority has other data.
+    /// Returns false, and quarantines the replica, if a majority has other data.
     pub async fn passes(self, replica: &Weak<Replica>) -> bool {
         let Some(replica) = replica.upgrade() else { return false };
         let (group, state) = (&replica.group, &replica.group.state);
@@ -39,8 +39,7 @@ impl StartCheck {
         // The store itself records a corrupt row that the hash has read.
         let has_diverged = matches!(checked.await, Ok(Ok(Some(mismatch))) if mismatch.by_majority);
         if has_diverged {
-            tracing::error!(keyspace = replica.keyspace, "this replica's data differs from that of a majority");
-            state.store.record_corruption(DIVERGED.into());
+            state.quarantine(format!("keyspace {}: {DIVERGED}", replica.keyspace));
         }
         !has_diverged
     }
