@@ -107,6 +107,12 @@ impl<'a> Led<'a> {
         if self.leadership.is_joint {
             return of_leader(GroupAction::EndJoint);
         }
+        // A corrupt leader cannot send the snapshots that the other replicas need to replace it.
+        if self.survey.condition(self.leader) == Condition::Lost
+            && let Some(transferee) = self.record.replicas.iter().find(|it| self.is_healthy_voter(it))
+        {
+            return Some(Step::Group(GroupAction::TransferLeadership, *transferee));
+        }
         if !self.record.is_ready && !self.is_serving(self.leader) {
             return of_leader(GroupAction::SetUp);
         }

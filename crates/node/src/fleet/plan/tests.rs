@@ -249,6 +249,17 @@ fn a_retired_replica_serves_again_if_it_is_needed() {
 }
 
 #[test]
+fn a_corrupt_leader_first_transfers_its_leadership() {
+    let mut model = Model::new("aaa");
+    let id = model.create(3, "");
+    let (mut survey, replicas) = (model.survey(), &model.record(id).replicas);
+    let reports = survey.members.get_mut(&replicas[0].member_id).unwrap().replicas.as_mut().unwrap();
+    reports.get_mut(&replicas[0].id).unwrap().failure = "corrupt".into();
+    let steps = Planner::new(&model.catalog, &survey).steps(false);
+    assert_eq!(steps, [(id, Step::Group(GroupAction::TransferLeadership, replicas[1]))]);
+}
+
+#[test]
 fn new_members_get_an_even_share_without_needless_copies() {
     let mut model = Model::new("abc");
     for _ in 0..30 {
