@@ -55,6 +55,21 @@ async fn drain_all(client: &Client, members: &BTreeSet<u64>) -> Result<(), (u64,
     Ok(())
 }
 
+/// Waits for the `members` that were promoted while they were catalog-only. They are listed as voters at once, but vote
+/// only after they have copied the default keyspace, which may take any time.
+pub async fn wait_for_votes(client: &Client, members: &BTreeSet<u64>) -> Result<(), Error> {
+    let mut reported = BTreeSet::new();
+    loop {
+        let replicas = client.keyspace_status("default").await?.replicas;
+        let copying = replicas.iter().find(|it| members.contains(&it.member_id) && it.role == "learner");
+        let Some(id) = copying.map(|replica| replica.member_id) else { return Ok(()) };
+        if reported.insert(id) {
+            eprintln!("Waiting for member {id:x} to copy the default keyspace");
+        }
+        tokio::time::sleep(super::RETRY_INTERVAL).await;
+    }
+}
+
 /// Autopilot may remove a dead member at any time.
 fn is_removed(error: &Error) -> bool {
     error.code() == Some(Code::NotFound)

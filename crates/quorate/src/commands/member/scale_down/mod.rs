@@ -71,7 +71,12 @@ impl ScaleDownArgs {
             })?;
             eprintln!("Member {id:x} promoted to replace a voter");
         }
-        let urls = remaining_voter_urls(&before, &planned, &promotions);
+        let voters = remaining_voters(&before, &planned, &promotions);
+        if !keyspaces.is_empty() {
+            keyspaces::wait_for_votes(&retrying, &voters).await?;
+        }
+        // Endpoints that outlive the removals.
+        let urls: Vec<String> = voters.iter().filter_map(|id| before.urls.get(id).cloned()).collect();
         let client = if urls.is_empty() || removals.is_empty() {
             // Only --endpoints is reachable, so the member behind it must stay until the end.
             removals.sort_by_key(|member| member.id == before.served_by && member.is_healthy);
@@ -110,13 +115,10 @@ impl ScaleDownArgs {
     }
 }
 
-/// Endpoints that outlive the removals.
-fn remaining_voter_urls(survey: &Survey, planned: &BTreeSet<u64>, promotions: &[u64]) -> Vec<String> {
+/// Those that are healthy.
+fn remaining_voters(survey: &Survey, planned: &BTreeSet<u64>, promotions: &[u64]) -> BTreeSet<u64> {
     let voters = survey.members.iter().filter(|member| !member.is_learner || promotions.contains(&member.id));
-    voters
-        .filter(|member| member.is_healthy && !planned.contains(&member.id))
-        .filter_map(|member| survey.urls.get(&member.id).cloned())
-        .collect()
+    voters.filter(|member| member.is_healthy && !planned.contains(&member.id)).map(|member| member.id).collect()
 }
 
 fn warn_of_unknown_zones(survey: &Survey) {
