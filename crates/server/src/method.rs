@@ -206,6 +206,13 @@ impl Method {
             )
     }
 
+    /// Whether the method needs the keyspace's keys or leases.
+    pub fn needs_data(self) -> bool {
+        matches!(self.names().0, "etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" | "quorate.v1.Browse")
+            || matches!(self, Self::Hash | Self::HashKv | Self::Snapshot)
+            || self.is_concurrency_api()
+    }
+
     /// Whether this is a lock or election method, which the server executes on the client's behalf.
     pub const fn is_concurrency_api(self) -> bool {
         matches!(

@@ -201,6 +201,14 @@ impl Exporter {
         &self.meta
     }
 
+    /// Leaves out all records and leases. The snapshot then has the revision of an empty store, and the other system
+    /// tables. Call it before [`Exporter::next`].
+    pub fn drop_keys_and_leases(&mut self) {
+        (self.meta.revision, self.meta.compacted, self.meta.records) = (Revision::INITIAL, Revision::ZERO, 0);
+        self.meta.tables.leases.clear();
+        self.next = Rev::new(Revision::INITIAL.next(), 0);
+    }
+
     /// Restarts from the first record.
     pub fn rewind(&mut self) {
         (self.next, self.sent) = (Rev::default(), 0);

@@ -80,8 +80,8 @@ async fn three_kube_apiservers_lose_no_write_and_no_event_while_members_change()
 
     cluster.spawn(4);
     wait_for_holders(&admin, &["m0", "m1", "m2", "m3", "m4"]).await;
-    let default = admin.keyspace_status("default").await.expect("a status");
-    admin.member_drain(default.replicas[0].member_id).await.expect("a drain of m0");
+    let first = admin.member_list().await.expect("the members").into_iter().find(|member| member.name == "m0");
+    admin.member_drain(first.expect("m0").id).await.expect("a drain of m0");
     wait_for_holders(&admin, &["m1", "m2", "m3", "m4"]).await;
     cluster.kill9(1);
     wait_for_holders(&admin, &["m2", "m3", "m4"]).await;

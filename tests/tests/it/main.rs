@@ -5,6 +5,7 @@ mod auth;
 mod backup;
 mod browse;
 mod bursts;
+mod catalog_only;
 mod catchup;
 mod cert_command;
 mod certificates;

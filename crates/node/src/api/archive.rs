@@ -121,7 +121,7 @@ impl ArchiveSource {
     /// The node has stopped, or is quarantined.
     pub fn export(&self) -> Result<BaseExport, Error> {
         self.node.default.check_running()?;
-        let exporter = self.group().state.store.export();
+        let exporter = self.group().state.export_data()?;
         Ok(BaseExport { meta: exporter.meta().clone(), records: Some((exporter, self.clone())) })
     }
 }

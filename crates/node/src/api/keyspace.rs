@@ -3,6 +3,7 @@
 //! Every request is validated here or below, so gRPC, JSON and embedded callers get the same checks.
 
 use super::unexpected_reply;
+use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::common::stages::{self, Stage};
 use crate::fleet::Replica;
@@ -93,7 +94,7 @@ impl Keyspace {
     /// errors leave the outcome unknown; see [`Error`].
     pub async fn execute(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
         let txn = validate::txn(txn, &self.running.config)?;
-        self.reject_on_learner()?;
+        self.check_serves_data()?;
         if txn.is_read_only() {
             return self.read_txn(txn).await;
         }
@@ -122,7 +123,7 @@ impl Keyspace {
     /// # Errors
     /// [`Rejection::Compacted`], [`Rejection::FutureRevision`]; as [`Keyspace::execute`].
     pub async fn compact(&self, revision: Revision, physical: bool) -> Result<WithHeader<()>, Error> {
-        self.reject_on_learner()?;
+        self.check_serves_data()?;
         let written = self.write(Command::Compact { revision }).await?;
         let began = Instant::now();
         while physical && !self.group().state.store.compaction_done(revision) {
@@ -155,10 +156,17 @@ impl Keyspace {
         if learner { Err(Error::NotSupportedForLearner) } else { Ok(()) }
     }
 
+    /// Fails unless this member serves requests on keys and leases.
+    pub(super) fn check_serves_data(&self) -> Result<(), Error> {
+        self.group().state.check_has_data()?;
+        self.reject_on_learner()
+    }
+
     /// Once there are named keyspaces, autopilot's members beyond the voters are no longer standbys, and clients may
     /// send them any request.
     pub(super) fn serves_as_learner(&self) -> bool {
-        self.running.autopilot.is_some() && self.running.fleet.catalog().is_ok_and(|it| it.keyspaces().len() > 0)
+        self.group().state.is_catalog_only()
+            || self.running.autopilot.is_some() && has_keyspaces(&self.running.group.state.store)
     }
 
     /// Fails if the group has stopped or this member is quarantined.

@@ -1,7 +1,10 @@
 //! Selects and manages named keyspaces.
 
+use crate::cluster::catalog::has_keyspaces;
+use crate::cluster::membership;
 use crate::env::ByteStream;
 use crate::fleet::{self, Fleet, Replica};
+use crate::raft::RaftMember;
 use crate::{DEFAULT_KEYSPACE, Error, Keyspace, KeyspaceError, KeyspaceSettings, KeyspaceStatus, Node};
 use quorate_core::auth::PasswordHash;
 use quorate_core::{Caller, GroupId, MemberId};
@@ -18,6 +21,9 @@ use tokio::time::Instant;
 
 /// How long a creation waits for the keyspace to serve.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// How long the first creation then waits for the standbys to become catalog-only.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long opening a keyspace waits for the local replica, and how often it looks.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,12 +74,25 @@ impl Node {
         self.check_manager()?;
         let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
         let create = pb::Create { name: name.to_owned(), settings: Some(settings), root_password_hash, staged: None };
+        let is_first = !has_keyspaces(&self.group().state.store);
         self.fleet().submit(Kind::Create(create)).await?;
         let is_creating = || self.fleet().catalog().is_ok_and(|it| it.find(name).is_some_and(|it| !it.is_ready));
         let mut changes = self.group().state.watch_membership();
         // After a timeout, the status tells what is missing.
         let _ = tokio::time::timeout(CREATE_TIMEOUT, changes.wait_for(|_| !is_creating())).await;
+        if is_first && self.running().autopilot.is_some() {
+            self.wait_for_standbys().await;
+        }
         self.status_of(name).await
+    }
+
+    /// Gives autopilot time to make the standbys catalog-only, so that the caller's next write does not reach them.
+    async fn wait_for_standbys(&self) {
+        let is_standby = |it: &RaftMember| !it.voter && !it.node.promote && !it.node.catalog_only;
+        let has_standby = || membership::raft_members(self.group()).is_ok_and(|it| it.iter().any(is_standby));
+        let mut changes = self.group().state.watch_membership();
+        // Autopilot leaves them alone while a voter is unhealthy.
+        let _ = tokio::time::timeout(STANDBY_TIMEOUT, changes.wait_for(|_| !has_standby())).await;
     }
 
     /// Changes the settings that `settings` has. Replicas move afterwards, in the background.
@@ -172,6 +191,11 @@ impl Node {
     /// [`KeyspaceError::NotFound`], [`KeyspaceError::NotServedHere`].
     pub fn in_keyspace(&self, name: &str) -> Result<Self, KeyspaceError> {
         if name == DEFAULT_KEYSPACE {
+            if self.is_catalog_only() {
+                let voters = membership::raft_members(&self.running().group)?.into_iter().filter(|it| it.voter);
+                let members = voters.map(|it| MemberId::new(it.id)).collect();
+                return Err(KeyspaceError::NotServedHere { name: name.to_owned(), members });
+            }
             return Ok(self.with_replica(self.fleet().default.clone()));
         }
         let catalog = self.fleet().catalog()?;
@@ -184,6 +208,13 @@ impl Node {
         }
         let members = active().filter(|it| it.member_id != me).map(|it| MemberId::new(it.member_id)).collect();
         Err(KeyspaceError::NotServedHere { name: name.to_owned(), members })
+    }
+
+    /// Whether this member stores none of the default keyspace's keys and leases, and fails requests on those with
+    /// [`Error::NotSupportedForLearner`]. [Autopilot](crate::Autopilot)'s learners become catalog-only once the cluster
+    /// has a named keyspace.
+    pub fn is_catalog_only(&self) -> bool {
+        self.running().group.state.is_catalog_only()
     }
 
     fn with_replica(&self, replica: Arc<Replica>) -> Self {

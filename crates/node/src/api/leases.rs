@@ -41,20 +41,20 @@ impl LeaseRenewer {
     /// The error for the first lease: [`Rejection::PermissionDenied`] if the caller may not write all of its keys;
     /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
     pub async fn renew(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
-        self.keyspace.reject_on_learner()?;
+        self.keyspace.check_serves_data()?;
         let ids = self.permitted_prefix(&ids[..ids.len().min(Self::BATCH_MAX)]).await?;
         let header = self.keyspace.header();
         let body = if ids.is_empty() { Vec::new() } else { self.keyspace.group().lease_renew(ids).await? };
         Ok(WithHeader { header, body })
     }
 
-    async fn permitted_prefix<'a>(&self, ids: &'a [LeaseId]) -> Result<&'a [LeaseId], Rejection> {
+    async fn permitted_prefix<'a>(&self, ids: &'a [LeaseId]) -> Result<&'a [LeaseId], Error> {
         if self.keyspace.check_root().is_ok() {
             return Ok(ids);
         }
         // Another member may just have acknowledged a change to the keys or the permissions.
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.keyspace.group().linearize()).await;
-        let view = self.keyspace.group().state.store.view();
+        let view = self.keyspace.group().state.data_view()?;
         let (auth, caller) = (view.auth(), &self.keyspace.caller);
         // An anonymous renewer predates authentication. It stays open, with no permission on any key.
         if *caller != Caller::Anonymous {
@@ -65,7 +65,7 @@ impl LeaseRenewer {
             if checked.insert(id)
                 && let Err(rejection) = auth.check_lease_renew(&view, caller, id)
             {
-                return if index == 0 { Err(rejection) } else { Ok(&ids[..index]) };
+                return if index == 0 { Err(rejection.into()) } else { Ok(&ids[..index]) };
             }
             consume_budget().await;
         }
@@ -80,7 +80,7 @@ impl Keyspace {
     /// # Errors
     /// [`Rejection::LeaseExists`], [`Rejection::LeaseTtlTooLarge`]; as [`Keyspace::execute`].
     pub async fn lease_grant(&self, id: LeaseId, ttl_seconds: i64) -> Result<WithHeader<(LeaseId, i64)>, Error> {
-        self.reject_on_learner()?;
+        self.check_serves_data()?;
         if ttl_seconds > LEASE_TTL_SECONDS_MAX {
             return Err(Error::Rejected(Rejection::LeaseTtlTooLarge));
         }
@@ -107,7 +107,7 @@ impl Keyspace {
     /// # Errors
     /// [`Rejection::LeaseNotFound`]; as [`Keyspace::execute`].
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<WithHeader<()>, Error> {
-        self.reject_on_learner()?;
+        self.check_serves_data()?;
         let written = self.write(Command::LeaseRevoke { id }).await?;
         Ok(WithHeader { header: self.header_at(written.revision), body: () })
     }
@@ -117,10 +117,10 @@ impl Keyspace {
     /// # Errors
     /// No leader, or no response in time.
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<WithHeader<LeaseTimeToLive>, Error> {
-        self.reject_on_learner()?;
+        self.check_serves_data()?;
         let ttl_seconds = self.group().lease_remaining_seconds(id).await?;
         self.group().linearize().await?;
-        let view = self.group().state.store.view();
+        let view = self.group().state.data_view()?;
         let auth = view.auth();
         auth.check_user(&self.caller)?;
         let keys = if keys { view.lease_keys(id) } else { Vec::new() };
@@ -166,13 +166,13 @@ impl Keyspace {
     /// [`Rejection::PermissionDenied`] unless the caller may read every key that has a lease; no leader or no quorum in
     /// time.
     pub async fn leases(&self) -> Result<WithHeader<Vec<LeaseId>>, Error> {
-        self.reject_on_learner()?;
+        self.check_serves_data()?;
         self.auth().check_user(&self.caller)?;
         let leases = self.group().lease_list().await?;
         if self.check_root().is_err() {
             // The list is the leader's, so this member may not have the keys yet.
             self.group().linearize().await?;
-            let view = self.group().state.store.view();
+            let view = self.group().state.data_view()?;
             let auth = view.auth();
             for &id in &leases {
                 auth.check_lease_list(&view, &self.caller, id)?;

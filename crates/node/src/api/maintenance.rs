@@ -77,8 +77,9 @@ impl Node {
     pub async fn hash_kv(&self, revision: Revision) -> Result<WithHeader<HashKv>, Error> {
         self.default.check_running()?;
         self.default.check_root()?;
-        let body = self.default.replica.hashing.unthrottled(revision).await?;
-        Ok(self.response(body))
+        let body = self.default.replica.hashing.unthrottled(revision).await;
+        self.group().state.check_has_data()?;
+        Ok(self.response(body?))
     }
 
     /// The hash of the history that the compaction to `revision` started from, which is what etcd's `HashKV` returns
@@ -134,9 +135,8 @@ impl Node {
     pub async fn snapshot(&self) -> Result<SnapshotReader, Error> {
         self.default.check_running()?;
         self.default.check_root()?;
-        let store = self.group().state.store.clone();
-        self.default
-            .spawn_full_scan("quorate-snapshot", move |is_canceled| SnapshotReader::new(store.export(), is_canceled))
-            .await?
+        let state = self.group().state.clone();
+        let open = move |is_canceled: &dyn Fn() -> bool| SnapshotReader::new(state.export_data()?, is_canceled);
+        self.default.spawn_full_scan("quorate-snapshot", open).await?
     }
 }

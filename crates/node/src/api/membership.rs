@@ -71,7 +71,7 @@ impl Node {
         Ok(self.member_change(Change::Update(update)).await?.1)
     }
 
-    /// Makes a learner a voter.
+    /// Makes a learner a voter. A [catalog-only](Node::is_catalog_only) one starts voting once it has copied the data.
     ///
     /// # Errors
     /// [`Error::MemberNotFound`], [`Error::MemberNotLearner`], [`Error::LearnerNotReady`]; no leader in time.

@@ -162,8 +162,8 @@ impl Node {
         self.group().has_leader()
     }
 
-    /// Whether this member rejects most requests because it is a learner. With autopilot, a learner serves them once
-    /// the cluster has a named keyspace.
+    /// Whether this member rejects most requests because it is a learner. With autopilot, a learner serves or
+    /// [forwards](Node::is_catalog_only) them once the cluster has a named keyspace.
     pub fn is_standby(&self) -> bool {
         self.status().is_learner && !self.default.serves_as_learner()
     }

@@ -2,12 +2,12 @@
 
 use crate::common::stages::{self, Stage};
 use crate::keyspace::long_read::{self, BoundedView};
-use crate::keyspace::validate;
+use crate::keyspace::{GroupState, validate};
 use crate::{Error, Header, Keyspace, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
 use quorate_core::{KeyRange, RangeCursor, RangeReply, RangeRequest, View};
-use quorate_storage::{ReadView, Store};
+use quorate_storage::ReadView;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ impl Keyspace {
     pub async fn range(&self, request: RangeRequest) -> Result<WithHeader<RangeReply>, Error> {
         validate::range(&request)?;
         if !request.serializable {
-            self.reject_on_learner()?;
+            self.check_serves_data()?;
             self.group().linearize().await?;
         }
         let is_one_key = matches!(request.range, KeyRange::Single(_));
@@ -38,7 +38,7 @@ impl Keyspace {
         let mut permit = None;
         loop {
             self.check_running()?;
-            let view = self.group().state.store.view();
+            let view = self.group().state.data_view()?;
             view.auth().check_read(&self.caller, &request.range)?;
             let header = self.header_at(view.revision());
             let began = Instant::now();
@@ -62,17 +62,17 @@ impl Keyspace {
         let view = self.read_view(&request.range, request.serializable).await?;
         let header = self.header_at(view.revision());
         let cursor = RangeCursor::new(&view, &request)?;
-        Ok(RangeReader { header, store: self.group().state.store.clone(), cursor })
+        Ok(RangeReader { header, state: self.group().state.clone(), cursor })
     }
 
     /// Opens a view in which the caller may read `range`.
     pub(super) async fn read_view(&self, range: &KeyRange, serializable: bool) -> Result<ReadView, Error> {
         if !serializable {
-            self.reject_on_learner()?;
+            self.check_serves_data()?;
             self.group().linearize().await?;
         }
         self.check_running()?;
-        let view = self.group().state.store.view();
+        let view = self.group().state.data_view()?;
         view.auth().check_read(&self.caller, range)?;
         Ok(view)
     }
@@ -83,7 +83,7 @@ impl Keyspace {
         read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<WithHeader<T>, Error> {
         self.check_running()?;
-        let view = self.group().state.store.view();
+        let view = self.group().state.data_view()?;
         let began = Instant::now();
         let outcome = long_read::try_inline(&view, &read);
         stages::record(Stage::Engine, began.elapsed());
@@ -100,7 +100,7 @@ impl Keyspace {
     ) -> Result<WithHeader<T>, Error> {
         let permit = self.running.long_reads.acquire().await?;
         self.check_running()?;
-        let view = self.group().state.store.view();
+        let view = self.group().state.data_view()?;
         let header = self.header_at(view.revision());
         let began = Instant::now();
         let work =
@@ -115,7 +115,7 @@ impl Keyspace {
 /// block compaction.
 pub struct RangeReader {
     header: Header,
-    store: Arc<Store>,
+    state: Arc<GroupState>,
     cursor: RangeCursor,
 }
 
@@ -130,6 +130,6 @@ impl RangeReader {
     /// # Errors
     /// [`Rejection::Compacted`] if the revision was compacted meanwhile; [`Error::Fatal`] if the disk fails.
     pub fn next_chunk(&mut self, keys_max: usize, bytes_max: usize) -> Result<quorate_core::RangeChunk, Error> {
-        Ok(self.cursor.next_chunk(&self.store.view(), keys_max, bytes_max)??)
+        Ok(self.cursor.next_chunk(&self.state.data_view()?, keys_max, bytes_max)??)
     }
 }

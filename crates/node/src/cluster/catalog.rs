@@ -5,11 +5,16 @@ use crate::common::error::Context;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::fleet_v1::{CatalogChange, CatalogHeader, KeyspaceRecord, Replica, ReplicaState, Row};
-use quorate_storage::CatalogRows;
+use quorate_storage::{CatalogRows, Store};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const HEADER_ROW: u32 = 0;
+
+/// Whether the store's catalog lists a named keyspace. Does not decode it.
+pub(crate) fn has_keyspaces(store: &Store) -> bool {
+    store.catalog().keys().any(|id| *id != HEADER_ROW)
+}
 
 /// One version of the catalog.
 #[derive(Debug, Default)]

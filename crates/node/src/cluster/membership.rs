@@ -50,6 +50,13 @@ pub(crate) fn members(group: &Group) -> Result<Vec<Member>, Error> {
     Ok(describe(raft.into_iter().map(with_urls).collect(), cluster))
 }
 
+/// As [`members`], without the catalog-only ones.
+pub(crate) fn data_members(group: &Group) -> Result<Vec<Member>, Error> {
+    let raft = raft_members(group)?;
+    let has_data = |member: &Member| raft.iter().any(|it| it.id == member.id.get() && !it.node.catalog_only);
+    Ok(members(group)?.into_iter().filter(has_data).collect())
+}
+
 fn describe(raft: Vec<RaftMember>, cluster: &Store) -> Vec<Member> {
     let attributes = published_attributes(cluster);
     raft.into_iter()
@@ -167,7 +174,7 @@ async fn add(group: &Group, config: &Config, mut add: pb::MemberAdd) -> Result<O
     if current.iter().any(|m| m.id.get() == id) || group.state.store.is_member_removed(MemberId::new(id)) {
         return Err(Error::MemberExists);
     }
-    let node = MemberNode { peer_urls: add.peer_urls, promote: !add.learner, replica: 0 };
+    let node = MemberNode { peer_urls: add.peer_urls, promote: !add.learner, ..MemberNode::default() };
     let index = proposed(group.raft.set_nodes(BTreeMap::from([(id, node)]), true).await)?;
     Ok(index.map(|index| ChangeOutcome { added: Some(MemberId::new(id)), index }))
 }
@@ -295,6 +302,11 @@ async fn promote(group: &Group, config: &Config, id: u64) -> Result<Option<u64>,
     if config.strict_reconfig_check && !may_promote(&members(group)?) {
         return Err(Error::NotEnoughStartedMembers);
     }
+    if member.node.catalog_only {
+        // Like a member that is added as a voter, it votes once it has the data.
+        let node = MemberNode { promote: true, catalog_only: false, ..member.node };
+        return proposed(group.raft.set_nodes(BTreeMap::from([(id, node)]), false).await);
+    }
     proposed(group.raft.add_voters(BTreeSet::from([id])).await)
 }
 
@@ -371,7 +383,13 @@ fn caught_up(group: &Group, id: u64) -> bool {
         return false;
     }
     let last = group.raft.last_index();
-    group.raft.matching().get(&id).is_some_and(|matching| *matching * 100 >= last * READY_PERCENT)
+    has_membership(group, id) && group.raft.matching().get(&id).is_some_and(|index| index * 100 >= last * READY_PERCENT)
+}
+
+/// Whether a member has the applied membership. One that has just ceased to be catalog-only then has the data too.
+pub(crate) fn has_membership(group: &Group, id: u64) -> bool {
+    let needed = crate::raft::membership_index(&group.state.store.membership());
+    needed.is_ok_and(|needed| group.raft.matching().get(&id).is_some_and(|index| *index >= needed))
 }
 
 /// A learner reports that it is ready slightly before the leader sees that, and a promotion in between must not be

@@ -5,6 +5,7 @@ use super::survey::{Condition, Survey};
 use super::{Fleet, KeyspaceError, cluster_id, placement};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::cluster::membership;
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
@@ -23,9 +24,8 @@ pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<Ke
     };
     records.sort_by_key(|record| &record.name);
     let survey = fleet.survey(only).await?;
-    let default = only
-        .is_none_or(|id| id == 0)
-        .then(|| describe(&default_record(fleet, &survey), fleet.default.cluster_id, &survey, Vec::new()));
+    let default = only.is_none_or(|id| id == 0).then(|| default_record(fleet, &survey)).transpose()?;
+    let default = default.map(|record| describe(&record, fleet.default.cluster_id, &survey, Vec::new()));
     let named = records.into_iter().map(|record| {
         describe(record, cluster_id(fleet, record), &survey, placement_problems(record, &catalog, &survey))
     });
@@ -48,19 +48,20 @@ pub(crate) async fn drain_progress(fleet: &Fleet, member: u64) -> Result<MemberD
     Ok(progress)
 }
 
-/// Every member has a replica of the default keyspace.
-fn default_record(fleet: &Fleet, survey: &Survey) -> KeyspaceRecord {
-    let replicas = survey.members.keys().map(|&member_id| Replica { member_id, ..Replica::default() }).collect();
+fn default_record(fleet: &Fleet, survey: &Survey) -> Result<KeyspaceRecord, Error> {
+    let holders = membership::data_members(fleet.cluster())?.into_iter().map(|member| member.id.get());
+    let holders = holders.filter(|id| survey.members.contains_key(id));
+    let replicas: Vec<_> = holders.map(|member_id| Replica { member_id, ..Replica::default() }).collect();
     let mut settings = KeyspaceSettings::default();
-    settings.replicas = Some(survey.members.len() as u32);
+    settings.replicas = Some(replicas.len() as u32);
     settings.quota_bytes = fleet.cluster().space.quota_bytes();
-    KeyspaceRecord {
+    Ok(KeyspaceRecord {
         name: DEFAULT_KEYSPACE.into(),
         settings: Some(settings),
         replicas,
         is_ready: true,
         ..KeyspaceRecord::default()
-    }
+    })
 }
 
 fn placement_problems(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Vec<String> {

@@ -32,7 +32,7 @@ use crate::Error;
 use crate::common::stages::{self, Stage};
 use crate::env::Env;
 use crate::peer::Peers;
-use crate::raft::{ProposeError, RaftGroup, RaftOptions, Role, entry_body, last_of};
+use crate::raft::{ProposeError, RaftGroup, RaftOptions, Role, entry_body, is_on_user_data, last_of};
 use archive_hold::ArchiveHold;
 use bytes::Bytes;
 use lease_forwarder::LeaseForwarder;
@@ -238,6 +238,7 @@ impl Group {
         let began = Instant::now();
         let (reply, outcome) = oneshot::channel();
         let caller = self.caller_in_log(caller);
+        let needs_data = is_on_user_data(&command) && !matches!(command, Command::LeaseCheckpoint { .. });
         if self.proposals.try_send(Proposal { caller, command, reply }).is_err() {
             return Err(Error::TooManyWaiting);
         }
@@ -248,6 +249,10 @@ impl Group {
             Err(_elapsed) => Err(self.timeout_error()),
         };
         match result {
+            // This member became catalog-only meanwhile, and has applied a placeholder instead of the command.
+            Ok(Resolved { command, .. }) if needs_data && matches!(command.reply, Ok(Reply::LeaseCheckpoint)) => {
+                Err(Error::TimeoutLeaderFailure)
+            }
             Ok(Resolved { command, sent, stages }) => {
                 stages::record(Stage::Queue, sent.saturating_duration_since(began));
                 stages::record_all(&stages);

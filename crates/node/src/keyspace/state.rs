@@ -11,10 +11,10 @@ use crate::common::metrics::Histogram;
 use crate::env::Env;
 use crate::keyspace::lease_clock::{AwakeTime, LeaseClock};
 use crate::keyspace::watch::WatchHub;
-use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, LogId};
+use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, LogId, is_catalog_only};
 use parking_lot::Mutex;
 use quorate_core::{Change, Command, GroupId, MemberId, Record, Revision, SystemChange, Term};
-use quorate_storage::{SharedRecords, StorageError, Store};
+use quorate_storage::{Exporter, ReadView, SharedRecords, StorageError, Store};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -44,6 +44,8 @@ pub(crate) struct GroupState {
     pub(super) leases_changed: Notify,
     /// Set while clients cannot reach a restored keyspace to renew its leases.
     pub(crate) are_leases_paused: AtomicBool,
+    /// Set before the store loses its keys and leases, and cleared once it has them again.
+    is_catalog_only: AtomicBool,
     /// Advances with every applied entry.
     applied: watch::Sender<LogId>,
     /// A copy of the applied index that can be read without a lock.
@@ -130,7 +132,7 @@ impl GroupState {
         slow_apply: Duration,
         lease_time: AwakeTime,
     ) -> Arc<Self> {
-        Arc::new(Self {
+        let state = Arc::new(Self {
             group,
             member,
             waiters: Waiters::new(env.random_u64()),
@@ -142,6 +144,7 @@ impl GroupState {
             leases: Mutex::new(LeaseClock::new(LEASE_RETRY)),
             lease_time: Mutex::new(lease_time),
             are_leases_paused: AtomicBool::new(false),
+            is_catalog_only: AtomicBool::new(false),
             leases_changed: Notify::new(),
             applied: watch::Sender::new(applied),
             applied_index: AtomicU64::new(applied.index),
@@ -155,7 +158,42 @@ impl GroupState {
             start: Instant::now(),
             slow_apply,
             metrics: GroupMetrics { wal_writes: Histogram::for_disk_sync(), ..GroupMetrics::default() },
-        })
+        });
+        state.set_catalog_only(state.is_catalog_only_in(&state.store.membership()));
+        state
+    }
+
+    /// Whether this member has only the default keyspace's system tables, and none of its keys or leases.
+    pub(crate) fn is_catalog_only(&self) -> bool {
+        self.is_catalog_only.load(Ordering::SeqCst)
+    }
+
+    /// Fails on a catalog-only member. It may become one at any moment, so call this after opening the data.
+    pub(crate) fn check_has_data(&self) -> Result<(), Error> {
+        if self.is_catalog_only() { Err(Error::NotSupportedForLearner) } else { Ok(()) }
+    }
+
+    /// A view of the keys and leases.
+    pub(crate) fn data_view(&self) -> Result<ReadView, Error> {
+        let view = self.store.view();
+        self.check_has_data().map(|()| view)
+    }
+
+    /// A snapshot with the keys and leases. Scans the index.
+    pub(crate) fn export_data(&self) -> Result<Exporter, Error> {
+        let export = self.store.export();
+        if self.is_catalog_only_in(&export.meta().membership) { Err(Error::NotSupportedForLearner) } else { Ok(export) }
+    }
+
+    /// Raft fails on a membership that cannot be decoded.
+    fn is_catalog_only_in(&self, membership: &[u8]) -> bool {
+        matches!(is_catalog_only(membership, self.member.get()), Ok(Some(true)))
+    }
+
+    /// Returns the previous value.
+    fn set_catalog_only(&self, is_set: bool) -> bool {
+        self.hub.set_suspended(is_set);
+        self.is_catalog_only.swap(is_set, Ordering::SeqCst)
     }
 
     /// Stops the group after a storage failure.
@@ -415,9 +453,18 @@ impl ApplyHooks for GroupState {
         self.write_back_wanted.notify_one();
     }
 
+    fn before_snapshot(&self, membership: &[u8]) {
+        if self.is_catalog_only_in(membership) && !self.set_catalog_only(true) {
+            tracing::info!("this member is now catalog-only: it stores no keys or leases of the default keyspace");
+        }
+    }
+
     fn on_snapshot(&self, log_id: LogId) {
         // Watchers catch up from the new state, or are canceled if the revisions they need were compacted.
         self.hub.advance(self.store.revision());
+        if !self.is_catalog_only_in(&self.store.membership()) && self.set_catalog_only(false) {
+            tracing::info!("this member now stores the default keyspace");
+        }
         // The snapshot may have skipped entries that invalidated tokens, so clients must authenticate again.
         self.tokens.clear();
         self.record_applied(log_id);

@@ -29,7 +29,7 @@ const MARK: &str = "FORCED-NEW-CLUSTER";
 /// Applies the flag if it is set and has not been applied yet.
 ///
 /// # Errors
-/// [`Error::Fatal`] if the disk fails.
+/// [`Error::Fatal`] if this member is catalog-only, or the disk fails.
 pub(crate) async fn apply_flag(
     config: &Config,
     env: &dyn Env,
@@ -85,6 +85,13 @@ async fn force(config: &Config, identity: &DataIdentity, wal: &Wal, store: &Arc<
     let me = identity.member_id;
     let members = raft::members_of(&store.membership())?;
     let mine = members.iter().find(|member| member.id == me);
+    if mine.is_some_and(|member| member.node.catalog_only) {
+        return Err(Error::Fatal(format!(
+            "{}: this member is catalog-only and has no keys of the default keyspace; use --force-new-cluster on one \
+             of the former voters, or restore a snapshot",
+            config.data_dir.display()
+        )));
+    }
     let peer_urls = mine.map_or_else(|| config.initial_advertise_peer_urls.clone(), |m| m.node.peer_urls.clone());
     let others: Vec<String> = members.iter().filter(|m| m.id != me).map(|m| format!("{:x}", m.id)).collect();
     tracing::warn!(

@@ -219,6 +219,7 @@ impl Service {
 
     async fn hash(replica: &Replica, request: pb::HashRequest) -> Result<pb::HashReply, Error> {
         let Replica { group, hashing, .. } = replica;
+        group.state.check_has_data()?;
         let revision = Revision::new(request.revision);
         if request.at_once {
             return hashing.unthrottled(revision).await.map(corruption::to_reply);

@@ -21,7 +21,7 @@ const BLANK: u8 = 0;
 /// Followed by an encoded `quorate_core` entry.
 pub(super) const NORMAL: u8 = 1;
 /// Followed by an encoded `quorate.peer.v1.Membership`.
-const MEMBERSHIP: u8 = 2;
+pub(super) const MEMBERSHIP: u8 = 2;
 /// Followed by an encoded `quorate.fleet.v1.CatalogChange`. To openraft, it is a normal entry.
 const CATALOG: u8 = 3;
 
@@ -74,10 +74,22 @@ pub(super) fn log_id_from_bytes(bytes: &Bytes) -> io::Result<RaftLogId> {
     Ok(log_id_from_pb(pb::LogId::decode(bytes.as_ref()).map_err(invalid)?))
 }
 
+pub(super) fn blank_body() -> Bytes {
+    Bytes::from_static(&[BLANK])
+}
+
+/// Prepends the kind byte to an encoded entry.
+pub(crate) fn entry_body(encoded: &[u8]) -> Bytes {
+    let mut body = BytesMut::with_capacity(1 + encoded.len());
+    body.put_u8(NORMAL);
+    body.extend_from_slice(encoded);
+    body.freeze()
+}
+
 /// The log body of an entry. For a normal entry, these are the bytes that the proposer encoded.
 pub(super) fn entry_to_body(entry: &Entry) -> Bytes {
     match &entry.payload {
-        EntryPayload::Blank => Bytes::from_static(&[BLANK]),
+        EntryPayload::Blank => blank_body(),
         EntryPayload::Normal(data) => data.0.clone(),
         EntryPayload::Membership(membership) => {
             let message = membership_to_pb(membership, None);
@@ -137,6 +149,7 @@ fn membership_to_pb(membership: &Membership, log_id: Option<&RaftLogId>) -> pb::
                 peer_urls: node.peer_urls.clone(),
                 promote: node.promote,
                 replica: node.replica,
+                catalog_only: node.catalog_only,
             })
             .collect(),
         log_id: log_id.map(log_id_to_pb),
@@ -145,11 +158,10 @@ fn membership_to_pb(membership: &Membership, log_id: Option<&RaftLogId>) -> pb::
 
 fn membership_from_pb(message: &pb::Membership) -> io::Result<Membership> {
     let configs: Vec<BTreeSet<u64>> = message.configs.iter().map(|set| set.ids.iter().copied().collect()).collect();
-    let nodes: BTreeMap<u64, MemberNode> = message
-        .nodes
-        .iter()
-        .map(|n| (n.id, MemberNode { peer_urls: n.peer_urls.clone(), promote: n.promote, replica: n.replica }))
-        .collect();
+    let node = |pb::Node { id, peer_urls, promote, replica, catalog_only }| {
+        (id, MemberNode { peer_urls, promote, replica, catalog_only })
+    };
+    let nodes: BTreeMap<u64, MemberNode> = message.nodes.iter().cloned().map(node).collect();
     Membership::new(configs, nodes).map_err(invalid)
 }
 
@@ -243,6 +255,7 @@ pub(super) fn append_to_pb(request: &AppendEntriesRequest<Types>) -> pb::Append 
             })
             .collect(),
         leader_commit: request.leader_commit.as_ref().map(log_id_to_pb),
+        catalog_only: false,
     }
 }
 

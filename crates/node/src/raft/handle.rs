@@ -1,6 +1,6 @@
 //! [`RaftGroup`]: the handle to one Raft group, which hides openraft's types from the rest of the crate.
 
-use super::codec;
+use super::catalog_only::Gate;
 use super::durable_marks::DurableMarks;
 use super::follower_acks::FollowerAcks;
 use super::leader_contact::LeaderContact;
@@ -10,13 +10,13 @@ use super::purge::PurgeTarget;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
 use super::tick_grid::{self, TickGrid};
 use super::types::{Callback, CommittedLeaderId, EntryData, LogId, MemberNode, SnapshotMeta, Types};
+use super::{append_stream, codec};
 use crate::common::error::{Context, FatalError};
 use crate::peer::Peers;
-use bytes::{BufMut, Bytes, BytesMut};
-use futures::StreamExt;
+use bytes::Bytes;
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
-use openraft::raft::{StreamAppendError, TransferLeaderRequest};
+use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Instant, Raft, ReadPolicy, ServerState, Snapshot, SnapshotPolicy};
@@ -30,9 +30,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-
-/// Maximum appends per stream that Raft has received but not yet responded to.
-const APPENDS_INFLIGHT_MAX: usize = 16;
 
 /// Raft's timing and election settings.
 #[derive(Clone, Debug)]
@@ -82,7 +79,10 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     purge_target: Arc<PurgeTarget>,
     followers: Arc<FollowerAcks>,
     durable: DurableMarks,
+    id: u64,
     group: GroupId,
+    log: GroupLog,
+    store: Arc<Store>,
     election: Duration,
     /// The end of the local log when Raft started.
     last_index_at_start: Option<u64>,
@@ -97,7 +97,10 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
             purge_target: self.purge_target.clone(),
             followers: self.followers.clone(),
             durable: self.durable.clone(),
+            id: self.id,
             group: self.group,
+            log: self.log.clone(),
+            store: self.store.clone(),
             election: self.election,
             last_index_at_start: self.last_index_at_start,
         }
@@ -121,16 +124,29 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let config = Arc::new(config.validate().map_err(io::Error::other)?);
         let (purge_target, followers) = (Arc::<PurgeTarget>::default(), Arc::<FollowerAcks>::default());
         let election = options.election;
-        let network = NetworkFactory::new(peers, options, purge_target.clone(), followers.clone());
+        let network = NetworkFactory::new(peers, store.clone(), options, purge_target.clone(), followers.clone());
         let durable = DurableMarks::default();
-        let state_machine = StateMachine::new(store, hooks, durable.clone());
+        let state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
-        let raft = Raft::new(id, config, network, LogStore::new(log, durable.clone()), state_machine);
+        let raft = Raft::new(id, config, network, LogStore::new(log.clone(), durable.clone()), state_machine);
         let raft =
             tick_grid::scope(options.ticks, raft).await.context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
         let role = watch_role(&raft, group, replica, contact.clone());
-        Ok(Self { raft, role, contact, purge_target, followers, durable, group, election, last_index_at_start })
+        Ok(Self {
+            raft,
+            role,
+            contact,
+            purge_target,
+            followers,
+            durable,
+            id,
+            group,
+            log,
+            store,
+            election,
+            last_index_at_start,
+        })
     }
 
     /// Subscribes to leadership changes.
@@ -151,7 +167,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         }
     }
 
-    /// Proposes an entry (see [`entry_body`]), but only in `term`. Calls `done` once the entry is applied locally or
+    /// Proposes an entry (see [`codec::entry_body`]), but only in `term`. Calls `done` once the entry is applied locally or
     /// abandoned. The replies to its commands go to the apply hooks.
     pub(crate) async fn propose(
         &self,
@@ -205,14 +221,15 @@ impl<H: ApplyHooks> RaftGroup<H> {
         metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
     }
 
-    /// Opens a stream for appends from a leader. Replies are delivered in request order.
+    /// Opens a stream for appends from a leader. Raft's replies are delivered in request order.
     pub(crate) fn append_stream(
         &self,
         reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
     ) -> mpsc::Sender<(u64, pb::Append)> {
-        let (sender, receiver) = mpsc::channel::<(u64, pb::Append)>(APPENDS_INFLIGHT_MAX);
-        let (stream, mut role) =
-            (run_append_stream(self.raft.clone(), self.contact.clone(), receiver, reply), self.role());
+        let (sender, receiver) = mpsc::channel::<(u64, pb::Append)>(append_stream::INFLIGHT_MAX);
+        let gate = Gate::new(self.store.clone(), self.log.clone(), self.id);
+        let stream = append_stream::run(self.raft.clone(), self.contact.clone(), gate, receiver, reply);
+        let mut role = self.role();
         tokio::spawn(async move {
             // The connection outlives a replica that is deleted.
             tokio::select! {
@@ -452,14 +469,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
     }
 }
 
-/// Prepends the kind byte to an encoded entry.
-pub(crate) fn entry_body(encoded: &[u8]) -> Bytes {
-    let mut body = BytesMut::with_capacity(1 + encoded.len());
-    body.put_u8(codec::NORMAL);
-    body.extend_from_slice(encoded);
-    body.freeze()
-}
-
 /// Before campaigning, openraft waits for the leader lease (the maximum election timeout) and then for a random time
 /// between the minimum and the maximum. With these fractions of the configured election timeout, a dead leader is
 /// replaced after 1 to 1.3 times that timeout, which is no slower than etcd.
@@ -585,82 +594,4 @@ fn log_role_change(group: GroupId, before: &Role, now: &Role) {
             }
         }
     }
-}
-
-/// Feeds appends to Raft and delivers the replies in order. openraft ends its stream after a rejection, so later
-/// requests start a new one.
-async fn run_append_stream<H: ApplyHooks>(
-    raft: Raft<Types, StateMachine<H>>,
-    contact: LeaderContact,
-    mut requests: mpsc::Receiver<(u64, pb::Append)>,
-    reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
-) {
-    let metrics = raft.server_metrics();
-    loop {
-        let (input, input_rx) = mpsc::channel(APPENDS_INFLIGHT_MAX);
-        let stream = futures::stream::unfold(input_rx, |mut rx: mpsc::Receiver<_>| async move {
-            rx.recv().await.map(|request| (request, rx))
-        });
-        let mut output = Box::pin(raft.stream_append(stream));
-        let mut inflight = std::collections::VecDeque::new();
-        let failed = loop {
-            tokio::select! {
-                biased;
-                result = output.next(), if !inflight.is_empty() => {
-                    let id: u64 = inflight.pop_front().unwrap_or_default();
-                    match result {
-                        Some(Ok(Ok(log_id))) => {
-                            let matching = pb::Matching { log_id: log_id.as_ref().map(codec::log_id_to_pb) };
-                            reply(id, Ok(append_reply(pb::append_reply::Result::Matching(matching))));
-                        }
-                        Some(Ok(Err(StreamAppendError::Conflict(log_id)))) => {
-                            let conflict = codec::log_id_to_pb(&log_id);
-                            reply(id, Ok(append_reply(pb::append_reply::Result::Conflict(conflict))));
-                            break false;
-                        }
-                        Some(Ok(Err(StreamAppendError::HigherVote(vote)))) => {
-                            let vote = codec::vote_to_pb(&vote);
-                            reply(id, Ok(append_reply(pb::append_reply::Result::HigherVote(vote))));
-                            break false;
-                        }
-                        Some(Err(fatal)) => {
-                            reply(id, Err(fatal.to_string()));
-                            break true;
-                        }
-                        None => {
-                            reply(id, Err("raft ended the append stream".into()));
-                            break false;
-                        }
-                    }
-                }
-                request = requests.recv(), if inflight.len() < APPENDS_INFLIGHT_MAX => {
-                    let Some((id, append)) = request else { return };
-                    match codec::append_from_pb(append) {
-                        Ok(append) => {
-                            // Record the contact on arrival, because the reply waits for the disk. `RoleWatcher`
-                            // records contact with a new leader.
-                            if append.vote == metrics.borrow_watched().vote {
-                                contact.record();
-                            }
-                            inflight.push_back(id);
-                            if input.send(append).await.is_err() {
-                                break false;
-                            }
-                        }
-                        Err(error) => reply(id, Err(error.to_string())),
-                    }
-                }
-            }
-        };
-        for id in inflight {
-            reply(id, Err("an earlier append was rejected".into()));
-        }
-        if failed {
-            return;
-        }
-    }
-}
-
-fn append_reply(result: pb::append_reply::Result) -> pb::AppendReply {
-    pb::AppendReply { result: Some(result) }
 }

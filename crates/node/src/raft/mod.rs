@@ -2,6 +2,8 @@
 //!
 //! No code outside this module names an openraft type. The rest of the crate uses [`RaftGroup`].
 
+mod append_stream;
+mod catalog_only;
 mod codec;
 mod durable_marks;
 mod follower_acks;
@@ -18,11 +20,12 @@ mod tests;
 mod tick_grid;
 mod types;
 
+pub(crate) use catalog_only::{filter_snapshot, is_catalog_only, is_on_user_data};
 pub(crate) use codec::{
-    RaftMember, applied_of, catalog_body, check_entry, commands_of, first_membership, is_joint, last_of, members_of,
-    membership_body, membership_index, vote_of,
+    RaftMember, applied_of, catalog_body, check_entry, commands_of, entry_body, first_membership, is_joint, last_of,
+    members_of, membership_body, membership_index, vote_of,
 };
-pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions, Role, entry_body};
+pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions, Role};
 pub(crate) use offline::apply_whole_log;
 pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes};
 pub(crate) use tick_grid::TickGrid;

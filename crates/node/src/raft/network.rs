@@ -1,6 +1,7 @@
 //! Implements openraft's network over peer connections: pipelined appends, votes, and chunked snapshots with
 //! backpressure.
 
+use super::catalog_only::Filter;
 use super::codec;
 use super::follower_acks::FollowerAcks;
 use super::handle::RaftOptions;
@@ -20,6 +21,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, Snapshot};
+use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use prost::Message as _;
@@ -49,6 +51,7 @@ const SNAPSHOT_END_TIMEOUT: Duration = Duration::from_secs(600);
 /// Creates a [`Network`] for each member.
 pub(super) struct NetworkFactory {
     peers: Arc<Peers>,
+    store: Arc<Store>,
     timeout: Duration,
     heartbeat_interval: Duration,
     purge_target: Arc<PurgeTarget>,
@@ -58,11 +61,12 @@ pub(super) struct NetworkFactory {
 impl NetworkFactory {
     pub(super) fn new(
         peers: Arc<Peers>,
+        store: Arc<Store>,
         options: &RaftOptions,
         purge_target: Arc<PurgeTarget>,
         followers: Arc<FollowerAcks>,
     ) -> Self {
-        Self { peers, timeout: options.election, heartbeat_interval: options.heartbeat, purge_target, followers }
+        Self { peers, store, timeout: options.election, heartbeat_interval: options.heartbeat, purge_target, followers }
     }
 
     fn client(&self, target: u64, node: &MemberNode, is_heartbeat: bool) -> Network {
@@ -73,8 +77,10 @@ impl NetworkFactory {
         }
         Network {
             peers: self.peers.clone(),
+            store: self.store.clone(),
             group,
             target,
+            filter: Mutex::new(Filter::new(self.store.clone(), target, node.catalog_only)),
             traffic: self.peers.traffic(target),
             timeout: self.timeout,
             heartbeat_interval: self.heartbeat_interval,
@@ -101,8 +107,10 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
 /// The RPC client for one member and one group.
 pub(super) struct Network {
     peers: Arc<Peers>,
+    store: Arc<Store>,
     group: GroupId,
     target: u64,
+    filter: Mutex<Filter>,
     traffic: Arc<Traffic>,
     timeout: Duration,
     heartbeat_interval: Duration,
@@ -116,9 +124,10 @@ pub(super) struct Network {
 
 /// An append in flight.
 struct InflightAppend {
-    term: Term,
+    vote: Vote,
     at: Instant,
     bytes: usize,
+    is_catalog_only: bool,
     response: ResponseReceiver,
 }
 
@@ -133,23 +142,53 @@ impl Network {
         result.map_err(rpc_error)
     }
 
-    fn send_append(&self, request: &AppendEntriesRequest<Types>) -> InflightAppend {
-        let (term, at) = (request.vote.leader_id().term, Instant::now());
+    fn encode_append(&self, request: &AppendEntriesRequest<Types>) -> Result<pb::Append, RPCError<Types>> {
+        let mut append = codec::append_to_pb(request);
+        self.filter.lock().append(&mut append).map_err(|error| network_error(error.to_string()))?;
+        Ok(append)
+    }
+
+    fn send_append(&self, request: &AppendEntriesRequest<Types>) -> Result<InflightAppend, RPCError<Types>> {
+        let (vote, at) = (request.vote, Instant::now());
         // etcd's threshold. Appends count too, because openraft omits heartbeats while it replicates.
         if self.group == GroupId::DEFAULT
-            && self.traffic.append_sent(term, at).is_some_and(|gap| gap > 2 * self.heartbeat_interval)
+            && self.traffic.append_sent(vote.leader_id().term, at).is_some_and(|gap| gap > 2 * self.heartbeat_interval)
         {
             self.peers.late_heartbeats.fetch_add(1, Relaxed);
         }
-        let append = codec::append_to_pb(request);
-        let bytes = append.encoded_len();
+        let append = self.encode_append(request)?;
+        let (bytes, is_catalog_only) = (append.encoded_len(), append.catalog_only);
         let request = PeerRequest::Append(append);
         let response = if self.is_heartbeat {
             self.peers.send_heartbeat(self.target, self.group, request)
         } else {
             self.peers.send(self.target, self.group, request)
         };
-        InflightAppend { term: Term::new(term), at, bytes, response }
+        Ok(InflightAppend { vote, at, bytes, is_catalog_only, response })
+    }
+
+    /// Interprets the response to an append. If the follower needs a snapshot instead, sends one and then fails, so
+    /// that openraft repeats the append. openraft itself sends snapshots only in place of purged entries.
+    async fn append_result(
+        &self,
+        vote: Vote,
+        response: PeerResponse,
+    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+        let PeerResponse::Append(pb::AppendReply { result: Some(result) }) = response else {
+            return Err(self.unexpected_response("an append"));
+        };
+        Ok(match result {
+            pb::append_reply::Result::Matching(m) => Ok(m.log_id.map(codec::log_id_from_pb)),
+            pb::append_reply::Result::Conflict(id) => Err(StreamAppendError::Conflict(codec::log_id_from_pb(id))),
+            pb::append_reply::Result::HigherVote(v) => Err(StreamAppendError::HigherVote(codec::vote_from_pb(v))),
+            pb::append_reply::Result::NeedsSnapshot(index) => {
+                let applied = codec::last_of(self.store.applied()).unwrap_or_default();
+                if applied.index >= index && applied.term.get() == vote.leader_id().term {
+                    Box::pin(self.send_snapshot(vote, &self.store)).await?;
+                }
+                return Err(RPCError::Unreachable(Unreachable::from_string("follower is changing what it stores")));
+            }
+        })
     }
 
     /// The timeout of an append of this size, counted from the response to the previous one.
@@ -186,15 +225,6 @@ fn rpc_error(error: PeerError) -> RPCError<Types> {
     }
 }
 
-fn append_result(response: PeerResponse) -> Option<StreamAppendResult<Types>> {
-    let PeerResponse::Append(reply) = response else { return None };
-    Some(match reply.result? {
-        pb::append_reply::Result::Matching(m) => Ok(m.log_id.map(codec::log_id_from_pb)),
-        pb::append_reply::Result::Conflict(id) => Err(StreamAppendError::Conflict(codec::log_id_from_pb(id))),
-        pb::append_reply::Result::HigherVote(v) => Err(StreamAppendError::HigherVote(codec::vote_from_pb(v))),
-    })
-}
-
 impl RaftNetworkV2<Types> for Network {
     type SnapshotData = SnapshotHandle;
 
@@ -203,8 +233,8 @@ impl RaftNetworkV2<Types> for Network {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let response = self.call(PeerRequest::Append(codec::append_to_pb(&request)), self.timeout).await?;
-        match append_result(response).ok_or_else(|| self.unexpected_response("an append"))? {
+        let response = self.call(PeerRequest::Append(self.encode_append(&request)?), self.timeout).await?;
+        match self.append_result(request.vote, response).await? {
             Ok(_) => Ok(AppendEntriesResponse::Success),
             Err(StreamAppendError::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
             Err(StreamAppendError::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
@@ -236,7 +266,10 @@ impl RaftNetworkV2<Types> for Network {
                 if state.failed || (state.input_done && state.inflight.is_empty()) {
                     return None;
                 }
-                let may_send = !state.input_done && state.inflight.len() < APPENDS_INFLIGHT_MAX;
+                // A catalog-only member takes only entries that follow those already in its log.
+                let may_send = !state.input_done
+                    && state.inflight.len() < APPENDS_INFLIGHT_MAX
+                    && !state.inflight.back().is_some_and(|last| last.is_catalog_only);
                 let completed = tokio::select! {
                     biased;
                     response = async {
@@ -255,16 +288,19 @@ impl RaftNetworkV2<Types> for Network {
                                 state.failed = true;
                                 return Some((Err(network_error("follower needs a snapshot".into())), state));
                             }
-                            Some(request) => state.inflight.push_back(this.send_append(&request)),
+                            Some(request) => match this.send_append(&request) {
+                                Ok(sent) => state.inflight.push_back(sent),
+                                Err(error) => return Some((Err(error), State { failed: true, ..state })),
+                            },
                             None => state.input_done = true,
                         }
                         None
                     }
                 };
                 let Some(response) = completed else { continue };
-                let sent = state.inflight.pop_front();
+                let sent = state.inflight.pop_front()?;
                 if response.is_err() {
-                    let bytes: usize = sent.iter().chain(&state.inflight).map(|sent| sent.bytes).sum();
+                    let bytes = sent.bytes + state.inflight.iter().map(|sent| sent.bytes).sum::<usize>();
                     this.timed_out_bytes.fetch_add(bytes, Relaxed);
                 } else {
                     // Earlier requests have either arrived too or been lost with the connection.
@@ -274,12 +310,10 @@ impl RaftNetworkV2<Types> for Network {
                     Err(_elapsed) => Err(rpc_error(PeerError::Timeout)),
                     Ok(Err(_dropped)) => Err(rpc_error(PeerError::Lost)),
                     Ok(Ok(Err(error))) => Err(rpc_error(error)),
-                    Ok(Ok(Ok(response))) => {
-                        append_result(response).ok_or_else(|| this.unexpected_response("an append"))
-                    }
+                    Ok(Ok(Ok(response))) => this.append_result(sent.vote, response).await,
                 };
-                if let (Some(sent), Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) = (sent, &result) {
-                    this.followers.record(this.target, sent.term, sent.at);
+                if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = &result {
+                    this.followers.record(this.target, Term::new(sent.vote.leader_id().term), sent.at);
                 }
                 // After a rejection or an error, the rest of the pipeline is rejected too, so end the stream.
                 state.failed = !matches!(result, Ok(Ok(_)));
@@ -356,6 +390,7 @@ impl Network {
     async fn send_snapshot(&self, vote: Vote, store: &Store) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
         let connection = self.peers.connect_for_snapshot(self.target, SNAPSHOT_END_TIMEOUT).await.map_err(rpc_error)?;
         let mut export = blocking(|| store.export());
+        self.filter.lock().snapshot(&mut export).map_err(|e| network_error(e.to_string()))?;
         let meta = export.meta();
         let membership = codec::decode_membership(&meta.membership).map_err(|e| network_error(e.to_string()))?;
         let begin = pb::SnapshotBegin {
@@ -407,11 +442,17 @@ mod tests {
     use crate::env::{Env, OsEnv};
     use crate::peer::{Identity, PeerService, serve};
     use quorate_proto::autopilot_v1::Envelope;
+    use quorate_storage::StoreConfig;
+    use quorate_storage::engine::MemoryEngine;
     use std::io;
     use tokio::sync::mpsc;
 
     fn options(election: Duration) -> RaftOptions {
         RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None }
+    }
+
+    fn empty_store() -> Arc<Store> {
+        Arc::new(Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap())
     }
 
     /// A peer that stalls on the first append for longer than the append timeout.
@@ -485,7 +526,7 @@ mod tests {
         tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), Arc::new(SlowPeer)));
         let peers = Peers::for_test(Duration::from_secs(60));
         let timeout = Duration::from_millis(100);
-        let mut factory = NetworkFactory::new(peers, &options(timeout), Arc::default(), Arc::default());
+        let mut factory = NetworkFactory::new(peers, empty_store(), &options(timeout), Arc::default(), Arc::default());
         let mut network = factory.new_client(2, &MemberNode { peer_urls: vec![url], ..MemberNode::default() }).await;
         // Takes 400 ms on the slowest supported link.
         let body = bytes::Bytes::from(vec![codec::NORMAL; 50_000]);
@@ -528,7 +569,8 @@ mod tests {
     async fn forced_purge_stops_appends_to_a_lagging_follower() {
         let (timeout, purge_target) = (Duration::from_secs(1), Arc::<PurgeTarget>::default());
         let peers = Peers::for_test(timeout);
-        let mut factory = NetworkFactory::new(peers, &options(timeout), purge_target.clone(), Arc::default());
+        let mut factory =
+            NetworkFactory::new(peers, empty_store(), &options(timeout), purge_target.clone(), Arc::default());
         // The peer has no URL, so any request that is sent fails immediately with a different error.
         let mut network = factory.new_client(2, &MemberNode::default()).await;
         purge_target.next(10, 0);

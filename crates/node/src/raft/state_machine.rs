@@ -59,6 +59,9 @@ pub(crate) trait ApplyHooks: Send + Sync + 'static {
     /// A membership or a change to the catalog was applied and is visible.
     fn on_membership(&self, log_id: LogId);
 
+    /// The state is about to be replaced by a snapshot with this membership.
+    fn before_snapshot(&self, _membership: &[u8]) {}
+
     /// The whole state was replaced by a snapshot.
     fn on_snapshot(&self, log_id: LogId);
 
@@ -331,6 +334,7 @@ impl<H: ApplyHooks> RaftStateMachine<Types> for StateMachine<H> {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> Result<(), io::Error> {
+        self.hooks.before_snapshot(&codec::encode_membership(&meta.last_membership));
         // openraft stops after an error, as it must: a failed install can never be reported as `Ok`.
         match snapshot {
             SnapshotHandle::Received { mut installer, meta } => self.finish_install(&mut installer, &meta).await?,

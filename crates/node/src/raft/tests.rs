@@ -1,8 +1,8 @@
 //! Runs openraft's storage test suite against our log store and state machine, and tests the adapter's liveness.
 
-use super::codec;
+use super::codec::{self, entry_body};
 use super::durable_marks::DurableMarks;
-use super::handle::{RaftGroup, RaftOptions, entry_body};
+use super::handle::{RaftGroup, RaftOptions};
 use super::log_store::LogStore;
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::{LogId, MemberNode, Types};

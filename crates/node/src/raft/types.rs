@@ -93,6 +93,9 @@ pub(crate) struct MemberNode {
     /// INVARIANT(replica-id): a member that leaves a keyspace deletes its vote and log. If it returns, it has a new
     /// replica ID, so a peer with an outdated membership cannot count it towards a quorum.
     pub replica: u32,
+    /// Whether this learner of the default keyspace receives none of its keys and leases; see
+    /// [`catalog_only`](super::catalog_only). Never set for a voter, or together with `promote`.
+    pub catalog_only: bool,
 }
 
 /// Calls a function with the outcome of a proposal.

@@ -51,7 +51,7 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Serves one gRPC request.
 pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
-    if routing::has_selection(&request) {
+    if routing::has_selection(&request) || shared.system.is_catalog_only() {
         // Boxed so that it does not enlarge the future of calls to the default keyspace.
         return Box::pin(routing::serve(shared, request)).await;
     }

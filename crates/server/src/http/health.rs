@@ -129,10 +129,13 @@ pub async fn check_liveness(node: &Node) -> Result<(), Error> {
 }
 
 /// Reads a single key, which need not exist, so the cost does not grow with the data. This also works on a learner,
-/// which rejects only client requests.
+/// which rejects only client requests. A catalog-only member has no key to read.
 async fn probe_read(node: &Node) -> Result<(), Error> {
     let key = KeyRange::Single(Bytes::from_static(b"\0"));
-    node.range(RangeRequest { keys_only: true, serializable: true, ..RangeRequest::new(key) }).await.map(drop)
+    match node.range(RangeRequest { keys_only: true, serializable: true, ..RangeRequest::new(key) }).await {
+        Ok(_) | Err(Error::NotSupportedForLearner) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 async fn check_read(shared: &SharedState, serializable: bool) -> Result<(), String> {

@@ -33,7 +33,7 @@ impl Keyspace {
     fn check_watch(&self, create: &WatchCreate) -> Result<(), Error> {
         check_embedded_key(&create.range)?;
         self.check_running()?;
-        self.reject_on_learner()?;
+        self.check_serves_data()?;
         Ok(self.auth().check_read(&self.caller, &create.range)?)
     }
 }

@@ -1,17 +1,22 @@
 //! The leader's control loop: tracks each member's health and executes the steps that [`plan`](super::plan) chooses.
 
 use super::member::Agent;
-use super::plan::{Health, MemberView, Role, Step, next_step};
+use super::plan::{Data, Health, MemberView, Role, Step, next_step};
 use crate::Error;
+use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::keyspace::Group;
 use crate::raft::MemberNode;
 use quorate_core::{MemberId, Term};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The consecutive ticks at which a member must be caught up to count as stable. A tick is one election timeout.
 const STABLE_TICKS: u32 = 3;
+
+/// How long a vote waits for one learner's copy of the data. The copy then continues, but another learner is tried too.
+const COPY_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) struct Controller {
     agent: Arc<Agent>,
@@ -32,6 +37,7 @@ struct History {
 #[derive(Clone, Copy, Default)]
 struct Streak {
     caught_up_ticks: u32,
+    lagging_ticks: u32,
     unreachable_ticks: u32,
 }
 
@@ -90,6 +96,7 @@ impl Controller {
             let extend = |holds, ticks: u32| if holds { ticks.saturating_add(1) } else { 0 };
             let streak = Streak {
                 caught_up_ticks: extend(caught_up, before.caught_up_ticks),
+                lagging_ticks: extend(before.caught_up_ticks < STABLE_TICKS, before.lagging_ticks),
                 unreachable_ticks: extend(!is_active(id), before.unreachable_ticks),
             };
             if self.is_dead(streak) && !self.is_dead(before) {
@@ -119,8 +126,10 @@ impl Controller {
             let description = self.agent.description(group, member.id).filter(|_| is_active(member.id));
             size = size.max(description.as_ref().map_or(0, |description| description.cluster_size as usize));
             let streak = self.history.streaks.get(&member.id).copied().unwrap_or_default();
+            // The streak may be from before the member ceased to be catalog-only.
+            let is_current = member.voter || membership::has_membership(group, member.id);
             let health = match is_active(member.id) {
-                true if streak.caught_up_ticks >= STABLE_TICKS => Health::Stable,
+                true if streak.caught_up_ticks >= STABLE_TICKS && is_current => Health::Stable,
                 true => Health::Reachable,
                 // A removed member discards its data when it returns, which may be a keyspace's only way back.
                 false if self.is_dead(streak) && !is_needed(member.id)? => Health::Dead,
@@ -132,9 +141,18 @@ impl Controller {
                 false if member.node.promote => Role::PendingVoter,
                 false => Role::Learner,
             };
-            views.push(MemberView { id: member.id, role, health, zone: description.map(|it| it.zone) });
+            let is_copying = role == Role::Learner
+                && health == Health::Reachable
+                && !group.state.store.catalog().is_empty()
+                && self.agent.config.election_timeout.saturating_mul(streak.lagging_ticks) < COPY_TIMEOUT;
+            let data = match member.node.catalog_only {
+                true => Data::CatalogOnly,
+                false if is_copying => Data::Copying,
+                false => Data::Full,
+            };
+            views.push(MemberView { id: member.id, role, health, data, zone: description.map(|it| it.zone) });
         }
-        Ok(next_step(&views, size))
+        Ok(next_step(&views, size, has_keyspaces(&group.state.store)))
     }
 }
 
@@ -159,6 +177,24 @@ async fn execute(group: &Group, step: Step) -> Result<(), Error> {
             let demoted = MemberNode { promote: false, ..membership::find(group, voter)?.node };
             membership::proposed(group.raft.swap_voter(voter, learner, Some(demoted)).await)
         }
+        Step::CopyData(learner) => {
+            tracing::info!(
+                member = hex(learner),
+                "autopilot: copying the default keyspace to a learner, to promote it"
+            );
+            set_catalog_only(group, &[learner], false).await
+        }
+        Step::DropData(learners) => {
+            let members = learners.iter().map(|id| hex(*id)).collect::<Vec<_>>().join(",");
+            tracing::info!(members, "autopilot: making learners catalog-only");
+            set_catalog_only(group, &learners, true).await
+        }
     }
     .map(drop)
+}
+
+async fn set_catalog_only(group: &Group, ids: &[u64], catalog_only: bool) -> Result<Option<u64>, Error> {
+    let members = membership::raft_members(group)?.into_iter().filter(|member| ids.contains(&member.id));
+    let nodes = members.map(|member| (member.id, MemberNode { catalog_only, ..member.node })).collect();
+    membership::proposed(group.raft.set_nodes(nodes, false).await)
 }

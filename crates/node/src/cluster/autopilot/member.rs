@@ -2,6 +2,7 @@
 
 use super::MEMBERS_MAX;
 use super::rpc::{Address, Rpc, RpcError, rejected};
+use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::expulsion::removed_message;
 use crate::cluster::membership;
 use crate::common::stop_signal::stop;
@@ -186,8 +187,11 @@ impl Agent {
         }
         let change = if known.is_some() { "updating a member's peer URLs" } else { "adding a learner" };
         tracing::info!(member = format!("{id:x}"), urls = urls.join(","), "autopilot: {change}");
-        let promote = known.is_some_and(|member| member.node.promote);
-        let node = MemberNode { peer_urls: urls.clone(), promote, replica: 0 };
+        let node = match known {
+            Some(member) => member.node.clone(),
+            None => MemberNode { catalog_only: has_keyspaces(&group.state.store), ..MemberNode::default() },
+        };
+        let node = MemberNode { peer_urls: urls.clone(), ..node };
         let proposed = membership::proposed(group.raft.set_nodes([(id, node)].into(), known.is_none()).await);
         proposed?.map(drop).ok_or_else(change_in_progress)
     }

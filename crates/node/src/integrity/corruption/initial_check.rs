@@ -43,9 +43,11 @@ pub(crate) async fn check_at_start(
 ) -> Result<Option<HashMismatch>, Error> {
     let store = hashing.store();
     let used = store.engine_usage().map_or(0, |usage| usage.used_bytes);
-    let members = members_of(&store.membership())?;
+    let mut members = members_of(&store.membership())?;
+    let is_catalog_only = members.iter().any(|member| member.id == me.get() && member.node.catalog_only);
+    members.retain(|member| !member.node.catalog_only);
     let others: Vec<_> = members.iter().filter(|member| member.id != me.get()).collect();
-    if others.is_empty() || config.initial_corrupt_check_bytes_max == 0 {
+    if others.is_empty() || is_catalog_only || config.initial_corrupt_check_bytes_max == 0 {
         return Ok(None);
     }
     if used > config.initial_corrupt_check_bytes_max {

@@ -141,7 +141,7 @@ async fn compare(group: &Group, hashing: &HashRunner, revision: Revision) -> Res
     // A deposed leader that has not noticed yet must not run a check.
     group.linearize().await?;
     let me = group.state.member;
-    let others: Vec<Member> = membership::members(group)?.into_iter().filter(|other| other.id != me).collect();
+    let others: Vec<Member> = membership::data_members(group)?.into_iter().filter(|other| other.id != me).collect();
     if others.is_empty() {
         return Ok(None);
     }

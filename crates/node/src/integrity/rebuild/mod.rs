@@ -169,13 +169,17 @@ impl IntegrityMonitor {
     /// rebuild has fixed the data. Without a majority the result is unknown and the alarm stays.
     async fn on_alarm(&mut self, group: &Arc<Group>) -> Result<(), Error> {
         let me = group.state.member;
+        if group.state.is_catalog_only() {
+            tracing::info!("this member no longer stores the data in question; clearing CORRUPT");
+            return group.write(Command::AlarmDeactivate(alarm(group))).await.map(drop);
+        }
         match corruption::compare_now(group, &self.hashing).await? {
             HashComparison::Wrong(wrong) if wrong.contains(&me) && self.may_rebuild(group)? => {
                 group.state.quarantine("its data differs from that of a majority of the members".into());
             }
             HashComparison::Wrong(_) => {}
             HashComparison::Equal { members } => {
-                let quorum = membership::members(group)?.len() / 2 + 1;
+                let quorum = membership::data_members(group)?.len() / 2 + 1;
                 if self.attempts > 0 && members >= quorum {
                     tracing::info!(members, "this member's data matches the majority again; clearing CORRUPT");
                     group.write(Command::AlarmDeactivate(alarm(group))).await?;

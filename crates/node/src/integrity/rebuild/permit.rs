@@ -1,5 +1,5 @@
-//! Rebuild permits. The leader grants one at a time, and only while all other members are active, so a rebuild never
-//! leaves the cluster more than one member short.
+//! Rebuild permits. The leader grants one at a time, and only while all other members with data are active, so a
+//! rebuild never leaves the cluster more than one member short.
 
 use crate::Config;
 use crate::cluster::membership;
@@ -39,7 +39,7 @@ impl RebuildPermit {
         if group.state.quarantine_reason().is_some() {
             return Err("the leader is quarantined".into());
         }
-        let others = membership::members(group).map_err(|error| error.to_string())?;
+        let others = membership::data_members(group).map_err(|error| error.to_string())?;
         let is_active = membership::active(group, config);
         if let Some(absent) = others.iter().map(|other| other.id.get()).find(|id| *id != member && !is_active(*id)) {
             return Err(format!("member {absent:x} is inactive; a rebuild would take a second member offline"));

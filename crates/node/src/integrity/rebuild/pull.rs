@@ -85,11 +85,15 @@ impl PullServer {
         {
             return reject("this member's own data may be corrupt");
         }
+        if group.state.is_catalog_only() {
+            return reject("this member does not store the default keyspace");
+        }
         let Ok(permit) = self.0.clone().try_acquire_owned() else {
             return reject("another member is rebuilding; only one may rebuild at a time");
         };
         let log = group.state.pin_log(group.state.applied().index);
-        let export = store.export();
+        let mut export = group.state.export_data()?;
+        raft::filter_snapshot(&mut export, begin.member_id).map_err(Error::fatal)?;
         let index = raft::last_of(export.meta().applied).map_or(0, |last| last.index);
         if index < begin.purged_index {
             return reject("this member's state is older than the start of the requester's log");
@@ -144,12 +148,13 @@ async fn attempt(
     let known = marker.peer_urls.iter().chain(identity.initial_members.values().flatten());
     let urls: BTreeSet<&String> = known.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
     let me = Identity::from(identity);
+    let begin = pb::PullBegin { purged_index: purged, member_id: identity.member_id };
     let mut failures = Vec::new();
     for url in urls.difference(&own).map(|url| (*url).clone()) {
         let url = std::slice::from_ref(&url);
         let connected = Peers::connect_once(env.as_ref(), &me, url, CONNECT_TIMEOUT, CHUNK_TIMEOUT).await;
         let outcome = match connected {
-            Ok(connection) => receive(config, env, ciphers, &connection, purged).await,
+            Ok(connection) => receive(config, env, ciphers, &connection, begin).await,
             Err(error) => Err(Error::fatal(error)),
         };
         match outcome {
@@ -166,14 +171,15 @@ async fn receive(
     env: &Arc<dyn Env>,
     ciphers: Option<&Ciphers>,
     from: &Connection,
-    purged: u64,
+    begin: pb::PullBegin,
 ) -> Result<Applied, Error> {
     let call = async |request| from.call(GroupId::DEFAULT, request, CHUNK_TIMEOUT).await.map_err(Error::fatal);
     let unexpected = || Error::Fatal("unexpected response to a pull request".into());
-    let begin = PeerRequest::PullBegin(pb::PullBegin { purged_index: purged });
-    let PeerResponse::PullBegin(pb::PullBeginReply { meta }) = call(begin).await? else { return Err(unexpected()) };
+    let PeerResponse::PullBegin(pb::PullBeginReply { meta }) = call(PeerRequest::PullBegin(begin)).await? else {
+        return Err(unexpected());
+    };
     let meta = SnapshotMeta::decode(&meta)?;
-    if raft::last_of(meta.applied).is_none_or(|last| last.index < purged) {
+    if raft::last_of(meta.applied).is_none_or(|last| last.index < begin.purged_index) {
         return Err(Error::Fatal("the peer's state is older than the start of this member's log".into()));
     }
     let store = create_replacement(config, env.as_ref(), ciphers)?;

@@ -31,6 +31,7 @@ impl WatchHub {
             inboxes: BTreeMap::new(),
             next_token: 0,
             closed: false,
+            suspended: false,
             matches: Vec::new(),
         };
         let shared = Shared {
@@ -84,7 +85,7 @@ impl WatchHub {
         let inbox = Arc::new(Inbox::new(self.shared.options.clone(), self.shared.metrics.clone()));
         let mut state = self.shared.state.lock();
         let stream_id = state.take_token();
-        if state.closed {
+        if state.closed || state.suspended {
             inbox.close();
         } else {
             state.inboxes.insert(stream_id, inbox.clone());
@@ -97,10 +98,15 @@ impl WatchHub {
     pub fn close(&self) {
         let mut state = self.shared.state.lock();
         state.closed = true;
-        state.index = Index::new();
-        state.live.clear();
-        for inbox in std::mem::take(&mut state.inboxes).into_values() {
-            inbox.close();
+        state.close_streams();
+    }
+
+    /// While suspended, the hub behaves as if it were closed.
+    pub(crate) fn set_suspended(&self, is_suspended: bool) {
+        let mut state = self.shared.state.lock();
+        state.suspended = is_suspended;
+        if is_suspended {
+            state.close_streams();
         }
     }
 
@@ -140,6 +146,7 @@ struct State {
     inboxes: BTreeMap<Token, Arc<Inbox>>,
     next_token: Token,
     closed: bool,
+    suspended: bool,
     /// Pairs of watcher and record offset for the current batch. Empty between batches, and kept to reuse the
     /// allocation.
     matches: Vec<(Token, usize)>,
@@ -244,6 +251,14 @@ pub(super) struct Admission {
 pub(super) struct HubFull;
 
 impl State {
+    fn close_streams(&mut self) {
+        self.index = Index::new();
+        self.live.clear();
+        for inbox in std::mem::take(&mut self.inboxes).into_values() {
+            inbox.close();
+        }
+    }
+
     fn take_token(&mut self) -> Token {
         self.next_token += 1;
         self.next_token
@@ -252,7 +267,7 @@ impl State {
     fn go_live(&mut self, inbox: &Arc<Inbox>, watch_id: i64, create: &Arc<WatchCreate>) -> Token {
         let token = self.take_token();
         // Do not register watchers once the hub is closed, so that they need no cleanup.
-        if !self.closed {
+        if !self.closed && !self.suspended {
             inbox.open(watch_id);
             self.index.insert(&create.range, token);
             self.live.insert(token, Live { watch_id, create: create.clone(), inbox: inbox.clone() });

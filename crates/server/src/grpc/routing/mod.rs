@@ -47,7 +47,7 @@ pub fn has_selection(request: &Request<Source>) -> bool {
         || request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.scope != Scope::Any)
 }
 
-/// Serves a request that selects a keyspace.
+/// Serves a request that selects a keyspace, or any request on a catalog-only member.
 pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
     let selection = request.headers().get(KEYSPACE_HEADER).cloned();
     let mut response = serve_selected(shared, request).await;
@@ -61,6 +61,11 @@ async fn serve_selected(shared: Arc<SharedState>, mut request: Request<Source>) 
         Ok(origin) => origin,
         Err(failure) => return reject(request, &failure),
     };
+    let method = Method::from_path(request.uri().path());
+    // Every member has the default keyspace's members, users and alarms.
+    if origin.keyspace == DEFAULT_KEYSPACE && !method.is_some_and(Method::needs_data) {
+        return serve_locally(shared, request).await;
+    }
     match locate(&shared, &origin).await {
         Ok(Location::Here(system)) => execute(shared, system, &origin, request).await,
         Ok(Location::Elsewhere(_)) if origin.is_forwarded => {
@@ -68,7 +73,7 @@ async fn serve_selected(shared: Arc<SharedState>, mut request: Request<Source>) 
             response.headers_mut().insert(NOT_SERVED_HEADER, HeaderValue::from_static("true"));
             response
         }
-        Ok(Location::Elsewhere(members)) => match Method::from_path(request.uri().path()) {
+        Ok(Location::Elsewhere(members)) => match method {
             Some(method) => route(shared, method, &origin, request, members).await,
             None => reject_unknown(request),
         },

@@ -6,7 +6,7 @@ use crate::status::keyspace_status;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
-use quorate_node::check_keyspace_name;
+use quorate_node::{DEFAULT_KEYSPACE, check_keyspace_name};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -100,7 +100,8 @@ fn select(headers: &HeaderMap, scope: &Scope) -> Result<String, Status> {
     let mut names = headers.get_all(KEYSPACE_HEADER).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
     let name = match scope {
         Scope::Keyspace(bound) => (**bound).to_owned(),
-        Scope::Any | Scope::Tunnel => names.next().unwrap_or_default().into_owned(),
+        Scope::Any => names.next().unwrap_or(DEFAULT_KEYSPACE.into()).into_owned(),
+        Scope::Tunnel => names.next().unwrap_or_default().into_owned(),
     };
     check_keyspace_name(&name).map_err(keyspace_status)?;
     match (names.all(|other| other == name), scope) {
@@ -130,6 +131,7 @@ mod tests {
         let bound = || Scope::Keyspace("a".into());
         for (scope, names, expected) in [
             (Scope::Any, &["a"][..], Ok("a")),
+            (Scope::Any, &[], Ok("default")),
             (Scope::Any, &["a", "b"], Err(Code::InvalidArgument)),
             (Scope::Any, &[""], Err(Code::InvalidArgument)),
             (Scope::Tunnel, &[], Err(Code::InvalidArgument)),

@@ -76,6 +76,19 @@ impl Fleet {
         Ok(statuses)
     }
 
+    /// Checks that the voters have the same default keyspace, and that the learners have none of it.
+    pub fn check_default_keyspace(&mut self) -> Result<(), String> {
+        let [_, learners] = self.membership().ok_or("the default keyspace has no leader")?;
+        for (machine, node) in self.nodes() {
+            let (status, is_catalog_only) = (node.status(), node.is_catalog_only());
+            let is_learner = learners.contains(&Some(machine));
+            require(is_learner == is_catalog_only, || format!("m{machine} is changing its role: {status:?}"))?;
+            let is_empty = status.revision == Revision::INITIAL && status.keys == 0 && node.lease_count() == 0;
+            assert!(!is_catalog_only || is_empty, "catalog-only m{machine} has data: {status:?}");
+        }
+        self.check_hashes(DEFAULT_KEYSPACE)
+    }
+
     fn check_replicas(&mut self, status: &KeyspaceStatus) -> Result<(), String> {
         let (name, settings) = (&status.name, status.settings.as_ref().unwrap());
         let serving = self.serving(name);
@@ -83,8 +96,13 @@ impl Fleet {
             && serving.iter().all(|(machine, _)| is_allowed(settings, &self.cluster.machines[*machine]));
         let machines: Vec<_> = serving.iter().map(|(machine, _)| *machine).collect();
         require(status.state == "healthy" && is_placed, || format!("served by {machines:?}: {status:?}"))?;
-        let mut hashes = Vec::new();
-        for (machine, replica) in serving {
+        self.check_hashes(name)
+    }
+
+    fn check_hashes(&mut self, name: &str) -> Result<(), String> {
+        let (mut machines, mut hashes) = (Vec::new(), Vec::new());
+        for (machine, replica) in self.serving(name) {
+            machines.push(machine);
             let hash = self.cluster.call(machine, |_| async move { replica.hash_kv(Revision::new(0)).await });
             hashes.push(hash.map_err(|error| format!("cannot hash {name} on m{machine}: {error}"))?.body);
         }

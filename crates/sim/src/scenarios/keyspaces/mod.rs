@@ -1,5 +1,6 @@
-//! Named keyspaces: [`scripted`] scenarios, their [`failures`], and a [`random`] simulation with autopilot.
+//! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, and a [`random`] simulation with autopilot.
 
+mod catalog_only;
 mod convergence;
 mod failure_log;
 mod failures;

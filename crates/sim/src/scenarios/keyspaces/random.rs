@@ -239,6 +239,9 @@ impl Simulation {
             (fleet.cluster.now >= last_change.0 + STABLE).then_some(keyspaces).ok_or("replicas keep moving".into())
         });
         assert_residency(&self.fleet);
+        if !keyspaces.is_empty() {
+            self.fleet.eventually(Fleet::check_default_keyspace);
+        }
         for name in keyspaces.iter().map(|status| status.name.as_str()).chain([DEFAULT_KEYSPACE]) {
             self.workload.read_back(&mut self.fleet, name);
         }
