@@ -149,7 +149,8 @@ fn membership_to_pb(membership: &Membership, log_id: Option<&RaftLogId>) -> pb::
                 peer_urls: node.peer_urls.clone(),
                 promote: node.promote,
                 replica: node.replica,
-                catalog_only: node.catalog_only,
+                // A voter may lead, so any promotion ends the filtering, and with that requires a full snapshot.
+                catalog_only: node.catalog_only && !membership.voter_ids().any(|voter| voter == *id),
             })
             .collect(),
         log_id: log_id.map(log_id_to_pb),

@@ -94,7 +94,7 @@ pub(crate) struct MemberNode {
     /// replica ID, so a peer with an outdated membership cannot count it towards a quorum.
     pub replica: u32,
     /// Whether this learner of the default keyspace receives none of its keys and leases; see
-    /// [`catalog_only`](super::catalog_only). Never set for a voter, or together with `promote`.
+    /// [`catalog_only`](super::catalog_only). It is stored only for a learner.
     pub catalog_only: bool,
 }
 

@@ -1,26 +1,27 @@
 use super::*;
 use crate::raft::types::{LogId, MemberNode};
+use prost::Message;
 use quorate_core::{DeleteRange, GroupId, KeyRange, MemberId, Op, Term, Txn};
 use quorate_storage::StoreConfig;
 use quorate_storage::engine::MemoryEngine;
 use quorate_wal::{OsDisk, Wal, WalOptions};
-use std::collections::BTreeMap;
 
 const ME: u64 = 7;
 const TERM: u64 = 2;
 const APPLIED: u64 = 10;
 
-/// With `None`, the membership does not list the member.
-fn nodes(flag: Option<bool>) -> BTreeMap<u64, MemberNode> {
-    let me = flag.map(|catalog_only| (ME, MemberNode { catalog_only, ..MemberNode::default() }));
-    me.into_iter().chain([(1, MemberNode::default())]).collect()
+/// Member 1 votes. With `None`, it is the only member.
+fn membership(flag: Option<bool>) -> Bytes {
+    let me = flag.map(|catalog_only| pb::Node { id: ME, catalog_only, ..pb::Node::default() });
+    let nodes = me.into_iter().chain([pb::Node { id: 1, ..pb::Node::default() }]).collect();
+    pb::Membership { configs: vec![pb::VoterSet { ids: vec![1] }], nodes, log_id: None }.encode_to_vec().into()
 }
 
 fn store(flag: Option<bool>) -> Arc<Store> {
     let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
     let last = LogId { term: Term::new(TERM), index: APPLIED };
     let mut writer = store.writer();
-    writer.set_membership(codec::first_membership(nodes(flag), last).unwrap(), codec::applied_of(last));
+    writer.set_membership(membership(flag), codec::applied_of(last));
     writer.publish();
     drop(writer);
     Arc::new(store)
@@ -67,6 +68,13 @@ fn the_stored_flag_keeps_its_encoding() {
 }
 
 #[test]
+fn a_voter_is_never_catalog_only() {
+    let voter = MemberNode { catalog_only: true, ..MemberNode::default() };
+    let stored = codec::first_membership([(ME, voter)].into(), LogId::default()).unwrap();
+    assert_eq!(is_catalog_only(&stored, ME).unwrap(), Some(false));
+}
+
+#[test]
 fn a_leader_follows_the_applied_membership_only_once_that_is_current() {
     // The flag in the state and in the log, and the leader's term.
     for (applied, logged, term, expected) in [
@@ -94,7 +102,7 @@ fn a_member_passes_a_change_of_its_flag_only_by_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::new(dir.path()) };
     let (wal, _writer, _preparer) = Wal::open(Arc::new(OsDisk), options, Arc::new(|error| panic!("{error}"))).unwrap();
-    let change = |flag| codec::membership_body(nodes(flag)).unwrap();
+    let change = |flag| Bytes::from([&[codec::MEMBERSHIP][..], &membership(flag)].concat());
     let (blank, next) = (codec::blank_body, APPLIED + 1);
     // The member's flag and the append, then the index that a snapshot must reach and the entries that Raft gets.
     for (flag, mut append, expected) in [
