@@ -48,10 +48,18 @@ const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of the final step, in which the receiver writes a row for each key and makes the snapshot durable.
 const SNAPSHOT_END_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// What snapshots are made from.
+#[derive(Clone)]
+pub(super) struct SnapshotSource {
+    pub store: Arc<Store>,
+    /// See [`ApplyHooks::hold_log`](super::ApplyHooks::hold_log).
+    pub hold_log: Arc<dyn Fn(u64) -> Box<dyn Send> + Send + Sync>,
+}
+
 /// Creates a [`Network`] for each member.
 pub(super) struct NetworkFactory {
     peers: Arc<Peers>,
-    store: Arc<Store>,
+    source: SnapshotSource,
     timeout: Duration,
     heartbeat_interval: Duration,
     purge_target: Arc<PurgeTarget>,
@@ -61,12 +69,13 @@ pub(super) struct NetworkFactory {
 impl NetworkFactory {
     pub(super) fn new(
         peers: Arc<Peers>,
-        store: Arc<Store>,
+        source: SnapshotSource,
         options: &RaftOptions,
         purge_target: Arc<PurgeTarget>,
         followers: Arc<FollowerAcks>,
     ) -> Self {
-        Self { peers, store, timeout: options.election, heartbeat_interval: options.heartbeat, purge_target, followers }
+        let (timeout, heartbeat_interval) = (options.election, options.heartbeat);
+        Self { peers, source, timeout, heartbeat_interval, purge_target, followers }
     }
 
     fn client(&self, target: u64, node: &MemberNode, is_heartbeat: bool) -> Network {
@@ -77,10 +86,10 @@ impl NetworkFactory {
         }
         Network {
             peers: self.peers.clone(),
-            store: self.store.clone(),
+            source: self.source.clone(),
             group,
             target,
-            filter: Mutex::new(Filter::new(self.store.clone(), target, node.catalog_only)),
+            filter: Mutex::new(Filter::new(self.source.store.clone(), target, node.catalog_only)),
             traffic: self.peers.traffic(target),
             timeout: self.timeout,
             heartbeat_interval: self.heartbeat_interval,
@@ -107,7 +116,7 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
 /// The RPC client for one member and one group.
 pub(super) struct Network {
     peers: Arc<Peers>,
-    store: Arc<Store>,
+    source: SnapshotSource,
     group: GroupId,
     target: u64,
     filter: Mutex<Filter>,
@@ -182,9 +191,11 @@ impl Network {
             pb::append_reply::Result::Conflict(id) => Err(StreamAppendError::Conflict(codec::log_id_from_pb(id))),
             pb::append_reply::Result::HigherVote(v) => Err(StreamAppendError::HigherVote(codec::vote_from_pb(v))),
             pb::append_reply::Result::NeedsSnapshot(index) => {
-                let applied = codec::last_of(self.store.applied()).unwrap_or_default();
+                let applied = codec::last_of(self.source.store.applied()).unwrap_or_default();
                 if applied.index >= index && applied.term.get() == vote.leader_id().term {
-                    Box::pin(self.send_snapshot(vote, &self.store)).await?;
+                    // Otherwise a purge during the transfer would make openraft send a second snapshot.
+                    let _log = (self.source.hold_log)(index.saturating_sub(1));
+                    Box::pin(self.send_snapshot(vote, &self.source.store)).await?;
                 }
                 return Err(RPCError::Unreachable(Unreachable::from_string("follower is changing what it stores")));
             }
@@ -451,8 +462,9 @@ mod tests {
         RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None }
     }
 
-    fn empty_store() -> Arc<Store> {
-        Arc::new(Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap())
+    fn empty_source() -> SnapshotSource {
+        let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
+        SnapshotSource { store: Arc::new(store), hold_log: Arc::new(|_| Box::new(())) }
     }
 
     /// A peer that stalls on the first append for longer than the append timeout.
@@ -526,7 +538,7 @@ mod tests {
         tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), Arc::new(SlowPeer)));
         let peers = Peers::for_test(Duration::from_secs(60));
         let timeout = Duration::from_millis(100);
-        let mut factory = NetworkFactory::new(peers, empty_store(), &options(timeout), Arc::default(), Arc::default());
+        let mut factory = NetworkFactory::new(peers, empty_source(), &options(timeout), Arc::default(), Arc::default());
         let mut network = factory.new_client(2, &MemberNode { peer_urls: vec![url], ..MemberNode::default() }).await;
         // Takes 400 ms on the slowest supported link.
         let body = bytes::Bytes::from(vec![codec::NORMAL; 50_000]);
@@ -570,7 +582,7 @@ mod tests {
         let (timeout, purge_target) = (Duration::from_secs(1), Arc::<PurgeTarget>::default());
         let peers = Peers::for_test(timeout);
         let mut factory =
-            NetworkFactory::new(peers, empty_store(), &options(timeout), purge_target.clone(), Arc::default());
+            NetworkFactory::new(peers, empty_source(), &options(timeout), purge_target.clone(), Arc::default());
         // The peer has no URL, so any request that is sent fails immediately with a different error.
         let mut network = factory.new_client(2, &MemberNode::default()).await;
         purge_target.next(10, 0);
