@@ -50,7 +50,14 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("Request", "fleet"),
     ("Response", "fleet"),
     ("Node", "replica"),
+    ("Node", "catalog_only"),
+    ("Append", "catalog_only"),
+    ("AppendReply", "needs_snapshot"),
+    ("PullBegin", "member_id"),
 ];
+
+/// The number of fields in the peer protocol of 0.1.0.
+const RELEASED_PEER_FIELD_COUNT: usize = 141;
 
 fn main() -> Result<(), Box<dyn Error>> {
     // A symlink to the top-level directory. `cargo package` follows it and includes the files.
@@ -86,10 +93,13 @@ fn generator(directory: &str) -> Result<tonic_prost_build::Builder, Box<dyn Erro
 /// Later fields must come last in their message, because comments are matched to fields by position.
 fn without_later_peer_fields(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
     let files = descriptors.file.iter_mut().filter(|file| file.package() == "quorate.peer.v1");
+    let mut kept = 0;
     for message in files.flat_map(|file| &mut file.message_type) {
         let name = message.name().to_owned();
         message.field.retain(|field| !LATER_PEER_FIELDS.contains(&(&name, field.name())));
+        kept += message.field.len();
     }
+    assert_eq!(kept, RELEASED_PEER_FIELD_COUNT, "list each new field of peer.proto in LATER_PEER_FIELDS");
     descriptors
 }
 
