@@ -214,6 +214,38 @@ async fn writes_are_rejected_at_the_index_memory_limit_until_keys_are_deleted() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn keyspaces_share_the_index_memory_and_the_largest_stops_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { index_bytes_max: 1_000_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
+    let node = start(&[config]).await.remove(0);
+    let fill = async |name: &str, key_bytes: usize| {
+        node.create_keyspace(name, Default::default(), None).await.unwrap();
+        let keyspace = node.open_keyspace(name).await.unwrap();
+        keyspace.put("k".repeat(key_bytes), "v").await.unwrap();
+        keyspace
+    };
+    // Each would fit by itself.
+    let (large, small) = (fill("large", 700_000).await, fill("small", 150_000).await);
+    let rejected_then_accepted = async {
+        while large.put("k", "v").await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert_eq!(large.put("k", "v").await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
+        small.put("k", "v").await.unwrap();
+        node.put(put("k", "v")).await.unwrap();
+        drop(small);
+        node.delete_keyspace("small").await.unwrap();
+        while large.put("k", "v").await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), rejected_then_accepted)
+        .await
+        .expect("the alarm is raised and cleared");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_range_reader_does_not_block_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(&configs(dir.path(), &[EngineKind::Redb])).await.remove(0);

@@ -198,7 +198,7 @@ impl Keyspace {
         name: &'static str,
         work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let Ok(permit) = self.running.full_scans.clone().try_acquire_owned() else { return Err(Error::TooManyHeavy) };
+        let permit = self.replica.resources.full_scans.try_acquire().ok_or(Error::TooManyHeavy)?;
         let work = move |is_canceled: &dyn Fn() -> bool| {
             let _permit = permit;
             work(is_canceled)

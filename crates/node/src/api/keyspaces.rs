@@ -74,7 +74,7 @@ impl Node {
         self.check_manager()?;
         let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
         let create = pb::Create { name: name.to_owned(), settings: Some(settings), root_password_hash, staged: None };
-        let is_first = !has_keyspaces(&self.group().state.store);
+        let is_first = !self.has_named_keyspaces();
         self.fleet().submit(Kind::Create(create)).await?;
         let is_creating = || self.fleet().catalog().is_ok_and(|it| it.find(name).is_some_and(|it| !it.is_ready));
         let mut changes = self.group().state.watch_membership();
@@ -215,6 +215,11 @@ impl Node {
     /// has a named keyspace.
     pub fn is_catalog_only(&self) -> bool {
         self.running().group.state.is_catalog_only()
+    }
+
+    /// Whether the cluster has a named keyspace, according to this member's copy of the catalog.
+    pub fn has_named_keyspaces(&self) -> bool {
+        has_keyspaces(&self.running().group.state.store)
     }
 
     fn with_replica(&self, replica: Arc<Replica>) -> Self {

@@ -42,14 +42,14 @@ impl Keyspace {
             view.auth().check_read(&self.caller, &request.range)?;
             let header = self.header_at(view.revision());
             let began = Instant::now();
-            let body = long_read::range(&view, &request, &self.running.long_reads, permit).await;
+            let body = long_read::range(&view, &request, &self.replica.resources.long_reads, permit).await;
             stages::record(Stage::Engine, began.elapsed());
             if let Some(body) = body? {
                 return Ok(WithHeader { header, body });
             }
             // Hold nothing while waiting for a permit. The read then restarts, possibly at a later revision.
             drop(view);
-            permit = Some(self.running.long_reads.acquire().await?);
+            permit = Some(self.replica.resources.long_reads.acquire().await?);
         }
     }
 
@@ -98,7 +98,7 @@ impl Keyspace {
         &self,
         read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<WithHeader<T>, Error> {
-        let permit = self.running.long_reads.acquire().await?;
+        let permit = self.replica.resources.long_reads.acquire().await?;
         self.check_running()?;
         let view = self.group().state.data_view()?;
         let header = self.header_at(view.revision());

@@ -93,7 +93,7 @@ pub struct Config {
     /// value means no limit.
     pub quota_bytes: i64,
     /// Memory use of the key index at which NOSPACE is raised, unless `quota_bytes` is negative. A member briefly holds
-    /// two indexes while it installs a snapshot.
+    /// two indexes while it installs a snapshot. A member's keyspaces share this limit, and the largest stops first.
     pub index_bytes_max: u64,
     /// Whether NOSPACE stays raised until it is disarmed, as in etcd, instead of clearing when space is freed.
     pub alarm_sticky: bool,

@@ -5,6 +5,7 @@ pub(crate) mod error;
 pub(crate) mod error_code;
 pub mod metrics;
 pub(crate) mod options;
+pub(crate) mod permits;
 pub mod stages;
 pub(crate) mod start_stage;
 pub(crate) mod stop_signal;

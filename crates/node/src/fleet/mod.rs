@@ -62,7 +62,6 @@ pub(crate) struct Fleet {
     options: NodeOptions,
     wal: Wal,
     ciphers: Option<Ciphers>,
-    full_scans: Arc<Semaphore>,
     start_checks: Arc<Semaphore>,
     pub(crate) default: Arc<Replica>,
     /// The running replicas of named keyspaces, each under its own ID and under its keyspace's.
@@ -91,7 +90,6 @@ impl Fleet {
         options: NodeOptions,
         wal: Wal,
         ciphers: Option<Ciphers>,
-        full_scans: Arc<Semaphore>,
         default: Arc<Replica>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -100,7 +98,6 @@ impl Fleet {
             options,
             wal,
             ciphers,
-            full_scans,
             start_checks: Arc::new(Semaphore::new(start_check::CONCURRENT_MAX)),
             default,
             replicas: RwLock::default(),

@@ -12,7 +12,7 @@ use crate::data_dir::storage::open_store_with_retry;
 use crate::env::blocking;
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::integrity::rebuild;
-use crate::keyspace::{Group, Maintenance, group_options, inherit_alarm, maintenance_options};
+use crate::keyspace::{Group, Maintenance, Resources, group_options, inherit_alarm, maintenance_options};
 use crate::raft::{RaftMember, members_of};
 use crate::{Config, Error};
 use parking_lot::Mutex;
@@ -48,6 +48,7 @@ pub(crate) struct Replica {
     pub cluster_id: ClusterId,
     pub group: Arc<Group>,
     pub hashing: HashRunner,
+    pub resources: Resources,
     /// Progress of the running defragmentation, if any.
     pub defragmentation: Arc<Mutex<Option<Work>>>,
     pub rate_limit: RateLimit,
@@ -70,17 +71,30 @@ pub(crate) fn cluster_id(fleet: &Fleet, record: &KeyspaceRecord) -> ClusterId {
 }
 
 impl Replica {
-    pub fn of_default(cluster_id: ClusterId, group: Arc<Group>, hashing: HashRunner) -> Arc<Self> {
-        Arc::new(Self::new(0, DEFAULT_KEYSPACE, cluster_id, group, hashing))
+    pub fn of_default(
+        cluster_id: ClusterId,
+        group: Arc<Group>,
+        hashing: HashRunner,
+        resources: Resources,
+    ) -> Arc<Self> {
+        Arc::new(Self::new(0, DEFAULT_KEYSPACE, cluster_id, group, hashing, resources))
     }
 
-    fn new(id: u32, keyspace: &str, cluster_id: ClusterId, group: Arc<Group>, hashing: HashRunner) -> Self {
+    fn new(
+        id: u32,
+        keyspace: &str,
+        cluster_id: ClusterId,
+        group: Arc<Group>,
+        hashing: HashRunner,
+        resources: Resources,
+    ) -> Self {
         Self {
             id,
             keyspace: keyspace.to_owned(),
             cluster_id,
             group,
             hashing,
+            resources,
             defragmentation: Arc::default(),
             rate_limit: RateLimit::default(),
             settings: Mutex::default(),
@@ -113,17 +127,19 @@ impl Replica {
             .await?;
         let has_run = log.state() != LogState::default();
         let rank = founding::write_first_entry(&log, &record.founders).await?;
-        let hashing = HashRunner::new(env.clone(), store.clone(), fleet.full_scans.clone());
+        let resources = fleet.default.resources.share();
+        let hashing = HashRunner::new(env.clone(), store.clone(), resources.full_scans.clone());
         let mut options = group_options(&config, env);
         (options.cluster_store, options.raft.ticks) = (Some(cluster.state.store.clone()), Some(fleet.tick_grid()));
         let (keyspace, me, peers) = (GroupId::new(record.id), cluster.state.member, cluster.peers().clone());
         let group = Group::start(keyspace, me, env.clone(), options, store, log, peers).await?;
-        let replica = Arc::new(Self::new(id, &record.name, cluster_id(fleet, record), group.clone(), hashing.clone()));
+        let replica =
+            Arc::new(Self::new(id, &record.name, cluster_id(fleet, record), group.clone(), hashing.clone(), resources));
         replica.configure(fleet, record);
 
         let (stop_maintenance, (done, maintenance_done)) = (Arc::new(Notify::new()), oneshot::channel());
-        let maintenance =
-            Maintenance::new(&group, fleet.wal.clone(), maintenance_options(&config), stop_maintenance.clone());
+        let (index_memory, options) = (&replica.resources.index_memory, maintenance_options(&config));
+        let maintenance = Maintenance::new(&group, fleet.wal.clone(), index_memory, options, stop_maintenance.clone());
         pool.spawn(
             env.as_ref(),
             Box::pin(async move {

@@ -3,6 +3,7 @@
 //! A read occupies its caller's thread only briefly at a time, and reads alone cannot exhaust memory.
 
 use crate::Error;
+use crate::common::permits::{Permit, Permits};
 use bytes::Bytes;
 use futures::stream::{FuturesOrdered, StreamExt};
 use quorate_core::{
@@ -15,7 +16,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The keys and bytes read before yielding to other requests.
 const KEYS_PER_STEP: usize = 1000;
@@ -30,20 +30,21 @@ const CONCURRENT_READS_MAX: usize = 4;
 
 /// The permits and memory budget shared by a node's long reads.
 pub(crate) struct LongReads {
-    permits: Arc<Semaphore>,
+    permits: Permits,
     /// Memory currently held by all long reads.
-    bytes: AtomicUsize,
+    bytes: Arc<AtomicUsize>,
     bytes_max: usize,
 }
 
 impl LongReads {
     /// Creates a limiter with a total memory budget of `bytes_max`.
     pub fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self {
-            permits: Arc::new(Semaphore::new(CONCURRENT_READS_MAX)),
-            bytes: AtomicUsize::new(0),
-            bytes_max,
-        })
+        Arc::new(Self { permits: Permits::new(CONCURRENT_READS_MAX), bytes: Arc::default(), bytes_max })
+    }
+
+    /// The same limits, for another keyspace.
+    pub fn share(&self) -> Arc<Self> {
+        Arc::new(Self { permits: self.permits.share(), bytes: self.bytes.clone(), bytes_max: self.bytes_max })
     }
 
     /// Waits for a permit.
@@ -51,11 +52,10 @@ impl LongReads {
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn acquire(self: &Arc<Self>) -> Result<ReadPermit, Error> {
-        let permit = self.permits.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
-        Ok(self.begin(permit))
+        Ok(self.begin(self.permits.acquire().await?))
     }
 
-    fn begin(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> ReadPermit {
+    fn begin(self: &Arc<Self>, permit: Permit) -> ReadPermit {
         ReadPermit { reads: self.clone(), bytes: AtomicUsize::new(0), _permit: permit }
     }
 }
@@ -64,7 +64,7 @@ impl LongReads {
 pub(crate) struct ReadPermit {
     reads: Arc<LongReads>,
     bytes: AtomicUsize,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl ReadPermit {
@@ -104,7 +104,7 @@ pub(crate) async fn range(
         let chunk = cursor.next_chunk(view, KEYS_PER_STEP, BYTES_PER_STEP)??;
         // Counting takes time but no memory, so it needs no permit.
         if read_permit.is_none() && chunk.totals.is_none() && !cursor.is_counting() {
-            let Ok(permit) = reads.permits.clone().try_acquire_owned() else { return Ok(None) };
+            let Some(permit) = reads.permits.try_acquire() else { return Ok(None) };
             read_permit = Some(Arc::new(reads.begin(permit)));
         }
         if let Some(read_permit) = &read_permit {

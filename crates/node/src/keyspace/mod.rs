@@ -15,15 +15,17 @@ mod purge;
 mod quota;
 mod read_index;
 mod replay;
+mod resources;
 mod state;
 mod tokens;
 pub(crate) mod validate;
 mod waiters;
 pub mod watch;
 
-pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
+pub(crate) use maintenance::{IndexMemory, Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
 pub(crate) use quota::{LEASE_BYTES, inherit_alarm, txn_cost};
+pub(crate) use resources::Resources;
 pub(crate) use state::GroupState;
 pub(crate) use tokens::Tokens;
 

@@ -59,7 +59,6 @@ pub(crate) fn maintenance_options(config: &Config) -> MaintenanceOptions {
         quiet: config.flush_interval.min(IDLE_FLUSH_DELAY),
         compaction_batch: config.compaction_batch,
         compaction_pause: config.compaction_pause,
-        index_bytes_max: if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max },
         flush_observer: config.flush_observer.clone(),
     }
 }

@@ -8,7 +8,6 @@ use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
 use crate::fleet::Fleet;
 use crate::keyspace::Group;
-use crate::keyspace::long_read::LongReads;
 use crate::{Config, Error};
 use parking_lot::Mutex;
 use quorate_wal::Wal;
@@ -16,7 +15,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 /// How long shutdown waits for the final writes.
@@ -40,9 +39,6 @@ pub(crate) struct Running {
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) wal: Wal,
     pub(crate) stopped: watch::Sender<Option<Error>>,
-    /// Limits concurrent full scans.
-    pub(crate) full_scans: Arc<Semaphore>,
-    pub(crate) long_reads: Arc<LongReads>,
     /// The runtime that runs the node's tasks.
     pub(crate) runtime: Handle,
     pub(super) maintenance_stop: Arc<Notify>,

@@ -13,8 +13,7 @@ use crate::env::Env;
 use crate::fleet::{Fleet, Replica};
 use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild::{PullServer, RebuildPermit};
-use crate::keyspace::long_read::LongReads;
-use crate::keyspace::{Group, group_options};
+use crate::keyspace::{Group, Resources, group_options};
 use crate::lifecycle::peer_service::Service;
 use crate::peer::{self, Identity, Peers, open_listeners};
 use crate::raft::MemberNode;
@@ -24,7 +23,7 @@ use quorate_core::{GroupId, MemberId};
 use quorate_wal::LogState;
 use std::sync::Arc;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 /// Opens the data directory and starts all tasks on the runtime that `env` provides.
@@ -85,8 +84,8 @@ async fn start_once(
         known_directory(store.clone()),
     );
     let member = MemberId::new(identity.member_id);
-    let full_scans = Arc::new(Semaphore::new(config.heavy_max));
-    let hashing = HashRunner::new(env.clone(), store.clone(), full_scans.clone());
+    let resources = Resources::new(&config);
+    let hashing = HashRunner::new(env.clone(), store.clone(), resources.full_scans.clone());
     if !forced {
         config.start_progress.enter(StartStage::Comparing);
         check_data(&config, env.as_ref(), member, &hashing, &peers).await?;
@@ -96,11 +95,12 @@ async fn start_once(
     let wal_writes = group.state.metrics.wal_writes.clone();
     wal.observe_writes(move |took| wal_writes.observe(took));
     group.archive_hold.enable(options.archive_log_bytes);
-    let (maintenance_stop, maintenance_done) = start_maintenance(&config, env.as_ref(), &group, &wal);
+    let (maintenance_stop, maintenance_done) =
+        start_maintenance(&config, env.as_ref(), &group, &wal, &resources.index_memory);
     let config = Arc::new(config);
     let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone(), stopped.clone()));
-    let default = Replica::of_default(identity.cluster_id, group.clone(), hashing);
-    let fleet = Fleet::new(config.clone(), options.clone(), wal.clone(), ciphers, full_scans.clone(), default);
+    let default = Replica::of_default(identity.cluster_id, group.clone(), hashing, resources);
+    let fleet = Fleet::new(config.clone(), options.clone(), wal.clone(), ciphers, default);
     let service = Arc::new(Service {
         config: config.clone(),
         identity: identity.clone(),
@@ -122,7 +122,6 @@ async fn start_once(
             members.map(|(id, urls)| (*id, MemberNode { peer_urls: urls.clone(), ..MemberNode::default() })).collect();
         group.raft.initialize(nodes).await?;
     }
-    let long_reads = LongReads::new(config.answer_bytes_max);
     let running = Running {
         config,
         zone: options.zone.clone(),
@@ -134,8 +133,6 @@ async fn start_once(
         group,
         wal,
         stopped,
-        full_scans,
-        long_reads,
         fleet,
         tunnel_handler: service.tunnel_handler.clone(),
         runtime: Handle::current(),

@@ -13,7 +13,7 @@ use crate::fleet::{self, Fleet, Host};
 use crate::integrity::corruption::{CorruptionChecks, Schedule};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
 use crate::integrity::scrub::{NamedGroups, Scrub};
-use crate::keyspace::{Group, Maintenance, inherit_alarm, maintenance_options};
+use crate::keyspace::{Group, IndexMemory, Maintenance, inherit_alarm, maintenance_options};
 use crate::{Config, Error};
 use quorate_wal::Wal;
 use std::sync::{Arc, Weak};
@@ -64,10 +64,11 @@ pub(super) fn start_maintenance(
     env: &dyn Env,
     group: &Arc<Group>,
     wal: &Wal,
+    index_memory: &Arc<IndexMemory>,
 ) -> (Arc<Notify>, watch::Receiver<bool>) {
     let stop = Arc::new(Notify::new());
     let (done, stopped) = watch::channel(false);
-    let maintenance = Maintenance::new(group, wal.clone(), maintenance_options(config), stop.clone());
+    let maintenance = Maintenance::new(group, wal.clone(), index_memory, maintenance_options(config), stop.clone());
     let peers_file = PeersFile::new(group.state.clone(), &config.data_dir);
     env.spawn_dedicated(
         "quorate-maint",

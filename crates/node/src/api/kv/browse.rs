@@ -204,7 +204,7 @@ impl Keyspace {
         // Hold no view while waiting for a permit, and no permit while waiting for the leader.
         let range = browse::prefix_range(&prefix);
         drop(self.read_view(&range, options.serializable).await?);
-        let permit = self.running.long_reads.acquire().await?;
+        let permit = self.replica.resources.long_reads.acquire().await?;
         let view = self.read_view(&range, true).await?;
         let query = query(&view, prefix, &options)?;
         let revision = query.revision;

@@ -1,12 +1,13 @@
 //! Hashes this member's history in steps on a dedicated thread.
 
 use crate::Error;
+use crate::common::permits::{Permit, Permits};
 use crate::env::Env;
 use quorate_core::Revision;
 use quorate_storage::{HashKv, Hasher, Store};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 /// Records hashed between checks of the clock.
 const STEP_RECORDS: usize = 2000;
@@ -23,12 +24,12 @@ pub(crate) struct HashRunner {
     env: Arc<dyn Env>,
     store: Arc<Store>,
     /// Limits concurrent full scans.
-    full_scans: Arc<Semaphore>,
+    full_scans: Permits,
 }
 
 impl HashRunner {
     /// `full_scans` limits how many hashes and other full scans run at once.
-    pub(crate) fn new(env: Arc<dyn Env>, store: Arc<Store>, full_scans: Arc<Semaphore>) -> Self {
+    pub(crate) fn new(env: Arc<dyn Env>, store: Arc<Store>, full_scans: Permits) -> Self {
         Self { env, store, full_scans }
     }
 
@@ -42,29 +43,24 @@ impl HashRunner {
     /// # Errors
     /// The revision is compacted or in the future, too many full scans are running, or the disk fails.
     pub(crate) async fn unthrottled(&self, revision: Revision) -> Result<HashKv, Error> {
-        let permit = self.full_scans.clone().try_acquire_owned().map_err(|_| Error::TooManyHeavy)?;
+        let permit = self.full_scans.try_acquire().ok_or(Error::TooManyHeavy)?;
         self.run(self.store.hasher(revision)?, permit, Duration::ZERO).await
     }
 
     /// Hashes with throttling, to leave CPU and disk for other work. Waits for a permit.
     pub(crate) async fn throttled(&self, revision: Revision) -> Result<HashKv, Error> {
-        let permit = self.full_scans.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
+        let permit = self.full_scans.acquire().await?;
         self.run(self.store.hasher(revision)?, permit, THROTTLE_TIME_MAX).await
     }
 
     /// See [`Store::compaction_hasher`]. For clients only: peers, including older versions, may not have this hash.
     pub(crate) async fn of_compaction(&self, revision: Revision) -> Result<Option<HashKv>, Error> {
         let Some(hasher) = self.store.compaction_hasher(revision) else { return Ok(None) };
-        let permit = self.full_scans.clone().try_acquire_owned().map_err(|_| Error::TooManyHeavy)?;
+        let permit = self.full_scans.try_acquire().ok_or(Error::TooManyHeavy)?;
         self.run(hasher, permit, Duration::ZERO).await.map(Some)
     }
 
-    async fn run(
-        &self,
-        mut hasher: Hasher,
-        permit: OwnedSemaphorePermit,
-        throttle_for: Duration,
-    ) -> Result<HashKv, Error> {
+    async fn run(&self, mut hasher: Hasher, permit: Permit, throttle_for: Duration) -> Result<HashKv, Error> {
         let (sender, receiver) = oneshot::channel();
         let env = self.env.clone();
         let task = async move {

@@ -231,17 +231,17 @@ pub(crate) fn to_reply(hash: HashKv) -> pb::HashReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::permits::Permits;
     use crate::env::OsEnv;
     use quorate_core::{Delta, GroupId};
     use quorate_storage::engine::MemoryEngine;
     use quorate_storage::{Applied, Store, StoreConfig};
     use std::sync::Arc;
-    use tokio::sync::Semaphore;
 
     #[tokio::test(start_paused = true)]
     async fn compaction_checks_back_off_after_a_slow_check() {
         let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
-        let hashing = HashRunner::new(Arc::new(OsEnv::new()), Arc::new(store), Arc::new(Semaphore::new(1)));
+        let hashing = HashRunner::new(Arc::new(OsEnv::new()), Arc::new(store), Permits::new(1));
         let schedule = Schedule { interval: Duration::ZERO, compaction_interval: Duration::from_secs(1) };
         let mut checks = CorruptionChecks::new(Weak::new(), hashing, schedule);
         checks.idle_after(Duration::from_secs(10));

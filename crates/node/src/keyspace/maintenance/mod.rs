@@ -6,9 +6,11 @@
 mod compactor;
 mod defragmenter;
 mod disk_capacity;
+mod index_memory;
 mod space_monitor;
 mod write_back;
 
+pub(crate) use index_memory::IndexMemory;
 pub(super) use write_back::WRITE_BACK_BYTES;
 
 use crate::common::DISK_FULL_BACKOFF;
@@ -43,8 +45,6 @@ pub(crate) struct MaintenanceOptions {
     pub wal_keep_bytes: u64,
     pub compaction_batch: usize,
     pub compaction_pause: Duration,
-    /// The key index memory at which the NOSPACE alarm is raised.
-    pub index_bytes_max: u64,
     pub flush_observer: Option<FsyncObserver>,
 }
 
@@ -64,12 +64,18 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    pub(crate) fn new(group: &Arc<Group>, wal: Wal, options: MaintenanceOptions, stop: Arc<Notify>) -> Self {
+    pub(crate) fn new(
+        group: &Arc<Group>,
+        wal: Wal,
+        index_memory: &Arc<IndexMemory>,
+        options: MaintenanceOptions,
+        stop: Arc<Notify>,
+    ) -> Self {
         let now = Instant::now();
         Self {
             group: Arc::downgrade(group),
             state: group.state.clone(),
-            space: SpaceMonitor::new(group, wal, options.index_bytes_max),
+            space: SpaceMonitor::new(group, wal, index_memory.share()),
             compactor: Compactor::new(group.state.store.clone(), &options, now),
             wal_keep_bytes: options.wal_keep_bytes,
             write_back: WriteBack::new(group.state.clone(), options, now),

@@ -1,6 +1,7 @@
 //! Monitors this member's disks and index memory, and raises or clears its NOSPACE alarm.
 
 use super::disk_capacity::{Capacity, DiskUsage};
+use super::index_memory::IndexShare;
 use crate::keyspace::quota::{HYSTERESIS_PERCENT, SpaceStatus};
 use crate::keyspace::{Group, GroupState};
 use quorate_core::Command;
@@ -15,7 +16,7 @@ pub(super) struct SpaceMonitor {
     wal: Wal,
     /// The node's runtime, on which alarms are proposed. Maintenance has a thread of its own.
     handle: tokio::runtime::Handle,
-    index_bytes_max: u64,
+    index_memory: IndexShare,
     /// Whether the last write to the engine failed for lack of space.
     engine_full: bool,
     /// As of the last check; `None` before the first.
@@ -32,7 +33,7 @@ pub(super) struct SpaceMonitor {
 }
 
 impl SpaceMonitor {
-    pub(super) fn new(group: &Arc<Group>, wal: Wal, index_bytes_max: u64) -> Self {
+    pub(super) fn new(group: &Arc<Group>, wal: Wal, index_memory: IndexShare) -> Self {
         let recovery_index = group.log.state().last.map_or(0, |(_, index)| index);
         // An alarm that is raised now, or will be during replay, dates from before this start.
         group.space.record_alarm(group.state.store.alarms().contains(&group.no_space_alarm()), true);
@@ -42,7 +43,7 @@ impl SpaceMonitor {
             store: group.state.store.clone(),
             wal,
             handle: tokio::runtime::Handle::current(),
-            index_bytes_max,
+            index_memory,
             engine_full: false,
             capacity: None,
             peak_bytes: 0,
@@ -164,9 +165,10 @@ impl SpaceMonitor {
     }
 
     /// Whether the key index is within its memory limit.
-    fn has_memory(&self, is_raised: bool) -> bool {
-        let max = self.index_bytes_max;
+    fn has_memory(&mut self, is_raised: bool) -> bool {
+        let bytes = self.store.metrics().index_bytes;
+        let max = self.index_memory.update(bytes);
         let margin = if is_raised { max / 100 * HYSTERESIS_PERCENT } else { 0 };
-        self.store.metrics().index_bytes < max - margin
+        bytes < max - margin
     }
 }

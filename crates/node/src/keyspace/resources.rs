@@ -1,0 +1,34 @@
+//! The limits that a member's keyspaces share.
+
+use super::long_read::LongReads;
+use super::maintenance::IndexMemory;
+use crate::Config;
+use crate::common::permits::Permits;
+use std::sync::Arc;
+
+/// One keyspace's access to the member's resources.
+pub(crate) struct Resources {
+    pub full_scans: Permits,
+    pub long_reads: Arc<LongReads>,
+    pub index_memory: Arc<IndexMemory>,
+}
+
+impl Resources {
+    /// Creates the member's resources, for the default keyspace.
+    pub fn new(config: &Config) -> Self {
+        Self {
+            full_scans: Permits::new(config.heavy_max),
+            long_reads: LongReads::new(config.answer_bytes_max),
+            index_memory: IndexMemory::new(if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max }),
+        }
+    }
+
+    /// The same resources, for a named keyspace.
+    pub fn share(&self) -> Self {
+        Self {
+            full_scans: self.full_scans.share(),
+            long_reads: self.long_reads.share(),
+            index_memory: self.index_memory.clone(),
+        }
+    }
+}
