@@ -5,6 +5,7 @@ use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_testkit::free_port;
 use quorate_tests::cluster::WAIT_TIMEOUT;
 use quorate_tests::secure::SecureCluster;
+use quorate_tests::tools::{in_path, skip};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
@@ -81,5 +82,25 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
             std::slice::from_ref(bound),
             "a client that syncs must stay in its keyspace"
         );
+    }
+
+    // The JSON gateway rejects a client with only a certificate if its own keyspace has authentication on.
+    let Some(curl) = in_path("curl") else { return skip("curl") };
+    let post = |member: usize, keyspace: &str, path: &str, body: &str| {
+        let [ca, certificate, key] = ["ca.pem", "root@a.pem", "root@a.key"].map(|name| cluster.file(name));
+        let mut command = std::process::Command::new(&curl);
+        command.args(["-sS", "--cacert", &ca, "--cert", &certificate, "--key", &key, "-d", body, "-H"]);
+        command.args([format!("Quorate-Keyspace: {keyspace}"), format!("{}/v3/{path}", cluster.endpoint(member))]);
+        String::from_utf8_lossy(&command.output().expect("curl").stdout).into_owned()
+    };
+    admin.keyspace_create("open", KeyspaceOptions::new().replicas(1), None).await.expect("a keyspace");
+    post(0, "default", "auth/user/add", r#"{"name":"root","password":"pw"}"#);
+    post(0, "default", "auth/user/grant", r#"{"user":"root","role":"root"}"#);
+    post(0, "default", "auth/enable", "{}");
+    for member in 0..2 {
+        for (keyspace, is_served) in [("default", false), ("a", false), ("open", true)] {
+            let response = post(member, keyspace, "kv/range", r#"{"key":"aw=="}"#);
+            assert_eq!(response.contains("revision"), is_served, "{keyspace} on member {member}: {response}");
+        }
     }
 }

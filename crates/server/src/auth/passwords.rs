@@ -34,15 +34,29 @@ const DUMMY_HASH: &str =
 pub struct Passwords {
     env: Arc<dyn Env>,
     threads: Arc<Semaphore>,
-    queue: Limiter,
+    /// A job waits here first, so that one keyspace's backlog does not delay the logins of another.
+    keyspace_threads: Semaphore,
+    thread_count: usize,
+    queue: Arc<Limiter>,
 }
 
 impl Passwords {
     /// `queue_max` limits the running and waiting jobs combined.
     pub fn new(queue_max: usize, env: Arc<dyn Env>) -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let threads = Arc::new(Semaphore::new(cores.min(THREADS_MAX)));
-        Self { env, threads, queue: Limiter::new(queue_max) }
+        let thread_count = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+        let (threads, keyspace_threads) = (Arc::new(Semaphore::new(thread_count)), Semaphore::new(thread_count));
+        Self { env, threads, keyspace_threads, thread_count, queue: Arc::new(Limiter::new(queue_max)) }
+    }
+
+    /// The same threads, with one keyspace's share of the queue.
+    pub fn share(&self) -> Self {
+        Self {
+            env: Arc::clone(&self.env),
+            threads: Arc::clone(&self.threads),
+            keyspace_threads: Semaphore::new(self.thread_count),
+            thread_count: self.thread_count,
+            queue: self.queue.share(),
+        }
     }
 
     /// Hashes a new password.
@@ -70,11 +84,12 @@ impl Passwords {
     }
 
     async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-        let Some(_reservation) = Limiter::try_reserve(&self.queue, 1) else {
+        let Some(_reservation) = Limiter::try_reserve(&*self.queue, 1) else {
             return Err(Limit::LoginQueue.rejection());
         };
         let start = Instant::now();
         let stopped = || status(Error::Stopped);
+        let _keyspace_permit = self.keyspace_threads.acquire().await.map_err(|_| stopped())?;
         let permit = self.threads.clone().acquire_owned().await.map_err(|_| stopped())?;
         let (done, outcome) = oneshot::channel();
         let task = async move {
@@ -191,6 +206,22 @@ mod tests {
         drop(busy);
         has_started.await.unwrap_err();
         assert_eq!(passwords.queued(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_login_does_not_wait_for_the_backlog_of_another_keyspace() {
+        let all = passwords(40);
+        let (busy, quiet) = (all.share(), all.share());
+        let running = all.threads.acquire_many(all.thread_count as u32).await.unwrap();
+        let mut backlog: Vec<_> = (0..40).map(|_| busy.work(|| ()).boxed()).collect();
+        backlog.retain_mut(|job| job.now_or_never().is_none());
+        assert_eq!(all.queued(), 20);
+        let mut login = quiet.work(|| ()).boxed();
+        assert!((&mut login).now_or_never().is_none());
+        drop(running);
+        // The rest of the backlog is not polled, so it would keep any thread that it is offered.
+        backlog.remove(0).await.unwrap();
+        tokio::time::timeout(std::time::Duration::from_secs(20), login).await.unwrap().unwrap();
     }
 
     #[tokio::test]

@@ -9,7 +9,6 @@ use crate::telemetry::audit::Requester;
 use crate::telemetry::traces::CallSpan;
 use crate::transport::InlineExecutor;
 use bytes::Bytes;
-use std::ops::Deref;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
@@ -40,8 +39,9 @@ impl Call {
         Ok(())
     }
 
-    /// Takes the body. Large messages count against `inflight` while they are in use.
-    pub fn reader<G: Deref<Target = Limiter> + Clone>(&mut self, inflight: G) -> MessageReader<G> {
+    /// Takes the body. Large messages count against the in-flight limit while they are in use.
+    pub fn reader(&mut self) -> MessageReader<Arc<Limiter>> {
+        let inflight = Arc::clone(&self.ctx.budget.inflight);
         let bytes_max = self.ctx.request_bytes_max + OVERHEAD_BYTES;
         MessageReader::new(std::mem::take(&mut self.body), self.encoding.clone(), inflight, bytes_max)
     }

@@ -3,7 +3,7 @@
 
 use crate::auth::{Credentials, certificate_user};
 use crate::grpc::routing::Selected;
-use crate::grpc::{Rule, SharedState};
+use crate::grpc::{Budget, Rule, SharedState};
 use crate::status::{rejected, status};
 use quorate_core::{Caller, Rejection};
 use quorate_node::{Error, Node};
@@ -28,17 +28,24 @@ pub struct RequestContext {
     pub node: Node,
     /// The call's keyspace with full privileges. It hides [`SharedState::system`], which is always the default.
     pub system: Node,
+    /// The limits of the call's keyspace.
+    pub budget: Arc<Budget>,
     /// See [`Selected::client_urls`].
     pub client_urls: Option<Arc<[String]>>,
 }
 
 impl RequestContext {
     /// Creates a context that stays anonymous until `credentials` are validated.
-    pub fn new(shared: Arc<SharedState>, credentials: Credentials, selected: Option<Selected>) -> Self {
+    pub fn new(
+        shared: Arc<SharedState>,
+        credentials: Credentials,
+        selected: Option<Selected>,
+        budget: Arc<Budget>,
+    ) -> Self {
         let (system, client_urls) =
             selected.map_or_else(|| (shared.system.clone(), None), |it| (it.system, it.client_urls));
         let node = system.on_behalf_of(Caller::Anonymous);
-        Self { shared, credentials, node, system, client_urls }
+        Self { shared, credentials, node, system, budget, client_urls }
     }
 
     /// Returns a copy authenticated against the current auth state. Long-running calls use this because users and roles

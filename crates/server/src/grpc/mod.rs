@@ -2,6 +2,7 @@
 //! unary call then reaches one of tonic's generated services, implemented in [`service`], and a streaming call reaches
 //! its handler through [`stream`].
 
+mod budget;
 mod call;
 mod codec;
 mod context;
@@ -23,13 +24,14 @@ mod txn_scan;
 
 use crate::method::Kind;
 use crate::transport::Body;
+pub use budget::Budget;
 use call::{Call, UnaryCall};
 use http::{HeaderMap, HeaderValue, Request, Response};
 pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, Source, decode, encode, prefix, read_timeout_error, split_messages,
 };
 pub use response_memory::track_response;
-pub use routing::KEYSPACE_HEADER;
+pub use routing::{KEYSPACE_HEADER, selected_keyspace};
 pub use rule::Rule;
 pub use session::LEADERLESS_TIMEOUTS_MAX;
 pub use state::SharedState;

@@ -1,6 +1,6 @@
 //! Counts large responses against the response memory limit until the client has received them.
 
-use super::SharedState;
+use super::Budget;
 use crate::limits::{Limiter, Reservation};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -21,20 +21,20 @@ impl AsRef<[u8]> for TrackedResponse {
 }
 
 /// Counts a large response against the memory limit until it is fully sent, since a client may read slowly or stall.
-pub fn track_response(shared: &SharedState, message: Bytes) -> Bytes {
+pub fn track_response(budget: &Budget, message: Bytes) -> Bytes {
     if message.len() <= RESPONSE_BYTES_UNTRACKED {
         return message;
     }
-    let (_, reservation) = Limiter::force_reserve(Arc::clone(&shared.response_bytes), message.len());
+    let reservation = Limiter::force_reserve(Arc::clone(&budget.response_bytes), message.len());
     Bytes::from_owner(TrackedResponse { message, _reservation: reservation })
 }
 
 /// Like [`track_response`], but returns `None` if the response does not fit. An oversized response fits if no other is
 /// tracked.
-pub fn try_track_response(shared: &SharedState, message: Bytes) -> Option<Bytes> {
+pub fn try_track_response(budget: &Budget, message: Bytes) -> Option<Bytes> {
     if message.len() <= RESPONSE_BYTES_UNTRACKED {
         return Some(message);
     }
-    let reservation = Limiter::try_reserve_oversized(Arc::clone(&shared.response_bytes), message.len())?;
+    let reservation = Limiter::try_reserve_oversized(Arc::clone(&budget.response_bytes), message.len())?;
     Some(Bytes::from_owner(TrackedResponse { message, _reservation: reservation }))
 }

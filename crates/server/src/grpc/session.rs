@@ -39,11 +39,11 @@ impl Session {
         let mut tracker = CallTracker::start(Arc::clone(call.ctx.shared()), call.method, call.span.take());
         // The stream outlives the permit that admitted the call, so it needs its own.
         let permit = call.check_leader().and_then(|()| {
-            Limiter::try_reserve(Arc::clone(&call.ctx.requests), 1).ok_or_else(|| Limit::Requests.rejection())
+            Limiter::try_reserve(Arc::clone(&call.ctx.budget.requests), 1).ok_or_else(|| Limit::Requests.rejection())
         });
         match permit {
             Ok(permit) => Ok(Self {
-                requests: call.reader(Arc::clone(&call.ctx.inflight)),
+                requests: call.reader(),
                 end: StreamEnd::new(&call.ctx, call.requires_leader, call.deadline),
                 ctx: call.ctx,
                 requester: call.requester,

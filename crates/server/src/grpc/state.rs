@@ -1,10 +1,10 @@
 //! Server state shared by all connections.
 
+use super::budget::Budgets;
 use super::layer::ListRuntime;
 use super::routing::Tunnels;
 use crate::auth::{Passwords, Tokens};
 use crate::config::{Access, ServerConfig};
-use crate::limits::Limiter;
 use crate::method::Method;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::metrics::Metrics;
@@ -26,8 +26,6 @@ pub struct SharedState {
     pub system: Node,
     /// Issues and validates tokens.
     pub tokens: Tokens,
-    /// Hashes and verifies passwords.
-    pub passwords: Passwords,
     /// Metrics of the API layer.
     pub metrics: Arc<Metrics>,
     /// The audit log, if enabled.
@@ -36,12 +34,8 @@ pub struct SharedState {
     pub traces: Option<Traces>,
     /// The TLS state of the listeners, including which are unencrypted.
     pub security: Arc<Security>,
-    /// Requests and streams in flight.
-    pub requests: Arc<Limiter>,
-    /// Bytes of requests being read or executed.
-    pub inflight: Arc<Limiter>,
-    /// Bytes of large responses waiting to be sent.
-    pub response_bytes: Arc<Limiter>,
+    /// The limits on calls, for each keyspace.
+    pub budgets: Budgets,
     /// Maximum request size.
     pub request_bytes_max: usize,
     /// Maximum operations in each list of a transaction.
@@ -90,16 +84,13 @@ impl SharedState {
         stopping: CancellationToken,
     ) -> Self {
         Self {
+            budgets: Budgets::new(system.clone(), &config.limits, passwords),
             system,
             tokens,
-            passwords,
             metrics,
             audit,
             traces,
             security,
-            requests: Arc::new(Limiter::new(config.limits.requests_max)),
-            inflight: Arc::new(Limiter::new(config.limits.inflight_bytes_max)),
-            response_bytes: Arc::new(Limiter::new(config.limits.answer_bytes_max)),
             request_bytes_max: config.limits.request_bytes_max,
             txn_ops_max: config.node.txn_ops_max,
             slow_request: config.slow_request,

@@ -73,14 +73,16 @@ pub fn body<S: ResponseStream>(responses: S) -> Body {
                 // message fits: a revision is never split, so one that is too large now would be too large on every
                 // retry.
                 Ok(true)
-                    if S::IS_RESUMABLE && out.bytes() > RESPONSE_BYTES_UNTRACKED && ctx.response_bytes.is_full() =>
+                    if S::IS_RESUMABLE
+                        && out.bytes() > RESPONSE_BYTES_UNTRACKED
+                        && ctx.budget.response_bytes.is_full() =>
                 {
                     drop(out);
                     tokio::time::sleep(OVERLOAD_BACKOFF).await;
                     Err(Limit::ResponseBytes.stream_error())
                 }
                 Ok(true) => {
-                    let bytes = track_response(ctx, out.bytes.freeze());
+                    let bytes = track_response(&ctx.budget, out.bytes.freeze());
                     tracker.sent(out.messages, bytes.len());
                     return Some((StreamItem::Messages(bytes), Some(responses)));
                 }

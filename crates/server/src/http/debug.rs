@@ -68,8 +68,8 @@ async fn vars(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
             "lead": status.leader.map_or_else(|| "0".to_owned(), |leader| format!("{:x}", leader.get())),
         },
         "tasks": api.num_alive_tasks() + shared.system.runtime_metrics().num_alive_tasks(),
-        "requests": shared.requests.used(),
-        "inflight_bytes": shared.inflight.used(),
+        "requests": shared.budgets.total.requests.used(),
+        "inflight_bytes": shared.budgets.total.inflight.used(),
     });
     ([(header::CONTENT_TYPE, "application/json; charset=utf-8")], format!("{value:#}\n"))
 }
@@ -136,8 +136,8 @@ async fn heap(State(shared): State<Arc<SharedState>>) -> String {
             let _ = writeln!(text, "{line}");
         }
     }
-    let _ = writeln!(text, "requests in flight: {}", shared.requests.used());
-    let _ = writeln!(text, "request bytes in flight: {}", shared.inflight.used());
+    let _ = writeln!(text, "requests in flight: {}", shared.budgets.total.requests.used());
+    let _ = writeln!(text, "request bytes in flight: {}", shared.budgets.total.inflight.used());
     // The node's byte metrics: key index, write buffer, caches and queues.
     for line in shared.system.metrics_text().lines().filter(|line| !line.starts_with('#') && line.contains("bytes")) {
         let _ = writeln!(text, "{line}");

@@ -1,8 +1,10 @@
 //! Admission control: limits the number and total size of in-flight requests. A request over a limit is rejected before
 //! any of it is retained. The limiters are independent of the protocol.
 
-use std::ops::Deref;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+mod limiter;
+
+pub use limiter::{Limiter, Reservation};
+
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -120,77 +122,6 @@ impl Limit {
     }
 }
 
-/// A counter with an upper limit.
-#[derive(Debug)]
-pub struct Limiter {
-    used: AtomicUsize,
-    max: usize,
-}
-
-impl Limiter {
-    /// Creates a limiter with nothing reserved.
-    pub fn new(max: usize) -> Self {
-        Self { used: AtomicUsize::new(0), max }
-    }
-
-    /// The amount currently reserved.
-    pub fn used(&self) -> usize {
-        self.used.load(Relaxed)
-    }
-
-    /// Whether the limit has been reached.
-    pub fn is_full(&self) -> bool {
-        self.used() >= self.max
-    }
-
-    /// Whether at least half of the limit is reserved. From then on, a request no larger than the current usage may be
-    /// rejected.
-    pub fn is_half_full(&self) -> bool {
-        self.used() >= self.max / 2
-    }
-
-    /// Reserves `amount`, unless that would exceed the limit.
-    pub fn try_reserve<G: Deref<Target = Self>>(this: G, amount: usize) -> Option<Reservation<G>> {
-        // Adding before checking needs only one atomic operation. An excess reservation is released immediately.
-        let (before, reservation) = Self::force_reserve(this, amount);
-        (before.saturating_add(amount) <= reservation.limiter.max).then_some(reservation)
-    }
-
-    /// As [`Self::try_reserve`], but allows any amount if nothing else is reserved.
-    pub fn try_reserve_oversized<G: Deref<Target = Self>>(this: G, amount: usize) -> Option<Reservation<G>> {
-        let (before, reservation) = Self::force_reserve(this, amount);
-        (before == 0 || before.saturating_add(amount) <= reservation.limiter.max).then_some(reservation)
-    }
-
-    /// Reserves `amount` regardless of the limit. Also returns the amount that was reserved before.
-    pub fn force_reserve<G: Deref<Target = Self>>(this: G, amount: usize) -> (usize, Reservation<G>) {
-        let before = this.used.fetch_add(amount, Relaxed);
-        (before, Reservation { limiter: this, amount })
-    }
-}
-
-/// A reserved amount, which is released on drop.
-#[derive(Debug)]
-pub struct Reservation<G: Deref<Target = Limiter>> {
-    limiter: G,
-    amount: usize,
-}
-
-impl<G: Deref<Target = Limiter>> Reservation<G> {
-    /// Releases everything above `amount`.
-    pub fn shrink_to(&mut self, amount: usize) {
-        let excess = self.amount.saturating_sub(amount);
-        self.amount -= excess;
-        self.limiter.used.fetch_sub(excess, Relaxed);
-    }
-}
-
-impl<G: Deref<Target = Limiter>> Drop for Reservation<G> {
-    fn drop(&mut self) {
-        self.limiter.used.fetch_sub(self.amount, Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,29 +141,5 @@ mod tests {
         let reason = "etcdserver: too many requests: too many watchers on this stream (--max-watchers-per-stream)";
         assert_eq!(Limit::of_watcher(reason), Some(Limit::WatchersPerStream));
         assert_eq!(Limit::of_watcher("mvcc: watcher range is empty"), None);
-    }
-
-    #[test]
-    fn the_limit_is_enforced_and_dropped_reservations_are_released() {
-        let limiter = Limiter::new(10);
-        let first = Limiter::try_reserve(&limiter, 6).unwrap();
-        assert!(Limiter::try_reserve(&limiter, 5).is_none());
-        assert_eq!(limiter.used(), 6);
-        assert!(limiter.is_half_full() && !limiter.is_full());
-        let second = Limiter::try_reserve(&limiter, 4).unwrap();
-        drop(first);
-        assert_eq!(limiter.used(), 4);
-        let (before, mut excess) = Limiter::force_reserve(&limiter, 20);
-        assert_eq!((before, limiter.used()), (4, 24));
-        drop(second);
-        excess.shrink_to(15);
-        excess.shrink_to(16);
-        assert_eq!(limiter.used(), 15);
-        drop(excess);
-        let oversized = Limiter::try_reserve_oversized(&limiter, 50).unwrap();
-        assert!(Limiter::try_reserve_oversized(&limiter, 1).is_none());
-        drop(oversized);
-        assert!(Limiter::try_reserve(&limiter, usize::MAX).is_none());
-        assert_eq!(limiter.used(), 0);
     }
 }

@@ -7,6 +7,7 @@
 use crate::config::{Limits, ServerConfig};
 use crate::connection::{Connection, Remote, Scope};
 use crate::http::{Dispatcher, StartupGate};
+use crate::limits::Limiter;
 use crate::telemetry::close::CloseReason;
 use crate::transport::listener::{
     ACCEPT_BACKOFF, ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket,
@@ -211,9 +212,21 @@ impl Acceptor {
         // Held here as well, because the socket lingers after the dispatcher is dropped.
         let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), permit));
         let (remote, closes, progress) = (peer.remote, &self.gate.metrics.closes, Arc::new(SendProgress::default()));
+        let _keyspace_permit = match (&peer.scope, self.gate.shared()) {
+            (Scope::Keyspace(name), Some(shared)) => {
+                let Some(permit) = Limiter::try_reserve(Arc::clone(&shared.budgets.of(name).connections), 1) else {
+                    let detail = format!("keyspace {name:?} has too many connections");
+                    return closes.record(remote, CloseReason::KeyspaceShare, &detail);
+                };
+                Some(permit)
+            }
+            (Scope::Keyspace(_), None) | (Scope::Any | Scope::Tunnel, _) => None,
+        };
         // A tunnel carries the calls of many clients, and its member pings often to notice a failure.
         let for_tunnel = (peer.scope == Scope::Tunnel).then(|| Limits {
             streams_per_connection_max: u32::try_from(self.limits.requests_max).unwrap_or(u32::MAX),
+            // Each keyspace has its share, and a limit for the tunnel as a whole would let one take all of it.
+            requests_max: usize::MAX,
             header_bytes_max: self.limits.header_bytes_max.saturating_mul(2),
             keepalive_min_time: Duration::ZERO,
             ..self.limits.clone()
@@ -234,7 +247,8 @@ impl Acceptor {
             keyspace_domain,
         };
         let under_pressure = || {
-            serves == Serves::Metrics || self.gate.shared().is_some_and(|shared| shared.response_bytes.is_half_full())
+            serves == Serves::Metrics
+                || self.gate.shared().is_some_and(|shared| shared.budgets.is_response_memory_low())
         };
         tokio::select! {
             () = transport.serve(stream, dispatcher, self.graceful_shutdown(serves)) => {}

@@ -16,17 +16,20 @@ pub enum CloseReason {
     TooManyPings,
     /// The client stopped reading a large response while memory was short.
     SlowReader,
+    /// The connection's keyspace has used up its share of the connections.
+    KeyspaceShare,
     /// Any other violation of HTTP or of the h2 crate's limits.
     ProtocolError,
 }
 
 impl CloseReason {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::HeaderTimeout,
         Self::HeadersTooLarge,
         Self::KeepaliveTimeout,
         Self::TooManyPings,
         Self::SlowReader,
+        Self::KeyspaceShare,
         Self::ProtocolError,
     ];
 
@@ -37,6 +40,7 @@ impl CloseReason {
             Self::KeepaliveTimeout => "keepalive_timeout",
             Self::TooManyPings => "too_many_pings",
             Self::SlowReader => "slow_reader",
+            Self::KeyspaceShare => "keyspace_share",
             Self::ProtocolError => "protocol_error",
         }
     }
@@ -48,6 +52,7 @@ impl CloseReason {
             Self::KeepaliveTimeout => Some("grpc-keepalive-timeout"),
             Self::TooManyPings => Some("grpc-keepalive-min-time"),
             Self::SlowReader => Some("max-response-buffer-bytes"),
+            Self::KeyspaceShare => Some("max-connections"),
             Self::ProtocolError => None,
         }
     }

@@ -6,13 +6,14 @@ use crate::connection::Connection;
 use crate::grpc::call::Call;
 use crate::grpc::context::RequestContext;
 use crate::grpc::routing::Selected;
-use crate::grpc::{Encoding, SharedState, Source, timeout};
+use crate::grpc::{Budget, Encoding, SharedState, Source, timeout};
 use crate::limits::{Limit, Limiter};
 use crate::method::{Method, unknown_method};
 use crate::telemetry::audit::Requester;
 use crate::telemetry::metrics::client_api_minor;
 use crate::transport::Body;
 use http::Request;
+use quorate_node::DEFAULT_KEYSPACE;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
@@ -27,12 +28,14 @@ pub fn admission(inner: impl Handler<Box<Call>, Body>) -> impl Handler<(Arc<Shar
             let failure = Status::unimplemented(unknown_method(request.uri().path()));
             return reject(request, failure);
         };
-        let Some(_permit) = Limiter::try_reserve(&*shared.requests, 1) else {
+        let selected = request.extensions().get::<Selected>();
+        let budget = shared.budgets.of(selected.map_or(DEFAULT_KEYSPACE, |it| it.system.keyspace_name()));
+        let Some(_permit) = Limiter::try_reserve(&*budget.requests, 1) else {
             shared.metrics.count_rejection(Limit::Requests);
             return reject(request, Limit::Requests.rejection());
         };
         shared.metrics.client_request(method.kind(), request.headers());
-        inner.oneshot(parse(&shared, method, request)).await
+        inner.oneshot(parse(&shared, Arc::clone(&budget), method, request)).await
     })
 }
 
@@ -42,13 +45,14 @@ fn reject(request: Request<Source>, failure: Status) -> Result<Body, Status> {
     Err(failure)
 }
 
-fn parse(shared: &Arc<SharedState>, method: Method, request: Request<Source>) -> Box<Call> {
+fn parse(shared: &Arc<SharedState>, budget: Arc<Budget>, method: Method, request: Request<Source>) -> Box<Call> {
     let (mut head, body) = request.into_parts();
     let selected: Option<Selected> = head.extensions.remove();
     let keyspace = selected.as_ref().map(|selected| selected.system.keyspace_name().to_owned());
     let connection: Option<Arc<Connection>> = head.extensions.get().cloned();
+    let credentials = Credentials::of(&head.headers, connection.as_deref());
     Box::new(Call {
-        ctx: RequestContext::new(Arc::clone(shared), Credentials::of(&head.headers, connection.as_deref()), selected),
+        ctx: RequestContext::new(Arc::clone(shared), credentials, selected, budget),
         method,
         requires_leader: head.headers.get("hasleader").is_some_and(|value| value == "true"),
         is_old_client: client_api_minor(&head.headers).is_some_and(|minor| minor < 6),

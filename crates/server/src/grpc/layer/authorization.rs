@@ -35,7 +35,7 @@ async fn reject(mut call: Box<Call>, failure: Status) -> Status {
     // In etcd these services fail on their internal KV requests, so the code is `Unknown`.
     let failure = if method.is_concurrency_api() { unknown(failure) } else { failure };
     CallTracker::start(&*shared, method, call.span.take()).fail(&failure);
-    let mut reader = call.reader(&*shared.inflight);
+    let mut reader = call.reader();
     if let Some(audit) = shared.audit_log(method) {
         let message = match method.kind() {
             Kind::Unary => tokio::time::timeout(REJECTED_READ_TIMEOUT, reader.only()).await.ok().and_then(Result::ok),

@@ -17,7 +17,7 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
             let (shared, method) = (Arc::clone(call.ctx.shared()), call.method);
             let mut tracker = CallTracker::start(&*shared, method, call.span.take());
             // The reader holds the request's memory reservation until the call ends.
-            let mut reader = call.reader(&*shared.inflight);
+            let mut reader = call.reader();
             let message = match call.check_leader() {
                 Ok(()) => reader.only().await,
                 Err(failure) => Err(failure),

@@ -20,9 +20,9 @@ pub fn size_limits(inner: impl Handler<UnaryCall, Reply>) -> impl Handler<UnaryC
         // INVARIANT(refusal-unchanged): a rejection means that nothing happened, so a call that modified state is never
         // rejected.
         if has_changed {
-            Ok(track_response(&ctx, frame))
+            Ok(track_response(&ctx.budget, frame))
         } else {
-            try_track_response(&ctx, frame).ok_or_else(|| Limit::ResponseBytes.rejection())
+            try_track_response(&ctx.budget, frame).ok_or_else(|| Limit::ResponseBytes.rejection())
         }
     })
 }

@@ -5,7 +5,7 @@ use super::NOT_SERVED_HEADER;
 use super::origin::Origin;
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{
-    Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, error_response, ok_response, track_response,
+    Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, error_response, ok_response, track_response,
 };
 use crate::limits::{Limit, Limiter, Reservation};
 use crate::method::{Kind, Method};
@@ -29,6 +29,7 @@ type Messages = BoxStream<'static, Result<Bytes, Status>>;
 
 pub(super) struct Forward {
     shared: Arc<SharedState>,
+    budget: Arc<Budget>,
     method: Method,
     head: request::Parts,
     /// The headers for the other member.
@@ -67,8 +68,9 @@ impl Forward {
         request: Request<Source>,
     ) -> Result<Self, Status> {
         let (head, body) = request.into_parts();
-        let permit = Limiter::try_reserve(Arc::clone(&shared.requests), 1).ok_or(Limit::Requests);
-        let has_memory = method.is_proposed() || !shared.response_bytes.is_full();
+        let budget = shared.budgets.of(&origin.keyspace);
+        let permit = Limiter::try_reserve(Arc::clone(&budget.requests), 1).ok_or(Limit::Requests);
+        let has_memory = method.is_proposed() || !budget.response_bytes.is_full();
         let permit = match permit.and_then(|permit| has_memory.then_some(permit).ok_or(Limit::ResponseBytes)) {
             Ok(permit) => permit,
             Err(limit) => {
@@ -78,7 +80,7 @@ impl Forward {
             }
         };
         let bytes_max = shared.request_bytes_max + OVERHEAD_BYTES;
-        let mut requests = Reader::new(body, Encoding::of(&head.headers), Arc::clone(&shared.inflight), bytes_max);
+        let mut requests = Reader::new(body, Encoding::of(&head.headers), Arc::clone(&budget.inflight), bytes_max);
         let mut message = None;
         if method.kind() != Kind::Bidi {
             let only = requests.only().await;
@@ -89,7 +91,7 @@ impl Forward {
         origin.write(&mut headers)?;
         // A call from the JSON gateway has none.
         headers.insert(http::header::CONTENT_TYPE, crate::grpc::CONTENT_TYPE);
-        Ok(Self { shared: Arc::clone(shared), method, head, headers, message, requests, permit })
+        Ok(Self { shared: Arc::clone(shared), budget, method, head, headers, message, requests, permit })
     }
 
     /// `None` if another member should be tried.
@@ -122,7 +124,7 @@ impl Forward {
     }
 
     pub async fn relay(self, Accepted { response, connect }: Accepted) -> Response<Body> {
-        let Self { shared, method, message, requests, permit, .. } = self;
+        let Self { shared, budget, method, message, requests, permit, .. } = self;
         shared.metrics.forwarded.increment();
         if let Some(failure) = Status::from_header_map(response.headers()) {
             return error_response(&failure);
@@ -130,7 +132,7 @@ impl Forward {
         let data = response_data(response.map(|body| body.map_err(|error| lost(&error.to_string()))), lost);
         if method.kind() == Kind::Unary {
             return match data.try_collect::<Vec<Bytes>>().await {
-                Ok(chunks) => ok_response(Body::Unary(track_response(&shared, chunks.concat().into()))),
+                Ok(chunks) => ok_response(Body::Unary(track_response(&budget, chunks.concat().into()))),
                 Err(failure) => error_response(&failure),
             };
         }
@@ -143,9 +145,9 @@ impl Forward {
             let _ = connect.send(requests.boxed());
         }
         let responses =
-            messages(Reader::new(Source::local(data), Encoding::Gzip, Arc::clone(&shared.inflight), usize::MAX));
+            messages(Reader::new(Source::local(data), Encoding::Gzip, Arc::clone(&budget.inflight), usize::MAX));
         let items = stream::unfold(Some((responses, permit)), move |open| {
-            let (shared, invalid) = (Arc::clone(&shared), Arc::clone(&invalid));
+            let (shared, budget, invalid) = (Arc::clone(&shared), Arc::clone(&budget), Arc::clone(&invalid));
             async move {
                 let (mut responses, permit) = open?;
                 let next = tokio::select! {
@@ -153,7 +155,7 @@ impl Forward {
                     () = shared.stopping.cancelled() => Some(Err(status(Error::Stopped))),
                 };
                 let item = match next {
-                    Some(Ok(message)) => StreamItem::Messages(track_response(&shared, message)),
+                    Some(Ok(message)) => StreamItem::Messages(track_response(&budget, message)),
                     // INVARIANT(refusal-unchanged): a limit that ends a running stream must not look like a rejection.
                     Some(Err(failure)) => StreamItem::End(Err(invalid
                         .get()

@@ -6,7 +6,7 @@ mod forward;
 mod origin;
 mod tunnels;
 
-pub use origin::KEYSPACE_HEADER;
+pub use origin::{KEYSPACE_HEADER, selected_keyspace};
 pub use tunnels::Tunnels;
 
 use super::{SharedState, Source, error_response, serve_locally};

@@ -95,6 +95,11 @@ impl Origin {
     }
 }
 
+/// The keyspace that a call will be routed to, or `None` if its selection will be rejected.
+pub fn selected_keyspace(metadata: &HeaderMap, connection: Option<&Arc<Connection>>) -> Option<String> {
+    select(metadata, connection.map_or(&Scope::Any, |connection| &connection.scope)).ok()
+}
+
 /// The metadata may repeat what the connection has selected, but not contradict it.
 fn select(headers: &HeaderMap, scope: &Scope) -> Result<String, Status> {
     let mut names = headers.get_all(KEYSPACE_HEADER).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));

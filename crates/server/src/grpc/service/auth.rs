@@ -198,7 +198,7 @@ async fn login(
     let auth = ctx.system.auth();
     let user = auth.users().get(&request.name);
     let hash = user.and_then(|user| user.password.clone());
-    let is_correct = ctx.passwords.verify(hash, request.password.clone()).await?;
+    let is_correct = ctx.budget.passwords.verify(hash, request.password.clone()).await?;
     Ok(match user {
         Some(user) if user.password.is_none() => Err(Error::Rejected(Rejection::NoPasswordUser)),
         Some(_) if is_correct => ctx.tokens.issue(&ctx.system, &request.name, &auth).await?,
@@ -208,5 +208,5 @@ async fn login(
 
 /// Hashes the password, or imports the hash if the client sent one instead.
 async fn password(ctx: &RequestContext, password: String, hashed: &str) -> Result<PasswordHash, Status> {
-    if password.is_empty() && !hashed.is_empty() { imported(hashed) } else { ctx.passwords.hash(password).await }
+    if password.is_empty() && !hashed.is_empty() { imported(hashed) } else { ctx.budget.passwords.hash(password).await }
 }

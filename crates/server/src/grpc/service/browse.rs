@@ -94,7 +94,7 @@ impl Browse for RequestContext {
         if self.node.lease_count() >= self.leases_max {
             return Err(Limit::Leases.rejection());
         }
-        if prev_kv && self.response_bytes.is_full() {
+        if prev_kv && self.budget.response_bytes.is_full() {
             return Err(Limit::ResponseBytes.rejection());
         }
         let options = if prev_kv { PutOptions::new().prev_kv() } else { PutOptions::new() };

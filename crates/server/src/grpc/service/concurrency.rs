@@ -360,7 +360,8 @@ enum CleanupTarget {
 impl CleanupGuard {
     fn prepare(ctx: &RequestContext, session: &Session) -> Result<Self, Status> {
         // If this fails, a lease granted for the request simply expires.
-        let permit = Limiter::try_reserve(Arc::clone(&ctx.requests), 1).ok_or_else(|| Limit::Requests.rejection())?;
+        let permit =
+            Limiter::try_reserve(Arc::clone(&ctx.budget.requests), 1).ok_or_else(|| Limit::Requests.rejection())?;
         Ok(Self {
             // Cleanup runs with system privileges: the server put the key, and the client may since have lost access to
             // it.

@@ -60,13 +60,13 @@ impl RequestContext {
     /// Hashes the root password of a new keyspace. If there is none and one is needed, generates and returns it.
     pub(super) async fn root_password(&self, given: String) -> Result<(Option<PasswordHash>, String), Status> {
         if !given.is_empty() {
-            return Ok((Some(self.passwords.hash(given).await?), String::new()));
+            return Ok((Some(self.budget.passwords.hash(given).await?), String::new()));
         }
         if !self.system.auth().enabled() {
             return Ok((None, String::new()));
         }
         let generated = Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS);
-        Ok((Some(self.passwords.hash(generated.clone()).await?), generated))
+        Ok((Some(self.budget.passwords.hash(generated.clone()).await?), generated))
     }
 
     /// Validates what the node cannot, once the caller is known to be allowed.

@@ -87,7 +87,7 @@ async fn execute_txn(ctx: &RequestContext, txn: Txn) -> Result<WithHeader<TxnRep
 /// no longer be rejected, however large its response turns out to be.
 fn check_response_capacity(ctx: &RequestContext, txn: &Txn) -> Result<(), Status> {
     let writes_and_returns = |ops: &[Op]| ops.iter().any(is_write) && ops.iter().any(returns_values);
-    if ctx.response_bytes.is_full() && (writes_and_returns(&txn.success) || writes_and_returns(&txn.failure)) {
+    if ctx.budget.response_bytes.is_full() && (writes_and_returns(&txn.success) || writes_and_returns(&txn.failure)) {
         return Err(Limit::ResponseBytes.rejection());
     }
     Ok(())

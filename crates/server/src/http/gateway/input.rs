@@ -1,7 +1,7 @@
 //! Splits a client's byte stream into JSON values, enforcing size and time limits.
 
 use super::boundary::EndFinder;
-use crate::grpc::{OVERHEAD_BYTES, SharedState, read_timeout_error};
+use crate::grpc::{Budget, OVERHEAD_BYTES, SharedState, read_timeout_error};
 use crate::http as plain_http;
 use crate::limits::{Limit, Limiter, Reservation};
 use crate::transport::{READ_TIMEOUT, RequestBody};
@@ -48,16 +48,20 @@ pub fn bytes_max(shared: &SharedState) -> usize {
 
 impl Input {
     /// Reads values from a request body.
-    pub fn of_body(shared: &SharedState, body: RequestBody) -> Self {
+    pub fn of_body(shared: &SharedState, budget: &Budget, body: RequestBody) -> Self {
         let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
         let data = body.into_data_stream();
-        let input = Self::new(shared, data.map_err(|error| Status::new(Code::Cancelled, error.to_string())));
+        let input = Self::new(shared, budget, data.map_err(|error| Status::new(Code::Cancelled, error.to_string())));
         let expected_bytes = length.map_or(input.bytes_max, |length| length.min(input.bytes_max));
         Self { is_body: true, expected_bytes, ..input }
     }
 
     /// Reads values from a byte stream.
-    pub fn new(shared: &SharedState, source: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
+    pub fn new(
+        shared: &SharedState,
+        budget: &Budget,
+        source: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
+    ) -> Self {
         Self {
             // The source may be polled again after it ends.
             source: source.fuse().boxed(),
@@ -67,10 +71,10 @@ impl Input {
             bytes_max: bytes_max(shared),
             expected_bytes: bytes_max(shared),
             message_bytes_max: shared.request_bytes_max + OVERHEAD_BYTES,
-            inflight: Arc::clone(&shared.inflight),
+            inflight: Arc::clone(&budget.inflight),
             reservation: None,
             deadline: None,
-            requests: Arc::clone(&shared.requests),
+            requests: Arc::clone(&budget.requests),
         }
     }
 

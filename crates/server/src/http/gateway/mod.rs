@@ -21,7 +21,7 @@ mod websocket;
 
 use crate::auth::GATEWAY_HEADER;
 use crate::connection::Connection;
-use crate::grpc::{self, SharedState, Source};
+use crate::grpc::{self, Budget, SharedState, Source};
 use crate::http as plain_http;
 use crate::transport::{Body, RequestBody, StreamItem};
 use bytes::{Bytes, BytesMut};
@@ -30,6 +30,7 @@ use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Request, Resp
 use http_body_util::BodyExt;
 use input::Input;
 use prost_reflect::MessageDescriptor;
+use quorate_node::DEFAULT_KEYSPACE;
 use routes::Route;
 use std::sync::Arc;
 use std::time::Instant;
@@ -58,7 +59,10 @@ pub fn is_long_running(path: &str) -> bool {
 pub async fn serve(shared: &Arc<SharedState>, request: Request<RequestBody>) -> Response<Body> {
     let (mut head, body) = request.into_parts();
     match route(shared, &mut head) {
-        Routed::Call(call) => call.respond(Input::of_body(shared, body)).await,
+        Routed::Call(call) => {
+            let input = Input::of_body(shared, &call.budget, body);
+            call.respond(input).await
+        }
         Routed::Response(response) => {
             plain_http::drain(body.into_data_stream()).await;
             response
@@ -104,12 +108,22 @@ fn relies_on_certificate(shared: &SharedState, head: &request::Parts, path: &str
     connection.is_some_and(|connection| connection.common_name.is_some())
         && !has_token
         && crate::method::Method::from_path(path).is_some_and(|method| method.rule() != grpc::Rule::Open)
-        && shared.system.auth().enabled()
+        && is_auth_enabled(shared, head)
+}
+
+/// Whether the request's keyspace has authentication on. False without a local replica; the remote one then decides.
+fn is_auth_enabled(shared: &SharedState, head: &request::Parts) -> bool {
+    let keyspace = metadata(&head.headers).ok().and_then(|it| grpc::selected_keyspace(&it, head.extensions.get()));
+    match keyspace.as_deref() {
+        None | Some(DEFAULT_KEYSPACE) => shared.system.auth().enabled(),
+        Some(name) => shared.system.in_keyspace(name).is_ok_and(|keyspace| keyspace.auth().enabled()),
+    }
 }
 
 /// A gateway request to be dispatched as gRPC.
 struct Call {
     shared: Arc<SharedState>,
+    budget: Arc<Budget>,
     route: Route,
     metadata: HeaderMap,
     extensions: Extensions,
@@ -122,7 +136,9 @@ impl Call {
         let metadata = metadata(&head.headers)?;
         // The extensions identify the client's connection.
         let extensions = std::mem::take(&mut head.extensions);
-        Ok(Self { shared: Arc::clone(shared), route, metadata, extensions, start: Instant::now() })
+        let keyspace = grpc::selected_keyspace(&metadata, extensions.get());
+        let budget = shared.budgets.of(keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE));
+        Ok(Self { shared: Arc::clone(shared), budget, route, metadata, extensions, start: Instant::now() })
     }
 
     async fn respond(self, input: Input) -> Response<Body> {
@@ -139,7 +155,7 @@ impl Call {
         };
         let _reservation = input.end(message.len()).await;
         let response_type = self.route.method.output();
-        let shared = Arc::clone(&self.shared);
+        let budget = Arc::clone(&self.budget);
         match self.call(Source::local(futures::stream::iter([Ok(message)]))).await {
             Ok(Body::Unary(message)) => {
                 let mut json = Vec::with_capacity(message.len() * 2);
@@ -149,7 +165,7 @@ impl Call {
                 drop(message);
                 // The request may have had effects, so the larger JSON is counted in place of the message but never
                 // rejected.
-                reply::success(Body::Full(grpc::track_response(&shared, json.into())))
+                reply::success(Body::Full(grpc::track_response(&budget, json.into())))
             }
             // Unary methods produce no other kind of body.
             Ok(_) => reply::failure(&Status::internal("expected a unary response")),
@@ -165,7 +181,7 @@ impl Call {
 
     async fn stream(self, mut input: Input) -> Response<Body> {
         let response_type = self.route.method.output();
-        let shared = Arc::clone(&self.shared);
+        let budget = Arc::clone(&self.budget);
         let source = if self.route.method.is_client_streaming() {
             match self.requests(input).await {
                 Ok(source) => source,
@@ -184,7 +200,7 @@ impl Call {
             // The first stream item determines the HTTP status.
             Ok(Body::Stream(mut messages)) => match messages.next().await {
                 Some(StreamItem::Messages(first)) => {
-                    reply::success(lines::body(shared, response_type, first, messages))
+                    reply::success(lines::body(budget, response_type, first, messages))
                 }
                 Some(StreamItem::End(Ok(()))) | None => reply::no_messages(),
                 Some(StreamItem::End(Err(failure))) => reply::stream_failure(&failure),

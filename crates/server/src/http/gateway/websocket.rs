@@ -67,7 +67,7 @@ pub fn upgrade(shared: &Arc<SharedState>, route: Route, head: &mut request::Part
         Err(failure) => return reply::failure(&failure),
     };
     // The socket counts as a request even before its first message.
-    let Some(permit) = Limiter::try_reserve(Arc::clone(&shared.requests), 1) else {
+    let Some(permit) = Limiter::try_reserve(Arc::clone(&call.budget.requests), 1) else {
         let failure = Limit::Requests.rejection();
         shared.metrics.count_if_limited(&failure);
         return reply::failure(&failure);
@@ -118,7 +118,7 @@ impl Socket {
         };
         tokio::select! {
             () = serve => {}
-            () = progress.stalled(|| shared.response_bytes.is_half_full()) => {}
+            () = progress.stalled(|| shared.budgets.is_response_memory_low()) => {}
             () = shared.stopping.cancelled() => {}
         }
     }
@@ -126,7 +126,8 @@ impl Socket {
 
 async fn relay(shared: &SharedState, progress: &Arc<SendProgress>, call: Call, mut connection: Connection) {
     let (sender, body) = mpsc::channel(1);
-    let mut response = response_body(call, Input::new(shared, body_stream(body)));
+    let input = Input::new(shared, &call.budget, body_stream(body));
+    let mut response = response_body(call, input);
     // A client message that the method has not consumed yet. Reading pauses while it is set.
     let mut pending: Option<Bytes> = None;
     loop {

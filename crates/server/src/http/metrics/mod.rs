@@ -238,12 +238,13 @@ fn clients(out: &mut Scrape, shared: &SharedState) {
     ] {
         out.counter(name, help, counter);
     }
-    out.gauge("quorate_auth_passwords_queued", "Password checks running or queued.", shared.passwords.queued());
+    let total = &shared.budgets.total;
+    out.gauge("quorate_auth_passwords_queued", "Password checks running or queued.", total.passwords.queued());
     let open = metrics.connections_accepted.get().saturating_sub(metrics.connections_closed.get());
     out.gauge("quorate_connections_open", "Open client connections.", open);
     closes(out, &metrics.closes);
-    in_flight(out, &shared.requests, &shared.inflight);
-    out.gauge("quorate_answers_bytes", "Bytes of large responses waiting to be sent.", shared.response_bytes.used());
+    in_flight(out, &total.requests, &total.inflight);
+    out.gauge("quorate_answers_bytes", "Bytes of large responses waiting to be sent.", total.response_bytes.used());
 }
 
 fn closes(out: &mut Scrape, closes: &CloseCounters) {

@@ -1,0 +1,90 @@
+//! Gives each keyspace a [share](Limiter::share) of the server's limits, so that its clients cannot use them up.
+
+use crate::auth::Passwords;
+use crate::config::Limits;
+use crate::limits::Limiter;
+use parking_lot::RwLock;
+use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError, Node};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The limits that a client's calls count against.
+pub struct Budget {
+    /// Connections that a listener or a TLS server name has bound to a keyspace.
+    pub connections: Arc<Limiter>,
+    /// Requests and streams in flight.
+    pub requests: Arc<Limiter>,
+    /// Bytes of requests being read or executed.
+    pub inflight: Arc<Limiter>,
+    /// Bytes of large responses waiting to be sent.
+    pub response_bytes: Arc<Limiter>,
+    /// Hashes and verifies passwords.
+    pub passwords: Passwords,
+}
+
+impl Budget {
+    fn share(&self) -> Arc<Self> {
+        Arc::new(Self {
+            connections: self.connections.share(),
+            requests: self.requests.share(),
+            inflight: self.inflight.share(),
+            response_bytes: self.response_bytes.share(),
+            passwords: self.passwords.share(),
+        })
+    }
+}
+
+/// The server's budget, and the shares of the keyspaces that it has served or forwarded.
+pub struct Budgets {
+    node: Node,
+    /// Includes the usage of all shares.
+    pub total: Arc<Budget>,
+    default: Arc<Budget>,
+    named: RwLock<BTreeMap<String, Arc<Budget>>>,
+}
+
+impl Budgets {
+    pub fn new(node: Node, limits: &Limits, passwords: Passwords) -> Self {
+        let total = Arc::new(Budget {
+            connections: Arc::new(Limiter::new(limits.connections_max)),
+            requests: Arc::new(Limiter::new(limits.requests_max)),
+            inflight: Arc::new(Limiter::new(limits.inflight_bytes_max)),
+            response_bytes: Arc::new(Limiter::new(limits.answer_bytes_max)),
+            passwords,
+        });
+        Self { node, default: total.share(), total, named: RwLock::default() }
+    }
+
+    /// The budget of a keyspace. The default keyspace has the whole server while it is the only one. Unknown names
+    /// count against it too, so that a client cannot get more by inventing them.
+    pub fn of(&self, keyspace: &str) -> Arc<Budget> {
+        if keyspace != DEFAULT_KEYSPACE
+            && let Some(budget) = self.of_named(keyspace)
+        {
+            return budget;
+        }
+        Arc::clone(if self.node.has_named_keyspaces() { &self.default } else { &self.total })
+    }
+
+    fn of_named(&self, keyspace: &str) -> Option<Arc<Budget>> {
+        if let Some(budget) = self.named.read().get(keyspace) {
+            return Some(Arc::clone(budget));
+        }
+        let exists = |name: &str| !matches!(self.node.in_keyspace(name), Err(KeyspaceError::NotFound(_)));
+        if !exists(keyspace) {
+            return None;
+        }
+        let mut named = self.named.write();
+        // Looking for deleted keyspaces at every insertion would take quadratic time after a start.
+        if named.len().is_power_of_two() {
+            named.retain(|name, _| exists(name));
+        }
+        Some(Arc::clone(named.entry(keyspace.to_owned()).or_insert_with(|| self.total.share())))
+    }
+
+    /// Whether a response may be rejected although it is no larger than those that wait to be sent. That begins at half
+    /// of the limit, or at a quarter if a keyspace can have only half.
+    pub fn is_response_memory_low(&self) -> bool {
+        self.total.response_bytes.has_used_one_in(if self.node.has_named_keyspaces() { 4 } else { 2 })
+    }
+}
