@@ -111,7 +111,8 @@ impl ArchiveSource {
     /// The random ids of the members' data directories. Unlike the cluster id, which follows from the configuration,
     /// they distinguish this cluster from every other.
     pub fn data_dir_ids(&self) -> BTreeSet<u64> {
-        let members = self.group().state.store.members().into_iter();
+        // A named keyspace has no member table, and must keep its timeline when all of its replicas move.
+        let members = self.node.running().group.state.store.members().into_iter();
         members.map(|(_, attributes)| attributes.data_dir_id).filter(|id| *id != 0).collect()
     }
 
