@@ -84,6 +84,24 @@ async fn moves_keyspaces_and_the_vote_to_a_kept_learner() {
     assert_eq!(orders(cluster.endpoint(learner)).await.get("key", None).await.unwrap().kvs.len(), 1);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_drain_cancels_only_the_drains_that_the_command_started() {
+    let Some(_) = Quorate::find() else { return };
+    let spec = ClusterSpec { zones: ["a", "b", "c"].map(String::from).into(), ..ClusterSpec::new(3) };
+    let Some(cluster) = Cluster::start(spec.with_stable_leader()).await else { return };
+    let admin = client(&cluster, 0).await;
+    admin.keyspace_create("pinned", KeyspaceOptions::new().replicas(1).zones(["b"]), None).await.unwrap();
+    admin.member_drain(cluster.member_id(0, 2).await.unwrap()).await.unwrap();
+
+    let error = scale_down(&cluster, 0, "1 --keep m0").unwrap_err();
+    assert!(error.contains("cannot be drained"), "{error}");
+    let create_in =
+        async |zone| admin.keyspace_create(zone, KeyspaceOptions::new().replicas(1).zones([zone]), None).await;
+    create_in("b").await.unwrap();
+    let error = create_in("c").await.unwrap_err().to_string();
+    assert!(error.contains("not draining"), "{error}");
+}
+
 async fn remove_the_leader_through_itself(cluster: Cluster) {
     let leader = cluster.wait_leader().await;
     let (kept, other) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -154,8 +154,12 @@ impl Node {
         self.check_manager()?;
         let mut request = MemberDrainRequest::default();
         (request.member_id, request.cancel) = (id.get(), !is_draining);
+        self.refresh_catalog().await;
+        let was_draining = self.fleet().catalog()?.is_draining(id.get());
         self.fleet().submit(Kind::Drain(request)).await?;
-        Ok(fleet::drain_progress(self.fleet(), id.get()).await?)
+        let mut progress = fleet::drain_progress(self.fleet(), id.get()).await?;
+        progress.was_draining = was_draining;
+        Ok(progress)
     }
 
     /// Opens a keyspace that has a replica on this member, and waits a while for that replica to be ready.

@@ -21,12 +21,13 @@ pub async fn list(client: &Client) -> Result<Vec<Keyspace>, Error> {
     Ok(named.collect())
 }
 
-/// Returns once all `members` are empty. If one cannot be drained, cancels every drain.
+/// Returns once all `members` are empty. If one cannot be drained, cancels the drains that it started.
 ///
 /// Call it only if there are named keyspaces: a drain writes a catalog entry, which older versions cannot apply.
 pub async fn drain(client: &Client, members: &BTreeSet<u64>) -> Result<(), CliError> {
-    let Err((id, error)) = drain_all(client, members).await else { return Ok(()) };
-    for &id in members {
+    let mut started = Vec::new();
+    let Err((id, error)) = drain_all(client, members, &mut started).await else { return Ok(()) };
+    for id in started {
         match client.member_cancel_drain(id).await {
             Err(error) if !is_removed(&error) => eprintln!(
                 "Warning: member {id:x} may still be draining ({}); run `quorate member drain {id:x} --cancel`",
@@ -38,11 +39,16 @@ pub async fn drain(client: &Client, members: &BTreeSet<u64>) -> Result<(), CliEr
     Err(CliError::failed(format!("member {id:x} cannot be drained: {error}. No member was removed")))
 }
 
-async fn drain_all(client: &Client, members: &BTreeSet<u64>) -> Result<(), (u64, DrainError)> {
+async fn drain_all(client: &Client, members: &BTreeSet<u64>, started: &mut Vec<u64>) -> Result<(), (u64, DrainError)> {
     // All drains start first, so that replicas do not move to a member that is removed next.
     for should_wait in [false, true] {
         for &id in members {
-            let result = match client.member_drain(id).await {
+            let result = client.member_drain(id).await;
+            // A request that failed may still have taken effect.
+            if !should_wait && !result.as_ref().is_ok_and(|progress| progress.was_draining) {
+                started.push(id);
+            }
+            let result = match result {
                 Ok(progress) if should_wait => wait(client, id, progress).await.map(drop),
                 result => result.map(drop).map_err(DrainError::from),
             };
