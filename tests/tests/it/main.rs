@@ -28,6 +28,7 @@ mod go;
 mod hostile;
 mod import_export;
 mod keyspace_cli;
+mod keyspace_health;
 mod keyspace_overload;
 mod keyspace_restore;
 mod keyspace_selection;

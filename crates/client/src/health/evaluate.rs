@@ -57,6 +57,8 @@ pub enum Check {
     Backup,
     /// A member's report is missing.
     Report,
+    /// A named keyspace is unavailable or degraded.
+    Keyspace,
 }
 
 impl fmt::Display for Check {
@@ -185,6 +187,7 @@ pub fn evaluate(observation: &Observation, thresholds: &Thresholds) -> Assessmen
         evaluator.report(member);
     }
     evaluator.backup();
+    evaluator.keyspaces();
     let Evaluator { mut findings, measurements, .. } = evaluator;
     findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.check));
     let severity = findings.first().map_or(Severity::Ok, |finding| finding.severity);

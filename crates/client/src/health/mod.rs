@@ -15,6 +15,7 @@
 
 mod backup;
 mod evaluate;
+mod keyspaces;
 mod observation;
 mod observe;
 #[cfg(test)]

@@ -2,7 +2,9 @@
 
 use std::time::SystemTime;
 
-use quorate_proto::quorate_v1::MemberReportResponse;
+use quorate_proto::quorate_v1::{KeyspaceStatus, MemberReportResponse};
+
+use crate::Error;
 
 /// The data collected by a health check.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +20,8 @@ pub struct Observation {
     pub failed_endpoints: Vec<(String, String)>,
     /// Active alarms: the member's id, and `NOSPACE` or `CORRUPT`.
     pub alarms: Vec<(u64, String)>,
+    /// The keyspaces, or why they could not be listed. Empty if there is no named one, or the client has selected one.
+    pub keyspaces: Result<Vec<KeyspaceStatus>, Error>,
 }
 
 impl Observation {
@@ -29,6 +33,7 @@ impl Observation {
             members: Vec::new(),
             failed_endpoints: Vec::new(),
             alarms: Vec::new(),
+            keyspaces: Ok(Vec::new()),
         }
     }
 }

@@ -21,6 +21,7 @@ pub enum Scope {
 
 /// The responses of one endpoint.
 struct Probe {
+    client: Client,
     status: StatusResponse,
     members: Vec<Member>,
     read_error: Option<String>,
@@ -41,7 +42,8 @@ impl Probe {
 
 impl Client {
     /// Collects the facts that [`evaluate`](super::evaluate) needs. An unreachable cluster is an observation, not an
-    /// error. Takes at most twice the client's timeout, or three times with [`Scope::Cluster`].
+    /// error. Takes at most twice the client's timeout, or three times with [`Scope::Cluster`], and one more if there
+    /// are named keyspaces.
     ///
     /// # Errors
     /// [`Error::Rejected`] if no endpoint responds and one rejects the check, for example for missing credentials.
@@ -89,6 +91,10 @@ impl Client {
             members,
             failed_endpoints: failures.into_iter().map(|(url, error)| (url, error.to_string())).collect(),
             alarms: best.status.errors.iter().filter_map(|error| parse_alarm(error)).collect(),
+            keyspaces: match &best.report {
+                Report::Received(report) if report.has_named_keyspaces => best.client.keyspace_list().await,
+                Report::Received(_) | Report::NotRequested | Report::Unsupported | Report::Failed(_) => Ok(Vec::new()),
+            },
         })
     }
 
@@ -109,6 +115,7 @@ impl Client {
         );
         let (status, read_error) = status?;
         Ok(Probe {
+            client: client.clone(),
             status,
             members: members?.members,
             read_error,

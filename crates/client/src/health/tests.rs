@@ -1,6 +1,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_proto::quorate_v1::{BackupReport, CertificateExpiry, DiskUsage, MemberReportResponse};
+use quorate_proto::quorate_v1::{BackupReport, CertificateExpiry, DiskUsage, KeyspaceStatus, MemberReportResponse};
 
 use super::*;
 
@@ -32,6 +32,7 @@ fn healthy() -> Observation {
         members: [(1, "a"), (2, "b"), (3, "c")].map(member).into(),
         failed_endpoints: Vec::new(),
         alarms: Vec::new(),
+        keyspaces: Ok(Vec::new()),
     }
 }
 
@@ -174,4 +175,21 @@ fn an_expired_certificate_is_critical_with_any_threshold() {
     report(&mut observation).certificates[0].not_after = i64::MIN;
     let thresholds = Thresholds { certificate_days: Levels::new(0, 0), ..Thresholds::default() };
     assert_eq!(evaluate(&observation, &thresholds).severity, Severity::Critical);
+}
+
+#[test]
+fn named_keyspaces_are_summarized_by_state() {
+    let states = [("default", "degraded"), ("a", "moving"), ("b", "degraded"), ("c", "degraded"), ("d", "unavailable")];
+    let keyspaces = states.map(|(name, state)| {
+        let mut keyspace = KeyspaceStatus::default();
+        (keyspace.name, keyspace.state, keyspace.problems) = (name.into(), state.into(), vec!["cause".into()]);
+        keyspace
+    });
+    let findings =
+        evaluate(&Observation { keyspaces: Ok(keyspaces.into()), ..healthy() }, &Thresholds::default()).findings;
+    let findings: Vec<_> = findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect();
+    assert_eq!(
+        findings,
+        ["CRITICAL keyspace d is unavailable: cause", "WARNING 2 keyspaces are degraded, such as b: cause"]
+    );
 }

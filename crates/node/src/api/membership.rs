@@ -200,9 +200,10 @@ impl Node {
         health::query_all(self.group(), self.config(), true).await
     }
 
-    /// Lets the server describe itself to the other members. `reporter` may block. Only the first call has an effect.
+    /// Lets the server describe itself to the other members. `reporter` gets the name of the keyspace, and may block.
+    /// Only the first call has an effect.
     #[doc(hidden)]
-    pub fn set_reporter(&self, reporter: impl Fn() -> bytes::Bytes + Send + Sync + 'static) {
+    pub fn set_reporter(&self, reporter: impl Fn(&str) -> bytes::Bytes + Send + Sync + 'static) {
         self.default.running.reporter.get_or_init(|| Box::new(reporter));
     }
 

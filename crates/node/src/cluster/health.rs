@@ -16,8 +16,8 @@ use std::time::Duration;
 /// Timeout for a member's status response.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Produces the report that this member sends to peers that request one. The node does not interpret it.
-pub(crate) type Reporter = OnceLock<Box<dyn Fn() -> Bytes + Send + Sync>>;
+/// Produces this member's report on a keyspace, for peers that request one. The node does not interpret it.
+pub(crate) type Reporter = OnceLock<Box<dyn Fn(&str) -> Bytes + Send + Sync>>;
 
 /// The health of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]

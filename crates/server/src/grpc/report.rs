@@ -1,33 +1,46 @@
 //! This member's report on its disks, certificates, backup and requests, for clients and for the other members.
+//! The quota and the backup are those of the keyspace in which it was requested.
 
 use super::SharedState;
+use super::context::RequestContext;
 use crate::method::Method;
 use crate::os::filesystem::Filesystem;
 use crate::status::status;
 use crate::transport::tls::expiries;
 use prost::Message;
+use quorate_node::{DEFAULT_KEYSPACE, Node};
 use quorate_proto::quorate_v1 as pb;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tonic::Status;
 
 /// Builds the report on another thread, so that a hung disk does not block the other requests of this one.
-pub async fn collect(shared: &Arc<SharedState>) -> Result<pb::MemberReportResponse, Status> {
-    let shared = Arc::clone(shared);
-    tokio::task::spawn_blocking(move || report(&shared)).await.map_err(|_| status(quorate_node::Error::Stopped))
+pub async fn collect(ctx: &RequestContext) -> Result<pb::MemberReportResponse, Status> {
+    let ctx = ctx.clone();
+    tokio::task::spawn_blocking(move || report(&ctx, &ctx.system))
+        .await
+        .map_err(|_| status(quorate_node::Error::Stopped))
 }
 
 /// Lets the other members request the report over the peer network.
 pub fn share_with_peers(shared: &Arc<SharedState>) {
     // The state owns the node, so a strong reference would be a cycle.
     let weak = Arc::downgrade(shared);
-    shared.system.set_reporter(move || weak.upgrade().map(|it| report(&it).encode_to_vec()).unwrap_or_default().into());
+    shared.system.set_reporter(move |keyspace| {
+        let encoded = weak.upgrade().and_then(|shared| {
+            let node = match keyspace {
+                DEFAULT_KEYSPACE => shared.system.clone(),
+                name => shared.system.local_replicas().into_iter().find(|(_, it)| it.keyspace_name() == name)?.1,
+            };
+            Some(report(&shared, &node).encode_to_vec())
+        });
+        encoded.unwrap_or_default().into()
+    });
 }
 
-fn report(shared: &SharedState) -> pb::MemberReportResponse {
-    let node = &shared.system;
+fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     let quota = node.quota_usage();
-    let fsync_latency = node.recent_fsync_latency().unwrap_or_default();
+    let fsync_latency = shared.system.recent_fsync_latency().unwrap_or_default();
     let mut report = pb::MemberReportResponse::default();
     report.member_id = node.member_id().get();
     report.zone = node.zone().unwrap_or_default().to_owned();
@@ -36,7 +49,13 @@ fn report(shared: &SharedState) -> pb::MemberReportResponse {
     report.fsync_latency_micros = u64::try_from(fsync_latency.as_micros()).unwrap_or(u64::MAX);
     report.reads = latency(shared, &[Method::Range]);
     report.writes = latency(shared, &[Method::Put, Method::DeleteRange, Method::Txn]);
-    report.backup = shared.backup.get().map(|backup| backup());
+    if node.keyspace_name() == DEFAULT_KEYSPACE {
+        report.has_named_keyspaces = node.has_named_keyspaces();
+        report.backup = shared.backup.get().map(|backup| backup());
+    } else {
+        let backup = shared.keyspace_backups.lock().get(node.keyspace_name()).and_then(Weak::upgrade);
+        report.backup = backup.map(|backup| backup());
+    }
     for (directory, filesystem) in
         [("data", Filesystem::of_data(node.config())), ("wal", Filesystem::of_wal(node.config()))]
     {

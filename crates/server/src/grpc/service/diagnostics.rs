@@ -21,6 +21,6 @@ impl Diagnostics for RequestContext {
     }
 
     async fn member_report(&self, _: Request<pb::MemberReportRequest>) -> Rpc<pb::MemberReportResponse> {
-        report::collect(self.shared()).await.map(Response::new)
+        report::collect(self).await.map(Response::new)
     }
 }
