@@ -17,6 +17,7 @@ const SLOW: &str = "test(/(^|::)slow::/)
     | package(quorate-tests) & kind(test) & (
         test(/^(catchup|chaos|corruption|full_disk|hostile|overload|partition|pause|power|space|starting)::/)
         | test(/^(auth::script|auth::streams|clients|coredns|kube_apiserver|patroni|snapshot|software|tls)::/)
+        | test(/^scale_down::a_failed_drain/)
         | test(/^(crash|etcdctl_tour|lease|watch)::.*::(redb|sled)$/))";
 
 /// Runs the default suite, the slow suite (`--slow`), or the tests that other arguments select for nextest.
