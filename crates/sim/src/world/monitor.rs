@@ -131,7 +131,8 @@ impl World {
         if self.now > since + SYNC_FAILURE_MAX {
             self.states[index].failed_syncs = failed;
             self.states[index].sync_failed_at = None;
-            self.violation(Rule::Process, format!("m{index} kept running after a failed fsync"));
+            let file = self.machines[index].disk.last_failed_sync().unwrap_or_default();
+            self.violation(Rule::Process, format!("m{index} kept running after a failed fsync of {}", file.display()));
         }
     }
 

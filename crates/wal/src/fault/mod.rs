@@ -53,6 +53,8 @@ struct Machine {
 /// A file's visible content, its durable content, and the unsynced changes between them.
 #[derive(Default)]
 struct Inode {
+    /// The name that it was created with.
+    first_name: PathBuf,
     current: Content,
     durable: Content,
     pending: Vec<Change>,
@@ -239,7 +241,7 @@ impl FaultDisk {
         self.machine.lock().failed_syncs
     }
 
-    /// The file whose sync failed last, if it had a name.
+    /// The file whose sync failed last. If it had been removed, the name that it was created with.
     pub fn last_failed_sync(&self) -> Option<PathBuf> {
         self.machine.lock().last_failed_sync.clone()
     }
@@ -320,6 +322,7 @@ impl FaultDisk {
     pub fn copy(&self) -> FaultDisk {
         let machine = self.machine.lock();
         let file = |inode: &Inode| Inode {
+            first_name: inode.first_name.clone(),
             current: inode.current.clone(),
             durable: inode.current.clone(),
             ..Inode::default()
@@ -419,7 +422,7 @@ impl Disk for FaultDisk {
         }
         let file = machine.next_file;
         machine.next_file += 1;
-        machine.files.insert(file, Inode::default());
+        machine.files.insert(file, Inode { first_name: path.to_owned(), ..Inode::default() });
         machine.names.insert(path.to_owned(), file);
         machine.pending_names.push(NameChange::Create(path.to_owned(), file));
         failed_if(cut)?;
@@ -522,8 +525,8 @@ impl DiskFile for FaultFile {
             let pending = std::mem::take(&mut inode.pending);
             if failed {
                 machine.failed_syncs += 1;
-                machine.last_failed_sync =
-                    machine.names.iter().find(|(_, file)| **file == self.file).map(|(name, _)| name.clone());
+                let name = machine.names.iter().find(|(_, file)| **file == self.file).map(|(name, _)| name);
+                machine.last_failed_sync = Some(name.unwrap_or(&inode.first_name).clone());
                 let lengths = pending.into_iter().filter(|change| matches!(change, Change::SetLen(_)));
                 inode.pending = lengths.collect();
                 return Err(io::Error::other("injected sync failure"));
@@ -541,5 +544,22 @@ impl DiskFile for FaultFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.change(Change::SetLen(len))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// redb syncs when it closes, which may be after its replica has been deleted.
+    #[test]
+    fn a_failed_sync_names_a_file_that_was_removed_while_open() {
+        let (disk, path) = (FaultDisk::new(), Path::new("/replica/engine"));
+        disk.create_dir_all(Path::new("/replica")).unwrap();
+        let file = disk.create(path).unwrap();
+        disk.remove(path).unwrap();
+        disk.fail_sync_at(disk.syncs());
+        file.sync_data().unwrap_err();
+        assert_eq!(disk.last_failed_sync().as_deref(), Some(path));
     }
 }
