@@ -54,7 +54,16 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("Append", "catalog_only"),
     ("AppendReply", "needs_snapshot"),
     ("PullBegin", "member_id"),
+    ("Hello", "mark"),
+    ("Hello", "known_mark"),
+    ("HelloReply", "mark"),
+    ("HelloReply", "known_mark"),
+    ("Request", "wal_position"),
+    ("Response", "wal_position"),
 ];
+
+/// Messages that only those fields use.
+const LATER_PEER_MESSAGES: &[&str] = &["DiskMark"];
 
 /// The number of fields in the peer protocol of 0.1.0.
 const RELEASED_PEER_FIELD_COUNT: usize = 141;
@@ -90,14 +99,18 @@ fn generator(directory: &str) -> Result<tonic_prost_build::Builder, Box<dyn Erro
     Ok(tonic_prost_build::configure().out_dir(directory).build_transport(false).bytes(".").emit_rerun_if_changed(false))
 }
 
-/// Later fields must come last in their message, because comments are matched to fields by position.
+/// Later fields must come last in their message, and later messages in the file, because comments are matched to them by
+/// position.
 fn without_later_peer_fields(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
     let files = descriptors.file.iter_mut().filter(|file| file.package() == "quorate.peer.v1");
     let mut kept = 0;
-    for message in files.flat_map(|file| &mut file.message_type) {
-        let name = message.name().to_owned();
-        message.field.retain(|field| !LATER_PEER_FIELDS.contains(&(&name, field.name())));
-        kept += message.field.len();
+    for file in files {
+        file.message_type.retain(|message| !LATER_PEER_MESSAGES.contains(&message.name()));
+        for message in &mut file.message_type {
+            let name = message.name().to_owned();
+            message.field.retain(|field| !LATER_PEER_FIELDS.contains(&(&name, field.name())));
+            kept += message.field.len();
+        }
     }
     assert_eq!(kept, RELEASED_PEER_FIELD_COUNT, "list each new field of peer.proto in LATER_PEER_FIELDS");
     descriptors

@@ -346,6 +346,16 @@ service! {
     }
 }
 
+service! {
+    /// Operations on the fleet as a whole, for clients of the default keyspace.
+    Fleet at "quorate.v1.Fleet" {
+        /// Rebuilds a keyspace that has lost its quorum. This can take 30 s; see [`Client::with_timeout`].
+        keyspace_recover = "KeyspaceRecover" write (qpb::KeyspaceRecoverRequest) -> qpb::KeyspaceRecoverResponse;
+        /// Sets the members that the cluster drains and removes, and returns the progress within 3 s. Idempotent.
+        scale_down = "ScaleDown" read (qpb::ScaleDownRequest) -> qpb::ScaleDownResponse;
+    }
+}
+
 macro_rules! accessors {
     ($($(#[$doc:meta])* $name:ident -> $service:ident;)*) => {
         /// Access to the [raw](crate::raw) RPCs, with the same load balancing, retries and timeout as the other
@@ -391,6 +401,8 @@ accessors! {
     overview -> Overview;
     /// Returns the raw Keyspaces service.
     keyspaces -> Keyspaces;
+    /// Returns the raw Fleet service.
+    fleet -> Fleet;
 }
 
 async fn open<Req, Resp>(

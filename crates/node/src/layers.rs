@@ -4,6 +4,7 @@
 const FOLDERS: &[&str] = &[
     "api",
     "lifecycle",
+    "reconcile",
     "fleet",
     "integrity",
     "cluster",

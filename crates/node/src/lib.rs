@@ -31,7 +31,8 @@
 //! |---|---|
 //! | `api` | `Node`, its builder and `Keyspace` |
 //! | `lifecycle` | Bootstrap, recovery, background tasks, peer request dispatch |
-//! | `fleet` | Named keyspaces: this member's replicas, and their placement in the cluster |
+//! | `reconcile` | The leader's control loop for voters, replicas, drains and scale-down |
+//! | `fleet` | This member's replicas, and the catalog's operations |
 //! | `integrity` | Hash checks, scrubbing, rebuild, offline verification |
 //! | `cluster` | Membership, autopilot, versions, health |
 //! | `snapshot` | Snapshot files and restore |
@@ -58,6 +59,7 @@ mod layers;
 mod lifecycle;
 mod peer;
 mod raft;
+mod reconcile;
 mod snapshot;
 
 pub use api::{
@@ -84,7 +86,10 @@ pub use keyspace::{lease_clock, watch};
 pub use prometheus;
 pub use quorate_core as core;
 pub use quorate_crypto::{CryptoError, KeyId, Keyring, MasterKey};
-pub use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus, ZoneList};
+pub use quorate_proto::quorate_v1::{
+    KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceSettings, KeyspaceStatus, MemberDrainResponse,
+    ReplicaStatus, ScaleDownResponse, ZoneList,
+};
 pub use quorate_storage::HashKv;
 pub use quorate_storage::engine::is_panic_guarded as is_engine_panic;
 pub use snapshot::restore::{

@@ -295,8 +295,10 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             KeyspaceUpdateResponse KeyspaceDeleteRequest KeyspaceDeleteResponse KeyspaceListRequest KeyspaceListResponse
             KeyspaceStatus ReplicaStatus MemberDrainRequest MemberDrainResponse
             KeyspaceRestoreRequest KeyspaceRestoreStart KeyspaceRestoreResponse
+            KeyspaceRecoverRequest KeyspaceRecoverResponse ScaleDownRequest ScaleDownResponse
         }
         "quorate.peer.v1" peer {
+            DiskMark
             Hello HelloReply LogId Vote Request Response Failure Append LogEntry AppendReply Matching VoteRequest
             VoteReply TransferLeader TransferLeaderReply ReadIndex ReadIndexReply Forward ForwardReply LeaseRenew
             LeaseRenewReply LeaseRemaining LeaseRemainingReply LeaseList LeaseListReply MemberChange MemberAdd

@@ -130,6 +130,8 @@ methods! {
     KeyspaceDelete Unary "/quorate.v1.Keyspaces/KeyspaceDelete";
     KeyspaceList Unary "/quorate.v1.Keyspaces/KeyspaceList";
     MemberDrain Unary "/quorate.v1.Keyspaces/MemberDrain";
+    KeyspaceRecover Unary "/quorate.v1.Fleet/KeyspaceRecover";
+    ScaleDown Unary "/quorate.v1.Fleet/ScaleDown";
     Reflection Bidi "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
     ReflectionAlpha Bidi "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
 }
@@ -203,6 +205,7 @@ impl Method {
                     | Self::KeyspaceRestore
                     | Self::KeyspaceUpdate
                     | Self::KeyspaceDelete
+                    | Self::KeyspaceRecover
             )
     }
 

@@ -100,6 +100,7 @@ mod check;
 mod cipher;
 mod deprecated;
 mod disk;
+mod durable_end;
 mod error;
 #[cfg(any(test, feature = "testing"))]
 pub mod fault;
@@ -121,6 +122,7 @@ mod writer;
 pub use check::{CheckVisitor, SealedSegment, WalCheck, WalFault, check};
 pub use cipher::{BodyCipher, check_encrypted};
 pub use disk::{Disk, DiskFile, OsDisk, SyncTime};
+pub use durable_end::DurableEnd;
 pub use error::WalError;
 pub use format::{FORMAT_VERSION, RECORD_BODY_BYTES_MAX};
 pub use log::{GroupLog, Wal};

@@ -124,6 +124,11 @@ impl Wal {
         self.handle.0.metrics()
     }
 
+    /// Returns a handle that follows the end of the synced records.
+    pub fn durable_end(&self) -> crate::DurableEnd {
+        self.handle.0.durable_end.clone()
+    }
+
     /// Retries after a full disk.
     ///
     /// On a full disk the writer keeps its batch and acknowledges nothing. It has no timer, so the caller must call

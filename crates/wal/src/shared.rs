@@ -2,6 +2,7 @@
 
 use crate::cipher::BodyCipher;
 use crate::disk::{Disk, DiskFile};
+use crate::durable_end::DurableEnd;
 use crate::error::WalError;
 use crate::latency::RecentFsyncs;
 use crate::options::WalOptions;
@@ -92,6 +93,7 @@ pub(crate) struct Shared {
     pub queue: Queue,
     pub pool: SegmentPool,
     pub metrics: Counters,
+    pub durable_end: DurableEnd,
     pub write_observer: OnceLock<Box<dyn Fn(Duration) + Send + Sync>>,
     recent_fsyncs: Mutex<RecentFsyncs>,
     pub groups: Mutex<BTreeMap<u32, Arc<Group>>>,
@@ -117,6 +119,7 @@ impl Shared {
             cipher,
             pool,
             metrics: Counters::default(),
+            durable_end: DurableEnd::default(),
             write_observer: OnceLock::new(),
             recent_fsyncs: Mutex::new(RecentFsyncs::new()),
             groups: Mutex::default(),

@@ -64,6 +64,7 @@ pub(crate) struct LogEnd {
 
 impl Writer {
     pub(crate) fn new(shared: Arc<Shared>, end: LogEnd) -> Writer {
+        shared.durable_end.advance(end.segment.sequence, end.position);
         Writer {
             shared,
             segment: end.segment,
@@ -261,6 +262,7 @@ impl Writer {
             }
             self.shared.metrics.wrote(self.batch.bytes.len() as u64);
             self.position += self.batch.bytes.len() as u64;
+            self.shared.durable_end.advance(self.segment.sequence, self.position);
             self.batch.bytes.clear();
             self.batch.bytes.shrink_to(BATCH_BYTES_KEPT);
             self.publish();

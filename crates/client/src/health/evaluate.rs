@@ -57,7 +57,7 @@ pub enum Check {
     Backup,
     /// A member's report is missing.
     Report,
-    /// A named keyspace is unavailable or degraded.
+    /// A keyspace is unavailable or degraded.
     Keyspace,
 }
 
@@ -215,6 +215,11 @@ pub(super) struct Evaluator<'a> {
 impl Evaluator<'_> {
     pub(super) fn add(&mut self, severity: Severity, check: Check, message: String, remedy: &'static str) {
         self.findings.push(Finding { severity, check, member: None, message, remedy });
+    }
+
+    /// Whether one of these checks has found a problem so far.
+    pub(super) fn has_problem(&self, checks: &[Check]) -> bool {
+        self.findings.iter().any(|finding| finding.severity > Severity::Ok && checks.contains(&finding.check))
     }
 
     /// Adds a finding whose message is `member NAME` followed by `problem`, unless `severity` is OK.

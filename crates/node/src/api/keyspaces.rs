@@ -33,7 +33,7 @@ const OPEN_POLL: Duration = Duration::from_millis(20);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
-    fn fleet(&self) -> &Fleet {
+    pub(super) fn fleet(&self) -> &Fleet {
         &self.running().fleet
     }
 
@@ -119,7 +119,7 @@ impl Node {
         self.check_manager()?;
         let mut request = KeyspaceDeleteRequest::default();
         name.clone_into(&mut request.name);
-        self.fleet().submit(Kind::Delete(request)).await
+        self.fleet().submit(Kind::Delete(request)).await.map(drop)
     }
 
     /// Queries all members for the state of all keyspaces. The default comes first, and the others by name.
@@ -155,9 +155,10 @@ impl Node {
         let mut request = MemberDrainRequest::default();
         (request.member_id, request.cancel) = (id.get(), !is_draining);
         self.refresh_catalog().await;
-        let was_draining = self.fleet().catalog()?.is_draining(id.get());
+        let was_draining = self.fleet().catalog()?.is_drained_by_operator(id.get());
         self.fleet().submit(Kind::Drain(request)).await?;
-        let mut progress = fleet::drain_progress(self.fleet(), id.get()).await?;
+        let catalog = self.fleet().catalog()?;
+        let mut progress = fleet::drain_progress(&catalog, &self.fleet().survey(None).await?, &[id.get()]);
         progress.was_draining = was_draining;
         Ok(progress)
     }

@@ -49,7 +49,8 @@ impl Node {
     /// once this member has joined or formed a cluster; drop the future to give up.
     ///
     /// # Errors
-    /// As [`Node::start`].
+    /// As [`Node::start`]; [`Error::Removed`] if the member was removed before it could rebuild itself. With autopilot,
+    /// treat that as [`Node::should_rejoin`].
     pub async fn start_with(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Self, Error> {
         let running = lifecycle::start(config, options, env).await?;
         Ok(Self { default: Keyspace { replica: running.fleet.default.clone(), running, caller: Caller::System } })
@@ -94,7 +95,8 @@ impl Node {
     }
 
     /// Whether this member stopped because it was removed, and should start again with an empty data directory. That is
-    /// the case with autopilot, unless an operator removed the member while it was reachable.
+    /// the case with autopilot, unless an operator removed the member while it was reachable. Such a member stops only
+    /// once no named keyspace counts on its replicas.
     pub fn should_rejoin(&self) -> bool {
         matches!(*self.running().stopped.borrow(), Some(Error::Removed(_)))
             && self.running().autopilot.as_ref().is_some_and(|agent| !agent.is_retiring())

@@ -4,12 +4,15 @@ use crate::Error;
 use crate::common::error::Context;
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::fleet_v1::{CatalogChange, CatalogHeader, KeyspaceRecord, Replica, ReplicaState, Row};
+use quorate_proto::fleet_v1::{CatalogChange, CatalogHeader, IdRange, KeyspaceRecord, Replica, ReplicaState, Row};
 use quorate_storage::{CatalogRows, Store};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const HEADER_ROW: u32 = 0;
+
+/// More IDs than the log entries that `--force-new-cluster` loses can have given out.
+const SKIPPED_IDS: u32 = 1 << 20;
 
 /// Whether the store's catalog lists a named keyspace. Does not decode it.
 pub(crate) fn has_keyspaces(store: &Store) -> bool {
@@ -23,6 +26,9 @@ pub(crate) struct Catalog {
     header: CatalogHeader,
     keyspaces: BTreeMap<u32, Arc<KeyspaceRecord>>,
     ids: BTreeMap<String, u32>,
+    /// The IDs of all replicas, and of their members.
+    replicas: BTreeSet<u32>,
+    holders: BTreeSet<u64>,
 }
 
 impl Catalog {
@@ -35,6 +41,8 @@ impl Catalog {
             } else {
                 let record = KeyspaceRecord::decode(row.clone()).context(context)?;
                 catalog.ids.insert(record.name.clone(), *id);
+                catalog.replicas.extend(record.replicas.iter().map(|replica| replica.id));
+                catalog.holders.extend(record.replicas.iter().map(|replica| replica.member_id));
                 catalog.keyspaces.insert(*id, Arc::new(record));
             }
         }
@@ -63,13 +71,60 @@ impl Catalog {
         self.get(*self.ids.get(name)?)
     }
 
-    /// Whether `id` was given out in this version or an earlier one.
-    pub fn has_allocated(&self, id: u32) -> bool {
-        id < self.header.next_id
+    pub fn rows(&self) -> &CatalogRows {
+        &self.rows
     }
 
+    /// An ID above all that were given out.
+    pub fn next_id(&self) -> u32 {
+        self.header.next_id
+    }
+
+    /// Whether `id` was given out in this version or an earlier one.
+    pub fn has_allocated(&self, id: u32) -> bool {
+        id < self.header.next_id && !self.header.skipped_ids.iter().any(|range| (range.start..range.end).contains(&id))
+    }
+
+    /// Whether a replica's files may be discarded.
+    ///
+    /// INVARIANT(discard): this is the only evidence on which a member deletes a replica or sets it aside. The catalog
+    /// drops a replica only after its keyspace has committed a membership without it, or when the keyspace is deleted.
+    /// That is permanent, so any member's copy of the catalog can tell.
+    pub fn has_released(&self, replica: u32) -> bool {
+        self.has_allocated(replica) && !self.lists(replica)
+    }
+
+    pub fn lists(&self, replica: u32) -> bool {
+        self.replicas.contains(&replica)
+    }
+
+    /// Whether `id` was given out before the latest `--force-new-cluster`, which may have lost what became of it.
+    pub fn predates_forced_cluster(&self, id: u32) -> bool {
+        self.header.skipped_ids.last().is_some_and(|range| id < range.start)
+    }
+
+    pub fn has_replica_on(&self, member: u64) -> bool {
+        self.holders.contains(&member)
+    }
+
+    /// Whether the member must hold no replicas, because it is drained or a scale-down removes it.
     pub fn is_draining(&self, member: u64) -> bool {
+        self.is_drained_by_operator(member) || self.header.leaving.contains(&member)
+    }
+
+    /// Whether `member drain` applies to the member.
+    pub fn is_drained_by_operator(&self, member: u64) -> bool {
         self.header.draining.contains(&member)
+    }
+
+    /// The members that a scale-down removes, in order. Some may be gone already.
+    pub fn leaving(&self) -> &[u64] {
+        &self.header.leaving
+    }
+
+    /// How many voters the scale-down leaves.
+    pub fn voters_kept(&self) -> usize {
+        self.header.voters_kept as usize
     }
 
     /// A keyspace that has a replica on `member`, and no available majority without it.
@@ -84,6 +139,10 @@ impl Catalog {
         };
         self.keyspaces().find(depends).map(|record| record.name.as_str())
     }
+}
+
+fn out_of_ids() -> Error {
+    Error::fatal("the catalog has used all its IDs")
 }
 
 /// Changes to one version of the catalog, which become one log entry.
@@ -101,8 +160,17 @@ impl<'a> CatalogEdit<'a> {
     /// An ID for a keyspace or a replica.
     pub fn allocate(&mut self) -> Result<u32, Error> {
         let id = self.header.next_id.max(HEADER_ROW + 1);
-        self.header.next_id = id.checked_add(1).ok_or_else(|| Error::fatal("the catalog has used all its IDs"))?;
+        self.header.next_id = id.checked_add(1).ok_or_else(out_of_ids)?;
         Ok(id)
+    }
+
+    /// Leaves out the IDs that a later, lost version may have given to replicas. Members keep the files of those.
+    pub fn skip_ids(&mut self) -> Result<(), Error> {
+        let start = self.header.next_id;
+        let end = start.checked_add(SKIPPED_IDS).ok_or_else(out_of_ids)?;
+        self.header.skipped_ids.push(IdRange { start, end });
+        self.header.next_id = end;
+        Ok(())
     }
 
     pub fn put(&mut self, record: &KeyspaceRecord) {
@@ -113,12 +181,18 @@ impl<'a> CatalogEdit<'a> {
         self.rows.push(Row { id, value: Bytes::new() });
     }
 
-    /// Also forgets the drains of members that have left.
+    /// Also forgets the drains of members that have left. Ending a drain takes the member out of a scale-down.
     pub fn set_draining(&mut self, member: u64, is_draining: bool, is_member: impl Fn(u64) -> bool) {
-        if self.base.is_draining(member) != is_draining {
+        if self.header.draining.contains(&member) != is_draining {
             self.header.draining.retain(|id| *id != member && is_member(*id));
             self.header.draining.extend(is_draining.then_some(member));
         }
+        self.header.leaving.retain(|id| is_draining || *id != member);
+    }
+
+    pub fn set_leaving(&mut self, members: Vec<u64>, voters_kept: usize) {
+        self.header.leaving = members;
+        self.header.voters_kept = voters_kept as u32;
     }
 
     /// `None` if nothing has changed.
@@ -161,6 +235,20 @@ mod tests {
         let catalog = catalog.edited(|edit| edit.delete(id));
         assert!(catalog.find("a").is_none() && catalog.has_allocated(id) && !catalog.is_unused());
         assert!(CatalogEdit::new(&catalog).allocate().unwrap() > id);
+    }
+
+    #[test]
+    fn a_replica_is_released_only_if_the_catalog_has_given_out_its_id_and_dropped_it() {
+        let catalog = Catalog::default().edited(|edit| {
+            let [id, listed, _dropped] = [(); 3].map(|()| edit.allocate().unwrap());
+            let replicas = vec![Replica { id: listed, ..Replica::default() }];
+            edit.put(&KeyspaceRecord { id, name: "a".into(), replicas, ..KeyspaceRecord::default() });
+            edit.skip_ids().unwrap();
+            edit.allocate().unwrap();
+        });
+        let after_gap = 4 + SKIPPED_IDS;
+        let released = [2, 3, 4, after_gap, after_gap + 1].map(|id| catalog.has_released(id));
+        assert_eq!(released, [false, true, false, true, false]);
     }
 
     #[test]

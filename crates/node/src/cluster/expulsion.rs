@@ -1,4 +1,22 @@
-//! The messages with which a member stops when its cluster no longer accepts it.
+//! How a member learns that its cluster no longer accepts it, and the messages with which it then stops.
+
+use tokio::sync::watch;
+
+/// Set by the first task that finds out. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Expulsion(watch::Sender<Option<String>>);
+
+impl Expulsion {
+    pub fn report(&self, message: String) {
+        self.0.send_modify(|first| *first = first.take().or(Some(message)));
+    }
+
+    /// Returns the first message.
+    pub async fn wait(&self) -> String {
+        // Cannot fail, because `self` owns the sender.
+        self.0.subscribe().wait_for(Option::is_some).await.ok().and_then(|message| message.clone()).unwrap_or_default()
+    }
+}
 
 pub(crate) fn removed_message(member: u64) -> String {
     format!(

@@ -2,7 +2,7 @@
 
 use crate::cluster::membership;
 use crate::common::version::API_VERSION;
-use crate::keyspace::Group;
+use crate::keyspace::{Group, Stall};
 use crate::{Config, Error};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -68,6 +68,9 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
     let has_leader = group.has_leader();
     if !has_leader {
         errors.push(Error::NoLeader.to_string());
+    }
+    if let Some(stall) = group.stall().filter(|stall| *stall != Stall::NoLeader) {
+        errors.push(format!("stalled: {stall}"));
     }
     if let Some(failure) = group.state.failure() {
         errors.push(failure.to_string());

@@ -9,7 +9,6 @@ mod member;
 pub(crate) mod membership;
 pub(crate) mod peer_links;
 pub(crate) mod removal_probe;
-pub(crate) mod slow_disk;
 pub(crate) mod versions;
 
 pub use member::Member;

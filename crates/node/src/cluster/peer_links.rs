@@ -1,9 +1,7 @@
-//! Keeps peer connections in step with the membership, and stops a member that has been removed.
+//! Keeps peer connections in step with the membership, and notices when this member has been removed.
 
-use crate::Error;
-use crate::cluster::expulsion::{removed_message, wiped_message};
+use crate::cluster::expulsion::{Expulsion, removed_message, wiped_message};
 use crate::cluster::membership;
-use crate::common::stop_signal::stop;
 use crate::keyspace::Group;
 use crate::peer::{self, Peers};
 use quorate_core::MemberId;
@@ -12,7 +10,6 @@ use quorate_storage::Store;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// How often to look for links to members whose addition was never committed.
 const STRAY_LINKS_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,25 +21,20 @@ pub(crate) fn known_directory(store: Arc<Store>) -> peer::KnownDirectory {
     })
 }
 
-/// Stops the node when a peer rejects it permanently.
-pub(crate) fn on_rejection(member: u64, stopped: watch::Sender<Option<Error>>) -> peer::OnRejection {
+/// Reports that a peer rejects this member permanently.
+pub(crate) fn on_rejection(member: u64, expulsion: Expulsion) -> peer::OnRejection {
     Arc::new(move |reason, _message| {
         let text = match reason {
             pb::Refusal::Removed => removed_message(member),
             pb::Refusal::Wiped => wiped_message(member),
             pb::Refusal::None | pb::Refusal::Cluster | pb::Refusal::NotMe | pb::Refusal::Version => return,
         };
-        stop(&stopped, Error::Removed(text));
+        expulsion.report(text);
     })
 }
 
 /// Keeps the peer URLs current, and notices when this member is no longer in the membership.
-pub(crate) async fn watch_membership(
-    group: Weak<Group>,
-    peers: Arc<Peers>,
-    me: u64,
-    stopped: watch::Sender<Option<Error>>,
-) {
+pub(crate) async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: u64, expulsion: Expulsion) {
     let Some(mut changes) = group.upgrade().map(|g| g.state.watch_membership()) else { return };
     // A joining member replays memberships from before it was added. Those do not mean that it was removed.
     let mut was_member = false;
@@ -54,7 +46,7 @@ pub(crate) async fn watch_membership(
         let is_member = members.iter().any(|m| m.id.get() == me);
         if was_member && !is_member {
             await_step_down(&group).await;
-            stop(&stopped, Error::Removed(removed_message(me)));
+            expulsion.report(removed_message(me));
         }
         was_member |= is_member;
         let current: BTreeSet<u64> = members.iter().map(|m| m.id.get()).filter(|id| *id != me).collect();

@@ -25,6 +25,9 @@ pub struct NodeOptions {
     /// The size up to which the log keeps entries that a [continuous backup](crate::archive) has not released. Beyond
     /// it, or on a low disk, they are purged anyway. 0 keeps none.
     pub archive_log_bytes: u64,
+    /// Lets [`Config::force_new_cluster`] apply to a [catalog-only](crate::Node::is_catalog_only) member, after all
+    /// voters are lost. The named keyspaces are kept, and the default keyspace loses its keys and leases.
+    pub force_new_cluster_without_keys: bool,
 }
 
 /// Settings for self-managing membership. Give every member the same ones.

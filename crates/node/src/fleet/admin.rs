@@ -14,11 +14,11 @@ use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceUpdateRequest};
 use tokio::sync::oneshot;
 
 /// The log index of a change.
-type Edited = Result<u64, KeyspaceError>;
+pub(super) type Edited = Result<u64, KeyspaceError>;
 
 impl Fleet {
     /// Commits the changes that `change` makes to the current catalog.
-    pub(super) async fn edit(&self, change: impl FnOnce(&mut CatalogEdit) -> Result<(), KeyspaceError>) -> Edited {
+    pub async fn edit(&self, change: impl FnOnce(&mut CatalogEdit) -> Result<(), KeyspaceError>) -> Edited {
         let editing = self.editing.clone().lock_owned().await;
         let (cluster, role) = (self.cluster(), self.cluster().role());
         if role.is_leader {
@@ -146,7 +146,7 @@ pub(super) fn check_available(name: &str, catalog: &Catalog, survey: &Survey) ->
     check_supported(catalog, survey)
 }
 
-fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, KeyspaceError> {
+pub(super) fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, KeyspaceError> {
     settings::check_name(name)?;
     if name == DEFAULT_KEYSPACE {
         return invalid("the default keyspace follows the members' flags, and cannot be updated or deleted");
@@ -155,7 +155,7 @@ fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, Key
 }
 
 /// A version without keyspaces would stop at the catalog's first log entry.
-fn check_supported(catalog: &Catalog, survey: &Survey) -> Result<(), KeyspaceError> {
+pub(super) fn check_supported(catalog: &Catalog, survey: &Survey) -> Result<(), KeyspaceError> {
     match survey.members.iter().find(|(_, member)| catalog.is_unused() && !member.is_up()) {
         Some((id, _)) => Err(KeyspaceError::Placement(format!(
             "member {} is down or runs a version without keyspaces; their first use needs all members",

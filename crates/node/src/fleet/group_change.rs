@@ -1,4 +1,4 @@
-//! Executes the controller's steps on the leader of a keyspace.
+//! Executes the reconciler's steps on the leader of a keyspace.
 
 use super::{Fleet, alarms};
 use crate::Error;

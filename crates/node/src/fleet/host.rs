@@ -5,7 +5,8 @@
 //! committed catalog has dropped them. The local catalog alone is not enough: a crash or a rebuild can set it back.
 
 use super::maintenance_pool::MaintenancePool;
-use super::replica::Replica;
+use super::recovery::{disqualification, due_recovery};
+use super::replica::{Replica, keyspace_span};
 use super::replica_files::ReplicaFiles;
 use super::restart::{Restart, sync_log};
 use super::{Fleet, restore, settings};
@@ -19,6 +20,7 @@ use quorate_proto::fleet_v1::KeyspaceRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tracing::Instrument;
 
 /// How often replicas are checked for corruption, and failed work is retried.
 const TICK: Duration = Duration::from_secs(1);
@@ -29,6 +31,8 @@ pub(crate) struct Host {
     /// The version that the replicas fully match.
     matched: Weak<Catalog>,
     next_start: BTreeMap<u32, Restart>,
+    /// The replicas that were logged as unknown to the catalog.
+    unknown: BTreeSet<u32>,
     last_error: Option<Error>,
     has_recorded_catalog: bool,
 }
@@ -43,8 +47,15 @@ fn assigned(catalog: &Catalog, me: u64) -> Assigned<'_> {
 
 impl Host {
     pub fn new(fleet: &Arc<Fleet>) -> Self {
-        let (pool, matched, next_start) = Default::default();
-        Self { fleet: Arc::downgrade(fleet), pool, matched, next_start, last_error: None, has_recorded_catalog: false }
+        Self {
+            fleet: Arc::downgrade(fleet),
+            pool: MaintenancePool::default(),
+            matched: Weak::new(),
+            next_start: BTreeMap::new(),
+            unknown: BTreeSet::new(),
+            last_error: None,
+            has_recorded_catalog: false,
+        }
     }
 
     /// Runs until the fleet is closed or dropped.
@@ -117,23 +128,43 @@ impl Host {
         Ok(())
     }
 
+    /// Stops a replica of a keyspace that is being recovered. If it is the survivor, its restart does the recovery.
+    async fn stop_for_recovery(&mut self, fleet: &Fleet, replica: &Replica) -> Result<(), Error> {
+        let _open = fleet.lock_open().await?;
+        if replica.stop().await {
+            fleet.forget(replica);
+        }
+        self.next_start.insert(replica.id, Restart::after_failure(&replica.group.state.store));
+        Ok(())
+    }
+
     /// Returns false if replicas remain to be created.
     async fn apply(&mut self, fleet: &Fleet, catalog: &Catalog, may_create: bool) -> Result<bool, Error> {
         let assigned = assigned(catalog, fleet.me());
         let files = ReplicaFiles::new(&fleet.config, fleet.env().as_ref());
         let existing = blocking(|| files.list())?;
         // An error must not keep the other replicas from starting.
-        let deleted = delete_obsolete(fleet, catalog, &assigned, &existing).await;
+        let deleted = delete_obsolete(fleet, catalog, &existing).await;
+        self.report_unknown(catalog, &existing);
         self.next_start.retain(|id, _| assigned.contains_key(id));
         fleet.start_errors.lock().retain(|id, _| assigned.contains_key(id));
         let mut is_complete = true;
         for (id, record) in assigned {
+            let is_new = !existing.contains(&id);
+            let may_be_deleted = is_new && catalog.predates_forced_cluster(id);
+            let obstacle = disqualification(record, id, fleet.first_trusted_id)
+                .or(may_be_deleted.then_some("it is missing since --force-new-cluster"));
             if let Some(replica) = fleet.replica(GroupId::new(id)) {
-                if replica.configure(fleet, record) {
+                if obstacle.is_some() || due_recovery(record, id, &replica.group.state.store).is_some() {
+                    self.stop_for_recovery(fleet, &replica).await?;
+                } else if replica.configure(fleet, record) {
                     fleet.changes.send_replace(());
                 }
+            } else if let Some(reason) = obstacle {
+                if fleet.start_errors.lock().insert(id, reason.to_owned()).is_none() {
+                    tracing::warn!(keyspace = record.name, replica = id, reason, "not starting a replica");
+                }
             } else if self.next_start.get(&id).is_none_or(Restart::is_due) {
-                let is_new = !existing.contains(&id);
                 if is_new && !may_create {
                     is_complete = false;
                 } else {
@@ -142,6 +173,19 @@ impl Host {
             }
         }
         deleted.map(|()| is_complete)
+    }
+
+    /// Logs the replicas that were created in entries of the catalog that `--force-new-cluster` has lost.
+    fn report_unknown(&mut self, catalog: &Catalog, existing: &BTreeSet<u32>) {
+        for &id in existing.iter().filter(|id| **id < catalog.next_id() && !catalog.has_allocated(**id)) {
+            if !catalog.lists(id) && self.unknown.insert(id) {
+                tracing::warn!(
+                    replica = id,
+                    "keeping a replica that the catalog has not known since --force-new-cluster; `quorate snapshot save \
+                     --data-dir` can save its data"
+                );
+            }
+        }
     }
 
     /// Fails only if the node is shutting down.
@@ -155,7 +199,7 @@ impl Host {
             }
             Replica::start(fleet, record, id, &mut self.pool).await
         };
-        match started.await {
+        match started.instrument(keyspace_span(&record.name)).await {
             Ok(replica) => {
                 tracing::info!(keyspace = record.name, keyspace_id = record.id, replica = id, "started a replica");
                 self.next_start.remove(&id);
@@ -184,14 +228,9 @@ async fn create(fleet: &Fleet, record: &KeyspaceRecord, id: u32) -> Result<(), E
     blocking(|| ReplicaFiles::new(&fleet.config, fleet.env().as_ref()).create(id, &record.name))
 }
 
-async fn delete_obsolete(
-    fleet: &Fleet,
-    catalog: &Catalog,
-    assigned: &Assigned<'_>,
-    existing: &BTreeSet<u32>,
-) -> Result<(), Error> {
+async fn delete_obsolete(fleet: &Fleet, catalog: &Catalog, existing: &BTreeSet<u32>) -> Result<(), Error> {
     let files = ReplicaFiles::new(&fleet.config, fleet.env().as_ref());
-    let is_obsolete = |id: &u32| catalog.has_allocated(*id) && !assigned.contains_key(id);
+    let is_obsolete = |id: &u32| catalog.has_released(*id);
     for id in existing.iter().copied().filter(is_obsolete) {
         let _open = fleet.lock_open().await?;
         if let Some(replica) = fleet.replica(GroupId::new(id)) {
@@ -223,8 +262,7 @@ impl Fleet {
 
     /// Transfers the leadership of every keyspace that this member leads.
     pub async fn step_down(&self) {
-        let replicas = self.named_replicas();
-        join_all(replicas.iter().chain([&self.default]).map(|replica| replica.step_down(&self.config))).await;
+        join_all(self.all_replicas().iter().map(|replica| replica.step_down(&self.config))).await;
     }
 
     /// Stops the replicas of all named keyspaces, for good.

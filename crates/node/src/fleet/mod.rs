@@ -1,42 +1,43 @@
-//! Named keyspaces. `docs/adr/2026-12-26-keyspaces.md` gives the design.
+//! This member's replicas, and the catalog of keyspaces. `docs/adr/2026-12-26-keyspaces.md` gives the design.
 //!
 //! The [catalog](crate::cluster::catalog) lists each keyspace's replicas. Every member runs those that are listed for
-//! it ([`host`]). The leader of the default keyspace changes the catalog for operators ([`admin`]), and moves replicas
-//! ([`controller`], [`plan`]) by having each keyspace's leader change its membership ([`group_change`]). A
-//! keyspace can also start from a backup ([`restore`]).
+//! it ([`host`]). The leader of the default keyspace changes the catalog for operators ([`admin`], [`recovery`]), and
+//! its [reconciler](crate::reconcile) moves replicas by having each keyspace's leader change its membership
+//! ([`group_change`]). A keyspace can also start from a backup ([`restore`]).
 
 mod admin;
 mod alarms;
-mod controller;
 mod error;
 mod founding;
 mod group_change;
 mod host;
 mod maintenance_pool;
-mod placement;
-mod plan;
+mod monitor;
+pub(crate) mod placement;
 mod rate_limit;
+mod recovery;
 mod replica;
 mod replica_files;
 mod report;
 mod restart;
 mod restore;
 mod rpc;
-mod settings;
+mod scale_down;
+pub(crate) mod settings;
 mod shares;
 mod start_check;
 mod startup;
 mod status;
 mod stuck_logs;
-mod survey;
+pub(crate) mod survey;
 
-pub(crate) use controller::Controller;
 pub use error::KeyspaceError;
 pub(crate) use host::Host;
+pub(crate) use monitor::Monitor;
 pub use replica::Work;
-pub(crate) use replica::{Replica, cluster_id};
+pub(crate) use replica::{Launch, Replica, cluster_id, keyspace_span};
 pub use replica_files::KEYSPACES_DIR;
-pub(crate) use replica_files::has_replicas;
+pub(crate) use replica_files::{has_replicas, stored_replicas};
 pub(crate) use restore::Relay;
 pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
 pub(crate) use status::{drain_progress, statuses};
@@ -58,10 +59,12 @@ use tokio::time::Instant;
 
 /// This member's replicas, and the resources that they share.
 pub(crate) struct Fleet {
-    config: Arc<Config>,
+    pub(crate) config: Arc<Config>,
     options: NodeOptions,
     wal: Wal,
     ciphers: Option<Ciphers>,
+    /// See [`Generation::first_trusted_id`](crate::data_dir::generation::Generation::first_trusted_id).
+    first_trusted_id: u32,
     start_checks: Arc<Semaphore>,
     pub(crate) default: Arc<Replica>,
     /// The running replicas of named keyspaces, each under its own ID and under its keyspace's.
@@ -74,9 +77,11 @@ pub(crate) struct Fleet {
     catalog: Mutex<Arc<Catalog>>,
     /// Held from reading the catalog until the change to it is applied or abandoned.
     editing: Arc<tokio::sync::Mutex<()>>,
-    /// Wakes the controller.
-    edited: Arc<Notify>,
+    /// Wakes the reconciler.
+    pub(crate) edited: Arc<Notify>,
     uploads: Uploads,
+    /// When a replica last gave up its leadership because of the disk.
+    slow_disk_at: Mutex<Option<Instant>>,
     started: Instant,
     /// Whether the member has rejoined its keyspaces since then, or has stopped waiting for that.
     has_rejoined: AtomicBool,
@@ -90,6 +95,7 @@ impl Fleet {
         options: NodeOptions,
         wal: Wal,
         ciphers: Option<Ciphers>,
+        first_trusted_id: u32,
         default: Arc<Replica>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -98,6 +104,8 @@ impl Fleet {
             options,
             wal,
             ciphers,
+            first_trusted_id,
+            slow_disk_at: Mutex::default(),
             start_checks: Arc::new(Semaphore::new(start_check::CONCURRENT_MAX)),
             default,
             replicas: RwLock::default(),
@@ -113,7 +121,7 @@ impl Fleet {
     }
 
     /// The default keyspace's group, whose members are those of the cluster.
-    fn cluster(&self) -> &Arc<Group> {
+    pub fn cluster(&self) -> &Arc<Group> {
         &self.default.group
     }
 
@@ -143,6 +151,11 @@ impl Fleet {
     /// The running replicas of named keyspaces.
     pub fn named_replicas(&self) -> Vec<Arc<Replica>> {
         self.replicas.read().iter().filter(|(id, replica)| **id == replica.id).map(|(_, it)| it.clone()).collect()
+    }
+
+    /// The running replicas, starting with the default keyspace's.
+    pub fn all_replicas(&self) -> Vec<Arc<Replica>> {
+        [vec![self.default.clone()], self.named_replicas()].concat()
     }
 
     /// The replicas of named keyspaces that have failed, by ID, each with the reason.

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 
 /// How many named keyspaces each member holds and leads.
 #[derive(Debug, Default)]
-pub(super) struct Loads {
+pub(crate) struct Loads {
     pub replicas: Counts,
     pub leaders: Counts,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Counts(BTreeMap<u64, usize>);
+pub(crate) struct Counts(BTreeMap<u64, usize>);
 
 impl Counts {
     pub fn get(&self, member: u64) -> usize {
@@ -43,7 +43,7 @@ impl Loads {
     }
 }
 
-pub(super) fn staying(record: &KeyspaceRecord) -> impl Iterator<Item = &Replica> {
+pub(crate) fn staying(record: &KeyspaceRecord) -> impl Iterator<Item = &Replica> {
     record.replicas.iter().filter(|replica| replica.state() == ReplicaState::Staying)
 }
 
@@ -54,13 +54,13 @@ pub(super) fn eligible<'a>(
     survey: &'a Survey,
 ) -> impl Iterator<Item = u64> {
     let members = survey.members.iter().filter(|(id, member)| {
-        member.is_up() && !catalog.is_draining(**id) && settings::allows_zone(record, &member.zone)
+        member.is_up() && !member.is_dead && !catalog.is_draining(**id) && settings::allows_zone(record, &member.zone)
     });
     members.map(|(id, _)| *id)
 }
 
 /// Explains why the keyspace cannot have all its replicas, if it cannot.
-pub(super) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Result<(), String> {
+pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Result<(), String> {
     let (wanted, available) = (settings::replicas_wanted(record), eligible(record, catalog, survey).count());
     if available >= wanted {
         return Ok(());
@@ -76,13 +76,13 @@ pub(super) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey)
 }
 
 /// How many of `holders` are in the zone of `member`. Members without a zone share none.
-pub(super) fn crowding(survey: &Survey, member: u64, holders: &[u64]) -> usize {
+pub(crate) fn crowding(survey: &Survey, member: u64, holders: &[u64]) -> usize {
     let zone = survey.zone(member);
     holders.iter().filter(|holder| **holder != member && !zone.is_empty() && survey.zone(**holder) == zone).count()
 }
 
 /// The best member for a new replica beside those on `holders`.
-pub(super) fn best_target(
+pub(crate) fn best_target(
     record: &KeyspaceRecord,
     holders: &[u64],
     catalog: &Catalog,
@@ -95,7 +95,7 @@ pub(super) fn best_target(
 }
 
 /// The members for a new keyspace, starting with the one that should lead it.
-pub(super) fn founders(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey, loads: &Loads) -> Vec<u64> {
+pub(crate) fn founders(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey, loads: &Loads) -> Vec<u64> {
     let mut founders = Vec::new();
     for _ in 0..settings::replicas_wanted(record) {
         founders.extend(best_target(record, &founders, catalog, survey, loads));

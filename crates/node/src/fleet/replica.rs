@@ -1,30 +1,35 @@
 //! [`Replica`]: this member's copy of one keyspace.
+//!
+//! Every replica is launched and stopped here. The default keyspace's differs in what it passes to [`Launch`], and in
+//! that its failure stops the node.
 
 use super::maintenance_pool::MaintenancePool;
 use super::rate_limit::RateLimit;
-use super::settings::DEFAULT_KEYSPACE;
 use super::start_check::{DIVERGED, StartCheck};
-use super::{Fleet, founding};
+use super::{Fleet, founding, recovery};
 use crate::cluster::membership;
 use crate::common::error::Context;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::data_dir::storage::open_store_with_retry;
-use crate::env::blocking;
+use crate::env::{BoxFuture, Env, blocking};
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::integrity::rebuild;
-use crate::keyspace::{Group, Maintenance, Resources, group_options, inherit_alarm, maintenance_options};
+use crate::keyspace::{Group, GroupOptions, Maintenance, Resources, group_options, inherit_alarm, maintenance_options};
+use crate::peer::Peers;
 use crate::raft::{RaftMember, members_of};
 use crate::{Config, Error};
 use parking_lot::Mutex;
-use quorate_core::{Alarm, AlarmKind, ClusterId, GroupId};
-use quorate_proto::fleet_v1::KeyspaceRecord;
+use quorate_core::{Alarm, AlarmKind, ClusterId, GroupId, MemberId};
+use quorate_proto::fleet_v1::{KeyspaceRecord, ReplicaState};
 use quorate_proto::quorate_v1::KeyspaceSettings;
-use quorate_wal::LogState;
+use quorate_storage::Store;
+use quorate_wal::{GroupLog, LogState, Wal};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
+use tracing::{Instrument, Span};
 
 /// How long stopping waits for Raft, and then for the last flush.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,14 +60,9 @@ pub(crate) struct Replica {
     settings: Mutex<KeyspaceSettings>,
     /// Whether it has regained its state from before the start, and has applied the keyspace's setup.
     has_caught_up: AtomicBool,
-    /// `None` once it has stopped. The node runs the default keyspace's tasks.
-    tasks: Mutex<Option<Tasks>>,
-}
-
-struct Tasks {
-    running: JoinSet<()>,
+    tasks: Mutex<JoinSet<()>>,
     stop_maintenance: Arc<Notify>,
-    maintenance_done: oneshot::Receiver<()>,
+    maintenance_done: watch::Receiver<bool>,
 }
 
 /// The ID in the response headers of a keyspace.
@@ -70,93 +70,121 @@ pub(crate) fn cluster_id(fleet: &Fleet, record: &KeyspaceRecord) -> ClusterId {
     keyspace_cluster_id(fleet.default.cluster_id, record.id)
 }
 
-impl Replica {
-    pub fn of_default(
-        cluster_id: ClusterId,
-        group: Arc<Group>,
-        hashing: HashRunner,
-        resources: Resources,
-    ) -> Arc<Self> {
-        Arc::new(Self::new(0, DEFAULT_KEYSPACE, cluster_id, group, hashing, resources))
-    }
+/// The span in which a replica is opened and runs.
+pub(crate) fn keyspace_span(keyspace: &str) -> Span {
+    // At this level, no filter that shows one of its events hides the span.
+    tracing::error_span!("replica", keyspace)
+}
 
-    fn new(
-        id: u32,
-        keyspace: &str,
-        cluster_id: ClusterId,
-        group: Arc<Group>,
-        hashing: HashRunner,
-        resources: Resources,
-    ) -> Self {
-        Self {
+/// A replica whose files are open and consistent.
+pub(crate) struct Launch<'a> {
+    pub keyspace: &'a str,
+    pub keyspace_id: GroupId,
+    pub cluster_id: ClusterId,
+    pub member: MemberId,
+    /// With this replica's directory and its share of the caches.
+    pub config: &'a Config,
+    pub options: GroupOptions,
+    pub env: &'a Arc<dyn Env>,
+    pub peers: Arc<Peers>,
+    pub wal: &'a Wal,
+    pub log: GroupLog,
+    /// Whether the log was written before this start.
+    pub has_run: bool,
+    /// Holds the store.
+    pub hashing: HashRunner,
+    pub resources: Resources,
+}
+
+impl Launch<'_> {
+    /// Starts Raft and the tasks that every replica has. Call it in the [`keyspace_span`].
+    ///
+    /// Also returns its maintenance, which the caller must run on a thread that may block.
+    pub async fn start(self) -> Result<(Arc<Replica>, BoxFuture<()>), Error> {
+        let id = self.log.id();
+        let store = self.hashing.store().clone();
+        let group =
+            Group::start(self.keyspace_id, self.member, self.env.clone(), self.options, store, self.log, self.peers)
+                .await?;
+        let stop_maintenance = Arc::new(Notify::new());
+        let (done, maintenance_done) = watch::channel(false);
+        let options = maintenance_options(self.config);
+        let maintenance =
+            Maintenance::new(&group, self.wal.clone(), &self.resources.index_memory, options, stop_maintenance.clone());
+        let maintenance = async move {
+            maintenance.run().await;
+            done.send_replace(true);
+        };
+        let replica = Arc::new(Replica {
             id,
-            keyspace: keyspace.to_owned(),
-            cluster_id,
+            keyspace: self.keyspace.to_owned(),
+            cluster_id: self.cluster_id,
             group,
-            hashing,
-            resources,
+            hashing: self.hashing,
+            resources: self.resources,
             defragmentation: Arc::default(),
             rate_limit: RateLimit::default(),
             settings: Mutex::default(),
-            has_caught_up: AtomicBool::new(id == 0),
+            has_caught_up: AtomicBool::new(self.keyspace_id == GroupId::DEFAULT),
             tasks: Mutex::default(),
+            stop_maintenance,
+            maintenance_done,
+        });
+        let group = || Arc::downgrade(&replica.group);
+        replica.spawn(CorruptionChecks::new(group(), replica.hashing.clone(), Schedule::of(self.config)).run());
+        if self.has_run {
+            replica.spawn(inherit_alarm(group()));
         }
+        Ok((replica, Box::pin(maintenance.in_current_span())))
     }
+}
 
-    /// Opens the files of replica `id` and starts its group.
+impl Replica {
+    /// Opens the files of replica `id` of a named keyspace, and launches it. Call it in the [`keyspace_span`].
     pub(super) async fn start(
         fleet: &Fleet,
         record: &KeyspaceRecord,
         id: u32,
         pool: &mut MaintenancePool,
     ) -> Result<Arc<Self>, Error> {
-        let (env, cluster) = (fleet.env(), fleet.cluster());
+        let env = fleet.env();
         let config = fleet.replica_config(id);
-        let (disk, dir) = (env.disk(), &config.data_dir);
-        blocking(|| disk.create_dir_all(dir)).context(dir.display())?;
-        // One corrupt page must not make the rest of the only copy inaccessible.
-        let check_bytes_max = if record.replicas.len() > 1 { config.initial_corrupt_check_bytes_max } else { 0 };
-        let store = open_store_with_retry(&config, env.as_ref(), fleet.ciphers.as_ref(), check_bytes_max);
-        let store = store.await.map_err(Error::fatal)?;
-        blocking(|| disk.sync_dir(dir)).context(dir.display())?;
         let log = fleet.wal.group(id);
-        if let Some(gap) = rebuild::gap_before_log(&log, &store) {
-            return Err(Error::Fatal(gap));
-        }
-        rebuild::align_log(&log, store.applied(), || blocking(|| store.flush()).map(drop).map_err(Error::fatal))
-            .await?;
+        let store = open(fleet, record, &config, &log).await?;
         let has_run = log.state() != LogState::default();
         let rank = founding::write_first_entry(&log, &record.founders).await?;
         let resources = fleet.default.resources.share();
-        let hashing = HashRunner::new(env.clone(), store.clone(), resources.full_scans.clone());
         let mut options = group_options(&config, env);
-        (options.cluster_store, options.raft.ticks) = (Some(cluster.state.store.clone()), Some(fleet.tick_grid()));
-        let (keyspace, me, peers) = (GroupId::new(record.id), cluster.state.member, cluster.peers().clone());
-        let group = Group::start(keyspace, me, env.clone(), options, store, log, peers).await?;
-        let replica =
-            Arc::new(Self::new(id, &record.name, cluster_id(fleet, record), group.clone(), hashing.clone(), resources));
+        options.cluster_store = Some(fleet.cluster().state.store.clone());
+        options.raft.ticks = Some(fleet.tick_grid());
+        let launch = Launch {
+            keyspace: &record.name,
+            keyspace_id: GroupId::new(record.id),
+            cluster_id: cluster_id(fleet, record),
+            member: fleet.cluster().state.member,
+            config: &config,
+            options,
+            env,
+            peers: fleet.cluster().peers().clone(),
+            wal: &fleet.wal,
+            log,
+            has_run,
+            hashing: HashRunner::new(env.clone(), store, resources.full_scans.clone()),
+            resources,
+        };
+        let (replica, maintenance) = launch.start().await?;
+        // Maintenance purges the log, so it must first know whether a backup holds that.
         replica.configure(fleet, record);
-
-        let (stop_maintenance, (done, maintenance_done)) = (Arc::new(Notify::new()), oneshot::channel());
-        let (index_memory, options) = (&replica.resources.index_memory, maintenance_options(&config));
-        let maintenance = Maintenance::new(&group, fleet.wal.clone(), index_memory, options, stop_maintenance.clone());
-        pool.spawn(
-            env.as_ref(),
-            Box::pin(async move {
-                maintenance.run().await;
-                // The replica may have been dropped.
-                let _ = done.send(());
-            }),
-        );
-        let (mut running, weak) = (JoinSet::new(), || Arc::downgrade(&group));
-        running.spawn(take_part(Arc::downgrade(&replica), has_run.then(|| StartCheck::new(fleet)), rank));
-        running.spawn(stop_raft_on_failure(weak(), record.name.clone()));
-        running.spawn(CorruptionChecks::new(weak(), hashing, Schedule::of(&config)).run());
-        if has_run {
-            running.spawn(inherit_alarm(weak()));
-        }
-        *replica.tasks.lock() = Some(Tasks { running, stop_maintenance, maintenance_done });
+        pool.spawn(env.as_ref(), maintenance);
+        let check = has_run.then(|| StartCheck::new(fleet));
+        replica.spawn(enable_elections_and_serving(Arc::downgrade(&replica), check, rank));
+        replica.spawn(stop_raft_on_failure(Arc::downgrade(&replica.group), record.name.clone()));
         Ok(replica)
+    }
+
+    /// Runs a task in the keyspace's span, until the replica stops.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().spawn(task.instrument(self.group.state.span.clone()));
     }
 
     /// Applies the keyspace's settings. Returns whether they have changed.
@@ -195,7 +223,7 @@ impl Replica {
         let state = &self.group.state;
         let is_suspect = || {
             let members = || members_of(&state.store.membership()).unwrap_or_default();
-            state.store.alarms().into_iter().any(|alarm| accuses(alarm, self.id, &members()))
+            state.store.alarms().into_iter().any(|alarm| alarm_names_replica(alarm, self.id, &members()))
         };
         (state.failure().map(|error| error.to_string()))
             .or_else(|| state.store.corruption())
@@ -221,40 +249,63 @@ impl Replica {
             && let Some(transferee) = membership::transferee(&self.group, config)
             && !self.group.transfer_leadership(transferee, membership::STEP_DOWN_TIMEOUT).await
         {
-            let keyspace = (!self.is_default()).then_some(&self.keyspace);
+            let keyspace = &self.keyspace;
             tracing::warn!(keyspace, "leadership transfer timed out; the remaining members will elect a leader");
         }
     }
 
-    /// Fails its requests, stops its group and flushes its engine. Returns false if Raft is still blocked on the log.
+    /// Stops Raft and flushes the engine. Returns false if Raft is still blocked on the log.
     pub(super) async fn stop(&self) -> bool {
-        let tasks = self.tasks.lock().take();
-        let maintenance = match tasks {
-            Some(Tasks { mut running, stop_maintenance, maintenance_done }) => {
-                running.shutdown().await;
-                Some((stop_maintenance, maintenance_done))
-            }
-            None => None,
-        };
-        self.group.state.fail(Error::Stopped);
-        let has_stopped = tokio::time::timeout(STOP_TIMEOUT, self.group.raft.shutdown()).await.is_ok();
-        if let Some((stop, done)) = maintenance {
-            stop.notify_one();
-            // The log has whatever is not flushed.
-            let _ = tokio::time::timeout(STOP_TIMEOUT, done).await;
-        }
+        let has_stopped = self.stop_raft().await;
+        self.stop_maintenance(STOP_TIMEOUT).await;
         has_stopped
+    }
+
+    /// Ends its tasks, fails its requests and stops its group. Returns false if Raft is still blocked on the log.
+    pub async fn stop_raft(&self) -> bool {
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        tasks.shutdown().await;
+        self.group.state.fail(Error::Stopped);
+        tokio::time::timeout(STOP_TIMEOUT, self.group.raft.shutdown()).await.is_ok()
+    }
+
+    /// Waits up to `timeout` for the engine's last flush. The log has whatever is not flushed.
+    pub async fn stop_maintenance(&self, timeout: Duration) {
+        self.stop_maintenance.notify_one();
+        // An error means that the task is gone, so there is nothing to wait for.
+        let _ = tokio::time::timeout(timeout, self.maintenance_done.clone().wait_for(|done| *done)).await;
     }
 }
 
+/// Opens the engine of a named keyspace's replica, and makes it consistent with its log.
+async fn open(fleet: &Fleet, record: &KeyspaceRecord, config: &Config, log: &GroupLog) -> Result<Arc<Store>, Error> {
+    let env = fleet.env();
+    let (disk, dir) = (env.disk(), &config.data_dir);
+    blocking(|| disk.create_dir_all(dir)).context(dir.display())?;
+    // One corrupt page must not make the rest of the only copy inaccessible.
+    let copies = record.replicas.iter().filter(|replica| replica.state() != ReplicaState::Retired).count();
+    let check_bytes_max = if copies > 1 { config.initial_corrupt_check_bytes_max } else { 0 };
+    let store = open_store_with_retry(config, env.as_ref(), fleet.ciphers.as_ref(), check_bytes_max);
+    let store = store.await.map_err(Error::fatal)?;
+    blocking(|| disk.sync_dir(dir)).context(dir.display())?;
+    if let Some(gap) = rebuild::gap_before_log(log, &store) {
+        return Err(Error::Fatal(gap));
+    }
+    rebuild::align_log(log, store.applied(), || blocking(|| store.flush()).map(drop).map_err(Error::fatal)).await?;
+    if let Some(recovery) = recovery::due_recovery(record, log.id(), &store) {
+        recovery::start_new_group(recovery, fleet.me(), log, &store).await?;
+    }
+    Ok(store)
+}
+
 /// Alarms name members. Until it is in the membership, a new replica replays those of its predecessor on the member.
-fn accuses(alarm: Alarm, replica: u32, members: &[RaftMember]) -> bool {
+fn alarm_names_replica(alarm: Alarm, replica: u32, members: &[RaftMember]) -> bool {
     alarm.kind == AlarmKind::Corrupt
         && members.iter().any(|it| it.id == alarm.member.get() && it.node.replica == replica)
 }
 
 /// Lets the replica campaign and serve as soon as each is safe. It votes in any case.
-async fn take_part(replica: Weak<Replica>, check: Option<StartCheck>, founder_rank: Option<u32>) {
+async fn enable_elections_and_serving(replica: Weak<Replica>, check: Option<StartCheck>, founder_rank: Option<u32>) {
     if let Some(check) = check
         && !check.passes(&replica).await
     {
@@ -296,12 +347,11 @@ async fn stop_raft_on_failure(group: Weak<Group>, keyspace: String) {
 mod tests {
     use super::*;
     use crate::raft::MemberNode;
-    use quorate_core::MemberId;
 
     #[test]
     fn a_corrupt_alarm_does_not_accuse_the_next_replica_on_the_member() {
         let alarm = Alarm { member: MemberId::new(7), kind: AlarmKind::Corrupt };
         let members = [RaftMember { id: 7, voter: true, node: MemberNode { replica: 2, ..MemberNode::default() } }];
-        assert_eq!([2, 3].map(|replica| accuses(alarm, replica, &members)), [true, false]);
+        assert_eq!([2, 3].map(|replica| alarm_names_replica(alarm, replica, &members)), [true, false]);
     }
 }

@@ -30,6 +30,11 @@ pub(crate) fn has_replicas(config: &Config, env: &dyn Env) -> Result<bool, Error
     Ok(!ReplicaFiles::new(config, env).list()?.is_empty())
 }
 
+/// The IDs of the named keyspaces' replicas that have files in the data directory.
+pub(crate) fn stored_replicas(config: &Config, env: &dyn Env) -> Result<BTreeSet<u32>, Error> {
+    ReplicaFiles::new(config, env).list()
+}
+
 impl<'a> ReplicaFiles<'a> {
     pub fn new(config: &Config, env: &'a dyn Env) -> Self {
         Self { dir: config.data_dir.join(KEYSPACES_DIR), env }

@@ -1,6 +1,7 @@
 //! Describes this member's replicas to the member that surveys the cluster.
 
 use super::Fleet;
+use super::recovery::disqualification;
 use super::replica::Replica;
 use crate::Error;
 use crate::cluster::catalog::Catalog;
@@ -8,7 +9,10 @@ use crate::cluster::membership;
 use crate::keyspace::Group;
 use crate::{Config, raft};
 use quorate_core::{AlarmKind, GroupId};
-use quorate_proto::fleet_v1::{GroupMember, Leadership, MemberReport, ReplicaReport, ReplicaState};
+use quorate_proto::fleet_v1::{
+    ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
+};
+use quorate_wal::GroupLog;
 
 /// A follower is caught up if it lacks at most this many entries. Promoting it delays commits until it has them.
 const LAG_ENTRIES_MAX: u64 = 256;
@@ -19,15 +23,45 @@ impl Fleet {
         let catalog = self.catalog()?;
         let running = match keyspace {
             Some(id) => self.replica(GroupId::new(id)).into_iter().collect(),
-            None => [vec![self.default.clone()], self.named_replicas()].concat(),
+            None => self.all_replicas(),
         };
         let running = running.iter().map(|replica| report(replica, &catalog, &self.config));
         let mut replicas = running.collect::<Result<Vec<_>, _>>()?;
-        let failed =
-            |(id, error): (&u32, &String)| ReplicaReport { id: *id, failure: error.clone(), ..Default::default() };
-        replicas.extend(self.start_errors.lock().iter().map(failed));
-        Ok(MemberReport { zone: self.options.zone.clone().unwrap_or_default(), replicas })
+        let start_errors = self.start_errors.lock().clone();
+        replicas.extend(start_errors.into_iter().map(|(id, failure)| ReplicaReport {
+            id,
+            failure,
+            last_log: self.shelved_log_end(&catalog, id),
+            ..ReplicaReport::default()
+        }));
+        let zone = self.options.zone.clone().unwrap_or_default();
+        Ok(MemberReport { zone, replicas, has_slow_disk: self.has_slow_disk() })
     }
+
+    /// The end of the log of a replica that is intact, but [may not run](disqualification).
+    fn shelved_log_end(&self, catalog: &Catalog, id: u32) -> Option<LogPosition> {
+        let record = catalog.keyspaces().find(|record| record.replicas.iter().any(|replica| replica.id == id))?;
+        disqualification(record, id, self.first_trusted_id)?;
+        self.wal.groups().contains(&id).then(|| log_end(&self.wal.group(id)))?
+    }
+
+    /// What this member has applied of the default keyspace, apart from its data.
+    pub(super) fn cluster_state(&self) -> ClusterState {
+        let cluster = self.cluster();
+        let applied = cluster.state.applied();
+        let catalog = cluster.state.store.catalog();
+        ClusterState {
+            member_id: self.me(),
+            applied: Some(LogPosition { term: applied.term.get(), index: applied.index }),
+            membership: cluster.state.store.membership(),
+            catalog: catalog.iter().map(|(id, value)| Row { id: *id, value: value.clone() }).collect(),
+            leads: cluster.role().is_leader && cluster.has_leader(),
+        }
+    }
+}
+
+fn log_end(log: &GroupLog) -> Option<LogPosition> {
+    log.state().last.map(|(term, index)| LogPosition { term, index })
 }
 
 fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<ReplicaReport, Error> {
@@ -41,9 +75,13 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         AlarmKind::NoSpace => "NOSPACE".to_owned(),
         AlarmKind::Corrupt => "CORRUPT".to_owned(),
     });
+    let failure = replica.failure();
     Ok(ReplicaReport {
         id: replica.id,
-        failure: replica.failure().unwrap_or_default(),
+        last_log: log_end(&group.log).filter(|_| failure.is_none()),
+        failure: failure.unwrap_or_default(),
+        stall: group.stall().map(|stall| stall.to_string()).unwrap_or_default(),
+        is_receiving_snapshot: group.is_receiving_snapshot(),
         is_voter: !role.is_learner,
         // A retired replica still finishes the writes that it has accepted.
         is_serving: replica.can_serve() && (!is_retired || group.pending() > 0),
@@ -61,11 +99,16 @@ fn leadership(group: &Group, config: &Config) -> Result<Leadership, Error> {
     let (is_active, matching) = (membership::active(group, config), group.raft.matching());
     let membership_index = raft::membership_index(&stored)?;
     let needed = group.raft.last_index().saturating_sub(LAG_ENTRIES_MAX).max(membership_index);
-    let members = raft::members_of(&stored)?.into_iter().map(|member| GroupMember {
-        replica_id: member.node.replica,
-        member_id: member.id,
-        is_voter: member.voter,
-        is_caught_up: is_active(member.id) && matching.get(&member.id).is_some_and(|index| *index >= needed),
+    let members = raft::members_of(&stored)?.into_iter().map(|member| {
+        let is_stalled = group.is_follower_stalled(member.id);
+        let has_log = matching.get(&member.id).is_some_and(|index| *index >= needed);
+        GroupMember {
+            replica_id: member.node.replica,
+            member_id: member.id,
+            is_voter: member.voter,
+            is_caught_up: is_active(member.id) && has_log && !is_stalled,
+            is_stalled,
+        }
     });
     Ok(Leadership { membership_index, is_joint: raft::is_joint(&stored)?, members: members.collect() })
 }

@@ -3,36 +3,18 @@
 use super::{Fleet, KeyspaceError};
 use crate::Error;
 use crate::common::error::Context;
-use crate::common::error_code;
-use crate::peer::PeerError;
+use crate::peer::fleet_call::{decode, encode};
 use bytes::Bytes;
 use pb::request::Kind;
 use prost::Message;
-use quorate_core::GroupId;
+use quorate_core::{Command, GroupId};
 use quorate_proto::fleet_v1 as pb;
-use quorate_proto::peer::request::Kind as PeerRequest;
-use quorate_proto::peer::response::Kind as PeerResponse;
 use std::time::Duration;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay before a request is sent to the leader again.
 const LEADER_BACKOFF: Duration = Duration::from_millis(100);
-
-pub(super) fn encode(kind: Kind) -> PeerRequest {
-    PeerRequest::Fleet(pb::Request { kind: Some(kind) }.encode_to_vec().into())
-}
-
-/// [`Error::NotLeader`] means that the request had no effect.
-pub(super) fn decode(response: Result<PeerResponse, PeerError>) -> Result<pb::Response, Error> {
-    match response {
-        Ok(PeerResponse::Fleet(body)) => pb::Response::decode(body).map_err(|_| Error::TimeoutConnectionLost),
-        Err(PeerError::Failed(failure)) if failure.code == 0 => Err(Error::NotCapable),
-        Err(PeerError::Failed(failure)) => Err(error_code::from_code(failure.code).unwrap_or(Error::LeaderChanged)),
-        Err(PeerError::NotConnected(_) | PeerError::Refused(_) | PeerError::Overloaded) => Err(Error::NotLeader),
-        Ok(_) | Err(PeerError::Lost | PeerError::Timeout) => Err(Error::TimeoutConnectionLost),
-    }
-}
 
 impl Fleet {
     /// Serves an encoded request from a peer.
@@ -42,6 +24,7 @@ impl Fleet {
     }
 
     async fn execute(&self, request: Kind) -> Result<pb::Response, Error> {
+        let mut recovery = None;
         let edited = match request {
             Kind::Report(request) => {
                 return Ok(pb::Response { report: Some(self.report(request.keyspace_id)?), ..Default::default() });
@@ -53,6 +36,18 @@ impl Fleet {
                     Err(error) => pb::Response { rejection: Some(error.into_rejection()?), ..Default::default() },
                 });
             }
+            Kind::Barrier(_) => {
+                let written = self.cluster().write(Command::LeaseCheckpoint { remaining: Vec::new() }).await?;
+                return Ok(pb::Response { index: written.index, ..Default::default() });
+            }
+            Kind::ClusterState(_) => {
+                return Ok(pb::Response { cluster_state: Some(self.cluster_state()), ..Default::default() });
+            }
+            Kind::Recover(request) => self.recover(request).await.map(|(index, described)| {
+                recovery = Some(described);
+                index
+            }),
+            Kind::ScaleDown(request) => self.scale_down(request.member_ids).await,
             Kind::Create(create) => self.create(create).await,
             Kind::Update(update) => self.update(update).await,
             Kind::Delete(delete) => self.delete(&delete.name).await,
@@ -60,7 +55,7 @@ impl Fleet {
         };
         self.edited.notify_one();
         match edited {
-            Ok(index) => Ok(pb::Response { index, ..Default::default() }),
+            Ok(index) => Ok(pb::Response { index, recovery, ..Default::default() }),
             Err(error) => Ok(pb::Response { rejection: Some(error.into_rejection()?), ..Default::default() }),
         }
     }
@@ -75,7 +70,7 @@ impl Fleet {
     }
 
     /// Uses a dedicated connection, because a slow request would make the shared one time out.
-    pub(super) async fn call(&self, member: u64, request: Kind) -> Result<pb::Response, Error> {
+    pub async fn call(&self, member: u64, request: Kind) -> Result<pb::Response, Error> {
         let (peers, options) = (self.cluster().peers(), &self.cluster().options);
         if member == self.me() {
             let outcome = tokio::time::timeout(options.write_timeout, Box::pin(self.execute(request))).await;
@@ -87,7 +82,7 @@ impl Fleet {
     }
 
     /// Has the leader change the catalog, and waits until this member has applied the change.
-    pub async fn submit(&self, request: Kind) -> Result<(), KeyspaceError> {
+    pub async fn submit(&self, request: Kind) -> Result<pb::Response, KeyspaceError> {
         let cluster = self.cluster();
         let submitted = async {
             let response = loop {
@@ -99,10 +94,11 @@ impl Fleet {
                 }
                 tokio::time::sleep(LEADER_BACKOFF).await;
             };
-            match response.rejection {
-                Some(rejection) => Err(KeyspaceError::from_rejection(rejection)),
-                None => Ok(cluster.state.wait_applied(response.index).await?),
+            if let Some(rejection) = response.rejection {
+                return Err(KeyspaceError::from_rejection(rejection));
             }
+            cluster.state.wait_applied(response.index).await?;
+            Ok(response)
         };
         let outcome = tokio::time::timeout(cluster.options.write_timeout, submitted).await;
         outcome.unwrap_or_else(|_elapsed| Err(cluster.timeout_error().into()))

@@ -95,7 +95,7 @@ fn check(settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
 }
 
 /// The number of replicas that a keyspace should have.
-pub(super) fn replicas_wanted(record: &KeyspaceRecord) -> usize {
+pub(crate) fn replicas_wanted(record: &KeyspaceRecord) -> usize {
     record.settings.as_ref().map_or(0, KeyspaceSettings::replicas) as usize
 }
 
@@ -104,7 +104,7 @@ pub(super) fn zones(record: &KeyspaceRecord) -> &[String] {
     record.settings.as_ref().and_then(|settings| settings.zones.as_ref()).map_or(&[], |zones| &zones.names)
 }
 
-pub(super) fn allows_zone(record: &KeyspaceRecord, zone: &str) -> bool {
+pub(crate) fn allows_zone(record: &KeyspaceRecord, zone: &str) -> bool {
     zones(record).is_empty() || zones(record).iter().any(|allowed| allowed == zone)
 }
 

@@ -7,7 +7,7 @@ use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
 use quorate_core::ClusterId;
-use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
+use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, Replica, ReplicaReport, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
 
 /// The status of the keyspace with this name, or of all, starting with the default.
@@ -32,20 +32,21 @@ pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<Ke
     Ok(default.into_iter().chain(named).collect())
 }
 
-/// What remains on a member that is being drained.
-pub(crate) async fn drain_progress(fleet: &Fleet, member: u64) -> Result<MemberDrainResponse, Error> {
-    let (catalog, survey) = (fleet.catalog()?, fleet.survey(None).await?);
+/// What remains on members that are being drained.
+pub(crate) fn drain_progress(catalog: &Catalog, survey: &Survey, members: &[u64]) -> MemberDrainResponse {
     let mut progress = MemberDrainResponse::default();
-    for record in catalog.keyspaces().filter(|record| record.replicas.iter().any(|it| it.member_id == member)) {
+    let is_draining = members.iter().any(|member| catalog.is_draining(*member));
+    for record in catalog.keyspaces().filter(|record| record.replicas.iter().any(|it| members.contains(&it.member_id)))
+    {
         progress.keyspaces.push(record.name.clone());
-        if catalog.is_draining(member) {
+        if is_draining {
             let no_leader =
                 || survey.leader(record).is_none().then(|| format!("keyspace {:?} has no leader", record.name));
-            progress.problems.extend(placement::check(record, &catalog, &survey).err().or_else(no_leader));
+            progress.problems.extend(placement::check(record, catalog, survey).err().or_else(no_leader));
         }
     }
     progress.keyspaces.sort();
-    Ok(progress)
+    progress
 }
 
 fn default_record(fleet: &Fleet, survey: &Survey) -> Result<KeyspaceRecord, Error> {
@@ -75,11 +76,11 @@ fn placement_problems(record: &KeyspaceRecord, catalog: &Catalog, survey: &Surve
 }
 
 fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problems: Vec<String>) -> KeyspaceStatus {
-    let leader = survey.leader(record).map(|(leader, _)| leader);
+    let (leader, leadership) = survey.leader(record).unzip();
     if leader.is_none() && record.is_ready {
         problems.insert(0, "no replica leads with a quorum".into());
     }
-    problems.extend(record.replicas.iter().flat_map(|replica| replica_problems(replica, survey)));
+    problems.extend(record.replicas.iter().flat_map(|replica| replica_problems(replica, leadership, survey)));
     let mut status = KeyspaceStatus::default();
     status.replicas = record.replicas.iter().map(|it| describe_replica(it, Some(it) == leader, survey)).collect();
     status.replicas.sort_by(|a, b| a.member_name.cmp(&b.member_name));
@@ -90,6 +91,7 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
         _ if record.restore.is_some() => "restoring",
         _ if !record.is_ready => "creating",
         None => "unavailable",
+        Some(leader) if survey.report(leader).is_some_and(|report| !report.stall.is_empty()) => "unavailable",
         Some(_) if !problems.is_empty() => "degraded",
         Some(_) if is_moving => "moving",
         Some(_) => "healthy",
@@ -104,9 +106,12 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
     status
 }
 
-fn replica_problems(replica: &Replica, survey: &Survey) -> Vec<String> {
+fn replica_problems(replica: &Replica, leadership: Option<&Leadership>, survey: &Survey) -> Vec<String> {
     let (name, report) = (survey.name(replica.member_id), survey.report(replica));
     let problem = match (survey.condition(replica), report) {
+        (Condition::Running, Some(report)) => {
+            stall(replica, report, leadership).map(|stall| format!("the replica on {name} has stalled: {stall}"))
+        }
         (Condition::Running | Condition::Starting, _) => None,
         (Condition::Unreachable, _) => Some(format!("member {name} does not respond")),
         (Condition::Lost, None) => Some(format!("member {name} has left the cluster")),
@@ -116,7 +121,18 @@ fn replica_problems(replica: &Replica, survey: &Survey) -> Vec<String> {
     problem.into_iter().chain(alarms).collect()
 }
 
-fn describe_replica(replica: &Replica, is_leader: bool, survey: &Survey) -> ReplicaStatus {
+/// Why a replica that responds makes no progress, according to itself or to its leader.
+fn stall<'a>(replica: &Replica, report: &'a ReplicaReport, leadership: Option<&Leadership>) -> Option<&'a str> {
+    // Without a leader that is the keyspace's problem, and a retired replica is expected to lose its leader.
+    let leadership = leadership.filter(|_| replica.state() != ReplicaState::Retired)?;
+    if !report.stall.is_empty() {
+        return Some(&report.stall);
+    }
+    let is_stalled = leadership.members.iter().any(|it| it.member_id == replica.member_id && it.is_stalled);
+    (is_stalled && !report.is_receiving_snapshot).then_some("it does not acknowledge its leader's entries")
+}
+
+pub(super) fn describe_replica(replica: &Replica, is_leader: bool, survey: &Survey) -> ReplicaStatus {
     let (member, report) = (survey.members.get(&replica.member_id), survey.report(replica));
     let mut status = ReplicaStatus::default();
     status.member_id = replica.member_id;

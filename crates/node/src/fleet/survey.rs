@@ -10,24 +10,25 @@ use quorate_proto::peer::member_change::Change;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(crate) struct Survey {
     pub members: BTreeMap<u64, Surveyed>,
 }
 
 /// A member of the cluster.
 #[derive(Debug)]
-pub(super) struct Surveyed {
+pub(crate) struct Surveyed {
     pub member: Member,
     /// Empty if it has none or did not respond.
     pub zone: String,
     /// Its replicas by ID, or `None` if it did not respond.
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
-    /// Whether it has been unreachable for longer than the dead member timeout. Only the controller knows.
+    pub has_slow_disk: bool,
+    /// Whether it is to be replaced, because Raft has not heard from it for too long. Only the reconciler knows.
     pub is_dead: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(crate) enum Condition {
     Running,
     Starting,
     Unreachable,
@@ -37,9 +38,10 @@ pub(super) enum Condition {
 
 impl Surveyed {
     pub fn new(member: Member, report: Option<MemberReport>) -> Self {
+        let has_slow_disk = report.as_ref().is_some_and(|report| report.has_slow_disk);
         let (zone, replicas) = report.map(|report| (report.zone, report.replicas)).unzip();
         let replicas = replicas.map(|replicas| replicas.into_iter().map(|replica| (replica.id, replica)).collect());
-        Self { member, zone: zone.unwrap_or_default(), replicas, is_dead: false }
+        Self { member, zone: zone.unwrap_or_default(), replicas, has_slow_disk, is_dead: false }
     }
 
     pub fn is_up(&self) -> bool {
@@ -62,11 +64,12 @@ impl Survey {
         }
     }
 
-    /// The replica that leads in the highest term.
+    /// The replica that leads in the highest term. A leader of the group from before a recovery does not count.
     pub fn leader<'a>(&'a self, record: &'a KeyspaceRecord) -> Option<(&'a Replica, &'a Leadership)> {
+        let start = record.recovery.and_then(|recovery| recovery.start).unwrap_or_default();
         let leaders = record.replicas.iter().filter_map(|replica| {
             let report = self.report(replica)?;
-            Some((report.term, replica, report.leadership.as_ref()?))
+            Some((report.term, replica, report.leadership.as_ref().filter(|it| it.membership_index >= start.index)?))
         });
         leaders.max_by_key(|(term, ..)| *term).map(|(_, replica, leadership)| (replica, leadership))
     }
@@ -84,7 +87,7 @@ impl Survey {
 
 impl Fleet {
     /// Queries all members concurrently about the keyspace with this ID, or about all.
-    pub(super) async fn survey(&self, keyspace: Option<u32>) -> Result<Survey, Error> {
+    pub(crate) async fn survey(&self, keyspace: Option<u32>) -> Result<Survey, Error> {
         let queries = membership::members(self.cluster())?.into_iter().map(async |member| {
             let id = member.id.get();
             (id, Surveyed::new(member, self.fetch_report(id, keyspace).await))

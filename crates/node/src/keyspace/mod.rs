@@ -10,6 +10,7 @@ mod leases;
 pub(crate) mod long_read;
 mod maintenance;
 mod options;
+mod progress;
 mod proposer;
 mod purge;
 mod quota;
@@ -22,8 +23,9 @@ pub(crate) mod validate;
 mod waiters;
 pub mod watch;
 
-pub(crate) use maintenance::{IndexMemory, Maintenance, MaintenanceOptions};
+pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
+pub(crate) use progress::Stall;
 pub(crate) use quota::{LEASE_BYTES, inherit_alarm, txn_cost};
 pub(crate) use resources::Resources;
 pub(crate) use state::GroupState;
@@ -52,6 +54,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
+use tracing::Instrument;
 use waiters::Resolved;
 
 /// The most forwarded batches that may wait to be proposed.
@@ -95,6 +98,7 @@ pub(crate) struct Group {
     pub(crate) space: Space,
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
+    progress: parking_lot::Mutex<progress::Progress>,
     /// Serializes membership changes.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// In the default keyspace's group: the IDs of all members' working replicas, as of this member's last survey.
@@ -159,7 +163,7 @@ impl Group {
             role: role.clone(),
             give_up_after: options.write_timeout * 2,
         };
-        tokio::spawn(proposer.run());
+        tokio::spawn(proposer.run().in_current_span());
         let reads = ReadIndex::spawn(state.clone(), raft.clone(), peers.clone(), role.clone(), &options);
         let lease_forwarder = LeaseForwarder::spawn(peers.clone(), group, role.clone(), options.read_timeout);
         let admission = Arc::new(Semaphore::new(options.inflight_bytes_max));
@@ -178,10 +182,11 @@ impl Group {
             space,
             log,
             archive_hold: ArchiveHold::default(),
+            progress: parking_lot::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             working_replicas: parking_lot::Mutex::default(),
         });
-        tokio::spawn(leases::Driver::new(&group).run());
+        tokio::spawn(leases::Driver::new(&group).run().in_current_span());
         tokio::spawn(fail_with_raft(group.state.clone(), group.raft.clone()));
         Ok(group)
     }

@@ -9,6 +9,7 @@ use crate::env::Env;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use tracing::Instrument;
 
 /// Runs write-back until dropped.
 pub(super) struct ReplayWriteBack {
@@ -18,7 +19,7 @@ pub(super) struct ReplayWriteBack {
 impl ReplayWriteBack {
     pub(super) fn start(env: &dyn Env, state: Arc<GroupState>) -> Self {
         let (running, dropped) = oneshot::channel();
-        env.spawn_dedicated("quorate-replay", Box::pin(run(state, dropped)));
+        env.spawn_dedicated("quorate-replay", Box::pin(run(state, dropped).in_current_span()));
         Self { _running: running }
     }
 }

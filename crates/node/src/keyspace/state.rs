@@ -32,6 +32,8 @@ const PUBLISH_TOGETHER_RECORDS_MAX: usize = 1024;
 pub(crate) struct GroupState {
     pub(crate) group: GroupId,
     pub(crate) member: MemberId,
+    /// Names the keyspace in log lines. The group's own tasks run in it.
+    pub(crate) span: tracing::Span,
     pub(crate) env: Arc<dyn Env>,
     pub(crate) store: Arc<Store>,
     pub(crate) hub: WatchHub,
@@ -135,6 +137,7 @@ impl GroupState {
         let state = Arc::new(Self {
             group,
             member,
+            span: tracing::Span::current(),
             waiters: Waiters::new(env.random_u64()),
             leader_space: LeaderSpace::default(),
             env,
@@ -267,7 +270,7 @@ impl GroupState {
 
     /// Stops serving clients, because the local state may be wrong. The member still votes and appends to its log.
     pub(crate) fn quarantine(&self, reason: String) {
-        tracing::error!(reason, "member quarantined; it will rebuild from its peers");
+        tracing::error!(parent: &self.span, reason, "member quarantined; it will rebuild from its peers");
         // Only one task sets the reason, and only once.
         let _ = self.quarantine_reason.set(reason);
         self.hub.close();

@@ -1,23 +1,26 @@
-//! `--force-new-cluster`: turns a survivor of a cluster that has lost its quorum into a single-member cluster, keeping
-//! all of its data.
+//! `--force-new-cluster`: makes a survivor of a cluster that has lost its quorum the only voter, keeping all of its data.
 //!
-//! Before Raft starts, a membership of only this member is appended to the log, and Raft adopts the last membership it
-//! finds there. No entries are dropped, so committed entries survive. The old members are forgotten as soon as this
-//! member leads, so they are rejected if they return with their old data.
+//! Without named keyspaces, the old members are forgotten as soon as this member leads, so they are rejected if they
+//! return with their old data. With named keyspaces, they may hold the only copies of those. They then stay members, as
+//! catalog-only learners, and their keyspaces are not interrupted.
 //!
 //! Such flags tend to be left in unit files, where every restart would evict the members that have joined since. The
 //! flag therefore takes effect once, and not again until the member has been started without it.
 
+use super::survivors::Survivors;
+use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::common::error::Context;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::storage::wal_completion;
 use crate::data_dir::text_file::remove_file;
 use crate::env::Env;
-use crate::integrity::rebuild::{RebuildMarker, reset_log_after};
+use crate::integrity::new_group::NewGroup;
+use crate::integrity::rebuild::RebuildMarker;
 use crate::raft::{self, LogId, MemberNode};
-use crate::{Config, Error};
+use crate::{Config, Error, NodeOptions};
+use bytes::Bytes;
 use quorate_core::{GroupId, Term};
-use quorate_storage::Store;
+use quorate_storage::{CatalogRows, Store};
 use quorate_wal::{GroupLog, LogEntry, Wal};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,9 +32,10 @@ const MARK: &str = "FORCED-NEW-CLUSTER";
 /// Applies the flag if it is set and has not been applied yet.
 ///
 /// # Errors
-/// [`Error::Fatal`] if this member is catalog-only, or the disk fails.
+/// [`Error::Fatal`] if this member is the wrong one for it, or the disk fails.
 pub(crate) async fn apply_flag(
     config: &Config,
+    options: &NodeOptions,
     env: &dyn Env,
     identity: &DataIdentity,
     wal: &Wal,
@@ -49,7 +53,7 @@ pub(crate) async fn apply_flag(
             Ok(())
         }
         (true, false) => {
-            force(config, identity, wal, store).await?;
+            force(config, options, env, identity, wal, store).await?;
             if RebuildMarker::read(&config.data_dir, env)?.is_some() {
                 // There are no peers left to rebuild from.
                 RebuildMarker::remove(&config.data_dir, env)?;
@@ -75,58 +79,87 @@ fn is_marked(config: &Config, env: &dyn Env) -> Result<bool, Error> {
     }
 }
 
-async fn force(config: &Config, identity: &DataIdentity, wal: &Wal, store: &Arc<Store>) -> Result<(), Error> {
+async fn force(
+    config: &Config,
+    options: &NodeOptions,
+    env: &dyn Env,
+    identity: &DataIdentity,
+    wal: &Wal,
+    store: &Arc<Store>,
+) -> Result<(), Error> {
     let log = wal.group(GroupId::DEFAULT.get());
-    let state = log.state();
-    let Some((term, index)) = state.last.or(state.purged) else {
+    let Some((term, index)) = log.state().last else {
         tracing::warn!("--force-new-cluster has no effect: there is no data, so the cluster is new anyway");
         return Ok(());
     };
+    let last = LogId { term: Term::new(term), index };
     let me = identity.member_id;
     let members = raft::members_of(&store.membership())?;
     let mine = members.iter().find(|member| member.id == me);
-    if mine.is_some_and(|member| member.node.catalog_only) {
+    if mine.is_some_and(|member| member.node.catalog_only) && !options.force_new_cluster_without_keys {
         return Err(Error::Fatal(format!(
             "{}: this member is catalog-only and has no keys of the default keyspace; use --force-new-cluster on one \
-             of the former voters, or restore a snapshot",
+             of the former voters. If all of them are lost, add --force-new-cluster-without-keys to keep the named \
+             keyspaces and start with an empty default keyspace",
             config.data_dir.display()
         )));
     }
+    let survivors = Survivors::ask(env, identity, &members).await?;
+    survivors.check_may_force(last)?;
+    raft::apply_whole_log(&log, store)?;
+    let newest = survivors.newest_state(store)?;
     let peer_urls = mine.map_or_else(|| config.initial_advertise_peer_urls.clone(), |m| m.node.peer_urls.clone());
-    let others: Vec<String> = members.iter().filter(|m| m.id != me).map(|m| format!("{:x}", m.id)).collect();
-    tracing::warn!(
-        member = format!("{me:x}"),
-        dropped = others.join(","),
-        "--force-new-cluster: this member becomes a single-member cluster. Entries that only the other members had \
-         are LOST. Do not run them again: delete their data directories and add them as new members. Remove the flag \
-         now."
-    );
-    let nodes = BTreeMap::from([(me, MemberNode { peer_urls, ..MemberNode::default() })]);
-    let body = raft::membership_body(nodes)?;
-    let (completion, durable) = wal_completion();
-    log.append(vec![LogEntry { term, index: index + 1, body }], completion).await?;
-    durable.await.map_err(|_| Error::Stopped)??;
-    if config.force_new_cluster_bump > 0 {
-        bump_revision(&log, LogId { term: Term::new(term), index: index + 1 }, store, config.force_new_cluster_bump)
-            .await?;
+    let mut nodes = BTreeMap::from([(me, MemberNode { peer_urls, ..MemberNode::default() })]);
+    let others = newest.members.iter().filter(|member| member.id != me);
+    let other_ids = others.clone().map(|member| format!("{:x}", member.id)).collect::<Vec<_>>().join(",");
+    let mut catalog_rows = Vec::new();
+    if newest.catalog.keyspaces().len() > 0 {
+        tracing::warn!(
+            member = format!("{me:x}"),
+            learners = other_ids,
+            "--force-new-cluster: this member becomes the only voter. Entries of the default keyspace that only the \
+             other members had are LOST. Those members stay as learners and keep their named keyspaces. Remove the \
+             flag now."
+        );
+        nodes.extend(others.map(|it| (it.id, MemberNode { promote: false, catalog_only: true, ..it.node.clone() })));
+        catalog_rows = replace_catalog(&store.catalog(), &newest.catalog)?;
+    } else {
+        tracing::warn!(
+            member = format!("{me:x}"),
+            dropped = other_ids,
+            "--force-new-cluster: this member becomes a single-member cluster. Entries that only the other members \
+             had are LOST. Do not run them again: delete their data directories and add them as new members. Remove \
+             the flag now."
+        );
+        if config.force_new_cluster_bump == 0 {
+            return append_membership(&log, last, nodes).await;
+        }
     }
-    Ok(())
+    let rank = nodes.keys().take_while(|id| **id != me).count();
+    let start = raft::new_group_start(newest.applied, rank);
+    NewGroup { start, me, nodes, catalog_rows, revision_bump: config.force_new_cluster_bump }.start(&log, store).await
 }
 
-/// The lost members may have been ahead of this one. Clients that saw their revisions must not see the same numbers
-/// again with different content.
-async fn bump_revision(log: &GroupLog, last: LogId, store: &Arc<Store>, amount: u64) -> Result<(), Error> {
-    // Apply first, because a transaction's result depends on the revisions it sees.
-    raft::apply_whole_log(log, store)?;
-    // No log entry records the bump, so new members must receive a snapshot. Reset the log before the bump, in case of
-    // a crash in between.
-    reset_log_after(log, last).await?;
-    let revision = store.bump_revision(amount)?;
-    tracing::warn!(revision = revision.get(), "--force-new-cluster-bump-amount: all earlier revisions are compacted");
-    Ok(())
+/// The changes that turn the `stored` catalog into `newest`, and make it safe to continue from there.
+fn replace_catalog(stored: &CatalogRows, newest: &Catalog) -> Result<Vec<(u32, Bytes)>, Error> {
+    let mut edit = CatalogEdit::new(newest);
+    edit.skip_ids()?;
+    edit.set_leaving(Vec::new(), 0);
+    let mut rows: BTreeMap<u32, Bytes> = stored.keys().map(|id| (*id, Bytes::new())).collect();
+    rows.extend(newest.rows().iter().map(|(id, row)| (*id, row.clone())));
+    rows.extend(edit.finish().into_iter().flat_map(|change| change.rows).map(|row| (row.id, row.value)));
+    Ok(rows.into_iter().collect())
 }
 
-/// Called after the log append. A crash between the two only repeats the append, which is harmless.
+/// Continues the log, because no other replica stays and nothing else changes. Raft adopts the last membership in it.
+async fn append_membership(log: &GroupLog, last: LogId, nodes: BTreeMap<u64, MemberNode>) -> Result<(), Error> {
+    let entry = LogEntry { term: last.term.get(), index: last.index + 1, body: raft::membership_body(nodes)? };
+    let (completion, durable) = wal_completion();
+    log.append(vec![entry], completion).await?;
+    Ok(durable.await.map_err(|_| Error::Stopped)??)
+}
+
+/// Called last. After a crash before it, the next start only forces a new cluster again, which is harmless.
 fn write_mark(env: &dyn Env, dir: &Path, mark: &Path) -> std::io::Result<()> {
     let disk = env.disk();
     disk.create(mark)?.sync_data()?;

@@ -5,8 +5,11 @@ mod encryption;
 mod force_new_cluster;
 mod peer_service;
 mod recovery;
+mod removal;
+mod rollback;
 mod running;
 mod start;
+mod survivors;
 mod tasks;
 mod wal;
 

@@ -12,8 +12,8 @@ use crate::fleet::{Fleet, Replica};
 use crate::integrity::corruption;
 use crate::integrity::rebuild::{Outgoing, PullServer, RebuildPermit};
 use crate::keyspace::{Group, GroupState};
-use crate::peer::{PROTOCOL_VERSION, PeerService, Traffic, no_replica};
-use crate::raft::ProposeError;
+use crate::peer::{PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
+use crate::raft::{self, ProposeError};
 use crate::snapshot::member_json;
 use crate::{Config, Error};
 use pb::request::Kind as PeerRequest;
@@ -49,6 +49,7 @@ pub(crate) struct Service {
     pub(crate) pulls: PullServer,
     pub(crate) autopilot: Option<Arc<Agent>>,
     pub(crate) reporter: Arc<Reporter>,
+    pub(crate) witness: Arc<Witness>,
 }
 
 /// A snapshot that is being received.
@@ -250,7 +251,8 @@ impl Service {
     fn begin_snapshot(&self, group: &Group, begin: pb::SnapshotBegin) -> Result<Incoming, Error> {
         let meta = SnapshotMeta::decode(&begin.meta)?;
         let installer = blocking(|| group.state.store.begin_install()).map_err(|error| install_error(group, error))?;
-        tracing::info!(index = meta.applied.index, "receiving a snapshot from the leader");
+        raft::check_not_fenced(&group.state.store, meta.applied.index).map_err(Error::fatal)?;
+        tracing::info!(parent: &group.state.span, index = meta.applied.index, "receiving a snapshot from the leader");
         Ok(Incoming { begin, meta, installer, records: 0, _counted: SnapshotInFlight::begin(&group.state) })
     }
 
@@ -282,7 +284,12 @@ impl PeerService for Service {
             refusal,
             reason: reason.into(),
             data_dir_id: self.identity.data_dir_id,
+            ..pb::HelloReply::default()
         }
+    }
+
+    fn witness(&self) -> Option<&Witness> {
+        Some(&self.witness)
     }
 
     async fn autopilot(&self, request: Envelope) -> Envelope {

@@ -6,6 +6,7 @@ use super::wal::{OpenWal, open_wal, reject_stale_wal, retry_space};
 use crate::cluster::autopilot::{self, Rpc};
 use crate::common::start_stage::StartStage;
 use crate::data_dir::encryption::Ciphers;
+use crate::data_dir::generation::Generation;
 use crate::data_dir::identity::{self, DataIdentity};
 use crate::data_dir::lock::{lock_data_dir_with_retry, lock_error, lock_wal_dir_with_retry};
 use crate::data_dir::storage::{open_store_with_retry, wal_dir};
@@ -13,12 +14,11 @@ use crate::env::Env;
 use crate::fleet::has_replicas;
 use crate::integrity::corruption::{self, HashRunner};
 use crate::integrity::rebuild::{self, RebuildMarker, SUSPECT_FILE};
-use crate::lifecycle::{bootstrap, encryption, force_new_cluster};
+use crate::lifecycle::{bootstrap, encryption, force_new_cluster, rollback};
 use crate::peer::{Peers, open_listeners};
 use crate::raft::{last_of, members_of};
-use crate::{Config, Error};
+use crate::{Config, Error, NodeOptions};
 use quorate_core::{GroupId, MemberId};
-use quorate_crypto::Keyring;
 use quorate_storage::{StorageError, Store};
 use quorate_wal::Wal;
 use std::collections::BTreeMap;
@@ -48,10 +48,11 @@ pub(super) struct Recovered {
 pub(super) async fn recover(
     config: &Config,
     env: &Arc<dyn Env>,
-    keyring: Option<&Keyring>,
+    options: &NodeOptions,
     rpc: Option<&Rpc>,
     log: &mut Option<OpenWal>,
 ) -> Result<Option<Recovered>, Error> {
+    let keyring = options.encryption.as_ref();
     config.start_progress.enter(StartStage::Opening);
     let lock = lock_data_dir_with_retry(config, env.as_ref()).await?;
     let (mut identity, fresh) = bootstrap::identity(config, env.as_ref(), rpc).await?;
@@ -116,7 +117,7 @@ pub(super) async fn recover(
         };
     }
     // After the alignment, because the entry that this appends must be the last in the log.
-    force_new_cluster::apply_flag(config, env.as_ref(), &identity, &wal, &store).await?;
+    force_new_cluster::apply_flag(config, options, env.as_ref(), &identity, &wal, &store).await?;
     // The data directory's lock is released last, so a process waiting for it finds the WAL unlocked.
     let lock = Box::new((log_lock, lock));
     Ok(Some(Recovered {
@@ -198,11 +199,16 @@ async fn rebuild_if_due(
     ciphers: Option<&Ciphers>,
     wal: &Wal,
 ) -> Result<u32, Error> {
-    let Some(marker) = RebuildMarker::read(&config.data_dir, env.as_ref())? else { return Ok(0) };
+    let mut marker = RebuildMarker::read(&config.data_dir, env.as_ref())?.unwrap_or_default();
     let attempts = marker.attempts;
+    let is_rolled_back = Generation::read(&config.data_dir, env.as_ref())?.is_rolled_back;
+    if is_rolled_back {
+        marker.due = Some(rollback::REASON.to_owned());
+        marker.peer_urls = rebuild::others(config, env.as_ref(), identity);
+    }
     if marker.due.is_some() {
         config.start_progress.enter(StartStage::Rebuilding);
-        rebuild::pull(config, env, identity, ciphers, wal, marker).await?;
+        rebuild::pull(config, env, identity, ciphers, wal, marker, is_rolled_back).await?;
         config.start_progress.enter(StartStage::Opening);
     }
     Ok(attempts)

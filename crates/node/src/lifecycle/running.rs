@@ -11,18 +11,14 @@ use crate::keyspace::Group;
 use crate::{Config, Error};
 use parking_lot::Mutex;
 use quorate_wal::Wal;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 /// How long shutdown waits for the final writes.
 pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long Raft may take to stop while its log is open.
-const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub(crate) struct Running {
@@ -41,8 +37,6 @@ pub(crate) struct Running {
     pub(crate) stopped: watch::Sender<Option<Error>>,
     /// The runtime that runs the node's tasks.
     pub(crate) runtime: Handle,
-    pub(super) maintenance_stop: Arc<Notify>,
-    pub(super) maintenance_done: watch::Receiver<bool>,
     pub(super) log_ended: watch::Receiver<bool>,
     pub(super) _log_retries: JoinSet<()>,
     pub(super) tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -73,18 +67,13 @@ impl Running {
             // expected.
             let _ = task.await;
         }
-        self.group.state.fail(Error::Stopped);
-        let mut raft_ended = pin!(self.group.raft.shutdown());
-        if tokio::time::timeout(RAFT_SHUTDOWN_TIMEOUT, &mut raft_ended).await.is_err() {
+        if !self.fleet.default.stop_raft().await {
             // Raft is blocked on the log, which waits for disk space until it is closed.
             tracing::warn!("raft did not stop in time; closing its log");
             self.wal.close();
-            raft_ended.await;
+            self.group.raft.shutdown().await;
         }
-        self.maintenance_stop.notify_one();
-        let mut done = self.maintenance_done.clone();
-        // An error means that the maintenance task is gone, so there is nothing to wait for.
-        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, done.wait_for(|done| *done)).await;
+        self.fleet.default.stop_maintenance(SHUTDOWN_TIMEOUT).await;
         close_wal(&self.wal, &self.log_ended).await;
     }
 }

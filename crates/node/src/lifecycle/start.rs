@@ -1,21 +1,24 @@
 //! Starts a node: recovers its data, then starts Raft, the peer listeners and the background tasks.
 
 use super::recovery::{Recovered, check_data, recover};
+use super::removal::wait_for_release;
+use super::rollback;
 use super::running::Running;
 use super::tasks::start_maintenance;
 use super::wal::{OpenWal, close_wal};
 use crate::cluster::autopilot::{Agent, Rpc};
+use crate::cluster::expulsion::Expulsion;
 use crate::cluster::peer_links::{known_directory, on_rejection};
 use crate::common::error::Context;
 use crate::common::start_stage::StartStage;
 use crate::common::urls;
 use crate::env::Env;
-use crate::fleet::{Fleet, Replica};
+use crate::fleet::{DEFAULT_KEYSPACE, Fleet, Launch, keyspace_span};
 use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild::{PullServer, RebuildPermit};
-use crate::keyspace::{Group, Resources, group_options};
+use crate::keyspace::{Resources, group_options};
 use crate::lifecycle::peer_service::Service;
-use crate::peer::{self, Identity, Peers, open_listeners};
+use crate::peer::{self, Identity, Peers, Witness, open_listeners};
 use crate::raft::MemberNode;
 use crate::{Config, Error, NodeOptions};
 use parking_lot::Mutex;
@@ -25,6 +28,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use tracing::Instrument;
 
 /// Opens the data directory and starts all tasks on the runtime that `env` provides.
 pub(crate) async fn start(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Arc<Running>, Error> {
@@ -56,6 +60,11 @@ async fn start_with_rebuild(config: Config, options: NodeOptions, env: Arc<dyn E
         match outcome {
             // The rebuild is already recorded on disk.
             Err(Error::Rebuild(why)) => tracing::error!(why, "restarting to rebuild"),
+            // The member was removed while it was rebuilding.
+            Err(removed @ Error::Removed(_)) => {
+                wait_for_release(&config, env.as_ref(), Rpc::new(&config, &options, &env).as_deref()).await?;
+                return Err(removed);
+            }
             outcome => return outcome,
         }
     }
@@ -69,18 +78,21 @@ async fn start_once(
 ) -> Result<Arc<Running>, Error> {
     let rpc = Rpc::new(&config, options, &env);
     let Recovered { identity, wal, log_ended, log_retries, store, ciphers, rebuilds, forced, lock } = loop {
-        if let Some(recovered) = recover(&config, &env, options.encryption.as_ref(), rpc.as_deref(), log).await? {
+        if let Some(recovered) = recover(&config, &env, options, rpc.as_deref(), log).await? {
             break recovered;
         }
     };
     let log = wal.group(GroupId::DEFAULT.get());
     let has_run = log.state() != LogState::default();
     let stopped = watch::Sender::new(None);
+    let expulsion = Expulsion::default();
+    let generation = rollback::settle(&config, env.as_ref(), &store, forced)?;
+    let witness = Witness::new(identity.data_dir_id, env.random_u64(), generation.number, wal.durable_end());
     let peers = Peers::new(
         env.clone(),
-        Identity::from(&identity),
+        Identity { witness: Some(witness.clone()), ..Identity::from(&identity) },
         config.election_timeout,
-        on_rejection(identity.member_id, stopped.clone()),
+        on_rejection(identity.member_id, expulsion.clone()),
         known_directory(store.clone()),
     );
     let member = MemberId::new(identity.member_id);
@@ -88,19 +100,39 @@ async fn start_once(
     let hashing = HashRunner::new(env.clone(), store.clone(), resources.full_scans.clone());
     if !forced {
         config.start_progress.enter(StartStage::Comparing);
-        check_data(&config, env.as_ref(), member, &hashing, &peers).await?;
+        let (greeted, checked) = tokio::join!(
+            rollback::greet_peers(&peers, &store, identity.member_id),
+            check_data(&config, env.as_ref(), member, &hashing, &peers),
+        );
+        if let Some(known) = *witness.watch_rollback().borrow() {
+            return Err(rollback::record(&config, env.as_ref(), known));
+        }
+        greeted.and(checked)?;
     }
-    let group = Group::start(GroupId::DEFAULT, member, env.clone(), group_options(&config, &env), store, log, peers);
-    let group = group.await?;
+    let launch = Launch {
+        keyspace: DEFAULT_KEYSPACE,
+        keyspace_id: GroupId::DEFAULT,
+        cluster_id: identity.cluster_id,
+        member,
+        config: &config,
+        options: group_options(&config, &env),
+        env: &env,
+        peers,
+        wal: &wal,
+        log,
+        has_run,
+        hashing,
+        resources,
+    };
+    let (default, maintenance) = launch.start().instrument(keyspace_span(DEFAULT_KEYSPACE)).await?;
+    let group = default.group.clone();
     let wal_writes = group.state.metrics.wal_writes.clone();
     wal.observe_writes(move |took| wal_writes.observe(took));
     group.archive_hold.enable(options.archive_log_bytes);
-    let (maintenance_stop, maintenance_done) =
-        start_maintenance(&config, env.as_ref(), &group, &wal, &resources.index_memory);
+    start_maintenance(&config, env.as_ref(), &group, maintenance);
     let config = Arc::new(config);
-    let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone(), stopped.clone()));
-    let default = Replica::of_default(identity.cluster_id, group.clone(), hashing, resources);
-    let fleet = Fleet::new(config.clone(), options.clone(), wal.clone(), ciphers, default);
+    let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone(), expulsion.clone()));
+    let fleet = Fleet::new(config.clone(), options.clone(), wal.clone(), ciphers, generation.first_trusted_id, default);
     let service = Arc::new(Service {
         config: config.clone(),
         identity: identity.clone(),
@@ -111,6 +143,7 @@ async fn start_once(
         pulls: PullServer::new(),
         autopilot: autopilot.clone(),
         reporter: Arc::default(),
+        witness: witness.clone(),
     });
     let reporter = service.reporter.clone();
     let listening = listen(&config, env.as_ref(), &service).await?;
@@ -136,14 +169,12 @@ async fn start_once(
         fleet,
         tunnel_handler: service.tunnel_handler.clone(),
         runtime: Handle::current(),
-        maintenance_stop,
-        maintenance_done,
         log_ended,
         _log_retries: log_retries,
         tasks: Mutex::new(listening),
         _lock: lock,
     };
-    running.start_tasks(rebuilds, has_run);
+    running.start_tasks(options, rebuilds, expulsion, witness);
     Ok(Arc::new(running))
 }
 

@@ -1,53 +1,58 @@
 //! Spawns the node's background tasks. The deterministic simulation depends on the spawn order.
 
+use super::removal::stop_when_removed;
+use super::rollback;
 use super::running::Running;
 use crate::cluster::attributes::publish;
-use crate::cluster::autopilot::Controller;
+use crate::cluster::expulsion::Expulsion;
+use crate::cluster::membership;
 use crate::cluster::peer_links::{close_stray_links, watch_membership};
 use crate::cluster::removal_probe::RemovalProbe;
 use crate::cluster::versions::VersionMonitor;
-use crate::cluster::{membership, slow_disk};
 use crate::common::stop_signal::stop;
-use crate::env::Env;
-use crate::fleet::{self, Fleet, Host};
-use crate::integrity::corruption::{CorruptionChecks, Schedule};
+use crate::env::{BoxFuture, Env};
+use crate::fleet::{Fleet, Host, Monitor};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
 use crate::integrity::scrub::{NamedGroups, Scrub};
-use crate::keyspace::{Group, IndexMemory, Maintenance, inherit_alarm, maintenance_options};
-use crate::{Config, Error};
-use quorate_wal::Wal;
+use crate::keyspace::Group;
+use crate::peer::Witness;
+use crate::reconcile::Reconciler;
+use crate::{Config, Error, NodeOptions};
 use std::sync::{Arc, Weak};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 impl Running {
     /// Spawns the background tasks.
-    pub(super) fn start_tasks(&self, rebuilds: u32, has_run: bool) {
-        let Self { config, env, identity, group, wal, stopped, fleet, .. } = self;
-        let hashing = &fleet.default.hashing;
+    pub(super) fn start_tasks(
+        &self,
+        options: &NodeOptions,
+        rebuilds: u32,
+        expulsion: Expulsion,
+        witness: Arc<Witness>,
+    ) {
+        let Self { config, env, identity, group, wal, stopped, fleet, autopilot, .. } = self;
+        let hashing = fleet.default.hashing.clone();
         let (weak, peers) = (|| Arc::downgrade(group), || group.peers().clone());
-        let monitor =
-            IntegrityMonitor::new(group, hashing.clone(), config.clone(), env.clone(), stopped.clone(), rebuilds);
+        let monitor = IntegrityMonitor::new(group, hashing, config.clone(), env.clone(), stopped.clone(), rebuilds);
         let (rate, interval) = (config.scrub_bytes_per_second, config.scrub_interval);
         let scrub = Scrub::new(group, named_groups(Arc::downgrade(fleet)), wal.clone(), env.clone(), rate, interval);
+        fleet.default.spawn(monitor.run());
         let mut tasks = self.tasks.lock();
         tasks.push(tokio::spawn(VersionMonitor::new(weak(), config.version_check_interval).run()));
-        tasks.push(tokio::spawn(CorruptionChecks::new(weak(), hashing.clone(), Schedule::of(config)).run()));
-        tasks.push(tokio::spawn(monitor.run()));
         env.spawn_dedicated("quorate-scrub", Box::pin(scrub.run()));
         tasks.push(tokio::spawn(membership::run_promoter(weak())));
-        tasks.push(tokio::spawn(slow_disk::watch(weak(), config.clone())));
-        tasks.extend(has_run.then(|| tokio::spawn(inherit_alarm(weak()))));
         tasks.push(tokio::spawn(publish(weak(), config.clone(), identity.clone())));
         tasks.push(tokio::spawn(RemovalProbe::new(group, peers(), config.clone()).run()));
         tasks.push(tokio::spawn(close_stray_links(weak(), peers())));
-        tasks.push(tokio::spawn(watch_membership(weak(), peers(), identity.member_id, stopped.clone())));
+        tasks.push(tokio::spawn(watch_membership(weak(), peers(), identity.member_id, expulsion.clone())));
+        let rpc = autopilot.as_ref().map(|agent| agent.rpc.clone());
+        tasks.push(tokio::spawn(stop_when_removed(expulsion, config.clone(), env.clone(), rpc, stopped.clone())));
         tasks.push(tokio::spawn(watch_failure(weak(), config.clone(), env.clone(), stopped.clone())));
-        if let Some(agent) = &self.autopilot {
-            tasks.push(tokio::spawn(agent.clone().announce()));
-            tasks.push(tokio::spawn(Controller::new(agent.clone()).run()));
-        }
+        tasks.push(tokio::spawn(rollback::watch(witness, config.clone(), env.clone(), stopped.clone())));
+        tasks.extend(autopilot.clone().map(|agent| tokio::spawn(agent.announce())));
         tasks.push(tokio::spawn(Host::new(fleet).run()));
-        tasks.push(tokio::spawn(fleet::Controller::new(fleet).run()));
+        tasks.push(tokio::spawn(Monitor::new(fleet).run()));
+        tasks.push(tokio::spawn(Reconciler::new(fleet, options, autopilot.clone()).run()));
     }
 }
 
@@ -58,17 +63,8 @@ fn named_groups(fleet: Weak<Fleet>) -> NamedGroups {
     })
 }
 
-/// Starts background maintenance. Returns its stop signal and a flag that is set once it has stopped.
-pub(super) fn start_maintenance(
-    config: &Config,
-    env: &dyn Env,
-    group: &Arc<Group>,
-    wal: &Wal,
-    index_memory: &Arc<IndexMemory>,
-) -> (Arc<Notify>, watch::Receiver<bool>) {
-    let stop = Arc::new(Notify::new());
-    let (done, stopped) = watch::channel(false);
-    let maintenance = Maintenance::new(group, wal.clone(), index_memory, maintenance_options(config), stop.clone());
+/// Runs the default keyspace's `maintenance` on a thread of its own, which also keeps the `PEERS` file current.
+pub(super) fn start_maintenance(config: &Config, env: &dyn Env, group: &Group, maintenance: BoxFuture<()>) {
     let peers_file = PeersFile::new(group.state.clone(), &config.data_dir);
     env.spawn_dedicated(
         "quorate-maint",
@@ -77,12 +73,10 @@ pub(super) fn start_maintenance(
                 // Poll the file first, so that a change made before the stop is still written.
                 biased;
                 () = peers_file.run() => {}
-                () = maintenance.run() => {}
+                () = maintenance => {}
             }
-            done.send_replace(true);
         }),
     );
-    (stop, stopped)
 }
 
 async fn watch_failure(

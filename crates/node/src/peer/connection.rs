@@ -2,8 +2,9 @@
 
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
+use super::witness::Positions;
 use super::{
-    Identity, KnownDirectory, OnRejection, Outgoing, PeerError, ResponseReceiver, Traffic, await_response,
+    Identity, KnownDirectory, OnRejection, Outgoing, PeerError, PeerUrls, ResponseReceiver, Traffic, await_response,
     transfer_time,
 };
 use crate::env::{ByteStream, Env};
@@ -102,8 +103,8 @@ pub(super) async fn connect(
     dial: &Dial<'_>,
     urls: &[String],
 ) -> Result<Connection, (PeerError, pb::Refusal)> {
-    let (url, (reader, write)) = handshake_any(env, dial, urls, dial.identity.hello(dial.to)).await?;
-    Ok(start(dial, url, reader, write))
+    let (url, opened) = handshake_any(env, dial, urls, dial.identity.hello(dial.to)).await?;
+    Ok(start(dial, url, opened))
 }
 
 /// As [`connect`], for a stream that carries something other than frames after the handshake.
@@ -113,23 +114,30 @@ pub(super) async fn open_tunnel(
     urls: &[String],
 ) -> Result<Box<dyn ByteStream>, PeerError> {
     let hello = pb::Hello { tunnel: true, ..dial.identity.hello(dial.to) };
-    let (_, (reader, write)) = handshake_any(env, dial, urls, hello).await.map_err(|error| error.0)?;
+    let (_, Opened { reader, write, .. }) = handshake_any(env, dial, urls, hello).await.map_err(|error| error.0)?;
     Ok(reader.into_stream(write))
 }
 
 type Reader = FrameReader<ReadHalf<Box<dyn ByteStream>>>;
 type Writer = WriteHalf<Box<dyn ByteStream>>;
 
+/// A connection that has completed its handshake.
+struct Opened {
+    reader: Reader,
+    write: Writer,
+    positions: Positions,
+}
+
 async fn handshake_any<'a>(
     env: &dyn Env,
     dial: &Dial<'_>,
     urls: &'a [String],
     hello: pb::Hello,
-) -> Result<(&'a str, (Reader, Writer)), (PeerError, pb::Refusal)> {
+) -> Result<(&'a str, Opened), (PeerError, pb::Refusal)> {
     let mut last = (PeerError::NotConnected("no URL is known".into()), pb::Refusal::None);
     for url in urls {
         match tokio::time::timeout(dial.connect_timeout, handshake(env, dial, url, &hello)).await {
-            Ok(Ok(halves)) => return Ok((url, halves)),
+            Ok(Ok(opened)) => return Ok((url, opened)),
             Ok(Err(error)) => last = error,
             Err(_elapsed) => {
                 last = (PeerError::NotConnected(format!("{url}: connection timed out")), pb::Refusal::None);
@@ -144,7 +152,7 @@ async fn handshake(
     dial: &Dial<'_>,
     url: &str,
     hello: &pb::Hello,
-) -> Result<(Reader, Writer), (PeerError, pb::Refusal)> {
+) -> Result<Opened, (PeerError, pb::Refusal)> {
     let not_connected = |e: io::Error| (PeerError::NotConnected(format!("{url}: {e}")), pb::Refusal::None);
     let stream = env.connect(url.to_owned()).await.map_err(not_connected)?;
     let (read, mut write) = tokio::io::split(stream);
@@ -154,6 +162,9 @@ async fn handshake(
     let mut reader = FrameReader::new(read);
     reader.preface().await.map_err(not_connected)?;
     let reply: pb::HelloReply = reader.next().await.map_err(not_connected)?;
+    let witness = dial.identity.witness.as_deref();
+    let rolled_back = |text: String| (PeerError::NotConnected(text), pb::Refusal::None);
+    witness.map_or(Ok(()), |witness| witness.check_own(reply.known_mark)).map_err(rolled_back)?;
     if !reply.refusal.is_empty() {
         let reason = reply.reason();
         return Err((PeerError::Refused(reply.refusal), reason));
@@ -164,18 +175,19 @@ async fn handshake(
             format!("{url}: member {:x} was wiped: its data directory is not the one that the cluster knows", dial.to);
         return Err((PeerError::NotConnected(message), pb::Refusal::None));
     }
-    Ok((reader, write))
+    let positions = witness.map(|witness| witness.check_peer(reply.member_id, reply.mark));
+    Ok(Opened { reader, write, positions: positions.transpose().map_err(rolled_back)?.unwrap_or_default() })
 }
 
-/// Spawns the tasks of a connection that has completed its handshake.
-fn start(dial: &Dial<'_>, url: &str, reader: Reader, write: Writer) -> Connection {
+/// Spawns the tasks of a connection.
+fn start(dial: &Dial<'_>, url: &str, Opened { reader, write, positions }: Opened) -> Connection {
     let timeout = dial.timeout;
     let (queue, receiver) = mpsc::channel(WRITE_BATCH * 16);
     let pending = PendingRequests::default();
     let closed = Arc::new(Notify::new());
     let traffic = dial.traffic.clone();
-    tokio::spawn(write_requests(write, receiver, pending.clone(), closed.clone(), traffic.clone()));
-    let from = RemotePeer { member: dial.to, url: url.to_owned() };
+    tokio::spawn(write_requests(write, receiver, pending.clone(), closed.clone(), traffic.clone(), positions.clone()));
+    let from = RemotePeer { member: dial.to, url: url.to_owned(), positions };
     tokio::spawn(read_responses(reader, pending, closed.clone(), timeout, traffic.clone(), from));
     Connection { queue, closed, traffic }
 }
@@ -187,6 +199,7 @@ async fn write_requests(
     pending: PendingRequests,
     closed: Arc<Notify>,
     traffic: Arc<Traffic>,
+    positions: Positions,
 ) {
     let mut next_id: u64 = 1;
     let mut batch = Vec::with_capacity(WRITE_BATCH);
@@ -199,12 +212,15 @@ async fn write_requests(
         if received == 0 {
             break;
         }
+        // Once per batch is enough.
+        let mut wal_position = positions.own();
         for Outgoing { group, request, responder } in batch.drain(..) {
             if pending.lock().len() >= PENDING_REQUESTS_MAX {
                 let _ = responder.send(Err(PeerError::Overloaded));
                 continue;
             }
-            let request = pb::Request { id: next_id, group: group.get(), kind: Some(request) };
+            let wal_position = std::mem::take(&mut wal_position);
+            let request = pb::Request { id: next_id, group: group.get(), kind: Some(request), wal_position };
             let before = out.len();
             frame::encode(&request, &mut out);
             pending.lock().insert(next_id, PendingRequest { bytes: out.len() - before, responder });
@@ -236,11 +252,12 @@ async fn write_requests(
     let _ = write.shutdown().await;
 }
 
-/// Identifies the peer in logs.
+/// The other end of a connection.
 struct RemotePeer {
     /// 0 if any member was acceptable.
     member: u64,
     url: String,
+    positions: Positions,
 }
 
 /// Owns the read half, and closes the connection if the peer times out.
@@ -278,7 +295,7 @@ async fn read_responses(
                     timeout = needed;
                     continue;
                 }
-                let RemotePeer { member, url } = &from;
+                let RemotePeer { member, url, .. } = &from;
                 let to = format!("{member:x}");
                 tracing::info!(
                     to,
@@ -290,6 +307,7 @@ async fn read_responses(
             }
         };
         (last_activity, timeout) = (Instant::now(), idle_timeout);
+        from.positions.record(response.wal_position);
         let Some(request) = pending.lock().remove(&response.id) else { continue };
         let result = match response.kind {
             Some(PeerResponse::Failure(failure)) => Err(PeerError::Failed(failure)),
@@ -330,7 +348,7 @@ pub(super) struct Link {
     pub(super) env: Arc<dyn Env>,
     pub(super) identity: Identity,
     pub(super) to: u64,
-    pub(super) urls: Arc<Mutex<Vec<String>>>,
+    pub(super) urls: Arc<Mutex<PeerUrls>>,
     pub(super) idle_timeout: Duration,
     pub(super) on_rejection: OnRejection,
     pub(super) known_directory: KnownDirectory,
@@ -389,7 +407,7 @@ impl Link {
     }
 
     async fn dial(&self) -> Result<Connection, (PeerError, pb::Refusal)> {
-        let urls = self.urls.lock().clone();
+        let urls = self.urls.lock().in_dial_order();
         let dial = Dial {
             identity: &self.identity,
             to: self.to,
@@ -449,7 +467,7 @@ mod tests {
             let (local, _remote) = duplex(1024);
             let (read, _write) = split(Box::new(local) as Box<dyn ByteStream>);
             let (pending, closed) = (PendingRequests::default(), Arc::new(Notify::new()));
-            let from = RemotePeer { member: 1, url: String::new() };
+            let from = RemotePeer { member: 1, url: String::new(), positions: Positions::default() };
             let reader = FrameReader::new(read);
             tokio::spawn(read_responses(reader, pending.clone(), closed, idle, Arc::default(), from));
             // Idle time before the request does not count.
@@ -469,7 +487,7 @@ mod tests {
         let (_read, write) = split(Box::new(tokio::io::BufWriter::new(local)) as Box<dyn ByteStream>);
         let (queue, requests) = mpsc::channel(1);
         let (pending, closed, traffic) = Default::default();
-        tokio::spawn(write_requests(write, requests, pending, closed, traffic));
+        tokio::spawn(write_requests(write, requests, pending, closed, traffic, Positions::default()));
         let (responder, _outcome) = oneshot::channel();
         let request = PeerRequest::Forward(pb::Forward { batch: vec![7; 100].into(), term: 1 });
         assert!(queue.send(Outgoing { group: GroupId::DEFAULT, request, responder }).await.is_ok());
@@ -484,7 +502,8 @@ mod tests {
         let (queue, requests) = mpsc::channel(1);
         let closed = Arc::new(Notify::new());
         let (pending, traffic) = Default::default();
-        let writing = tokio::spawn(write_requests(write, requests, pending, closed.clone(), traffic));
+        let writing =
+            tokio::spawn(write_requests(write, requests, pending, closed.clone(), traffic, Positions::default()));
         let (responder, outcome) = oneshot::channel();
         let request = PeerRequest::Forward(pb::Forward { batch: vec![0; 100].into(), term: 1 });
         assert!(queue.send(Outgoing { group: GroupId::DEFAULT, request, responder }).await.is_ok());

@@ -169,7 +169,14 @@ mod tests {
     use quorate_proto::peer as pb;
 
     fn hello() -> pb::Hello {
-        pb::Hello { cluster_id: 1, member_id: 2, data_dir_id: 3, protocol_version: 1, to_member_id: 4, tunnel: false }
+        pb::Hello {
+            cluster_id: 1,
+            member_id: 2,
+            data_dir_id: 3,
+            protocol_version: 1,
+            to_member_id: 4,
+            ..pb::Hello::default()
+        }
     }
 
     #[test]

@@ -7,12 +7,14 @@
 mod autopilot;
 mod bulk;
 mod connection;
+pub(crate) mod fleet_call;
 mod frame;
 mod listen;
 mod log_throttle;
 mod record;
 mod server;
 mod traffic;
+mod witness;
 
 pub(crate) use autopilot::{call_autopilot, serve_autopilot};
 pub(crate) use connection::Connection;
@@ -20,6 +22,7 @@ pub(crate) use listen::open_listeners;
 pub(crate) use record::{decode_record, encode_record};
 pub(crate) use server::{PeerService, no_replica, serve};
 pub(crate) use traffic::Traffic;
+pub(crate) use witness::Witness;
 
 use crate::common::metrics::Scrape;
 use crate::data_dir::identity::DataIdentity;
@@ -81,16 +84,23 @@ pub(crate) struct Outgoing {
 }
 
 /// This member's identity, as sent in the handshake.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     pub cluster_id: u64,
     pub member_id: u64,
     pub data_dir_id: u64,
+    /// `None` for connections that carry no votes or acknowledgements.
+    pub witness: Option<Arc<Witness>>,
 }
 
 impl From<&DataIdentity> for Identity {
     fn from(stored: &DataIdentity) -> Self {
-        Self { cluster_id: stored.cluster_id.get(), member_id: stored.member_id, data_dir_id: stored.data_dir_id }
+        Self {
+            cluster_id: stored.cluster_id.get(),
+            member_id: stored.member_id,
+            data_dir_id: stored.data_dir_id,
+            witness: None,
+        }
     }
 }
 
@@ -103,6 +113,8 @@ impl Identity {
             protocol_version: PROTOCOL_VERSION,
             to_member_id: to,
             tunnel: false,
+            mark: self.witness.as_ref().map(|witness| witness.own_mark()),
+            known_mark: self.witness.as_ref().and_then(|witness| witness.known_mark(to)),
         }
     }
 }
@@ -128,8 +140,23 @@ pub(crate) struct Peers {
     pub(crate) late_heartbeats: AtomicU64,
 }
 
+/// Where a member may be. The handshake tells whether it is there.
+#[derive(Default)]
+struct PeerUrls {
+    /// From the membership.
+    listed: Vec<String>,
+    /// From the member itself. It may have moved while there was no leader to record that.
+    reported: Vec<String>,
+}
+
+impl PeerUrls {
+    fn in_dial_order(&self) -> Vec<String> {
+        self.listed.iter().chain(self.reported.iter().filter(|url| !self.listed.contains(url))).cloned().collect()
+    }
+}
+
 struct Peer {
-    urls: Arc<Mutex<Vec<String>>>,
+    urls: Arc<Mutex<PeerUrls>>,
     queue: mpsc::Sender<Outgoing>,
     heartbeats: mpsc::Sender<Outgoing>,
 }
@@ -162,9 +189,9 @@ impl Peers {
     pub(crate) fn set_urls(&self, member: u64, urls: Vec<String>) {
         let mut members = self.members.lock();
         match members.get(&member) {
-            Some(peer) => *peer.urls.lock() = urls,
+            Some(peer) => peer.urls.lock().listed = urls,
             None => {
-                let urls = Arc::new(Mutex::new(urls));
+                let urls = Arc::new(Mutex::new(PeerUrls { listed: urls, reported: Vec::new() }));
                 let link = connection::Link {
                     env: self.env.clone(),
                     identity: self.identity.clone(),
@@ -185,10 +212,18 @@ impl Peers {
         }
     }
 
+    /// Sets the URLs to try if a member is not at those of the membership.
+    pub(crate) fn set_reported_urls(&self, member: u64, urls: &[String]) {
+        if let Some(peer) = self.members.lock().get(&member) {
+            peer.urls.lock().reported = urls.to_vec();
+        }
+    }
+
     /// Removes a member. Its connections close once their queues are drained.
     pub(crate) fn remove(&self, member: u64) {
         self.members.lock().remove(&member);
         self.traffic.lock().remove(&member);
+        self.identity.witness.iter().for_each(|witness| witness.forget(member));
     }
 
     /// The members that have links.
@@ -273,6 +308,12 @@ impl Peers {
         }
     }
 
+    /// Performs a handshake with the peer at `urls` and disconnects, so that the [`Witness`] hears what it knows.
+    pub(crate) async fn greet(&self, urls: &[String]) {
+        // A peer that is down knows nothing.
+        let _ = Self::connect_once(self.env.as_ref(), &self.identity, urls, self.idle_timeout, self.idle_timeout).await;
+    }
+
     /// Opens a dedicated connection, so that a snapshot does not delay other requests. `timeout` applies to each
     /// response.
     pub(crate) async fn connect_for_snapshot(&self, member: u64, timeout: Duration) -> Result<Connection, PeerError> {
@@ -325,7 +366,7 @@ impl Peers {
 
     /// A member's peer URLs, or none if it is unknown.
     pub(crate) fn urls(&self, member: u64) -> Vec<String> {
-        self.members.lock().get(&member).map(|peer| peer.urls.lock().clone()).unwrap_or_default()
+        self.members.lock().get(&member).map(|peer| peer.urls.lock().in_dial_order()).unwrap_or_default()
     }
 
     /// Connects to the first reachable of `urls`, whatever its member id. For a member that is not running Raft yet.
@@ -349,7 +390,7 @@ impl Peers {
         confirm: bool,
         timeout: Duration,
     ) -> Result<pb::ClusterInfoReply, PeerError> {
-        let anonymous = Identity { cluster_id: 0, member_id: 0, data_dir_id: 0 };
+        let anonymous = Identity::default();
         let traffic = Arc::default();
         let dial = connection::Dial {
             identity: &anonymous,
@@ -385,7 +426,7 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 impl Peers {
     /// Creates peers with a fixed identity and no-op callbacks.
     pub(crate) fn for_test(idle_timeout: Duration) -> Arc<Self> {
-        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 };
+        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, witness: None };
         let env = Arc::new(crate::env::OsEnv::new());
         Self::new(env, identity, idle_timeout, Arc::new(|_: pb::Refusal, _: &str| {}), Arc::new(|_| None))
     }

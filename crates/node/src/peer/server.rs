@@ -2,7 +2,8 @@
 
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
-use super::{Traffic, autopilot};
+use super::witness::Positions;
+use super::{Traffic, Witness, autopilot};
 use crate::common::error_code::NO_REPLICA;
 use crate::env::{Accepted, BoxFuture, ByteStream, Listener};
 use bytes::BytesMut;
@@ -40,6 +41,11 @@ pub(crate) trait PeerService: Send + Sync + 'static {
 
     /// Accepts or rejects a peer's handshake.
     fn hello(&self, hello: &pb::Hello) -> pb::HelloReply;
+
+    /// Checks the marks in handshakes. By default, they are ignored.
+    fn witness(&self) -> Option<&Witness> {
+        None
+    }
 
     /// Serves an autopilot call.
     fn autopilot(&self, request: Envelope) -> impl Future<Output = Envelope> + Send;
@@ -154,7 +160,7 @@ impl<S: PeerService> RequestTask<S> {
             () = self.responses.closed(), if is_hash => return,
         };
         // The connection may be gone.
-        let _ = self.responses.send(pb::Response { id: self.id, kind: Some(kind) }).await;
+        let _ = self.responses.send(response(self.id, kind)).await;
     }
 }
 
@@ -242,7 +248,8 @@ async fn serve_connection<S: PeerService>(
             return autopilot::respond(&mut write, &response).await;
         }
     };
-    let reply = service.hello(&hello);
+    let mut reply = service.hello(&hello);
+    let positions = service.witness().map(|witness| exchange_marks(witness, &hello, &mut reply)).unwrap_or_default();
     let rejected = !reply.refusal.is_empty();
     let mut out = BytesMut::from(&frame::PREFACE[..]);
     frame::encode(&reply, &mut out);
@@ -261,11 +268,12 @@ async fn serve_connection<S: PeerService>(
     let (responses, receiver) = mpsc::channel(REQUESTS_MAX);
     // A peer that only requests the membership has no member id yet.
     let traffic = if hello.member_id == 0 { Arc::default() } else { service.traffic(hello.member_id) };
-    let writer = tokio::spawn(write_responses(write, receiver, traffic.clone()));
+    let writer = tokio::spawn(write_responses(write, receiver, traffic.clone(), positions.clone()));
     let mut session = Session {
         service,
         requests,
         traffic,
+        positions,
         responses,
         appends: HashMap::new(),
         permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
@@ -277,6 +285,20 @@ async fn serve_connection<S: PeerService>(
     drop(session);
     writer.abort();
     result
+}
+
+/// Adds the marks to the reply to a member's handshake, and rejects it if either disk was rolled back.
+fn exchange_marks(witness: &Witness, hello: &pb::Hello, reply: &mut pb::HelloReply) -> Positions {
+    if hello.cluster_id == 0 || !reply.refusal.is_empty() {
+        return Positions::default();
+    }
+    reply.mark = Some(witness.own_mark());
+    reply.known_mark = witness.known_mark(hello.member_id);
+    let checked = witness.check_own(hello.known_mark).and_then(|()| witness.check_peer(hello.member_id, hello.mark));
+    checked.unwrap_or_else(|refusal| {
+        reply.refusal = refusal;
+        Positions::default()
+    })
 }
 
 /// Serves `/version` and `/members` on the peer port, as etcd does. Patroni uses them when SRV records give no other
@@ -306,6 +328,7 @@ struct Session<S: PeerService> {
     service: Arc<S>,
     requests: Arc<Requests>,
     traffic: Arc<Traffic>,
+    positions: Positions,
     responses: mpsc::Sender<pb::Response>,
     appends: HashMap<u32, mpsc::Sender<(u64, pb::Append)>>,
     permits: Arc<Semaphore>,
@@ -325,6 +348,7 @@ impl<S: PeerService> Session<S> {
                     self.traffic.receive_failed();
                 }
             })?;
+            self.positions.record(request.wal_position);
             let group = GroupId::new(request.group);
             let Some(kind) = request.kind else {
                 self.respond(request.id, failure("request type is not supported by this version")).await?;
@@ -371,7 +395,7 @@ impl<S: PeerService> Session<S> {
                 };
                 // The queue can hold a reply for every request in flight. If it is full the connection is stuck, and
                 // dropping the reply makes the peer time out and close it.
-                let _ = responses.try_send(pb::Response { id, kind: Some(kind) });
+                let _ = responses.try_send(response(id, kind));
             });
             match self.service.appends(group, reply) {
                 Some(sender) => {
@@ -401,13 +425,17 @@ impl<S: PeerService> Session<S> {
     }
 
     async fn respond(&self, id: u64, kind: PeerResponse) -> io::Result<()> {
-        self.responses.send(pb::Response { id, kind: Some(kind) }).await.map_err(io::Error::other)
+        self.responses.send(response(id, kind)).await.map_err(io::Error::other)
     }
 }
 
 /// The response to a request for a group that does not run here.
 pub(crate) fn no_replica(group: GroupId) -> pb::Failure {
     pb::Failure { code: NO_REPLICA, text: format!("group {group} is not available on this member") }
+}
+
+fn response(id: u64, kind: PeerResponse) -> pb::Response {
+    pb::Response { id, kind: Some(kind), wal_position: 0 }
 }
 
 fn failure(text: &str) -> PeerResponse {
@@ -418,10 +446,12 @@ async fn write_responses(
     mut write: WriteHalf<Box<dyn ByteStream>>,
     mut responses: mpsc::Receiver<pb::Response>,
     traffic: Arc<Traffic>,
+    positions: Positions,
 ) {
     let mut batch = Vec::with_capacity(64);
     let mut out = BytesMut::new();
     while responses.recv_many(&mut batch, 64).await > 0 {
+        batch[0].wal_position = positions.own();
         for response in batch.drain(..) {
             frame::encode(&response, &mut out);
         }

@@ -2,6 +2,7 @@
 
 use super::catalog_only::Gate;
 use super::codec;
+use super::fence::check_not_fenced;
 use super::leader_contact::LeaderContact;
 use super::state_machine::{ApplyHooks, StateMachine};
 use super::types::Types;
@@ -10,6 +11,8 @@ use openraft::Raft;
 use openraft::raft::StreamAppendError;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use quorate_proto::peer as pb;
+use quorate_storage::Store;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Maximum appends per stream that Raft has received but not yet responded to.
@@ -20,6 +23,7 @@ pub(super) const INFLIGHT_MAX: usize = 16;
 pub(super) async fn run<H: ApplyHooks>(
     raft: Raft<Types, StateMachine<H>>,
     contact: LeaderContact,
+    store: Arc<Store>,
     mut gate: Gate,
     mut requests: mpsc::Receiver<(u64, pb::Append)>,
     reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
@@ -64,7 +68,9 @@ pub(super) async fn run<H: ApplyHooks>(
                 }
                 request = requests.recv(), if inflight.len() < INFLIGHT_MAX => {
                     let Some((id, mut append)) = request else { return };
-                    match gate.check(&mut append).and_then(|needed| Ok((needed, codec::append_from_pb(append)?))) {
+                    let commit_index = append.leader_commit.map_or(0, |commit| commit.index);
+                    let checked = check_not_fenced(&store, commit_index).and_then(|()| gate.check(&mut append));
+                    match checked.and_then(|needed| Ok((needed, codec::append_from_pb(append)?))) {
                         Ok((Some(index), _)) => {
                             reply(id, Ok(append_reply(pb::append_reply::Result::NeedsSnapshot(index))));
                         }
@@ -73,6 +79,7 @@ pub(super) async fn run<H: ApplyHooks>(
                             // records contact with a new leader.
                             if append.vote == metrics.borrow_watched().vote {
                                 contact.record();
+                                contact.record_commit_index(commit_index);
                             }
                             inflight.push_back(id);
                             if input.send(append).await.is_err() {

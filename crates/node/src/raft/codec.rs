@@ -193,6 +193,16 @@ pub(crate) fn first_membership(nodes: BTreeMap<u64, MemberNode>, last: LogId) ->
     Ok(encode_membership(&StoredMembership::new(Some(log_id(last.term.get(), last.index)), membership)))
 }
 
+/// As [`first_membership`], with all nodes but `voter` as learners.
+pub(crate) fn sole_voter_membership(
+    voter: u64,
+    nodes: BTreeMap<u64, MemberNode>,
+    last: LogId,
+) -> Result<Bytes, FatalError> {
+    let membership = Membership::new(vec![[voter].into()], nodes).map_err(invalid)?;
+    Ok(encode_membership(&StoredMembership::new(Some(log_id(last.term.get(), last.index)), membership)))
+}
+
 /// The log body of a membership change that makes all of `nodes` voters.
 pub(crate) fn membership_body(nodes: BTreeMap<u64, MemberNode>) -> Result<Bytes, FatalError> {
     let voters: BTreeSet<u64> = nodes.keys().copied().collect();

@@ -2,6 +2,7 @@
 
 use super::catalog_only::Gate;
 use super::durable_marks::DurableMarks;
+use super::fence::check_not_fenced;
 use super::follower_acks::FollowerAcks;
 use super::leader_contact::LeaderContact;
 use super::log_store::LogStore;
@@ -30,6 +31,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use tracing::Instrument;
 
 /// Raft's timing and election settings.
 #[derive(Clone, Debug)]
@@ -230,7 +232,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ) -> mpsc::Sender<(u64, pb::Append)> {
         let (sender, receiver) = mpsc::channel::<(u64, pb::Append)>(append_stream::INFLIGHT_MAX);
         let gate = Gate::new(self.store.clone(), self.log.clone(), self.id);
-        let stream = append_stream::run(self.raft.clone(), self.contact.clone(), gate, receiver, reply);
+        let stream =
+            append_stream::run(self.raft.clone(), self.contact.clone(), self.store.clone(), gate, receiver, reply);
         let mut role = self.role();
         tokio::spawn(async move {
             // The connection outlives a replica that is deleted.
@@ -245,6 +248,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Handles a vote or pre-vote request.
     pub(crate) async fn vote(&self, request: pb::VoteRequest, pre_vote: bool) -> Result<pb::VoteReply, FatalError> {
+        check_not_fenced(&self.store, request.last_log_id.map_or(0, |last| last.index))?;
         let request = codec::vote_request_from_pb(request)?;
         let response = if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         Ok(codec::vote_response_to_pb(&response.map_err(io::Error::other)?))
@@ -341,6 +345,12 @@ impl<H: ApplyHooks> RaftGroup<H> {
         self.change_retaining(ChangeMembers::Batch(changes), retain).await
     }
 
+    /// Makes a voter the learner `demoted`.
+    pub(crate) async fn demote(&self, voter: u64, demoted: MemberNode) -> Result<u64, ProposeError> {
+        let changes = [ChangeMembers::RemoveVoters([voter].into()), ChangeMembers::SetNodes([(voter, demoted)].into())];
+        self.change_retaining(ChangeMembers::Batch(changes.into()), true).await
+    }
+
     /// Leaves a joint configuration, keeping only the new voters.
     pub(crate) async fn end_joint(&self) -> Result<u64, ProposeError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await
@@ -394,6 +404,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// This member's commit index.
     pub(crate) fn commit_index(&self) -> u64 {
         self.raft.metrics().borrow_watched().local_committed.as_ref().map_or(0, |l| l.index())
+    }
+
+    /// The highest commit index that a leader has sent to this member since it started.
+    pub(crate) fn leader_commit_index(&self) -> u64 {
+        self.contact.commit_index()
     }
 
     /// Why Raft has stopped, if it has.
@@ -531,7 +546,7 @@ fn watch_role<H: ApplyHooks>(
 ) -> watch::Receiver<Role> {
     let metrics = raft.server_metrics();
     let (sender, receiver) = watch::channel(read_role(&metrics.borrow_watched(), replica));
-    tokio::spawn(RoleWatcher { metrics, sender, group, replica, contact }.run());
+    tokio::spawn(RoleWatcher { metrics, sender, group, replica, contact }.run().in_current_span());
     receiver
 }
 

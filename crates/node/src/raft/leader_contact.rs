@@ -14,16 +14,26 @@ pub(super) struct LeaderContact {
     start: Instant,
     /// Milliseconds since `start`, plus one. 0 means never.
     last: Arc<AtomicU64>,
+    /// The highest commit index in a leader's messages. Raft's own is limited to the entries that this member has.
+    commit_index: Arc<AtomicU64>,
 }
 
 impl LeaderContact {
     pub fn new() -> Self {
-        Self { start: Instant::now(), last: Arc::default() }
+        Self { start: Instant::now(), last: Arc::default(), commit_index: Arc::default() }
     }
 
     /// Records that this member heard from a leader or became the leader.
     pub fn record(&self) {
         self.last.fetch_max(self.now() + 1, Ordering::Relaxed);
+    }
+
+    pub fn record_commit_index(&self, index: u64) {
+        self.commit_index.fetch_max(index, Ordering::Relaxed);
+    }
+
+    pub fn commit_index(&self) -> u64 {
+        self.commit_index.load(Ordering::Relaxed)
     }
 
     /// The time since the last contact, or `None` if there was none.

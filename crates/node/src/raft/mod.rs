@@ -6,6 +6,7 @@ mod append_stream;
 mod catalog_only;
 mod codec;
 mod durable_marks;
+mod fence;
 mod follower_acks;
 mod handle;
 mod leader_contact;
@@ -23,10 +24,11 @@ mod types;
 pub(crate) use catalog_only::{filter_snapshot, is_catalog_only, is_on_user_data};
 pub(crate) use codec::{
     RaftMember, applied_of, catalog_body, check_entry, commands_of, entry_body, first_membership, is_joint, last_of,
-    members_of, membership_body, membership_index, vote_of,
+    members_of, membership_body, membership_index, sole_voter_membership, vote_of,
 };
+pub(crate) use fence::{check_not_fenced, new_group_start};
 pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions, Role};
-pub(crate) use offline::apply_whole_log;
+pub(crate) use offline::{apply_whole_log, raise_term};
 pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes};
 pub(crate) use tick_grid::TickGrid;
 pub(crate) use types::{LogId, MemberNode};

@@ -562,7 +562,8 @@ mod tests {
         let (env, url) = (OsEnv::new(), format!("unix://{}", dir.path().join("peer").display()));
         let peer = Arc::new(SlowPeer);
         tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), peer.clone()));
-        let (identity, timeout) = (Identity { cluster_id: 1, member_id: 1, data_dir_id: 1 }, Duration::from_secs(10));
+        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, witness: None };
+        let timeout = Duration::from_secs(10);
         let connection = Peers::connect_once(&env, &identity, &[url], timeout, timeout).await.unwrap();
         let _answer = connection.send(GroupId::DEFAULT, PeerRequest::Hash(pb::HashRequest::default()));
         let wait_for_ref_count = async |count: usize| {

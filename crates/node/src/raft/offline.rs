@@ -1,19 +1,32 @@
-//! Applies a log without running Raft, for a member that forces a new cluster. Every entry counts as committed.
+//! Works on the log of a group whose Raft is not running.
 
-use super::codec::last_of;
+use super::codec::{last_of, vote_from_bytes, vote_of};
 use super::durable_marks::DurableMarks;
 use super::log_store::{LogStore, READ_BYTES_MAX};
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::LogId;
 use crate::common::error::FatalError;
-use quorate_core::{MemberId, Revision, SystemChange};
+use crate::data_dir::storage::wal_completion;
+use quorate_core::{MemberId, Revision, SystemChange, Term};
 use quorate_storage::Store;
-use quorate_wal::GroupLog;
+use quorate_wal::{GroupLog, WalError};
 use std::io;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Applies every entry of `log` that `store` lacks, and flushes the result. Blocks on disk I/O.
+/// Durably moves the vote to `term`, unless it is there already, so that the leaders of earlier terms are rejected.
+pub(crate) async fn raise_term(log: &GroupLog, term: Term) -> Result<(), FatalError> {
+    let vote = log.state().vote.as_ref().map(vote_from_bytes).transpose()?;
+    if vote.is_some_and(|vote| vote.leader_id().term >= term.get()) {
+        return Ok(());
+    }
+    let (completion, durable) = wal_completion();
+    // No member has the ID 0, so this grants no candidate a vote.
+    log.save_vote(vote_of(term, 0), completion).map_err(io::Error::other)?;
+    Ok(durable.await.unwrap_or(Err(WalError::Closed)).map_err(io::Error::other)?)
+}
+
+/// Applies every entry of `log` that `store` lacks, committed or not, and flushes the result. Blocks on disk I/O.
 pub(crate) fn apply_whole_log(log: &GroupLog, store: &Arc<Store>) -> Result<(), FatalError> {
     let log = LogStore::new(log.clone(), DurableMarks::default());
     let machine = StateMachine::new(store.clone(), Arc::new(NoHooks), DurableMarks::default());

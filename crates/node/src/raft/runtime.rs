@@ -7,6 +7,7 @@ use rand10::SeedableRng;
 use rand10::rngs::SmallRng;
 use std::future::Future;
 use std::time::Duration;
+use tracing::Instrument;
 
 /// Multiplies openraft's timeouts, which are one heartbeat interval for a heartbeat and the minimum election timeout
 /// for a vote. Cross-site responses take longer, but are just as valid because only the send time of the request
@@ -36,7 +37,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(tick_grid::scope(tick_grid::current(), future))
+        TokioRuntime::spawn(tick_grid::scope(tick_grid::current(), future.in_current_span()))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

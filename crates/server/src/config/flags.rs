@@ -875,7 +875,7 @@ pub const FLAGS: &[Flag] = &[
         "false",
         Bool,
         Unsafe,
-        "Form a one-member cluster from this member's data after the others are lost; applied once, then ignored",
+        "Make this member the only voter after a majority is lost; applied once, then ignored",
     ),
     used(
         "force-new-cluster-bump-amount",
@@ -883,6 +883,13 @@ pub const FLAGS: &[Flag] = &[
         Integer,
         Unsafe,
         "With --force-new-cluster, increase the revision by this amount and mark earlier revisions as compacted",
+    ),
+    used(
+        "force-new-cluster-without-keys",
+        "false",
+        Bool,
+        Unsafe,
+        "Allow --force-new-cluster on a catalog-only member; named keyspaces stay, and the default keyspace starts empty",
     ),
     alias("experimental-backend-bbolt-freelist-type", Text, Member, "backend-bbolt-freelist-type"),
     alias(

@@ -49,6 +49,7 @@ impl ServerOptions {
         let mut node = NodeOptions::default();
         node.zone = Some(settings.text("zone").trim().to_owned()).filter(|zone| !zone.is_empty());
         node.autopilot = autopilot::read(settings)?;
+        node.force_new_cluster_without_keys = settings.boolean("force-new-cluster-without-keys")?;
         let keyspace_listeners = keyspaces::listeners(settings)?;
         let config = ServerConfig::from_settings(settings, &keyspace_listeners)?;
         // The system's CAs would admit any host with a public certificate.

@@ -51,6 +51,7 @@ impl Method {
             Self::MoveLeader | Self::Downgrade => Rule::Root,
             Self::KeyspaceCreate | Self::KeyspaceUpdate | Self::KeyspaceDelete => Rule::Root,
             Self::KeyspaceRestore | Self::KeyspaceList | Self::MemberDrain => Rule::Root,
+            Self::KeyspaceRecover | Self::ScaleDown => Rule::Root,
             Self::AuthEnable | Self::AuthDisable => Rule::Root,
             Self::UserAdd | Self::UserList | Self::UserDelete | Self::UserChangePassword => Rule::Root,
             Self::UserGrantRole | Self::UserRevokeRole => Rule::Root,

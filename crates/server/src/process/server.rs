@@ -62,10 +62,17 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
         };
         loop {
             // Signals must also stop a node that is still waiting for its cluster.
-            let server = tokio::select! {
-                server = systemd::with_extended_timeout(Server::start_with(config.clone(), options)) => server?,
+            let started = tokio::select! {
+                started = systemd::with_extended_timeout(Server::start_with(config.clone(), options)) => started,
                 () = signalled() => return Ok(()),
             };
+            if matches!(started, Err(StartError::Node(Error::Removed(_)))) && options.node.autopilot.is_some() {
+                data_dir::schedule_reset(&config.node)?;
+                if can_restart {
+                    continue;
+                }
+            }
+            let server = started?;
             let ready = server.node().clone();
             let outcome = tokio::select! {
                 () = signalled() => Ok(()),

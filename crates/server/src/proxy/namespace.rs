@@ -86,7 +86,7 @@ impl Namespace {
             | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | HealthCheck | HealthWatch
             | Reflection | ReflectionAlpha | ClusterHealth | MaintenanceProgress | MemberZone | MemberReport
             | ClusterOverview | KeyspaceCreate | KeyspaceRestore | KeyspaceUpdate | KeyspaceDelete | KeyspaceList
-            | MemberDrain => {
+            | MemberDrain | KeyspaceRecover | ScaleDown => {
                 return None;
             }
         })

@@ -3,7 +3,6 @@
 //! A cluster forms only if every known address responds as a candidate and all of them have voted, directly or through
 //! another candidate, for the same founder. Votes are durable and final, so two founders never share a candidate.
 
-use super::plan::least_crowded;
 use super::rpc::{Address, RpcError};
 use pb::response::State;
 use quorate_proto::autopilot_v1 as pb;
@@ -146,6 +145,15 @@ fn first_voters(founder: u64, size: usize, candidates: &BTreeMap<u64, Candidate<
         next = least_crowded(others, &voters.keys().map(zone).collect::<Vec<_>>());
     }
     voters
+}
+
+/// The choice whose zone occurs least often in `taken`. Labelled ones, then lower ones, win ties.
+pub(crate) fn least_crowded<'a, T: Ord + Copy>(
+    choices: impl Iterator<Item = (T, &'a str)>,
+    taken: &[&str],
+) -> Option<T> {
+    let crowding = |zone: &str| taken.iter().filter(|other| **other == zone).count();
+    choices.min_by_key(|(id, zone)| (crowding(zone), zone.is_empty(), *id)).map(|(id, _)| id)
 }
 
 #[cfg(test)]

@@ -2,18 +2,18 @@
 
 use super::MEMBERS_MAX;
 use super::rpc::{Address, Rpc, RpcError, rejected};
-use crate::cluster::catalog::has_keyspaces;
-use crate::cluster::expulsion::removed_message;
+use crate::cluster::catalog::{Catalog, has_keyspaces};
+use crate::cluster::expulsion::{Expulsion, removed_message};
 use crate::cluster::membership;
-use crate::common::stop_signal::stop;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::text_file::write_text;
+use crate::env::Env;
 use crate::keyspace::Group;
 use crate::raft::MemberNode;
 use crate::{Config, Error};
-use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use pb::response::State;
 use quorate_core::MemberId;
@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// How often the leader, and any member without one, contacts the join addresses and the other members.
@@ -38,11 +37,11 @@ const RETIRED_FILE: &str = "RETIRED";
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Agent {
-    pub(super) rpc: Arc<Rpc>,
-    pub(super) config: Arc<Config>,
-    pub(super) group: Weak<Group>,
+    pub rpc: Arc<Rpc>,
+    config: Arc<Config>,
+    group: Weak<Group>,
     identity: DataIdentity,
-    stopped: watch::Sender<Option<Error>>,
+    expulsion: Expulsion,
     /// The latest response of each other member, and when it arrived.
     descriptions: Mutex<BTreeMap<u64, (pb::Response, Instant)>>,
     /// When the retirement notice arrived, or the start if it was found on disk.
@@ -57,15 +56,15 @@ impl Agent {
         config: Arc<Config>,
         group: &Arc<Group>,
         identity: DataIdentity,
-        stopped: watch::Sender<Option<Error>>,
+        expulsion: Expulsion,
     ) -> Arc<Self> {
-        let retiring = rpc.env.disk().open_read(&config.data_dir.join(RETIRED_FILE)).is_ok();
+        let retiring = has_retirement_notice(&config, rpc.env.as_ref());
         Arc::new(Self {
             rpc,
             config,
             group: Arc::downgrade(group),
             identity,
-            stopped,
+            expulsion,
             descriptions: Mutex::default(),
             retiring_since: Mutex::new(retiring.then(Instant::now)),
             other_clusters: Mutex::default(),
@@ -100,7 +99,7 @@ impl Agent {
     }
 
     /// What a member has recently reported about itself. `None` if it does not run autopilot or cannot be reached.
-    pub(super) fn description(&self, group: &Group, id: u64) -> Option<pb::Response> {
+    pub fn description(&self, group: &Group, id: u64) -> Option<pb::Response> {
         if id == self.identity.member_id {
             return Some(self.describe(group));
         }
@@ -128,13 +127,16 @@ impl Agent {
 
     async fn handle(&self, group: &Arc<Group>, request: pb::Request) -> Result<pb::Response, RpcError> {
         let same_cluster = request.cluster_id == self.identity.cluster_id.get();
+        if same_cluster {
+            group.peers().set_reported_urls(request.member_id, &request.peer_urls);
+        }
         let mut sender_removed = false;
         match request.action() {
             pb::Action::Describe => {}
             pb::Action::Join if same_cluster || request.cluster_id == 0 => {
                 sender_removed = group.state.store.is_member_removed(MemberId::new(request.member_id));
                 if !sender_removed {
-                    self.admit(group, &request).await?;
+                    self.admit(group, request.member_id, &request.peer_urls, request.cluster_id == 0).await?;
                 }
             }
             pb::Action::Retire if same_cluster && request.target_id == self.identity.member_id => {
@@ -144,14 +146,27 @@ impl Agent {
                 return Err(rejected("the request is for another cluster or member"));
             }
         }
-        Ok(pb::Response { sender_removed, ..self.describe(group) })
+        let mut released_replica_ids = if same_cluster { request.replica_ids } else { Vec::new() };
+        if !released_replica_ids.is_empty() {
+            let catalog = Catalog::decode(group.state.store.catalog())?;
+            released_replica_ids.retain(|id| catalog.has_released(*id));
+        }
+        Ok(pb::Response { sender_removed, released_replica_ids, ..self.describe(group) })
     }
 
     /// Adds a candidate as a learner, or records a member's new URLs. Repeating a request changes nothing.
-    async fn admit(&self, group: &Group, request: &pb::Request) -> Result<(), RpcError> {
-        let (id, urls) = (request.member_id, &request.peer_urls);
+    ///
+    /// A member that had the same URL stays. It may only have moved, and the reconciler replaces it if it has not.
+    async fn admit(&self, group: &Group, id: u64, urls: &[String], is_candidate: bool) -> Result<(), RpcError> {
         if !group.role().is_leader {
             return Err(Error::NotLeader.into());
+        }
+        // An operator may have given the member other URLs than those it advertises.
+        if let Some(listed) =
+            membership::find(group, id).ok().map(|it| it.node.peer_urls).filter(|listed| listed != urls)
+            && self.rpc.call_any(&listed, &self.request(pb::Action::Describe)).await.is_ok_and(|it| it.member_id == id)
+        {
+            return Ok(());
         }
         let found = self.rpc.call_any(urls, &self.request(pb::Action::Describe)).await;
         if found.map_err(|error| rejected(format!("cannot reach the advertised peer URL {error}")))?.member_id != id {
@@ -163,27 +178,19 @@ impl Agent {
         let is_active = membership::active(group, &self.config);
         let known = members.iter().find(|member| member.id == id);
         match known {
-            Some(member) if member.node.peer_urls == *urls || is_active(id) => return Ok(()),
-            None if request.cluster_id != 0 || membership::is_known(group, id) => {
+            Some(member) if member.node.peer_urls == urls => return Ok(()),
+            None if !is_candidate || membership::is_known(group, id) => {
                 return Err(rejected("this member is being removed"));
             }
             Some(_) | None => {}
         }
         let shares_url = |other: &[String]| other.iter().any(|url| urls.contains(url));
         let displaced: Vec<_> = members.iter().filter(|m| m.id != id && shares_url(&m.node.peer_urls)).collect();
-        if let Some(member) = displaced.iter().find(|member| is_active(member.id)) {
+        if let Some(member) = displaced.iter().find(|member| known.is_none() && is_active(member.id)) {
             return Err(rejected(format!("member {:x} has the same peer URL and responded recently", member.id)));
         }
         if known.is_none() && members.len() - displaced.len() >= MEMBERS_MAX {
             return Err(rejected(format!("the cluster has {MEMBERS_MAX} members, which is the limit")));
-        }
-        // The quorum that confirmed the read above cannot have included these: another process is at their address.
-        for member in displaced {
-            tracing::warn!(
-                member = format!("{:x}", member.id),
-                "autopilot: removing a member whose peer URL now belongs to another"
-            );
-            membership::remove_from_raft(group, member).await?.ok_or_else(change_in_progress)?;
         }
         let change = if known.is_some() { "updating a member's peer URLs" } else { "adding a learner" };
         tracing::info!(member = format!("{id:x}"), urls = urls.join(","), "autopilot: {change}");
@@ -191,7 +198,7 @@ impl Agent {
             Some(member) => member.node.clone(),
             None => MemberNode { catalog_only: has_keyspaces(&group.state.store), ..MemberNode::default() },
         };
-        let node = MemberNode { peer_urls: urls.clone(), ..node };
+        let node = MemberNode { peer_urls: urls.to_vec(), ..node };
         let proposed = membership::proposed(group.raft.set_nodes([(id, node)].into(), known.is_none()).await);
         proposed?.map(drop).ok_or_else(change_in_progress)
     }
@@ -221,7 +228,8 @@ impl Agent {
     /// Contacts the join addresses and the other members at a fixed interval, until the group is gone.
     ///
     /// This stops candidates from forming a second cluster, gives the leader each member's zone, and lets a member that
-    /// hears from no leader report a new address or learn of its removal.
+    /// hears from no leader report a new address or learn of its removal. Members that have all moved find each other
+    /// this way, and can then elect a leader.
     pub async fn announce(self: Arc<Self>) {
         let mut calls = FuturesUnordered::new();
         let mut next = Instant::now();
@@ -237,11 +245,24 @@ impl Agent {
                 continue;
             }
             let members = membership::raft_members(&group).unwrap_or_default();
-            let mut urls: BTreeSet<String> = members.into_iter().flat_map(|member| member.node.peer_urls).collect();
-            urls.extend(self.rpc.settings.join.iter().cloned());
-            urls.retain(|url| !self.rpc.peer_urls.contains(url));
+            let urls = self.rpc.with_join_urls(members.into_iter().flat_map(|member| member.node.peer_urls));
             // Not awaited here: an address that times out must not delay the next announcement to the others.
-            calls.extend(urls.into_iter().map(|url| self.announce_to(url)));
+            calls.extend(urls.into_iter().map(|url| self.announce_to(url).left_future()));
+            calls.push(self.record_move(self.identity.member_id, self.rpc.peer_urls.clone()).right_future());
+        }
+    }
+
+    /// On the leader, updates the membership if a member has moved to `urls`. A member that hears from the leader does
+    /// not ask for that itself.
+    async fn record_move(&self, id: u64, urls: Vec<String>) {
+        let Some(group) = self.group.upgrade().filter(|group| group.role().is_leader && group.has_leader()) else {
+            return;
+        };
+        if membership::find(&group, id).is_ok_and(|member| member.node.peer_urls != urls)
+            && let Err(error) = self.admit(&group, id, &urls, false).await
+        {
+            let (member, error) = (format!("{id:x}"), error.to_string());
+            tracing::info!(member, error, "autopilot: cannot update a member's peer URLs yet");
         }
     }
 
@@ -262,13 +283,16 @@ impl Agent {
             return;
         }
         let leader_urls = member.leader_urls.clone();
-        self.descriptions.lock().insert(response.member_id, (response, Instant::now()));
+        let (id, urls) = (response.member_id, response.peer_urls.clone());
+        self.descriptions.lock().insert(id, (response, Instant::now()));
+        self.group.upgrade().iter().for_each(|group| group.peers().set_reported_urls(id, &urls));
+        self.record_move(id, urls).await;
         if leader_urls.is_empty() || self.group.upgrade().is_none_or(|group| group.has_leader()) {
             return;
         }
         match self.rpc.call_any(&leader_urls, &self.request(pb::Action::Join)).await {
             Ok(response) if response.sender_removed => {
-                stop(&self.stopped, Error::Removed(removed_message(self.identity.member_id)));
+                self.expulsion.report(removed_message(self.identity.member_id));
             }
             Ok(_) => {}
             Err(error) => {
@@ -279,6 +303,11 @@ impl Agent {
             }
         }
     }
+}
+
+/// Whether an operator has removed the member in this data directory, or was about to.
+pub(crate) fn has_retirement_notice(config: &Config, env: &dyn Env) -> bool {
+    env.disk().open_read(&config.data_dir.join(RETIRED_FILE)).is_ok()
 }
 
 fn change_in_progress() -> RpcError {

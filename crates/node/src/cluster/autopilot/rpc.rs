@@ -2,14 +2,17 @@
 
 use super::{ADDRESSES_MAX, URLS_MAX};
 use crate::common::urls;
+use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
 use crate::{Autopilot, Config, Error, NodeOptions, peer};
 use bytes::Bytes;
+use futures::future::join_all;
 use hmac::{Hmac, Mac};
 use prost::Message;
 use quorate_core::ClusterId;
 use quorate_proto::autopilot_v1 as pb;
 use sha2::Sha256;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,6 +122,7 @@ impl Rpc {
             member_id,
             peer_urls: self.peer_urls.clone(),
             target_id: 0,
+            replica_ids: Vec::new(),
         }
     }
 
@@ -130,6 +134,7 @@ impl Rpc {
             cluster_size: self.settings.cluster_size as u32,
             state: Some(state),
             sender_removed: false,
+            released_replica_ids: Vec::new(),
         }
     }
 
@@ -160,6 +165,21 @@ impl Rpc {
             }
         }
         Err(rejected(errors.join("; ")))
+    }
+
+    /// `urls` and the join URLs, without this member's own.
+    pub(super) fn with_join_urls(&self, urls: impl Iterator<Item = String>) -> BTreeSet<String> {
+        urls.chain(self.settings.join.iter().cloned()).filter(|url| !self.peer_urls.contains(url)).collect()
+    }
+
+    /// Asks the members at `urls` and at the join URLs which of these replicas their keyspaces no longer have.
+    pub async fn released_replicas(&self, me: &DataIdentity, urls: &[String], replicas: &BTreeSet<u32>) -> Vec<u32> {
+        let urls = self.with_join_urls(urls.iter().cloned());
+        let addresses = join_all(urls.iter().map(|url| self.resolve(url))).await.into_iter().flatten().flatten();
+        let mut request = self.request(pb::Action::Describe, Some(me.cluster_id), me.member_id);
+        request.replica_ids.extend(replicas);
+        let responses = join_all(addresses.map(async |address| self.call(&address, &request).await)).await;
+        responses.into_iter().flatten().flat_map(|response| response.released_replica_ids).collect()
     }
 
     /// Authenticates a request, runs `handler` on it and signs the response.

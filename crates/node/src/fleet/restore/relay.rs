@@ -4,8 +4,8 @@
 use crate::fleet::admin::{check_available, new_record};
 use crate::fleet::placement::{self, Loads};
 use crate::fleet::survey::{Condition, Survey};
-use crate::fleet::{Fleet, KeyspaceError, rpc, settings, statuses};
-use crate::peer::Connection;
+use crate::fleet::{Fleet, KeyspaceError, settings, statuses};
+use crate::peer::{Connection, fleet_call};
 use bytes::{Bytes, BytesMut};
 use quorate_core::GroupId;
 use quorate_proto::fleet_v1::request::Kind;
@@ -53,8 +53,8 @@ impl Target {
     async fn send(&self, step: Step) -> Result<UploadState, KeyspaceError> {
         let request = pb::Upload { id: self.upload_id, step: Some(step) };
         let Some(connection) = &self.connection else { return self.fleet.upload(request).await };
-        let response = connection.call(GroupId::DEFAULT, rpc::encode(Kind::Upload(request)), STEP_TIMEOUT).await;
-        let response = rpc::decode(response).map_err(|_| unreachable(&self.member_name))?;
+        let response = connection.call(GroupId::DEFAULT, fleet_call::encode(Kind::Upload(request)), STEP_TIMEOUT).await;
+        let response = fleet_call::decode(response).map_err(|_| unreachable(&self.member_name))?;
         match response.rejection {
             Some(rejection) => Err(KeyspaceError::from_rejection(rejection)),
             None => Ok(response.upload.unwrap_or_default()),

@@ -1,17 +1,20 @@
 //! Transfers the state to a rebuilding member. [`PullServer`] sends it and [`pull`] receives it.
 
+use crate::cluster::expulsion::removed_message;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::storage::{create_replacement, replacement_error, wal_completion};
 use crate::env::Env;
 use crate::integrity::rebuild::RebuildMarker;
 use crate::keyspace::Group;
-use crate::peer::{self, Connection, Identity, Peers};
+use crate::peer::{self, Connection, Identity, PeerError, Peers, fleet_call};
 use crate::raft::{self, LogId};
 use crate::{Config, Error};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{Alarm, AlarmKind, GroupId};
+use quorate_core::{Alarm, AlarmKind, GroupId, Term};
+use quorate_proto::fleet_v1::Empty;
+use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::peer as pb;
 use quorate_storage::{Applied, Exporter, SnapshotMeta};
 use quorate_wal::{GroupLog, Wal, WalError};
@@ -106,8 +109,10 @@ impl PullServer {
 /// Replaces this member's storage engine with a copy of a peer's state and aligns the log with it. Retries forever, so
 /// the member stays out of the cluster until a peer can send its state.
 ///
+/// After a rollback, the state must include an entry that the others have committed since.
+///
 /// # Errors
-/// The local disk fails.
+/// The local disk fails, or [`Error::Removed`] if the member has been removed meanwhile.
 pub(crate) async fn pull(
     config: &Config,
     env: &Arc<dyn Env>,
@@ -115,13 +120,15 @@ pub(crate) async fn pull(
     ciphers: Option<&Ciphers>,
     wal: &Wal,
     marker: RebuildMarker,
+    is_rolled_back: bool,
 ) -> Result<(), Error> {
     tracing::warn!(why = marker.due, attempt = marker.attempts, "rebuilding this member before it rejoins the cluster");
     let log = wal.group(GroupId::DEFAULT.get());
     let purged = log.state().purged.map_or(0, |(_, index)| index);
     let applied = loop {
-        match attempt(config, env, identity, ciphers, &marker, purged).await {
+        match attempt(config, env, identity, ciphers, &marker, purged, is_rolled_back).await {
             Ok(applied) => break applied,
+            Err(removed @ Error::Removed(_)) => return Err(removed),
             Err(error) => tracing::warn!(%error, "cannot rebuild from peers yet"),
         }
         tokio::time::sleep(RETRY_BACKOFF).await;
@@ -129,6 +136,9 @@ pub(crate) async fn pull(
     env.finish_replacement(config.engine, &config.data_dir).map_err(|error| replacement_error(config, &error))?;
     // The replacement engine is already durable.
     align_log(&log, applied, || Ok(())).await?;
+    if is_rolled_back {
+        raft::raise_term(&log, Term::new(applied.term)).await?;
+    }
     // Clear the marker last, so that a crash before this point restarts the rebuild.
     RebuildMarker { due: None, peer_urls: Vec::new(), ..marker }.write(&config.data_dir, env.as_ref())?;
     tracing::info!(index = applied.index, "this member has rebuilt its state from the others");
@@ -143,26 +153,38 @@ async fn attempt(
     ciphers: Option<&Ciphers>,
     marker: &RebuildMarker,
     purged: u64,
+    is_rolled_back: bool,
 ) -> Result<Applied, Error> {
     let own: BTreeSet<&String> = config.initial_advertise_peer_urls.iter().chain(&config.listen_peer_urls).collect();
     let known = marker.peer_urls.iter().chain(identity.initial_members.values().flatten());
     let urls: BTreeSet<&String> = known.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
     let me = Identity::from(identity);
-    let begin = pb::PullBegin { purged_index: purged, member_id: identity.member_id };
     let mut failures = Vec::new();
     for url in urls.difference(&own).map(|url| (*url).clone()) {
         let url = std::slice::from_ref(&url);
-        let connected = Peers::connect_once(env.as_ref(), &me, url, CONNECT_TIMEOUT, CHUNK_TIMEOUT).await;
-        let outcome = match connected {
-            Ok(connection) => receive(config, env, ciphers, &connection, begin).await,
-            Err(error) => Err(Error::fatal(error)),
+        let outcome = async {
+            let connected = Peers::connect_once(env.as_ref(), &me, url, CONNECT_TIMEOUT, CHUNK_TIMEOUT).await;
+            let connection = connected.map_err(|error| match error {
+                PeerError::Refused(text) if text == removed_message(identity.member_id) => Error::Removed(text),
+                error => Error::fatal(error),
+            })?;
+            let barrier = if is_rolled_back { commit_barrier(&connection).await? } else { 0 };
+            let begin = pb::PullBegin { purged_index: purged.max(barrier), member_id: identity.member_id };
+            receive(config, env, ciphers, &connection, begin).await
         };
-        match outcome {
+        match outcome.await {
             Ok(applied) => return Ok(applied),
+            Err(removed @ Error::Removed(_)) => return Err(removed),
             Err(error) => failures.push(format!("{}: {error}", url[0])),
         }
     }
     Err(Error::Fatal(if failures.is_empty() { "no other member is known".into() } else { failures.join("; ") }))
+}
+
+/// Has the peer commit a new entry, and returns its index.
+async fn commit_barrier(peer: &Connection) -> Result<u64, Error> {
+    let request = fleet_call::encode(Kind::Barrier(Empty {}));
+    Ok(fleet_call::decode(peer.call(GroupId::DEFAULT, request, CHUNK_TIMEOUT).await)?.index)
 }
 
 /// Receives one peer's state into a new engine next to the old one.
@@ -249,7 +271,6 @@ pub(crate) async fn reset_log_after(log: &GroupLog, last: LogId) -> Result<(), W
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use quorate_core::Term;
     use quorate_wal::Completion;
     use quorate_wal::{LogEntry, OsDisk, WalOptions};
     use std::path::Path;

@@ -1,6 +1,7 @@
-//! `keyspace create`, `restore`, `list`, `status`, `update` and `delete`. They always connect to the default keyspace.
+//! The `keyspace` subcommands. They always connect to the default keyspace.
 
 mod output;
+mod recover;
 mod restore;
 mod settings;
 mod source;
@@ -18,6 +19,7 @@ use crate::error::{CliError, describe};
 use crate::go_compat::os_error;
 use crate::input::{self, Input};
 use output::Output;
+use recover::RecoverArgs;
 use restore::RestoreArgs;
 use settings::SettingArgs;
 
@@ -43,6 +45,13 @@ pub enum KeyspaceCommand {
                       replayed in TMPDIR first.\n\nExamples:\n  quorate keyspace restore team-a team-a.db --quota \
                       2GiB\n  quorate keyspace restore team-a-old s3://backups/team-a --to-time 2026-03-01T14:29:59Z")]
     Restore(Box<RestoreArgs>),
+
+    /// Rebuild a keyspace that has lost its quorum for good from a surviving replica
+    #[command(after_help = "Shows what may be lost and asks for confirmation, unless --yes is given. Writes that the \
+                      survivor had not received are lost, so first try to bring the other members back. The default \
+                      keyspace must have a quorum.\n\nExamples:\n  quorate keyspace recover team-a\n  quorate keyspace \
+                      recover --all --yes")]
+    Recover(RecoverArgs),
 
     /// List the keyspaces
     #[command(after_help = "Example:\n  quorate keyspace list -w table")]
@@ -105,6 +114,7 @@ impl KeyspaceCommand {
         match self {
             Self::Create(args) => args.run(&context, output).await,
             Self::Restore(args) => args.run(&context, output).await,
+            Self::Recover(args) => args.run(&context, output).await,
             Self::List => output.list(&context.client().await?.keyspace_list().await.map_err(failure)?),
             Self::Status { name } => {
                 output.status(&context.client().await?.keyspace_status(&name).await.map_err(failure)?)
@@ -165,15 +175,19 @@ fn read_password(path: &Path) -> Result<String, CliError> {
 
 async fn confirm_deletion(client: &Client, name: &str) -> Result<(), CliError> {
     let keys = client.keyspace_status(name).await.map_err(failure)?.keys;
-    let failed = |error| CliError::failed(format!("cannot read the confirmation: {error}"));
-    write!(io::stderr(), "This permanently deletes keyspace {name} (keys: {keys}). Type its name to confirm: ")
-        .map_err(failed)?;
-    let line = Input::new(io::stdin().lock(), CONFIRMATION_BYTES_MAX).line().map_err(failed)?;
-    if input::trim(&line) == name.as_bytes() {
+    if confirm(&format!("This permanently deletes keyspace {name} (keys: {keys}). Type its name to confirm: "), name)? {
         Ok(())
     } else {
         Err(CliError::failed("the name does not match; nothing was deleted"))
     }
+}
+
+/// Returns whether the user types `expected`.
+fn confirm(prompt: &str, expected: &str) -> Result<bool, CliError> {
+    let failed = |error| CliError::failed(format!("cannot read the confirmation: {error}"));
+    write!(io::stderr(), "{prompt}").map_err(failed)?;
+    let line = Input::new(io::stdin().lock(), CONFIRMATION_BYTES_MAX).line().map_err(failed)?;
+    Ok(input::trim(&line) == expected.as_bytes())
 }
 
 #[cfg(test)]

@@ -166,7 +166,7 @@ fn describe_settings(settings: &KeyspaceSettings) -> [(&'static str, String); 6]
 }
 
 /// IDs are hexadecimal strings, as other commands take them.
-fn to_json(keyspace: &KeyspaceStatus) -> Value {
+pub(super) fn to_json(keyspace: &KeyspaceStatus) -> Value {
     let settings = keyspace.settings.clone().unwrap_or_default();
     let replica = |replica: &ReplicaStatus| {
         json!({

@@ -78,7 +78,7 @@ impl DrainArgs {
 
 /// Why a member did not become empty. The drain stays in effect.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DrainError {
+enum DrainError {
     /// Holds the problems that the cluster reports.
     #[error("{0}")]
     Stalled(String),
@@ -87,11 +87,7 @@ pub(super) enum DrainError {
 }
 
 /// Polls until the member is empty, and reports progress on standard error.
-pub(super) async fn wait(
-    client: &Client,
-    id: u64,
-    mut drain: MemberDrainResponse,
-) -> Result<MemberDrainResponse, DrainError> {
+async fn wait(client: &Client, id: u64, mut drain: MemberDrainResponse) -> Result<MemberDrainResponse, DrainError> {
     let (mut stall, mut reported) = (Stall::new(Instant::now()), (Vec::new(), Vec::new()));
     while !drain.keyspaces.is_empty() {
         if drain.keyspaces != reported.0 {
@@ -111,24 +107,29 @@ pub(super) async fn wait(
 }
 
 fn progress(id: u64, keyspaces: &[String]) -> String {
+    format!("Draining member {id:x}: {}", summarize(keyspaces))
+}
+
+/// Counts the keyspaces that remain, and names the first few.
+pub(super) fn summarize(keyspaces: &[String]) -> String {
     let names = keyspaces[..keyspaces.len().min(NAMES_MAX)].join(", ");
     let more = if keyspaces.len() > NAMES_MAX { ", ..." } else { "" };
-    format!("Draining member {id:x}: {} left ({names}{more})", keyspaces.len())
+    format!("{} left ({names}{more})", keyspaces.len())
 }
 
 /// Detects a drain in which problems persist and nothing moves. A large replica may take any time to copy.
-struct Stall {
+pub(super) struct Stall {
     since: Instant,
     remaining: usize,
 }
 
 impl Stall {
-    fn new(now: Instant) -> Self {
+    pub fn new(now: Instant) -> Self {
         Self { since: now, remaining: usize::MAX }
     }
 
     /// Returns whether the drain has stalled.
-    fn observe(&mut self, now: Instant, remaining: usize, problems: usize) -> bool {
+    pub fn observe(&mut self, now: Instant, remaining: usize, problems: usize) -> bool {
         if problems == 0 || remaining < self.remaining {
             self.since = now;
         }

@@ -10,6 +10,7 @@ mod concurrency;
 mod diagnostics;
 mod election;
 mod extension;
+mod fleet;
 mod health;
 mod keep_alive;
 mod keyspace_restore;
@@ -75,6 +76,7 @@ pub async fn call(UnaryCall { ctx, method, message, .. }: UnaryCall) -> Result<R
         stubs::browse_server::SERVICE_NAME => call!(browse_server::BrowseServer),
         stubs::overview_server::SERVICE_NAME => call!(overview_server::OverviewServer),
         stubs::keyspaces_server::SERVICE_NAME => call!(keyspaces_server::KeyspacesServer),
+        stubs::fleet_server::SERVICE_NAME => call!(fleet_server::FleetServer),
         _ => return Err(Status::unimplemented(unknown_method(method.path()))),
     };
     let Ok(response) = response.await;

@@ -81,7 +81,9 @@ const ROUTES: &[(&str, &str)] = &[
     ("/quorate/keyspace/update", "/quorate.v1.Keyspaces/KeyspaceUpdate"),
     ("/quorate/keyspace/delete", "/quorate.v1.Keyspaces/KeyspaceDelete"),
     ("/quorate/keyspace/list", "/quorate.v1.Keyspaces/KeyspaceList"),
+    ("/quorate/keyspace/recover", "/quorate.v1.Fleet/KeyspaceRecover"),
     ("/quorate/member/drain", "/quorate.v1.Keyspaces/MemberDrain"),
+    ("/quorate/member/scaledown", "/quorate.v1.Fleet/ScaleDown"),
 ];
 
 /// The gateway's path prefixes. Clients written for etcd 3.3 and 3.4 may still use the older ones.

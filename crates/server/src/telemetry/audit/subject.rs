@@ -88,6 +88,8 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::KeyspaceRestore
         | Method::KeyspaceUpdate
         | Method::KeyspaceDelete
+        | Method::KeyspaceRecover
+        | Method::ScaleDown
         | Method::MemberDrain => false,
     }
 }
@@ -166,6 +168,15 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         }
         Method::KeyspaceDelete => {
             set(line, "target_keyspace", quorate_v1::KeyspaceDeleteRequest::decode(message)?.name)
+        }
+        Method::KeyspaceRecover => {
+            let request = quorate_v1::KeyspaceRecoverRequest::decode(message)?;
+            set(line, "target_keyspace", request.name);
+            set(line, "dry_run", request.dry_run);
+        }
+        Method::ScaleDown => {
+            let ids = quorate_v1::ScaleDownRequest::decode(message)?.member_ids;
+            set(line, "target_members", ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>());
         }
         Method::MemberPromote => member(line, pb::MemberPromoteRequest::decode(message)?.id),
         Method::MoveLeader => member(line, pb::MoveLeaderRequest::decode(message)?.target_id),

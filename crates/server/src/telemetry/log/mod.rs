@@ -1,14 +1,17 @@
 //! Process logging, as JSON lines or text, to the standard streams and to files.
 
 mod etcd_json;
+mod keyspace;
 
 use crate::config::{LogFormat, LogOutput, ServerConfig};
 use crate::error::StartError;
 use crate::telemetry::rotating_file::RotatingFile;
+use keyspace::WithKeyspace;
 use parking_lot::Mutex;
 use std::io::{self, Write};
 use std::sync::{Arc, Once};
 use tracing::Level;
+use tracing_subscriber::fmt::format::JsonFields;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -62,9 +65,12 @@ fn install(outputs: Vec<Output>, level: Level, format: Format) {
     ));
     let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
     let lines = match format {
-        Format::Json => lines.json().flatten_event(true).with_current_span(false).with_span_list(false).boxed(),
+        Format::Json => {
+            let json = lines.json().flatten_event(true).with_current_span(false).with_span_list(false);
+            json.map_event_format(WithKeyspace).boxed()
+        }
         Format::Text => lines.boxed(),
-        Format::EtcdJson => lines.event_format(etcd_json::EtcdJson).boxed(),
+        Format::EtcdJson => lines.fmt_fields(JsonFields::new()).event_format(WithKeyspace(etcd_json::EtcdJson)).boxed(),
     };
     let registry = tracing_subscriber::registry().with(lines.with_filter(filter));
     #[cfg(feature = "tokio-console")]

@@ -1,11 +1,12 @@
-//! Moves named keyspaces off the members that `member scale-down` removes.
+//! `member scale-down` in a cluster with named keyspaces. The cluster does the work, and the command only follows it.
 
-use std::collections::BTreeSet;
+use std::time::Instant;
 
-use quorate_client::{Client, Code, Error};
+use quorate_client::{Client, Error};
+use quorate_proto::quorate_v1::{ScaleDownRequest, ScaleDownResponse};
 
-use super::plan::Keyspace;
-use crate::commands::member::drain::{DrainError, wait};
+use super::plan::{Candidate, Keyspace};
+use crate::commands::member::drain::{Stall, summarize};
 use crate::error::{CliError, describe};
 
 /// The named keyspaces. etcd and older versions have none.
@@ -21,62 +22,64 @@ pub async fn list(client: &Client) -> Result<Vec<Keyspace>, Error> {
     Ok(named.collect())
 }
 
-/// Returns once all `members` are empty. If one cannot be drained, cancels the drains that it started.
+/// Has the cluster drain and remove `members`, and calls `on_removed` for each. Cancels the scale-down if it stalls.
 ///
-/// Call it only if there are named keyspaces: a drain writes a catalog entry, which older versions cannot apply.
-pub async fn drain(client: &Client, members: &BTreeSet<u64>) -> Result<(), CliError> {
-    let mut started = Vec::new();
-    let Err((id, error)) = drain_all(client, members, &mut started).await else { return Ok(()) };
-    for id in started {
-        match client.member_cancel_drain(id).await {
-            Err(error) if !is_removed(&error) => eprintln!(
-                "Warning: member {id:x} may still be draining ({}); run `quorate member drain {id:x} --cancel`",
-                describe(&error)
-            ),
-            Ok(()) | Err(_) => {}
-        }
-    }
-    Err(CliError::failed(format!("member {id:x} cannot be drained: {error}. No member was removed")))
-}
-
-async fn drain_all(client: &Client, members: &BTreeSet<u64>, started: &mut Vec<u64>) -> Result<(), (u64, DrainError)> {
-    // All drains start first, so that replicas do not move to a member that is removed next.
-    for should_wait in [false, true] {
-        for &id in members {
-            let result = client.member_drain(id).await;
-            // A request that failed may still have taken effect.
-            if !should_wait && !result.as_ref().is_ok_and(|progress| progress.was_draining) {
-                started.push(id);
-            }
-            let result = match result {
-                Ok(progress) if should_wait => wait(client, id, progress).await.map(drop),
-                result => result.map(drop).map_err(DrainError::from),
-            };
-            match result {
-                Err(DrainError::Request(error)) if is_removed(&error) => {}
-                result => result.map_err(|error| (id, error))?,
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Waits for the `members` that were promoted while they were catalog-only. They are listed as voters at once, but vote
-/// only after they have copied the default keyspace, which may take any time.
-pub async fn wait_for_votes(client: &Client, members: &BTreeSet<u64>) -> Result<(), Error> {
-    let mut reported = BTreeSet::new();
+/// Call it only if there are named keyspaces: it writes a catalog entry, which older versions cannot apply.
+pub async fn remove(
+    client: &Client,
+    members: &[Candidate],
+    mut on_removed: impl FnMut(&Candidate) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let mut remaining: Vec<&Candidate> = members.iter().collect();
+    let mut reported = ScaleDownResponse::default();
+    let mut stall = Stall::new(Instant::now());
     loop {
-        let replicas = client.keyspace_status("default").await?.replicas;
-        let copying = replicas.iter().find(|it| members.contains(&it.member_id) && it.role == "learner");
-        let Some(id) = copying.map(|replica| replica.member_id) else { return Ok(()) };
-        if reported.insert(id) {
-            eprintln!("Waiting for member {id:x} to copy the default keyspace");
+        // Without members, this cancels an earlier scale-down to a smaller size.
+        let progress = match request(client, members).await {
+            Err(error) if error.is_unimplemented() && members.is_empty() => return Ok(()),
+            progress => progress.map_err(explain)?,
+        };
+        remaining.extract_if(.., |member| !progress.member_ids.contains(&member.id)).try_for_each(&mut on_removed)?;
+        if remaining.is_empty() {
+            return Ok(());
         }
-        tokio::time::sleep(super::RETRY_INTERVAL).await;
+        if !progress.keyspaces.is_empty() && progress.keyspaces != reported.keyspaces {
+            eprintln!("Draining members: {}", summarize(&progress.keyspaces));
+        }
+        for problem in progress.problems.iter().filter(|problem| !reported.problems.contains(problem)) {
+            eprintln!("Warning: {problem}");
+        }
+        if stall.observe(Instant::now(), progress.keyspaces.len() + remaining.len(), progress.problems.len()) {
+            request(client, &[]).await.map_err(explain)?;
+            return Err(CliError::failed(format!(
+                "the members cannot be drained and removed: {}. The scale-down is canceled after {} of {} removals",
+                progress.problems.join("; "),
+                members.len() - remaining.len(),
+                members.len()
+            )));
+        }
+        reported = progress;
     }
 }
 
-/// Autopilot may remove a dead member at any time.
-fn is_removed(error: &Error) -> bool {
-    error.code() == Some(Code::NotFound)
+async fn request(client: &Client, members: &[Candidate]) -> Result<ScaleDownResponse, Error> {
+    let mut request = ScaleDownRequest::default();
+    request.member_ids = members.iter().map(|member| member.id).collect();
+    client.fleet().scale_down(request).await
+}
+
+fn explain(error: Error) -> CliError {
+    if error.is_unimplemented() {
+        return CliError::failed(
+            "this version of the server cannot scale down by itself; upgrade it, or use `quorate member drain` and \
+             `quorate member remove`",
+        );
+    }
+    match error {
+        Error::Unavailable { .. } => CliError::failed(format!(
+            "{}. The cluster continues the scale-down; run the command again to follow it",
+            describe(&error)
+        )),
+        error => error.into(),
+    }
 }

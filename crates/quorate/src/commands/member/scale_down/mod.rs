@@ -3,7 +3,8 @@
 //! The whole plan is checked before the first removal, and the remaining members' quorum is checked again before each
 //! one. An interrupted run is completed by running the command again.
 //!
-//! Named keyspaces move off all the chosen members before the first one is removed.
+//! With named keyspaces, the command only chooses the members. The cluster drains and removes them, even if the command
+//! is interrupted.
 
 mod keyspaces;
 mod plan;
@@ -56,26 +57,16 @@ impl ScaleDownArgs {
         let client = context.client().await?;
         let before = survey(&client, contact_timeout, &BTreeSet::new()).await?;
         let retrying = client.with_timeout(REMOVAL_TIMEOUT);
-        let keyspaces = if before.members.len() > self.size { keyspaces::list(&retrying).await? } else { Vec::new() };
+        let keyspaces = match keyspaces::list(&retrying).await {
+            // Only root can list them, or has anything to cancel.
+            Err(_) if before.members.len() <= self.size => Vec::new(),
+            keyspaces => keyspaces?,
+        };
         let Plan { promotions, mut removals } = plan(&before.members, self.size, &keep, &keyspaces)
             .map_err(|rejection| CliError::failed(format!("{rejection}. No member was removed")))?;
         let planned: BTreeSet<u64> = removals.iter().map(|member| member.id).collect();
-        if !keyspaces.is_empty() {
-            keyspaces::drain(&retrying, &planned).await?;
-        }
-        for &id in &promotions {
-            retry(|| promote(&client, id)).await.map_err(|reason| {
-                CliError::failed(format!(
-                    "cannot promote member {id:x}: {reason}. No member was removed; run the command again"
-                ))
-            })?;
-            eprintln!("Member {id:x} promoted to replace a voter");
-        }
-        let voters = remaining_voters(&before, &planned, &promotions);
-        if !keyspaces.is_empty() {
-            keyspaces::wait_for_votes(&retrying, &voters).await?;
-        }
         // Endpoints that outlive the removals.
+        let voters = remaining_voters(&before, &planned, &promotions);
         let urls: Vec<String> = voters.iter().filter_map(|id| before.urls.get(id).cloned()).collect();
         let client = if urls.is_empty() || removals.is_empty() {
             // Only --endpoints is reachable, so the member behind it must stay until the end.
@@ -87,19 +78,20 @@ impl ScaleDownArgs {
         if !removals.is_empty() {
             warn_of_unknown_zones(&before);
         }
-        let remover = Remover { client, contact_timeout, planned };
         let mut removed = Vec::new();
-        for member in &removals {
-            // Retrying is safe, because ids are never reused.
-            retry(|| remover.attempt(member.id)).await.map_err(|reason| {
-                let (id, count) = (member.id, removed.len());
-                let progress = format!("{count} of {} removals are complete", removals.len());
-                CliError::failed(format!("cannot remove member {id:x}: {reason}. {progress}; run the command again"))
-            })?;
+        let on_removed = |member: &Candidate| {
             removed.push(serde_json::json!({ "id": format!("{:x}", member.id), "name": member.name }));
-            if !is_json {
-                print_line(format_args!("Member {:x} ({}) removed", member.id, member.name.escape_debug()))?;
+            if is_json {
+                Ok(())
+            } else {
+                print_line(format_args!("Member {:x} ({}) removed", member.id, member.name.escape_debug()))
             }
+        };
+        let remover = Remover { client, contact_timeout, planned };
+        if keyspaces.is_empty() {
+            remover.remove(&removals, on_removed).await?;
+        } else {
+            keyspaces::remove(&remover.client.with_timeout(REMOVAL_TIMEOUT), &removals, on_removed).await?;
         }
         if !urls.is_empty() && removals.iter().any(|member| member.is_leader) {
             remover.wait_for_leader().await.map_err(|error| {
@@ -162,15 +154,26 @@ async fn retry<F: Future<Output = Result<(), AttemptError>>>(attempt: impl Fn() 
     }
 }
 
-async fn promote(client: &Client, id: u64) -> Result<(), AttemptError> {
-    // An earlier attempt whose response was lost, or autopilot, may have promoted it.
-    if client.member_list().await?.iter().any(|member| member.id == id && member.is_learner) {
-        client.member_promote(id).await?;
-    }
-    Ok(())
-}
-
 impl Remover {
+    async fn remove(
+        &self,
+        members: &[Candidate],
+        mut on_removed: impl FnMut(&Candidate) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        for (count, member) in members.iter().enumerate() {
+            // Retrying is safe, because ids are never reused.
+            retry(|| self.attempt(member.id)).await.map_err(|reason| {
+                let progress = format!("{count} of {} removals are complete", members.len());
+                CliError::failed(format!(
+                    "cannot remove member {:x}: {reason}. {progress}; run the command again",
+                    member.id
+                ))
+            })?;
+            on_removed(member)?;
+        }
+        Ok(())
+    }
+
     /// etcd holds an election after its leader is removed. A linearizable read succeeds once that is over.
     async fn wait_for_leader(&self) -> Result<(), Error> {
         self.client.with_timeout(REMOVAL_TIMEOUT).get("health", None).await.map(drop)

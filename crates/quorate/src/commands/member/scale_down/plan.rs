@@ -27,7 +27,7 @@ pub struct Keyspace {
 /// The membership changes, in order.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// Learners that take over the votes of removed members.
+    /// Learners that can take over the votes of removed members. The cluster makes its own choice.
     pub promotions: Vec<u64>,
     pub removals: Vec<Candidate>,
 }

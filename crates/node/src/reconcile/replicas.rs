@@ -7,10 +7,10 @@
 #[cfg(test)]
 mod tests;
 
-use super::placement::{self, Loads, crowding, staying};
-use super::settings;
-use super::survey::{Condition, Survey};
 use crate::cluster::catalog::Catalog;
+use crate::fleet::placement::{self, Loads, crowding, staying};
+use crate::fleet::settings;
+use crate::fleet::survey::{Condition, Survey};
 use quorate_proto::fleet_v1::{GroupAction, GroupMember, KeyspaceRecord, Leadership, Replica, ReplicaState};
 
 /// The most keyspaces that copy their data at once. Rebalancing waits for all repairs and drains.
@@ -30,6 +30,8 @@ pub(super) enum Step {
         member: u64,
         replaces: Option<u32>,
     },
+    /// Lists a replica that the group has, but whose entry in the catalog was lost by `--force-new-cluster`.
+    Adopt(Replica),
     SetState(u32, ReplicaState),
     /// Drops a replica from the catalog, once the leader has confirmed that the group no longer has it.
     Release(u32),
@@ -102,7 +104,7 @@ impl<'a> Led<'a> {
     }
 
     /// Continues what the catalog has already decided.
-    fn advance(&self) -> Option<Step> {
+    fn advance(&self, catalog: &Catalog) -> Option<Step> {
         let of_leader = |action| Some(Step::Group(action, *self.leader));
         if self.leadership.is_joint {
             return of_leader(GroupAction::EndJoint);
@@ -119,11 +121,12 @@ impl<'a> Led<'a> {
         if !self.record.is_ready && self.record.restore.is_none() {
             return Some(Step::Open);
         }
-        // A deposed controller's step may have arrived late.
         let is_listed = |member: &&GroupMember| self.record.replicas.iter().any(|it| it.id == member.replica_id);
         if let Some(stray) = self.leadership.members.iter().find(|member| !is_listed(member)) {
             let stray = Replica { id: stray.replica_id, member_id: stray.member_id, ..Replica::default() };
-            return Some(Step::Group(GroupAction::Remove, stray));
+            // If the catalog has dropped it, the step of a deposed reconciler has arrived late.
+            let was_dropped = catalog.has_allocated(stray.id);
+            return Some(if was_dropped { Step::Group(GroupAction::Remove, stray) } else { Step::Adopt(stray) });
         }
         (self.in_state(ReplicaState::Retired).find_map(|replica| self.remove(replica)))
             .or_else(|| self.in_state(ReplicaState::Leaving).find_map(|replica| self.retire(replica)))
@@ -195,7 +198,7 @@ impl<'a> Planner<'a> {
         let survey = self.survey;
         let (mut steps, mut idle) = (Vec::new(), Vec::new());
         for led in self.catalog.keyspaces().filter_map(|record| Led::new(record, survey)) {
-            match led.advance().or_else(|| self.repair(&led)).or_else(|| led.open_restored()) {
+            match led.advance(self.catalog).or_else(|| self.repair(&led)).or_else(|| led.open_restored()) {
                 Some(step) => steps.push((led.record.id, step)),
                 None => idle.extend((rebalance && led.is_settled()).then_some(led)),
             }
@@ -276,8 +279,10 @@ impl<'a> Planner<'a> {
 
     fn balance_leaders(&mut self, led: &Led) -> Option<Step> {
         let leaders = &mut self.loads.leaders;
-        let transferee =
-            staying(led.record).filter(|it| led.is_serving(it)).min_by_key(|it| leaders.get(it.member_id))?;
+        let has_slow_disk = |it: &Replica| led.survey.members.get(&it.member_id).is_some_and(|it| it.has_slow_disk);
+        let transferee = staying(led.record)
+            .filter(|it| led.is_serving(it) && !has_slow_disk(it))
+            .min_by_key(|it| leaders.get(it.member_id))?;
         if self.transfers >= TRANSFERS_MAX || leaders.get(led.leader.member_id) <= leaders.get(transferee.member_id) + 1
         {
             return None;
@@ -312,6 +317,10 @@ impl Step {
                     is_joining: true,
                     ..Replica::default()
                 });
+            }
+            Self::Adopt(replica) => {
+                record.replicas.retain(|listed| listed.member_id != replica.member_id);
+                record.replicas.push(Replica { is_joining: true, ..replica });
             }
             Self::SetState(id, state) => set_state(record, id, state),
             Self::Release(id) => record.replicas.retain(|replica| replica.id != id),

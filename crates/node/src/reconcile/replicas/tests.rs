@@ -22,7 +22,13 @@ struct Model {
 }
 
 fn group_member(replica: &Replica, is_voter: bool) -> GroupMember {
-    GroupMember { replica_id: replica.id, member_id: replica.member_id, is_voter, is_caught_up: true }
+    GroupMember {
+        replica_id: replica.id,
+        member_id: replica.member_id,
+        is_voter,
+        is_caught_up: true,
+        is_stalled: false,
+    }
 }
 
 impl Model {
@@ -104,7 +110,7 @@ impl Model {
             let replicas = self.catalog.keyspaces().filter_map(|record| {
                 Some(self.report(record, record.replicas.iter().find(|replica| replica.member_id == id)?))
             });
-            let report = MemberReport { zone: zone.clone(), replicas: replicas.collect() };
+            let report = MemberReport { zone: zone.clone(), replicas: replicas.collect(), has_slow_disk: false };
             let (name, peer_urls, client_urls) = Default::default();
             let member = Member { id: MemberId::new(id), name, peer_urls, client_urls, is_learner: false };
             let surveyed = Surveyed::new(member, Some(report).filter(|_| !self.down.contains(&id)));
@@ -131,7 +137,7 @@ impl Model {
                     self.copies += 1;
                     assert!(settings::allows_zone(self.record(id), &self.zones[&member]), "member {member}");
                 }
-                Step::Open | Step::SetState(..) => {}
+                Step::Open | Step::Adopt(_) | Step::SetState(..) => {}
             }
             self.catalog = self.catalog.edited(|edit| {
                 let mut record = KeyspaceRecord::clone(edit.base.get(id).unwrap());

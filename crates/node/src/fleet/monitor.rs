@@ -1,0 +1,93 @@
+//! Samples the progress of all of this member's replicas, and gives up leaderships that its disk is too slow for.
+//!
+//! Raft does not detect a slow disk, because heartbeats need no disk and followers form a quorum without the leader.
+//! Once the leader's queues fill up, the whole keyspace writes at the speed of its disk.
+//!
+//! The check is relative, not a fixed latency. If all disks are slow, no entry commits long before the leader has
+//! synced it, and the leader stays.
+
+use super::{Fleet, Replica};
+use crate::cluster::membership;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Checks per election timeout. Entries committed at one check should be durable locally by the next.
+const CHECKS_PER_ELECTION: u32 = 4;
+
+/// Consecutive late checks that trigger a transfer. A single one-second fsync should not cause an election.
+const LATE_MAX: u32 = 12;
+
+/// How long afterwards the reconciler gives this member no leaderships. An idle follower cannot tell whether its disk
+/// has recovered.
+const SLOW_DISK_MEMORY: Duration = Duration::from_secs(600);
+
+pub(crate) struct Monitor {
+    fleet: Weak<Fleet>,
+    /// For each replica that leads, by its ID.
+    leaders: BTreeMap<u32, DiskLag>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct DiskLag {
+    /// The applied index at the previous check.
+    committed: u64,
+    late_checks: u32,
+}
+
+impl Monitor {
+    pub fn new(fleet: &Arc<Fleet>) -> Self {
+        Self { fleet: Arc::downgrade(fleet), leaders: BTreeMap::new() }
+    }
+
+    /// Runs until the fleet is dropped.
+    pub async fn run(mut self) {
+        let Some(election) = self.fleet.upgrade().map(|fleet| fleet.config.election_timeout) else { return };
+        for check in (0..CHECKS_PER_ELECTION).cycle() {
+            tokio::time::sleep(election / CHECKS_PER_ELECTION).await;
+            let Some(fleet) = self.fleet.upgrade() else { return };
+            let replicas = fleet.all_replicas();
+            if check == 0 {
+                replicas.iter().for_each(|replica| replica.group.observe_progress(election));
+            }
+            let slow = self.find_slow_leaders(replicas);
+            join_all(slow.iter().map(|replica| leave_slow_disk(&fleet, replica))).await;
+        }
+    }
+
+    fn find_slow_leaders(&mut self, replicas: Vec<Arc<Replica>>) -> Vec<Arc<Replica>> {
+        let previous = std::mem::take(&mut self.leaders);
+        let mut slow = Vec::new();
+        for replica in replicas.into_iter().filter(|replica| replica.group.role().is_leader) {
+            let before = previous.get(&replica.id).copied().unwrap_or_default();
+            let late_checks = if replica.group.is_syncing(before.committed) { before.late_checks + 1 } else { 0 };
+            if late_checks >= LATE_MAX {
+                // If the transfer fails, the count starts again.
+                slow.push(replica);
+            } else {
+                self.leaders
+                    .insert(replica.id, DiskLag { committed: replica.group.state.applied().index, late_checks });
+            }
+        }
+        slow
+    }
+}
+
+async fn leave_slow_disk(fleet: &Fleet, replica: &Replica) {
+    let Some(transferee) = membership::transferee(&replica.group, &fleet.config) else { return };
+    tracing::warn!(
+        keyspace = replica.keyspace,
+        heir = format!("{transferee:x}"),
+        "the WAL disk is much slower than the others'; transferring leadership"
+    );
+    *fleet.slow_disk_at.lock() = Some(Instant::now());
+    membership::move_leader(&replica.group, transferee, membership::STEP_DOWN_TIMEOUT).await;
+}
+
+impl Fleet {
+    pub(super) fn has_slow_disk(&self) -> bool {
+        self.slow_disk_at.lock().is_some_and(|at| at.elapsed() < SLOW_DISK_MEMORY)
+    }
+}

@@ -1,0 +1,64 @@
+//! Records which members a scale-down removes, and describes its progress. The reconciler does the work.
+
+use super::admin::{Edited, check_supported};
+use super::settings::invalid;
+use super::survey::Survey;
+use super::{Fleet, drain_progress};
+use crate::Error;
+use crate::cluster::membership;
+use quorate_proto::quorate_v1::ScaleDownResponse;
+use std::collections::BTreeSet;
+
+/// Learners are promoted to keep this many voters, if the cluster had as many.
+const VOTERS_KEPT: usize = 3;
+
+impl Fleet {
+    /// Replaces the list of leaving members. Those that have been removed already are ignored. Leader only.
+    pub(super) async fn scale_down(&self, mut leaving: Vec<u64>) -> Edited {
+        let survey = if self.catalog()?.is_unused() { self.survey_members().await? } else { Survey::default() };
+        self.edit(|edit| {
+            let members = membership::raft_members(self.cluster())?;
+            let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
+            if !leaving.iter().all(|id| is_member(id) || membership::is_known(self.cluster(), *id)) {
+                return Err(Error::MemberNotFound.into());
+            }
+            let mut listed = BTreeSet::new();
+            leaving.retain(|id| is_member(id) && listed.insert(*id));
+            let before: Vec<u64> = edit.base.leaving().iter().copied().filter(is_member).collect();
+            if leaving == before {
+                return Ok(());
+            }
+            check_supported(edit.base, &survey)?;
+            let mut staying = members.iter().filter(|member| !leaving.contains(&member.id));
+            if !staying.any(|member| member.voter || !edit.base.is_drained_by_operator(member.id)) {
+                return invalid("no member that can vote would remain");
+            }
+            let voters = members.iter().filter(|member| member.voter).count();
+            // The earlier scale-down may have promoted learners without having removed their predecessors yet.
+            let voters_kept = if before.is_empty() { voters.min(VOTERS_KEPT) } else { edit.base.voters_kept() };
+            edit.set_leaving(leaving, voters_kept);
+            Ok(())
+        })
+        .await
+    }
+
+    /// What remains to be done to remove `leaving`.
+    pub async fn scale_down_progress(&self, leaving: &[u64]) -> Result<ScaleDownResponse, Error> {
+        let survey = self.survey(None).await?;
+        let mut progress = ScaleDownResponse::default();
+        progress.member_ids = leaving.iter().copied().filter(|id| survey.members.contains_key(id)).collect();
+        let drain = drain_progress(&*self.catalog()?, &survey, &progress.member_ids);
+        progress.keyspaces = drain.keyspaces;
+        progress.problems = drain.problems;
+        let staying = || survey.members.iter().filter(|(id, _)| !leaving.contains(id)).map(|(_, member)| member);
+        let has_voter = staying().any(|it| !it.member.is_learner);
+        let future_voters = || staying().filter(|it| !has_voter || !it.member.is_learner);
+        let up = future_voters().filter(|it| it.is_up()).count();
+        if !progress.member_ids.is_empty() && up <= future_voters().count() / 2 {
+            progress
+                .problems
+                .push(format!("only {up} of the members that remain to vote are up, which is not a quorum"));
+        }
+        Ok(progress)
+    }
+}

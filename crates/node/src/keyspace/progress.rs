@@ -1,0 +1,109 @@
+//! Tells a replica that works from one that only responds.
+//!
+//! A replica is healthy if its applied index follows the commit index. Lag alone is not a stall: a replica that is
+//! catching up advances, and so does not count.
+
+use super::Group;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long an index must stand still, unless [`STALL_ELECTIONS`] take longer.
+const STALL_AFTER: Duration = Duration::from_secs(10);
+const STALL_ELECTIONS: u32 = 5;
+
+/// Why a replica has made no progress for a while.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Stall {
+    #[error("it has no leader")]
+    NoLeader,
+    #[error("it is the leader, but cannot commit or apply its entries")]
+    NotCommitting,
+    #[error("it does not apply the entries that its leader has committed")]
+    NotApplying,
+}
+
+/// What [`Group::observe_progress`] has seen.
+#[derive(Default)]
+pub(super) struct Progress {
+    leaderless: Duration,
+    applied: Standstill,
+    /// The match index of each follower. Leader only.
+    followers: BTreeMap<u64, Standstill>,
+}
+
+/// For how long an index has stayed below its target without advancing.
+#[derive(Clone, Copy, Default)]
+struct Standstill {
+    index: u64,
+    length: Duration,
+}
+
+impl Standstill {
+    fn after(self, elapsed: Duration, index: u64, target: u64) -> Self {
+        let is_stuck = index == self.index && index < target;
+        Self { index, length: if is_stuck { self.length + elapsed } else { Duration::ZERO } }
+    }
+}
+
+impl Group {
+    /// Takes a sample. The caller passes its interval, so that a pause of the whole process is not a stall.
+    pub(crate) fn observe_progress(&self, elapsed: Duration) {
+        let is_leader = self.role().is_leader;
+        let target = match is_leader {
+            true => self.raft.last_index(),
+            // A transfer has its own timeouts.
+            false if self.is_receiving_snapshot() => 0,
+            false => self.raft.leader_commit_index(),
+        };
+        let matching = self.raft.matching();
+        let has_leader = self.has_leader();
+        let mut progress = self.progress.lock();
+        progress.leaderless = if has_leader { Duration::ZERO } else { progress.leaderless + elapsed };
+        progress.applied = progress.applied.after(elapsed, self.state.applied().index, target);
+        let followers = matching.into_iter().filter(|_| is_leader).map(|(member, index)| {
+            let before = progress.followers.get(&member).copied().unwrap_or_default();
+            (member, before.after(elapsed, index, target))
+        });
+        progress.followers = followers.collect();
+    }
+
+    /// Why this replica makes no progress, if it does not.
+    pub(crate) fn stall(&self) -> Option<Stall> {
+        let progress = self.progress.lock();
+        if self.is_stall(progress.leaderless) {
+            return Some(Stall::NoLeader);
+        }
+        let stall = if self.role().is_leader { Stall::NotCommitting } else { Stall::NotApplying };
+        self.is_stall(progress.applied.length).then_some(stall)
+    }
+
+    /// Whether a member lacks entries of this leader, and has acknowledged none for a while.
+    pub(crate) fn is_follower_stalled(&self, member: u64) -> bool {
+        self.progress.lock().followers.get(&member).is_some_and(|follower| self.is_stall(follower.length))
+    }
+
+    pub(crate) fn is_receiving_snapshot(&self) -> bool {
+        self.state.metrics.snapshots_in_flight.load(Ordering::Relaxed) > 0
+    }
+
+    fn is_stall(&self, length: Duration) -> bool {
+        length >= STALL_AFTER.max(self.options.raft.election * STALL_ELECTIONS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_index_that_is_behind_and_does_not_advance_stands_still() {
+        let mut standstill = Standstill::default();
+        for (index, target, seconds) in
+            [(5, 5, 0), (5, 5, 0), (5, 9, 1), (5, 20, 2), (6, 20, 0), (6, 20, 1), (20, 20, 0)]
+        {
+            standstill = standstill.after(Duration::from_secs(1), index, target);
+            assert_eq!(standstill.length.as_secs(), seconds, "at {index} of {target}");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Stops a member that has been removed from the cluster, but not while a keyspace may still need its data.
+//!
+//! With autopilot, a removed member sets its data aside and rejoins under a new identity. Its removal from the default
+//! keyspace says nothing about the other keyspaces, so it first waits until the cluster has
+//! [released](crate::cluster::catalog::Catalog::has_released) each of its replicas. They keep running meanwhile.
+
+use crate::cluster::autopilot::{Rpc, has_retirement_notice};
+use crate::cluster::expulsion::Expulsion;
+use crate::common::stop_signal::stop;
+use crate::data_dir::identity::{missing_identity, stored_identity};
+use crate::env::{Env, blocking};
+use crate::fleet::stored_replicas;
+use crate::integrity::rebuild;
+use crate::{Config, Error};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The wait is logged once in this many attempts.
+const LOG_EVERY: u32 = 30;
+
+pub(super) async fn stop_when_removed(
+    expulsion: Expulsion,
+    config: Arc<Config>,
+    env: Arc<dyn Env>,
+    rpc: Option<Arc<Rpc>>,
+    stopped: watch::Sender<Option<Error>>,
+) {
+    let reason = expulsion.wait().await;
+    let released = wait_for_release(&config, env.as_ref(), rpc.as_deref()).await;
+    stop(&stopped, released.err().unwrap_or(Error::Removed(reason)));
+}
+
+/// Returns at once for a member that does not rejoin, because that only exits and leaves its files as they are.
+pub(super) async fn wait_for_release(config: &Config, env: &dyn Env, autopilot: Option<&Rpc>) -> Result<(), Error> {
+    let Some(rpc) = autopilot else { return Ok(()) };
+    let identity = blocking(|| stored_identity(&config.data_dir, env))?;
+    let identity = identity.ok_or_else(|| missing_identity(&config.data_dir))?;
+    let others = blocking(|| rebuild::others(config, env, &identity));
+    let mut released = BTreeSet::new();
+    for attempt in (0..LOG_EVERY).cycle() {
+        let needed = &blocking(|| stored_replicas(config, env))? - &released;
+        if needed.is_empty() || blocking(|| has_retirement_notice(config, env)) {
+            break;
+        }
+        released.extend(rpc.released_replicas(&identity, &others, &needed).await);
+        if needed.is_subset(&released) {
+            continue;
+        }
+        if attempt == 0 {
+            tracing::error!(
+                replicas = ?&needed - &released,
+                "this member was removed, but keeps its data and does not rejoin while keyspaces still count on its \
+                 replicas; see `quorate keyspace list`"
+            );
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Ok(())
+}

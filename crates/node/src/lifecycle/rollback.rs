@@ -1,0 +1,77 @@
+//! Brings back a member whose disk was restored from an old copy, once the [`Witness`] has found that out.
+//!
+//! INVARIANT(rollback): a member that has forgotten votes or acknowledgements takes no part in a group until none of
+//! them can matter. In the default keyspace, it waits until the others have committed a new entry without it, and
+//! copies a state that includes that entry. Every entry that it acknowledged is then in its state, and every candidate
+//! that it voted for lacks the entry and cannot win. Its replicas of named keyspaces do not run again, and are replaced
+//! under new IDs. `docs/adr/2026-12-27-incidents.md` has the full argument.
+
+use crate::cluster::catalog::Catalog;
+use crate::common::stop_signal::stop;
+use crate::data_dir::generation::Generation;
+use crate::env::{Env, blocking};
+use crate::integrity::rebuild;
+use crate::peer::{Peers, Witness};
+use crate::raft::members_of;
+use crate::{Config, Error};
+use futures::future::join_all;
+use quorate_proto::peer::DiskMark;
+use quorate_storage::Store;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+pub(super) const REASON: &str =
+    "its disk was restored from an old copy, so it has forgotten votes and acknowledged writes";
+
+/// Returns the generation in which the member starts, once its default keyspace is open.
+///
+/// A member that forces a new cluster is right by definition, whatever its peers have seen of it before.
+pub(super) fn settle(config: &Config, env: &dyn Env, store: &Store, is_forced: bool) -> Result<Generation, Error> {
+    let stored = Generation::read(&config.data_dir, env)?;
+    let mut generation = Generation { is_rolled_back: false, ..stored };
+    if stored.is_rolled_back {
+        generation.first_trusted_id = Catalog::decode(store.catalog())?.next_id();
+    }
+    if is_forced {
+        generation.number = Generation::number_after(stored.number, env);
+    }
+    if generation != stored {
+        generation.write(&config.data_dir, env)?;
+    }
+    Ok(generation)
+}
+
+/// Gives every peer that is up the chance to speak before this member votes. Two members with old disks could
+/// otherwise elect one of themselves first.
+pub(super) async fn greet_peers(peers: &Peers, store: &Store, me: u64) -> Result<(), Error> {
+    let others = members_of(&store.membership())?.into_iter().filter(|member| member.id != me);
+    join_all(others.map(async |member| peers.greet(&member.node.peer_urls).await)).await;
+    Ok(())
+}
+
+/// Records the rollback that `known` shows, and returns the error with which the node stops.
+pub(super) fn record(config: &Config, env: &dyn Env, known: DiskMark) -> Error {
+    if !rebuild::is_enabled(config) {
+        return Error::Fatal(format!(
+            "{}: this member cannot rejoin, because {REASON}. Start it with --self-rebuild, or remove it and add it \
+             again with an empty data directory",
+            config.data_dir.display()
+        ));
+    }
+    let recorded = Generation::read(&config.data_dir, env).and_then(|stored| {
+        let number = Generation::number_after(known.generation, env);
+        Generation { number, is_rolled_back: true, ..stored }.write(&config.data_dir, env)
+    });
+    recorded.err().unwrap_or_else(|| Error::Rebuild(format!("the member rebuilds itself from the others: {REASON}")))
+}
+
+/// Stops the node once a peer that was unreachable at the start shows a rollback.
+pub(super) async fn watch(
+    witness: Arc<Witness>,
+    config: Arc<Config>,
+    env: Arc<dyn Env>,
+    stopped: watch::Sender<Option<Error>>,
+) {
+    let Ok(Some(known)) = witness.watch_rollback().wait_for(Option::is_some).await.map(|known| *known) else { return };
+    stop(&stopped, blocking(|| record(&config, env.as_ref(), known)));
+}

@@ -1,0 +1,106 @@
+//! The control loop of the default keyspace's leader, for voters, replicas, drains and scale-down.
+//!
+//! Each round observes, plans and executes. The [`observer`] turns one survey into one view of the members. Two pure
+//! planners, [`voters`] and [`replicas`], compare that view with the catalog's desired state. Their steps run one after
+//! the other in this task, so no member is removed while it is being given a replica.
+
+mod observer;
+mod replica_steps;
+mod replicas;
+mod voter_steps;
+mod voters;
+
+use crate::cluster::autopilot::Agent;
+use crate::cluster::membership;
+use crate::fleet::survey::Survey;
+use crate::fleet::{Fleet, KeyspaceError};
+use crate::{Autopilot, Error, NodeOptions};
+use observer::Observer;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use voters::Step;
+
+pub(crate) struct Reconciler {
+    fleet: Weak<Fleet>,
+    /// Without it, only a scale-down changes the cluster's membership.
+    autopilot: Option<Arc<Agent>>,
+    dead_member_timeout: Duration,
+    /// `None` unless this member leads.
+    observer: Option<Observer>,
+}
+
+impl Reconciler {
+    pub fn new(fleet: &Arc<Fleet>, options: &NodeOptions, autopilot: Option<Arc<Agent>>) -> Self {
+        let dead_member_timeout =
+            options.autopilot.as_ref().map_or(Autopilot::DEAD_MEMBER_TIMEOUT, |it| it.dead_member_timeout);
+        Self { fleet: Arc::downgrade(fleet), autopilot, dead_member_timeout, observer: None }
+    }
+
+    /// Runs until the fleet is dropped.
+    pub async fn run(mut self) {
+        let Some((config, edited)) = self.fleet.upgrade().map(|it| (it.config.clone(), it.edited.clone())) else {
+            return;
+        };
+        let mut is_busy = false;
+        loop {
+            let delay = if is_busy { config.heartbeat_interval } else { config.election_timeout };
+            // A timeout is the normal case.
+            let _ = tokio::time::timeout(delay, edited.notified()).await;
+            let Some(fleet) = self.fleet.upgrade() else { return };
+            is_busy = self.round(&fleet).await.unwrap_or_else(|error| {
+                tracing::info!(%error, "placement deferred");
+                false
+            });
+        }
+    }
+
+    /// Returns whether more steps will follow soon.
+    async fn round(&mut self, fleet: &Fleet) -> Result<bool, KeyspaceError> {
+        let role = fleet.cluster().role();
+        let leads = role.is_leader && fleet.cluster().has_leader();
+        self.observer.take_if(|observer| !leads || observer.term != role.term);
+        let catalog = fleet.catalog()?;
+        if !leads || (self.autopilot.is_none() && catalog.is_unused()) {
+            return Ok(false);
+        }
+        // Until the first keyspace, members may run a version that has no reports.
+        let mut survey = if catalog.keyspaces().len() > 0 { fleet.survey(None).await? } else { Survey::default() };
+        let observer = self.observer.get_or_insert_with(|| Observer::new(role.term, self.dead_member_timeout));
+        let may_rebalance = observer.observe(fleet, &mut survey)?;
+        let has_changed_members = change_members(fleet, self.autopilot.as_deref(), observer, &survey).await;
+        let has_changed_members = has_changed_members.unwrap_or_else(|error| {
+            tracing::warn!(%error, "autopilot: membership change failed");
+            false
+        });
+        // The survey may include a member that is now gone.
+        Ok(has_changed_members || replica_steps::run(fleet, &catalog, &survey, may_rebalance).await?)
+    }
+}
+
+/// Makes the next change to the cluster's membership. Returns whether there was one.
+async fn change_members(
+    fleet: &Fleet,
+    autopilot: Option<&Agent>,
+    observer: &Observer,
+    survey: &Survey,
+) -> Result<bool, Error> {
+    let plan = || Ok::<_, Error>(voters::next_step(&observer.view(fleet, autopilot, survey)?));
+    if plan()?.is_none() {
+        return Ok(false);
+    }
+    // Plan again on a membership that is known to be current and cannot change meanwhile.
+    let cluster = fleet.cluster();
+    let changing = cluster.changing.lock().await;
+    cluster.linearize().await?;
+    if cluster.role().term != observer.term || membership::is_joint(cluster)? {
+        return Ok(false);
+    }
+    match plan()? {
+        None => Ok(false),
+        Some(Step::Change(change)) => voter_steps::execute(cluster, change).await,
+        Some(Step::Retire(member)) => {
+            drop(changing);
+            voter_steps::retire(fleet, autopilot, member).await.map(|()| true)
+        }
+    }
+}
