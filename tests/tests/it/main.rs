@@ -17,6 +17,7 @@ mod coredns;
 mod corruption;
 mod crash;
 mod disaster;
+mod disaster_recovery;
 mod discovery;
 mod downgrade;
 mod encryption;

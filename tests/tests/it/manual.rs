@@ -1,4 +1,5 @@
-//! Runs the manual's recipes as written, in an order that an operator could follow. `tls.rs` runs the TLS recipes.
+//! Runs the manual's recipes as written, in an order that an operator could follow. `tls.rs` and
+//! `disaster_recovery.rs` run those of their pages.
 //!
 //! Each machine is a loopback address and a directory, which replace `10.0.0.N` and paths such as `/var/lib/quorate`.
 
@@ -15,7 +16,8 @@ use quorate_tests::tools::{bundled, in_path, program, scratch_dir, skip};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Recipes that other tests run.
-const RUN_ELSEWHERE: &[&str] = &["tls", "tls-renew"];
+const RUN_ELSEWHERE: &[&str] =
+    &["tls", "tls-renew", "diagnose", "disaster-without-keys", "recover-keyspace", "save-replica"];
 
 /// Recipes that this file runs.
 const RUN_HERE: &[&str] = &[
@@ -45,7 +47,7 @@ const RUN_HERE: &[&str] = &[
 ];
 
 /// A set of machines and the members running on them.
-struct Site {
+pub struct Site {
     // Declared first, so that the logs still exist when the processes are dropped.
     running: BTreeMap<usize, Process>,
     dir: tempfile::TempDir,
@@ -56,7 +58,7 @@ struct Site {
 
 impl Site {
     /// Returns `None` if the test cannot run. Concurrent sites need different `network` numbers.
-    fn new(network: u8) -> Option<Site> {
+    pub fn new(network: u8) -> Option<Site> {
         let server = Server::find().unwrap();
         if !server.is_quorate() {
             return None;
@@ -71,13 +73,13 @@ impl Site {
     }
 
     /// The root directory of machine `number`.
-    fn machine(&self, number: usize) -> PathBuf {
+    pub fn machine(&self, number: usize) -> PathBuf {
         let machine = self.dir.path().join(format!("machine-{number}"));
         std::fs::create_dir_all(&machine).unwrap();
         machine
     }
 
-    fn data_dir(&self, number: usize) -> PathBuf {
+    pub fn data_dir(&self, number: usize) -> PathBuf {
         self.machine(number).join("var/lib/quorate")
     }
 
@@ -106,7 +108,7 @@ impl Site {
 
     /// Runs the `endpoints` recipe and then `commands`, and returns their standard output.
     #[track_caller]
-    fn run(&self, commands: &str) -> String {
+    pub fn run(&self, commands: &str) -> String {
         self.checked(commands, self.try_run(commands))
     }
 
@@ -123,7 +125,7 @@ impl Site {
 
     /// Retries commands until they succeed, because the cluster may not be ready yet.
     #[track_caller]
-    fn eventually(&self, commands: &str) -> String {
+    pub fn eventually(&self, commands: &str) -> String {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let output = self.try_run(commands);
@@ -145,7 +147,7 @@ impl Site {
     }
 
     /// Starts a member from a recipe. The shell execs it, so that the member is a direct child of this process.
-    fn start(&mut self, number: usize, commands: &str) {
+    pub fn start(&mut self, number: usize, commands: &str) {
         let commands = format!("\n{commands}").replace("\nquorate server", "\nexec quorate server");
         let commands = commands.replace("\netcd ", "\nexec etcd ");
         let process = Process::start(self.shell(number, &commands), self.machine(number).join("log")).unwrap();
@@ -170,7 +172,7 @@ impl Site {
     }
 
     /// Stops a member: gracefully with `TERM`, or with `KILL` to simulate a lost machine.
-    fn stop(&mut self, number: usize, signal: Signal) {
+    pub fn stop(&mut self, number: usize, signal: Signal) {
         self.running[&number].signal(signal);
         self.wait_for_exit(number);
     }
