@@ -54,6 +54,28 @@ impl Rpc {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
+        self.call_in(Some(self.keyspace), member, job).await
+    }
+
+    /// As [`Rpc::call`], for the node itself. A catalog-only member takes such calls too.
+    pub async fn call_member<T, F>(&self, member: usize, job: impl FnOnce(Node) -> F + Send + 'static) -> Option<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        self.call_in(None, member, job).await
+    }
+
+    async fn call_in<T, F>(
+        &self,
+        keyspace: Option<&'static str>,
+        member: usize,
+        job: impl FnOnce(Node) -> F + Send + 'static,
+    ) -> Option<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let (network, me, handle) = (self.network.clone(), self.me, self.handles[member].clone());
         let exchange = async {
@@ -61,10 +83,12 @@ impl Rpc {
             if network.is_blocked(me, member) {
                 std::future::pending::<()>().await;
             }
-            let (sender_handle, keyspace) = (handle.clone(), self.keyspace);
+            let sender_handle = handle.clone();
             let sent = handle.send(Box::new(move |node| {
                 Box::pin(async move {
-                    let Ok(replica) = node.in_keyspace(keyspace) else { return };
+                    let Ok(replica) = keyspace.map_or_else(|| Ok(node.clone()), |name| node.in_keyspace(name)) else {
+                        return;
+                    };
                     let result = job(replica).await;
                     // A process sends nothing after a fatal error, but responses sent before it still arrive.
                     if sender_handle.fatal().is_none() {

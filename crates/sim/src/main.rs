@@ -29,14 +29,18 @@ impl Arguments {
     }
 
     fn plan(&self, seed: u64) -> Plan {
-        if self.keyspaces { Plan::for_keyspaces(seed, self.mode()) } else { Plan::new(seed, self.mode()) }
+        if self.has_keyspaces() { Plan::for_keyspaces(seed, self.mode()) } else { Plan::new(seed, self.mode()) }
+    }
+
+    fn has_keyspaces(&self) -> bool {
+        self.keyspaces || self.bug.as_deref().map(sabotage::simulation_for) == Some("keyspaces")
     }
 
     fn mode(&self) -> Mode {
         match self.mode {
             Some(ModeName::Fast) => Mode::Fast,
             Some(ModeName::Full) => Mode::Full,
-            None if self.bug.as_deref().is_some_and(sabotage::needs_full) => Mode::Full,
+            None if self.bug.as_deref().map(sabotage::simulation_for) == Some("full") => Mode::Full,
             None => Mode::Fast,
         }
     }
@@ -48,7 +52,8 @@ struct Arguments {
     /// How clients reach the members. Defaults to `fast`, or to `full` if --bug requires it.
     #[arg(long, value_enum)]
     mode: Option<ModeName>,
-    /// Run the clients in named keyspaces, which are created, moved and deleted under the faults.
+    /// Run the clients in named keyspaces, which are created, moved and deleted under the faults. Seeds also draw
+    /// autopilot, encryption and incidents.
     #[arg(long)]
     keyspaces: bool,
     /// First seed to run.
@@ -145,7 +150,7 @@ fn run_in_process(arguments: &Arguments) -> Result<ExitCode> {
         print_plan(&plan, &reduction);
     }
     let plan = plan.reduced(&reduction);
-    let mut world = if arguments.keyspaces { World::with_keyspaces(plan) } else { World::new(plan) };
+    let mut world = if arguments.has_keyspaces() { World::with_keyspaces(plan) } else { World::new(plan) };
     world.verbose = arguments.verbose;
     let report = world.run();
     if arguments.calls {
@@ -164,7 +169,9 @@ fn print_plan(plan: &Plan, reduction: &Reduction) {
     for (index, (at, fault)) in plan.faults.iter().enumerate().filter(|(index, _)| !reduction.without.contains(index)) {
         println!("fault {index} at {:.3} s: {fault:?}", at.as_secs_f64());
     }
-    let Plan { members, learners, length, load, .. } = plan.clone().reduced(reduction);
+    let Plan { members, learners, length, load, autopilot, encryption, incidents, .. } =
+        plan.clone().reduced(reduction);
+    println!("autopilot {autopilot:?}, encryption {encryption:?}, incidents {incidents:?}");
     println!("{members} members, {learners} learners, for {:.1} s\n{load:?}", length.as_secs_f64());
 }
 

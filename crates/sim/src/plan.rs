@@ -309,7 +309,7 @@ pub struct Plan {
     pub mode: Mode,
     /// Number of voters.
     pub members: usize,
-    /// Number of learners: 0 or 1.
+    /// Number of learners: 0 or 1, and up to 3 with autopilot.
     pub learners: usize,
     /// Duration of faults and load.
     pub length: Duration,
@@ -343,6 +343,37 @@ pub struct Plan {
     pub pages: PageCheck,
     /// Settings that only apply in `full` mode.
     pub server: ServerSettings,
+    /// Set if the members run autopilot, to their dead member timeout. Any machine may then be a voter.
+    pub autopilot: Option<Duration>,
+    /// When the members get an encryption key.
+    pub encryption: Encryption,
+    /// What happens after the faults, while the clients still run.
+    pub incidents: Vec<Incident>,
+}
+
+/// When the members get an encryption key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encryption {
+    /// They never do.
+    Never,
+    /// Before they first start.
+    FromStart,
+    /// When the faults begin, so that each member converts its data at its next restart.
+    AtRestart,
+}
+
+/// A disaster that the cluster must come through without losing a write.
+///
+/// Unlike faults, incidents happen one at a time to a healthy cluster. Their guarantees have conditions that random
+/// faults would break, such as a peer that stays up to notice a rollback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Incident {
+    /// A machine restarts with a copy of its disk from a few seconds earlier.
+    RollBack,
+    /// Some machines restart at each other's addresses. Needs autopilot.
+    SwapAddresses,
+    /// Machines lose their disks until some keyspace has no quorum, and the operator recovers. Needs autopilot.
+    LoseQuorum,
 }
 
 /// Server and transport settings for `full` mode.
@@ -357,13 +388,33 @@ pub struct ServerSettings {
 impl Plan {
     /// Derives the plan for `seed`.
     pub fn new(seed: u64, mode: Mode) -> Plan {
-        Plan::fast(seed, &[1, 3, 3, 3, 3, 5], 30, |_| 250).in_mode(mode)
+        Plan::fast(seed, &[1, 3, 3, 3, 3, 5], 30, |_, random| usize::from(random.chance(250)), false).in_mode(mode)
     }
 
     /// Derives the plan for a run [with keyspaces](crate::World::with_keyspaces). Most have a machine to spare for
     /// moves. The run is shorter and its clients are slower, because it has more Raft groups.
     pub fn for_keyspaces(seed: u64, mode: Mode) -> Plan {
-        let mut plan = Plan::fast(seed, &[3, 3, 5], 20, |members| if members == 3 { 800 } else { 0 });
+        let mut features = Random::new(seed).fork("features");
+        let has_autopilot = features.chance(650);
+        let learners = |members, random: &mut Random| match (members, has_autopilot) {
+            (3, true) => random.between(0, 3) as usize,
+            (3, false) => usize::from(random.chance(800)),
+            _ => 0,
+        };
+        let mut plan = Plan::fast(seed, &[3, 3, 5], 20, learners, has_autopilot);
+        // Short enough for ordinary faults to get a member replaced.
+        plan.autopilot = has_autopilot.then(|| Duration::from_secs(*features.pick(&[3, 6, 20])));
+        plan.encryption =
+            *features.pick(&[Encryption::Never, Encryption::Never, Encryption::FromStart, Encryption::AtRestart]);
+        // The engine of an encrypted member cannot be edited.
+        plan.divergent_member.take_if(|_| plan.encryption != Encryption::Never);
+        let kinds: &[Incident] = match (has_autopilot, plan.self_rebuild) {
+            (true, _) => &[Incident::RollBack, Incident::SwapAddresses, Incident::LoseQuorum, Incident::LoseQuorum],
+            (false, true) => &[Incident::RollBack],
+            (false, false) => &[],
+        };
+        plan.incidents = kinds.iter().copied().filter(|_| features.chance(350)).collect();
+        features.shuffle(&mut plan.incidents);
         plan.load.pause_ms = plan.load.pause_ms.max(100);
         let mut random = Random::new(seed).fork("replica faults");
         // Dense faults leave the cluster no time to move a replica.
@@ -381,8 +432,14 @@ impl Plan {
         }
     }
 
-    /// `learner_chance` maps the number of voters to the per-mille probability of a learner.
-    fn fast(seed: u64, sizes: &[usize], seconds_max: u64, learner_chance: fn(usize) -> u64) -> Plan {
+    /// `learners` draws their number from that of the voters.
+    fn fast(
+        seed: u64,
+        sizes: &[usize],
+        seconds_max: u64,
+        learners: impl Fn(usize, &mut Random) -> usize,
+        has_autopilot: bool,
+    ) -> Plan {
         let root = Random::new(seed);
         let mut random = root.fork("plan");
         let members = *random.pick(sizes);
@@ -423,12 +480,13 @@ impl Plan {
             compaction: Duration::from_millis(*random.pick(&[0, 500, 2000, 5000])),
             deadline: random.millis(500, 8000),
         };
-        let learners = usize::from(extra.chance(learner_chance(members)));
+        let learners = learners(members, &mut extra);
         let machines = members + learners;
-        let (mut faults, drifts) = draw_faults(&mut root.fork("faults"), members, machines, length);
+        let targets = if has_autopilot { machines } else { members };
+        let (mut faults, drifts) = draw_faults(&mut root.fork("faults"), targets, machines, length);
         faults.extend(draw_rare_faults(&mut root.fork("more faults"), members, learners, length));
-        faults.extend(draw_targeted_faults(&mut root.fork("aimed faults"), members, length));
-        let self_rebuild = members > 2 && root.fork("rebuild").chance(400);
+        faults.extend(draw_targeted_faults(&mut root.fork("aimed faults"), targets, length));
+        let self_rebuild = members > 2 && (has_autopilot || root.fork("rebuild").chance(400));
         let mut divergent_member = root.fork("altered");
         let divergent_member = divergent_member.chance(250).then(|| divergent_member.below(members as u64) as usize);
         let mut sequences = root.fork("sharp faults");
@@ -469,6 +527,9 @@ impl Plan {
             cache_bytes: *sequences.pick(&[(1 << 20, 64 << 10), (1 << 20, 64 << 10), (16 << 10, 1 << 10)]),
             pages,
             server: ServerSettings { request_bytes_max: 1_572_864, split_writes: 0 },
+            autopilot: None,
+            encryption: Encryption::Never,
+            incidents: Vec::new(),
         }
     }
 }

@@ -62,6 +62,7 @@ impl Plan {
         self.faults = faults.into_iter().filter_map(|(at, fault)| Some((at, fault.remapped(remap)?))).collect();
         (self.members, self.learners) = (members, 0);
         self.self_rebuild &= members > 2;
+        self.incidents.retain(|_| members > 2);
         self.divergent_member = self.divergent_member.filter(|member| *member < members);
     }
 }

@@ -38,15 +38,19 @@ fn enable(_seed: u64, _bug: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// Whether the bug is in code that only `full` mode runs.
+/// The simulation that reaches the bug: `fast` or `full` mode, or `keyspaces`.
 #[cfg(feature = "sabotage")]
-pub fn needs_full(bug: &str) -> bool {
-    quorate_sabotage::Bug::by_name(bug).is_some_and(|bug| matches!(bug.area(), "front" | "client"))
+pub fn simulation_for(bug: &str) -> &'static str {
+    match quorate_sabotage::Bug::by_name(bug).map(quorate_sabotage::Bug::area) {
+        Some("front" | "client") => "full",
+        Some("placement" | "autopilot" | "recovery" | "encryption") => "keyspaces",
+        Some(_) | None => "fast",
+    }
 }
 
 #[cfg(not(feature = "sabotage"))]
-pub fn needs_full(_bug: &str) -> bool {
-    false
+pub fn simulation_for(_bug: &str) -> &'static str {
+    "fast"
 }
 
 /// Prints a tab-separated line for each bug in this build: name, area, description and simulation mode.
@@ -56,8 +60,7 @@ pub fn list() {
         return;
     }
     for bug in quorate_sabotage::Bug::ALL {
-        let mode = if needs_full(bug.name()) { "full" } else { "fast" };
-        println!("{}\t{}\t{}\t{mode}", bug.name(), bug.area(), bug.what());
+        println!("{}\t{}\t{}\t{}", bug.name(), bug.area(), bug.what(), simulation_for(bug.name()));
     }
 }
 

@@ -52,7 +52,7 @@ struct Bug {
     name: String,
     area: String,
     description: String,
-    /// The simulation mode that reaches the bug.
+    /// The simulation that reaches the bug: a mode, or `keyspaces`.
     mode: String,
 }
 
@@ -249,7 +249,7 @@ impl Baseline {
         if let Some(cached) = lock(&self.0).get(&key) {
             return Ok(cached.is_none());
         }
-        let invariant = run_seed(program, &["--mode", mode], seed)?;
+        let invariant = run_seed(program, &mode_args(mode), seed)?;
         Ok(lock(&self.0).entry(key).or_insert(invariant).is_none())
     }
 
@@ -258,12 +258,17 @@ impl Baseline {
             .iter()
             .filter_map(|((mode, seed), invariant)| {
                 let invariant = invariant.as_ref()?;
-                Some(format!("{invariant}: cargo xtask sim --rare --mode {mode} --seed {seed} --verbose"))
+                let args = mode_args(mode).join(" ");
+                Some(format!("{invariant}: cargo xtask sim --rare {args} --seed {seed} --verbose"))
             })
             .collect();
         ensure!(failures.is_empty(), "seeds that fail with no bug selected:\n{}", failures.join("\n"));
         Ok(())
     }
+}
+
+fn mode_args(mode: &str) -> Vec<&str> {
+    if mode == "keyspaces" { vec!["--keyspaces"] } else { vec!["--mode", mode] }
 }
 
 /// Runs one seed and returns the invariant that it violates, if any.

@@ -83,6 +83,7 @@ impl World {
     fn may_corrupt(&self, machine: usize, is_named: bool) -> bool {
         let allowed = match (is_named, self.plan.self_rebuild) {
             (true, _) => self.keyspaces_can_lose_a_replica(),
+            (false, true) if self.plan.autopilot.is_some() => self.can_spare(machine),
             (false, true) => self.has_rebuild_source(machine),
             (false, false) => self.can_spare(machine),
         };

@@ -11,7 +11,8 @@ impl World {
     /// Changes a value on one member and restarts it. It must detect that and rebuild before the final comparison.
     pub(super) fn diverge_one_member(&mut self) {
         let Some(index) = self.plan.divergent_member else { return };
-        if self.keyspaces.is_some() && !self.plan.self_rebuild {
+        // With autopilot, the machine may not store the default keyspace.
+        if self.keyspaces.is_some() && (!self.plan.self_rebuild || self.plan.autopilot.is_some()) {
             return self.diverge_replica(index);
         }
         if !self.plan.self_rebuild {

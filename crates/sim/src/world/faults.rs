@@ -12,7 +12,16 @@ use std::time::Duration;
 impl World {
     pub(super) fn inject(&mut self, fault: Fault) {
         self.log(format!("FAULT {fault:?}"));
+        let has_autopilot = self.plan.autopilot.is_some();
         match fault {
+            Fault::LoseDisk { machine, .. } | Fault::Replace { machine } if has_autopilot => {
+                if self.can_spare(machine) {
+                    self.replace_disk(machine, Duration::from_secs(1));
+                }
+            }
+            // Long enough for autopilot to remove the member in most runs.
+            Fault::ReturnRemoved { machine } if has_autopilot => self.kill(machine, Duration::from_secs(12)),
+            Fault::Promote if has_autopilot => {}
             Fault::Kill { machine, down } => self.kill(machine, down),
             Fault::KillAll { down } => (0..self.machines.len()).for_each(|machine| self.kill(machine, down)),
             Fault::PowerCut { machine, down, seed } => self.power_cut(machine, down, seed),
@@ -159,7 +168,7 @@ impl World {
         job: impl FnOnce(Node) -> F + Send + 'static,
     ) {
         let rpc = self.rpc(DEFAULT);
-        self.clients.spawn(async move { rpc.call(machine, job).await });
+        self.clients.spawn(async move { rpc.call_member(machine, job).await });
     }
 
     fn move_leader(&mut self) {
@@ -201,6 +210,9 @@ impl World {
             }
         }
         self.restart_corrupted();
+        if self.plan.autopilot.is_some() {
+            return self.wait_for_members();
+        }
         // The cluster must serve during a replacement, unless a corrupt member may have raised the CORRUPT alarm.
         if self.replacement.is_some()
             && !self.states.iter().any(|state| state.needs_replacement)

@@ -19,7 +19,7 @@ impl World {
         self.replacement.is_none()
             && self.keyspaces_can_lose_a_replica()
             && !self.states.iter().any(|state| state.needs_replacement || state.rebuilds)
-            && (0..self.plan.members).all(|index| index == machine || self.votes(index))
+            && (self.plan.autopilot.is_some() || (0..self.plan.members).all(|it| it == machine || self.votes(it)))
     }
 
     /// Whether a member is up and votes in a complete configuration, with no membership change in progress.

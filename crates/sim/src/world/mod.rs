@@ -1,9 +1,11 @@
 //! Runs one seed from start to finish: machines, clients, faults and final verification.
 
+mod autopilot;
 mod compaction;
 mod corruption;
 mod divergence;
 mod faults;
+mod incidents;
 mod keyspaces;
 mod membership;
 mod monitor;
@@ -26,7 +28,7 @@ use crate::history::{Op, Outcome, Span};
 use crate::machine::{Machine, MachineHandle, MachineHandles, ProcessKind, paused_runtime};
 use crate::network::Network;
 use crate::oracle::Rule;
-use crate::plan::{Mode, Plan};
+use crate::plan::{Encryption, Mode, Plan};
 use crate::random::Random;
 use crate::replacement::{Replacement, ResponseSlot};
 use crate::timeline::{self, Line};
@@ -129,6 +131,8 @@ struct MachineState {
     /// This disk was corrupted at some point. The corruption may be in data that only the scrubber reads, such as
     /// compacted revisions.
     was_corrupted: bool,
+    /// The disk was replaced by an older copy at some point.
+    was_rolled_back: bool,
     is_full: bool,
     /// When the disk last stopped being full.
     space_freed_at: Option<Duration>,
@@ -217,6 +221,8 @@ impl World {
 
     /// Runs the plan and verifies the result.
     pub fn run(mut self) -> Report {
+        self.enable_autopilot();
+        self.hand_out_keys(Encryption::FromStart);
         (0..self.plan.members).for_each(|index| self.machines[index].start(Duration::ZERO));
         if !self.wait_until(Duration::from_secs(20), World::all_ready) {
             self.violation(Rule::Recovery, "the cluster did not start within 20 s".into());
@@ -224,6 +230,7 @@ impl World {
         self.connect_operator();
         self.add_learners();
         self.start_keyspaces();
+        self.hand_out_keys(Encryption::AtRestart);
         (0..self.tenants.len()).for_each(|tenant| self.start_load(tenant));
         let mut faults = std::mem::take(&mut self.plan.faults);
         faults.reverse();
@@ -237,6 +244,23 @@ impl World {
             self.tick();
         }
         self.heal();
+        self.check_service();
+        for incident in std::mem::take(&mut self.plan.incidents) {
+            self.run_incident(incident);
+        }
+        let recovered = self.now;
+        self.tenants.iter_mut().for_each(|tenant| tenant.settled = recovered);
+        self.wind_down();
+        self.check_unexpected_rebuilds();
+        self.wait_for_placement(recovered);
+        self.diverge_one_member();
+        self.check_placement();
+        self.check_encryption();
+        self.verify()
+    }
+
+    /// Requires every replica to serve soon, now that no fault is left.
+    fn check_service(&mut self) {
         let healed = self.now;
         if !self.wait_until(RECOVERY, World::all_serve) {
             let states: Vec<String> = self.handles.iter().map(|handle| describe_state(handle)).collect();
@@ -252,14 +276,6 @@ impl World {
                 self.violation(Rule::Recovery, format!("{name} is not serving {RECOVERY:?} after the members"));
             }
         }
-        let recovered = self.now;
-        self.tenants.iter_mut().for_each(|tenant| tenant.settled = recovered);
-        self.wind_down();
-        self.check_unexpected_rebuilds();
-        self.wait_for_placement(recovered);
-        self.diverge_one_member();
-        self.check_placement();
-        self.verify()
     }
 
     /// Lets the clients run briefly, stops them and waits for their leases to expire, polling the lease lists
@@ -288,7 +304,8 @@ impl World {
 
     /// The machines that should hold a tenant's data.
     fn replicas(&self, tenant: usize) -> Vec<usize> {
-        if tenant == DEFAULT { (0..self.machines.len()).collect() } else { self.rpc(tenant).replicas() }
+        let is_everywhere = tenant == DEFAULT && self.plan.autopilot.is_none();
+        if is_everywhere { (0..self.machines.len()).collect() } else { self.rpc(tenant).replicas() }
     }
 
     fn first_replica(&self, tenant: usize) -> usize {
@@ -297,6 +314,9 @@ impl World {
 
     /// Adds the learners before any fault is injected.
     fn add_learners(&mut self) {
+        if self.plan.autopilot.is_some() {
+            return self.start_standbys();
+        }
         for index in self.plan.members..self.machines.len() {
             let urls = vec![peer_url(index)];
             let added = self.submit_admin(0, AdminOp::Add { urls, learner: true });
@@ -440,7 +460,7 @@ impl World {
     fn serving(&mut self, tenant: usize) -> Vec<bool> {
         let probe = |member: usize| {
             let rpc = Rpc { deadline: PROBE_TIME, ..self.rpc(tenant) };
-            let is_learner = tenant == DEFAULT && member >= self.plan.members;
+            let is_learner = tenant == DEFAULT && member >= self.plan.members && self.plan.autopilot.is_none();
             let value = format!("{} m{member} at {:?}", probe_value(rpc.keyspace), self.now);
             let put = Op::Put { key: PROBE_KEY.into(), value, lease: 0 };
             let get = Op::Get { span: Span::key(PROBE_KEY), serializable: is_learner, revision: 0 };

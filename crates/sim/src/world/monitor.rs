@@ -51,6 +51,9 @@ impl World {
     /// Checks that an injected fault explains a process exit, and schedules a restart as a supervisor would.
     fn handle_exit(&mut self, index: usize, how: &str, text: &str, was_up: bool) {
         self.log(format!("m{index} {how}: {text}"));
+        if self.should_rejoin(index, text) {
+            return self.replace_disk(index, Duration::from_millis(500));
+        }
         let was_removed = self.record_removal_exit(index, text);
         let has_failed = self.machines[index].disk.failed_syncs() > 0;
         let state = &mut self.states[index];
@@ -76,7 +79,7 @@ impl World {
             || had_io_error && text.contains("Previous I/O error occurred");
         // The member exits in order to rebuild from its peers. The scrubber may find corruption that startup missed.
         let rebuilds = state.rebuilds && text.contains("is corrupt")
-            || state.was_corrupted && text.contains("rebuilds itself from the others");
+            || (state.was_corrupted || state.was_rolled_back) && text.contains("rebuilds itself from the others");
         let expected = state.expected_exits > 0
             || early
             || cut_off
@@ -109,7 +112,8 @@ impl World {
     /// A rebuild repairs divergence caused by a bug as well as disk corruption, and would hide the bug.
     pub(super) fn check_unexpected_rebuilds(&mut self) {
         for index in 0..self.machines.len() {
-            if let Some(record) = self.machines[index].rebuild_record().filter(|_| !self.states[index].was_corrupted) {
+            let has_cause = self.states[index].was_corrupted || self.states[index].was_rolled_back;
+            if let Some(record) = self.machines[index].rebuild_record().filter(|_| !has_cause) {
                 let text = format!("m{index} rebuilt itself without injected corruption: {record:?}");
                 self.violation(Rule::Process, text);
             }

@@ -33,7 +33,7 @@ impl World {
         let worker = Worker {
             rpc: self.rpc(tenant),
             number,
-            members: self.plan.members,
+            members: if self.plan.autopilot.is_some() { self.machines.len() } else { self.plan.members },
             machines: self.machines.len(),
             load: self.tenants[tenant].load.clone(),
             random: Random::new(self.plan.seed).fork(&format!("worker {number}")),

@@ -1,13 +1,10 @@
-//! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, and a [`random`] simulation with autopilot.
+//! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members and [`incidents`].
 
 mod catalog_only;
 mod convergence;
-mod failure_log;
 mod failures;
-mod operator;
-mod random;
+mod incidents;
 mod scripted;
-mod workload;
 
 use super::fleet::Fleet;
 use crate::machine::Machine;

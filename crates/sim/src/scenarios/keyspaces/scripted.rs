@@ -21,7 +21,7 @@ pub(super) fn start(zones: &str, running: usize, configure: impl Fn(&mut Config)
     fleet
 }
 
-fn holders(fleet: &Fleet, keyspace: &str) -> Vec<usize> {
+pub(super) fn holders(fleet: &Fleet, keyspace: &str) -> Vec<usize> {
     fleet.serving(keyspace).into_iter().map(|(machine, _)| machine).collect()
 }
 
@@ -40,7 +40,7 @@ pub(super) fn assert_value(fleet: &mut Fleet, keyspace: &str, expected: &str) {
     assert_eq!(response.unwrap().body.kvs[0].value, expected);
 }
 
-fn wait_for_leader_of(fleet: &mut Fleet, keyspace: &str) {
+pub(super) fn wait_for_leader_of(fleet: &mut Fleet, keyspace: &str) {
     fleet.eventually(|fleet| {
         let leads = fleet.serving(keyspace).iter().any(|(_, replica)| replica.leads());
         leads.then_some(()).ok_or(format!("{keyspace} has no leader"))

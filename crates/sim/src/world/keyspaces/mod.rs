@@ -4,6 +4,8 @@
 //! deleted. All use the same keys but no value twice, so data that leaks between them is a value that no client wrote.
 //! An [`operator`] moves their replicas while the faults last.
 
+mod encryption;
+mod health;
 mod layout;
 mod monitor;
 mod operator;
@@ -20,7 +22,7 @@ use crate::plan::{Load, Plan};
 use crate::random::Random;
 use crate::workers::{Incarnations, Stop};
 use parking_lot::Mutex;
-use quorate_node::KEYSPACES_DIR;
+use quorate_node::{DEFAULT_KEYSPACE, KEYSPACES_DIR, KeyspaceStatus};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,6 +80,7 @@ impl World {
             stop: keyspaces.operator_stop.clone(),
             survey: keyspaces.survey.clone(),
             log: self.admin_log.clone(),
+            voters: self.plan.autopilot.map(|_| self.plan.members),
         };
         let (first, second, surveyor) = (operator("operator 1"), operator("operator 2"), operator("surveyor"));
         let (creation, scratch) = (self.clients.spawn(operator("creator").create(BUSY)), keyspaces.scratch.clone());
@@ -111,6 +114,33 @@ impl World {
     pub(super) fn keyspaces_can_lose_a_replica(&self) -> bool {
         let has_recovered = |it: &Keyspaces| it.survey.lock().intact_at > it.replicas.last_loss;
         self.keyspaces_are_redundant() && self.keyspaces.as_ref().is_none_or(has_recovered)
+    }
+
+    /// Records that a replica has just been lost, so that no other is lost before the cluster has made up for it.
+    pub(super) fn record_loss(&mut self) {
+        self.keyspaces.iter_mut().for_each(|keyspaces| keyspaces.replicas.last_loss = self.now);
+    }
+
+    /// The keyspaces at the last survey, starting with the default.
+    pub(super) fn keyspace_names(&self) -> Vec<String> {
+        let named = self.keyspaces.iter().flat_map(|it| it.survey.lock().statuses.clone()).map(|status| status.name);
+        [DEFAULT_KEYSPACE.to_owned()].into_iter().chain(named).collect()
+    }
+
+    /// Whether a survey that began after `since` has found a leader in every keyspace.
+    pub(super) fn are_keyspaces_available_since(&self, since: Duration) -> bool {
+        self.keyspaces.as_ref().is_none_or(|keyspaces| keyspaces.survey.lock().available_at > since)
+    }
+
+    /// The named keyspaces that had no leader at the last survey, because half of their replicas are gone for good.
+    pub(super) fn keyspaces_without_quorum(&self) -> Vec<String> {
+        let members: Vec<_> = self.states.iter().filter_map(|state| Some(state.member?.get())).collect();
+        let has_lost_quorum = |status: &KeyspaceStatus| {
+            let gone = status.replicas.iter().filter(|replica| !members.contains(&replica.member_id)).count();
+            status.state == "unavailable" && gone * 2 >= status.replicas.len()
+        };
+        let statuses = self.keyspaces.iter().flat_map(|keyspaces| keyspaces.survey.lock().statuses.clone());
+        statuses.filter(has_lost_quorum).map(|status| status.name).collect()
     }
 
     /// One of the tenants. Draws no random number if there is only one.

@@ -120,6 +120,8 @@ impl World {
         let expected = is_corrupt
             || self.machines[machine].disk.is_off()
             || DISK_ERRORS.iter().any(|fragment| text.contains(fragment))
+            || self.states[machine].was_rolled_back && text.contains("restored from an old copy")
+            || text.contains("recovered from another replica")
             || text.contains("outside the keyspace's zones");
         if !expected {
             self.violation(Rule::Process, format!("replica {id} on m{machine} failed unexpectedly: {text}"));

@@ -1,5 +1,6 @@
 //! Creates, updates and deletes keyspaces, drains members, and surveys the result.
 
+use super::health::Revisions;
 use super::layout::{BUSY, Layout, RESTRICTED, SCRATCH};
 use crate::client::Rpc;
 use crate::random::Random;
@@ -24,6 +25,11 @@ pub struct Survey {
     pub statuses: Vec<KeyspaceStatus>,
     /// The start of the last survey in which every keyspace could have lost a replica.
     pub intact_at: Duration,
+    /// The start of the last survey in which every keyspace had a leader.
+    pub available_at: Duration,
+    revisions: Revisions,
+    /// The statuses that were healthy although they should not have been.
+    pub false_health: Vec<String>,
     /// The first and the last survey since which all keyspaces are healthy and no replica has moved.
     pub stable: Option<(Duration, Duration)>,
     /// The cluster IDs of the scratch keyspaces that were seen, and of those seen before an acknowledged deletion.
@@ -40,6 +46,8 @@ pub struct Operator {
     pub stop: Stop,
     pub survey: Arc<Mutex<Survey>>,
     pub log: Arc<Mutex<Vec<String>>>,
+    /// With autopilot, the number of voters that it maintains.
+    pub voters: Option<usize>,
 }
 
 #[derive(Clone)]
@@ -94,7 +102,7 @@ impl Operator {
 
     async fn send(&mut self, request: Request) -> Option<Result<(), KeyspaceError>> {
         let (machine, description) = (self.any_machine(), request.describe());
-        let outcome = self.rpc.call(machine, move |node| request.execute(node)).await;
+        let outcome = self.rpc.call_member(machine, move |node| request.execute(node)).await;
         self.log.lock().push(format!("{description} via m{machine}: {outcome:?}"));
         outcome
     }
@@ -118,7 +126,7 @@ impl Operator {
         let cancel = move |node: Node| {
             join_all(drained.into_iter().map(move |it| Request::Drain(it, false).execute(node.clone())))
         };
-        let outcomes = self.rpc.call(machine, cancel).await;
+        let outcomes = self.rpc.call_member(machine, cancel).await;
         self.log.lock().push(format!("cancel all drains via m{machine}: {outcomes:?}"));
     }
 
@@ -166,12 +174,13 @@ impl Operator {
         loop {
             tokio::time::sleep(SURVEY_INTERVAL).await;
             let (machine, started) = (self.any_machine(), self.rpc.clock.world_now());
-            let Some(Ok(mut all)) = self.rpc.call(machine, |node| async move { node.keyspaces().await }).await else {
+            let Some(Ok(mut all)) = self.rpc.call_member(machine, |node| async move { node.keyspaces().await }).await
+            else {
                 continue;
             };
             let named = all.split_off(1);
             let is_blocked = named.iter().flat_map(|it| &it.problems).any(|it| it.starts_with("cannot place"));
-            self.record(started, all[0].state != "unavailable", named);
+            self.record(started, &all[0], named);
             if is_blocked && self.stop.is_set() {
                 self.cancel_drains().await;
             }
@@ -179,12 +188,22 @@ impl Operator {
     }
 
     /// Without a leader of the default keyspace, the list may be outdated.
-    fn record(&self, started: Duration, has_leader: bool, statuses: Vec<KeyspaceStatus>) {
+    fn record(&self, started: Duration, default: &KeyspaceStatus, statuses: Vec<KeyspaceStatus>) {
         let mut survey = self.survey.lock();
-        if has_leader && statuses.iter().all(is_intact) {
+        let false_health: Vec<_> =
+            statuses.iter().chain([default]).filter_map(|it| survey.revisions.check(started, it)).collect();
+        survey.false_health.extend(false_health);
+        let has_leader = default.state != "unavailable";
+        if has_leader && statuses.iter().all(|status| status.state != "unavailable") {
+            survey.available_at = started;
+        }
+        // Autopilot has settled once exactly its voters store the default keyspace.
+        let is_settled = |voters| default.state == "healthy" && default.replicas.len() == voters && is_intact(default);
+        let has_voters = has_leader && self.voters.is_none_or(is_settled);
+        if has_voters && statuses.iter().all(is_intact) {
             survey.intact_at = started;
         }
-        let is_healthy = has_leader && statuses.iter().all(|status| status.state == "healthy");
+        let is_healthy = has_voters && statuses.iter().all(|status| status.state == "healthy");
         let since = survey.stable.filter(|_| placement(&survey.statuses) == placement(&statuses));
         survey.stable = is_healthy.then_some((since.map_or(started, |(since, _)| since), started));
         survey.seen.extend(statuses.iter().filter(|status| status.name == SCRATCH).map(|status| status.cluster_id));

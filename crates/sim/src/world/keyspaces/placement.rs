@@ -6,9 +6,10 @@ use crate::world::{World, probe_value};
 use quorate_checker::register;
 use quorate_node::KeyspaceStatus;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
-/// Longer than the controller waits before it rebalances.
+/// Longer than the reconciler waits before it rebalances.
 const STABLE: Duration = Duration::from_millis(4500);
 
 const CONVERGENCE_MAX: Duration = Duration::from_secs(60);
@@ -44,6 +45,7 @@ impl World {
                 problems.extend(self.find_restricted_data(machine));
             }
         }
+        problems.extend(survey.false_health.iter().take(1).cloned());
         let histories = keyspaces.scratch.lock();
         let anomalies: Vec<_> = histories.values().flat_map(|history| register::check(history)).collect();
         drop((survey, histories));
@@ -80,9 +82,14 @@ impl World {
 
     /// Searches every file, including the WAL, for a value that the restricted keyspace holds.
     fn find_restricted_data(&self, machine: usize) -> Option<String> {
-        let (disk, value) = (&self.machines[machine].disk, probe_value(RESTRICTED));
-        let has_value = |content: Vec<u8>| content.windows(value.len()).any(|it| it == value.as_bytes());
-        let file = disk.files().into_iter().find(|file| has_value(disk.content(file)))?;
+        let file = self.find_text(machine, &probe_value(RESTRICTED))?;
         Some(format!("{} holds data of {RESTRICTED}", file.display()))
+    }
+
+    /// The first of a machine's files that contains `text`.
+    pub(super) fn find_text(&self, machine: usize, text: &str) -> Option<PathBuf> {
+        let disk = &self.machines[machine].disk;
+        let has_text = |content: Vec<u8>| content.windows(text.len()).any(|it| it == text.as_bytes());
+        disk.files().into_iter().find(|file| has_text(disk.content(file)))
     }
 }
