@@ -3,10 +3,11 @@ etcd3, and a line of JSON for each call in the file that is the first argument.
 
 Arguments: file, first number of its clients, how many, key prefix, keys, seed, value prefix, seconds between calls, then the
 members' host:port. It stops when its input ends. Times are of the monotonic clock, in nanoseconds: the clock of the program that
-reads the file.
+reads the file. For TLS, the variables CA_CERT, CERT_CERT and CERT_KEY name the files.
 """
 
 import json
+import os
 import random
 import sys
 import threading
@@ -25,7 +26,8 @@ out = open(path, "w", buffering=1 << 16)
 def connect(host, port):
     # A member that was away must be found again at once.
     options = [("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 500)]
-    return etcd3.client(host=host, port=int(port), timeout=2, grpc_options=options)
+    tls = {name: os.environ.get(name.upper()) for name in ("ca_cert", "cert_cert", "cert_key")}
+    return etcd3.client(host=host, port=int(port), timeout=2, grpc_options=options, **tls)
 
 
 def seen(kvs):

@@ -12,7 +12,6 @@ use h2::{Reason, RecvStream, SendStream};
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::client::bytes;
@@ -32,13 +31,12 @@ pub struct BurstClient {
 }
 
 impl BurstClient {
-    /// Connects to `http://host:port`.
+    /// Connects to an `http` or `https` URL.
     ///
     /// # Errors
     /// When the member is unreachable.
     pub async fn connect(endpoint: &str) -> Result<BurstClient> {
-        let socket = TcpStream::connect(endpoint.trim_start_matches("http://")).await?;
-        socket.set_nodelay(true)?;
+        let socket = crate::pki::connect(&endpoint.parse()?).await?;
         let (connection, driver) = h2::client::Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)

@@ -6,6 +6,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -26,6 +29,8 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+
+use crate::pki;
 
 /// The result of a compare-and-set.
 #[derive(Clone, Debug)]
@@ -106,18 +111,19 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client for `endpoint` (`http://host:port`). It connects on first use.
+    /// Creates a client for `endpoint` (`http://host:port` or `https://host:port`). It connects on first use.
     ///
     /// # Panics
     /// When the endpoint is not a URL.
     pub fn new(endpoint: &str, deadline: Duration) -> Client {
-        let endpoint = Endpoint::from_shared(endpoint.to_owned()).expect("an endpoint is a URL");
+        let url: Uri = endpoint.parse().expect("an endpoint is a URL");
+        let connector = tower::service_fn(async |url: Uri| pki::connect(&url).await.map(TokioIo::new));
         // Without keepalives, a connection to a partitioned member would hang until TCP times out.
-        let channel = endpoint
+        let channel = Endpoint::from(url)
             .connect_timeout(deadline.min(Duration::from_secs(1)))
             .http2_keep_alive_interval(Duration::from_secs(6))
             .keep_alive_timeout(Duration::from_secs(4))
-            .connect_lazy();
+            .connect_with_connector_lazy(connector);
         Client { channel, selection: Selection(None), deadline }
     }
 
@@ -143,6 +149,11 @@ impl Client {
     /// Membership calls, without this client's deadline.
     pub fn cluster(&self) -> ClusterClient<Connection> {
         ClusterClient::new(self.connection())
+    }
+
+    /// Calls that manage users and roles, without this client's deadline.
+    pub fn auth(&self) -> AuthClient<Connection> {
+        AuthClient::new(self.connection())
     }
 
     /// Lock calls, without this client's deadline.

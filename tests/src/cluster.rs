@@ -20,6 +20,7 @@ use crate::engines::Engines;
 use crate::http;
 use crate::memory::MemoryGroup;
 use crate::network::{Namespaces, Network, NetworkKind};
+use crate::pki;
 use crate::replicas;
 use crate::tools::{scratch_dir, skip};
 
@@ -44,6 +45,8 @@ pub struct ClusterSpec {
     pub discovery_flags: Vec<String>,
     /// The network that members listen on.
     pub network: NetworkKind,
+    /// Whether all ports require mutual TLS, with the certificates of [`pki`].
+    pub tls: bool,
     /// Whether auth is enabled from the start, so that readiness must be checked through `/health`.
     pub auth_enabled: bool,
     /// The size of each member's dedicated disk, which supports power cuts and filling. `None` uses a plain directory.
@@ -70,6 +73,7 @@ impl ClusterSpec {
             quorate_flags: Vec::new(),
             discovery_flags: Vec::new(),
             network: NetworkKind::Loopback,
+            tls: false,
             auth_enabled: false,
             disk_mib: None,
             clocks: false,
@@ -78,6 +82,10 @@ impl ClusterSpec {
             zones: Vec::new(),
             keyspace_listeners: Vec::new(),
         }
+    }
+
+    fn url(&self, address: &str) -> String {
+        format!("{}://{address}", if self.tls { "https" } else { "http" })
     }
 
     /// Adds a one-way `delay` between members, which [`Cluster::set_peer_delay`] can change.
@@ -199,6 +207,21 @@ impl Cluster {
         Some(cluster.launch().await)
     }
 
+    /// Like [`start`](Self::start), but first lets `configure` adjust the spec to the cluster's directory and peer URLs.
+    ///
+    /// # Panics
+    /// When the cluster fails to start.
+    pub async fn start_configured(
+        spec: ClusterSpec,
+        configure: impl FnOnce(&mut ClusterSpec, &Path, &[String]),
+    ) -> Option<Cluster> {
+        let mut cluster = Cluster::prepare(spec)?;
+        let peers: Vec<String> = (0..cluster.len()).map(|member| cluster.peer_url(member)).collect();
+        let dir = cluster.dir().to_owned();
+        configure(&mut cluster.spec, &dir, &peers);
+        Some(cluster.launch().await)
+    }
+
     /// Like [`start`](Self::start), but first calls `prepare` for each member to populate its data directory.
     ///
     /// # Panics
@@ -307,7 +330,7 @@ impl Cluster {
         let mut network = Network::new(spec.network)?;
         let addresses: Vec<_> = (0..spec.nodes).map(|index| network.add(index)).collect::<Result<_>>()?;
         let all: Vec<String> =
-            addresses.iter().enumerate().map(|(index, (_, peer))| format!("m{index}=http://{peer}")).collect();
+            addresses.iter().enumerate().map(|(index, (_, peer))| format!("m{index}={}", spec.url(peer))).collect();
         let peer_delay = Delay::default();
         peer_delay.set(spec.peer_delay.unwrap_or_default());
         let mut cluster = Cluster { server, spec, members: Vec::new(), dir: Some(dir), peer_delay, network };
@@ -363,7 +386,7 @@ impl Cluster {
 
     /// The client URL of a member.
     pub fn endpoint(&self, member: usize) -> String {
-        format!("http://{}", self.members[member].client)
+        self.spec.url(&self.members[member].client)
     }
 
     /// The client URLs of all members.
@@ -377,7 +400,7 @@ impl Cluster {
     /// Unless the keyspace is in [`ClusterSpec::keyspace_listeners`].
     pub fn keyspace_endpoint(&self, member: usize, keyspace: &str) -> String {
         let index = self.spec.keyspace_listeners.iter().position(|name| name == keyspace).expect("a listener");
-        format!("http://{}", self.members[member].keyspace_addresses[index])
+        self.spec.url(&self.members[member].keyspace_addresses[index])
     }
 
     /// The zone of a member, if members have zones.
@@ -387,7 +410,7 @@ impl Cluster {
 
     /// The peer URL of a member.
     pub fn peer_url(&self, member: usize) -> String {
-        format!("http://{}", self.members[member].peer)
+        self.spec.url(&self.members[member].peer)
     }
 
     /// A client of one member with a deadline of five seconds.
@@ -441,7 +464,7 @@ impl Cluster {
         let mut flags = vec![
             format!("--name=m{member}"),
             format!("--data-dir={}", self.data_dir(member).display()),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
+            format!("--initial-advertise-peer-urls={}", self.spec.url(peer)),
             "--initial-cluster-token=test".to_owned(),
         ];
         if self.spec.discovery_flags.is_empty() {
@@ -460,12 +483,16 @@ impl Cluster {
         let mut command = server.as_ref().unwrap_or(&self.server).command();
         command
             .args(self.identity_flags(member))
-            .args(["--listen-client-urls", &format!("http://{client}")])
-            .args(["--advertise-client-urls", &format!("http://{client}")])
-            .args(["--listen-peer-urls", &format!("http://{peer}")])
+            .args(["--listen-client-urls", &self.spec.url(client)])
+            .args(["--advertise-client-urls", &self.spec.url(client)])
+            .args(["--listen-peer-urls", &self.spec.url(peer)])
             .args(["--initial-cluster-state", state])
             .args(&self.spec.flags)
             .args(extra_flags);
+        if self.spec.tls {
+            let (host, _) = client.rsplit_once(':').context("an address has a port")?;
+            command.args(pki::member_flags(self.dir(), &format!("m{member}"), host));
+        }
         if self.server.is_quorate() {
             command.args(&self.spec.quorate_flags).args(self.zone(member).map(|zone| format!("--zone={zone}")));
             let listener = |name: &String| format!("{name}={}", self.keyspace_endpoint(member, name));
@@ -473,7 +500,7 @@ impl Cluster {
             if !listeners.is_empty() {
                 command.args(["--listen-keyspace-urls", &listeners.join(",")]);
             }
-            if self.spec.network == NetworkKind::Namespaces && self.server.knows("--insecure") {
+            if self.spec.network == NetworkKind::Namespaces && !self.spec.tls && self.server.knows("--insecure") {
                 // Plaintext on non-loopback addresses requires this flag.
                 command.arg("--insecure");
             }
@@ -657,7 +684,7 @@ impl Cluster {
         // The directory does not exist if the member never started.
         let _ = std::fs::remove_dir_all(self.data_dir(member));
         let all = others.iter().chain([&member]);
-        let all: Vec<String> = all.map(|&index| format!("m{index}=http://{}", self.members[index].peer)).collect();
+        let all: Vec<String> = all.map(|&index| format!("m{index}={}", self.peer_url(index))).collect();
         self.members[member].join = [all.join(","), "existing".to_owned()];
     }
 
@@ -704,9 +731,9 @@ impl Cluster {
     fn prepare_to_join(&mut self, is_member: &dyn Fn(usize) -> bool) -> usize {
         let index = self.len();
         let (client, peer) = self.network.add(index).expect("an address");
-        let others = self.members.iter().enumerate().filter(|(i, _)| is_member(*i));
-        let mut all: Vec<String> = others.map(|(i, member)| format!("m{i}=http://{}", member.peer)).collect();
-        all.push(format!("m{index}=http://{peer}"));
+        let others = (0..index).filter(|&other| is_member(other));
+        let mut all: Vec<String> = others.map(|other| format!("m{other}={}", self.peer_url(other))).collect();
+        all.push(format!("m{index}={}", self.spec.url(&peer)));
         let join = [all.join(","), "existing".to_owned()];
         self.push(client, peer, join).expect("a disk");
         index

@@ -4,6 +4,7 @@
 //! - [`network`], [`disk`], [`syncs`], [`clock`] and [`memory`] provide partitions, power cuts, fsync faults, clock
 //!   changes and memory limits.
 //! - [`client`] calls etcd's API on one member, and [`http`] sends plain HTTP requests.
+//! - [`pki`] holds the certificates of clusters and clients that use TLS.
 //! - [`engines`] selects storage engines. `engine_tests!` runs a test on several selections.
 //! - [`load`] runs concurrent clients and records a [`history`], which `quorate-checker` checks for linearizability.
 //! - [`replicas`] compares the members' data by hash.
@@ -31,6 +32,7 @@ pub mod load;
 pub mod manual;
 pub mod memory;
 pub mod network;
+pub mod pki;
 pub mod poll;
 pub mod programs;
 pub mod quorate;

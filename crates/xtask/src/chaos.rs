@@ -15,8 +15,8 @@ const CI_MINUTES: &str = "1.2";
 const CI_SEED: &str = "20812";
 
 /// Six faults, which between them interrupt every kind of operation on keyspaces.
-const CI_KEYSPACE_ARGS: &str =
-    "--keyspaces 2 --seed 22 --minutes 0.4 --engine redb --faults kill,pause,isolate,split,power-cut,replace";
+const CI_PRODUCTION_ARGS: &str =
+    "--production --seed 22 --minutes 0.4 --engine redb --faults kill,pause,isolate,split,power-cut,replace";
 
 /// Builds and runs `quorate-chaos`. `--dev` selects debug builds, and all other arguments are forwarded.
 pub fn run(args: &[String]) -> Result<()> {
@@ -39,9 +39,9 @@ pub fn sample() -> Result<()> {
     run_built(["--seed", CI_SEED, "--minutes", CI_MINUTES, "--members", "3", "--engine", "mixed"])
 }
 
-/// As [`sample`], with named keyspaces.
-pub fn sample_keyspaces() -> Result<()> {
-    run_built(CI_KEYSPACE_ARGS.split(' '))
+/// As [`sample`], with named keyspaces and every feature on.
+pub fn sample_production() -> Result<()> {
+    run_built(CI_PRODUCTION_ARGS.split(' '))
 }
 
 fn run_built<'a>(args: impl IntoIterator<Item = &'a str>) -> Result<()> {

@@ -43,7 +43,7 @@ pub fn run(args: &[String]) -> Result<()> {
                 run_nextest(nextest().args(filter).env_remove("QUORATE_TEST_SERVER"), &mut skips)
             });
             steps.run("chaos", chaos::sample);
-            steps.run("chaos with keyspaces", chaos::sample_keyspaces);
+            steps.run("chaos with the production profile", chaos::sample_production);
         }
         _ => steps.run("selected tests", || run_nextest(nextest().args(args), &mut skips)),
     }

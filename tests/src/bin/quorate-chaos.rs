@@ -34,6 +34,9 @@ struct Args {
     /// Add N named keyspaces (1 to 8) on five members in three zones, and move their replicas during the faults.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8), conflicts_with = "members")]
     keyspaces: Option<u8>,
+    /// Turn on TLS, authentication, autopilot, encryption and backup, with two named keyspaces unless --keyspaces is set.
+    #[arg(long, conflicts_with_all = ["members", "count_kills", "count_power_cuts"])]
+    production: bool,
     /// Run only N process kills, and verify every acknowledged write after each.
     #[arg(long, value_name = "N", conflicts_with_all = ["count_power_cuts", "minutes", "hours", "faults", "keyspaces"])]
     count_kills: Option<usize>,
@@ -78,6 +81,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     }
     let faults = if args.faults.is_empty() { Fault::all().collect() } else { args.faults };
     let length = Duration::try_from_secs_f64(args.hours.map_or(args.minutes * 60.0, |hours| hours * 3600.0))?;
-    let keyspaces = args.keyspaces.map_or(0, usize::from);
-    chaos::run(&Options { seed: args.seed, length, faults, members, engines: args.engine, keyspaces, flags }).await
+    let keyspaces = args.keyspaces.map_or(if args.production { 2 } else { 0 }, usize::from);
+    let Args { seed, engine: engines, production, .. } = args;
+    chaos::run(&Options { seed, length, faults, members, engines, keyspaces, production, flags }).await
 }

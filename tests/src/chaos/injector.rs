@@ -36,6 +36,8 @@ const SYNC_DELAY: Duration = Duration::from_millis(300);
 pub struct FaultInjector {
     /// The cluster under test.
     pub cluster: Cluster,
+    /// Whether the cluster manages its own membership.
+    pub has_autopilot: bool,
     /// The planned cluster size, excluding a temporary learner.
     members: usize,
     /// The keyspaces that have a workload, starting with the default.
@@ -58,7 +60,8 @@ impl FaultInjector {
         let members = default.endpoints.len();
         let targets = [default].into_iter().chain(operator.iter().flat_map(Operator::targets)).collect();
         let (pids, recoveries) = Default::default();
-        let injector = FaultInjector { cluster, members, targets, operator, timeline, pids, recoveries };
+        let injector =
+            FaultInjector { cluster, has_autopilot: false, members, targets, operator, timeline, pids, recoveries };
         injector.update_pids();
         injector
     }
@@ -218,6 +221,7 @@ impl FaultInjector {
                 }
             }
             Fault::Learner => self.learner(step).await?,
+            Fault::Replace if self.has_autopilot => self.lose_disk(step, victim).await?,
             Fault::Replace => self.replace(step, victim).await?,
             Fault::RollingRestart => self.rolling_restart().await?,
             Fault::Maintenance => tokio::time::sleep(step.hold).await,
@@ -350,6 +354,24 @@ impl FaultInjector {
         self.cluster.restart(victim);
         tokio::time::sleep(step.hold).await;
         Ok(())
+    }
+
+    /// Restarts a member with an empty disk, and waits until autopilot has replaced its old identity.
+    async fn lose_disk(&mut self, step: &Step, victim: usize) -> Result<()> {
+        if let Some(operator) = &self.operator {
+            operator.prepare_removal(victim, false).await?;
+        }
+        let lost = self.cluster.member_id(victim, victim).await?;
+        self.cluster.kill9(victim);
+        self.cluster.rejoin(victim, &self.others(victim));
+        self.cluster.restart(victim);
+        self.inject_leader_fault(step).await;
+        let url = self.cluster.peer_url(victim);
+        self.change_membership("autopilot to replace the member", async |_, members| {
+            let is_replaced = members.iter().all(|member| member.id != lost);
+            Ok(is_replaced && find(members, &url).is_some_and(|member| !member.is_learner))
+        })
+        .await
     }
 
     async fn inject_leader_fault(&mut self, step: &Step) {

@@ -11,6 +11,8 @@
 //! - all members served within ten seconds after each fault, and no process exited unexpectedly;
 //! - memory and file descriptors stayed within their limits.
 //!
+//! The `production` profile turns on every feature, and adds checks of its own.
+//!
 //! [`count`] is a separate durability test that repeats kills or power cuts.
 
 mod bursts;
@@ -21,6 +23,7 @@ pub mod keyspaces;
 pub mod leases;
 pub mod plan;
 mod probes;
+mod production;
 pub mod python;
 pub mod resources;
 pub mod timeline;
@@ -67,6 +70,8 @@ pub struct Options {
     pub engines: Option<Engines>,
     /// The number of named keyspaces. Unless it is 0, the cluster has [`keyspaces::MEMBERS`] members.
     pub keyspaces: usize,
+    /// Whether TLS, authentication, autopilot, encryption and backup are on. This needs named keyspaces.
+    pub production: bool,
     /// Extra flags for every member.
     pub flags: Vec<String>,
 }
@@ -88,6 +93,9 @@ impl Options {
         if self.keyspaces > 0 {
             let _ = write!(text, " --keyspaces {}", self.keyspaces);
         }
+        if self.production {
+            text.push_str(" --production");
+        }
         for flag in &self.flags {
             let _ = write!(text, " {flag}");
         }
@@ -100,7 +108,9 @@ impl Options {
 /// # Errors
 /// When an episode fails. The error lists the violations, the data directory and the command to reproduce it.
 pub async fn run(options: &Options) -> Result<()> {
-    let kinds = available(&options.faults)?;
+    let mut kinds = available(&options.faults)?;
+    // Autopilot owns the membership, and would undo this fault's promotion.
+    kinds.retain(|&kind| !options.production || kind != Fault::Learner);
     ensure!(!kinds.is_empty(), "this machine supports none of the selected faults");
     let mut remaining = options.length;
     for seed in options.seed.. {
@@ -113,9 +123,7 @@ pub async fn run(options: &Options) -> Result<()> {
         if layout.is_some() {
             plan.add_operations();
         }
-        episode(seed, plan, layout, &kinds, &options.flags)
-            .await
-            .with_context(|| format!("to reproduce: {repro_command}"))?;
+        episode(seed, plan, layout, &kinds, options).await.with_context(|| format!("to reproduce: {repro_command}"))?;
         remaining -= length;
         if remaining.is_zero() {
             break;
@@ -139,9 +147,9 @@ fn available(faults: &[Fault]) -> Result<Vec<Fault>> {
     Ok(kinds)
 }
 
-async fn episode(seed: u64, plan: Plan, layout: Option<Layout>, kinds: &[Fault], flags: &[String]) -> Result<()> {
+async fn episode(seed: u64, plan: Plan, layout: Option<Layout>, kinds: &[Fault], options: &Options) -> Result<()> {
     let mut spec = ClusterSpec::new(plan.members).on(plan.engines);
-    spec.flags = flags.to_vec();
+    spec.flags.clone_from(&options.flags);
     if let Some(layout) = &layout {
         layout.configure(&mut spec);
     }
@@ -161,7 +169,9 @@ async fn episode(seed: u64, plan: Plan, layout: Option<Layout>, kinds: &[Fault],
         spec = spec.with_clocks();
     }
     let timeline = Arc::new(Timeline::start());
-    let Some(mut cluster) = Cluster::start(spec).await else { bail!("cannot start a cluster on this machine") };
+    let is_production = options.production;
+    let cluster = if is_production { production::start(spec).await? } else { Cluster::start(spec).await };
+    let Some(mut cluster) = cluster else { bail!("cannot start a cluster on this machine") };
     if plan.members > 1 && kinds.contains(&Fault::Learner) {
         cluster.prepare_member();
     }
@@ -181,7 +191,8 @@ async fn episode(seed: u64, plan: Plan, layout: Option<Layout>, kinds: &[Fault],
             let default = Target::new(&cluster.endpoints()[..plan.members]);
             let operator = layout.map(|layout| Operator::new(layout, &default, timeline.clone()));
             let mut injector = FaultInjector::new(cluster, default, operator, timeline.clone());
-            let outcome = drive(seed, &plan, &mut injector, &timeline).await;
+            injector.has_autopilot = is_production;
+            let outcome = drive(seed, &plan, is_production, &mut injector, &timeline).await;
             if outcome.is_err() || !timeline.violations().is_empty() {
                 injector.cluster.keep();
             }
@@ -209,7 +220,13 @@ async fn episode(seed: u64, plan: Plan, layout: Option<Layout>, kinds: &[Fault],
 }
 
 /// Runs the plan and the workloads concurrently, then checks the results.
-async fn drive(seed: u64, plan: &Plan, injector: &mut FaultInjector, timeline: &Arc<Timeline>) -> Result<()> {
+async fn drive(
+    seed: u64,
+    plan: &Plan,
+    is_production: bool,
+    injector: &mut FaultInjector,
+    timeline: &Arc<Timeline>,
+) -> Result<()> {
     if let Some(operator) = injector.operator() {
         operator.create_keyspaces().await?;
     }
@@ -234,6 +251,11 @@ async fn drive(seed: u64, plan: &Plan, injector: &mut FaultInjector, timeline: &
     injector.cluster.assert_replicas_equal().await;
     if let Some(operator) = injector.operator() {
         operator.check_replicas(&injector.cluster).await?;
+        if is_production {
+            production::check(&injector.cluster, &operator.unrestricted_targets(), timeline).await?;
+        } else {
+            operator.check_values(&injector.cluster)?;
+        }
     }
     // Give the members time to close the clients' connections.
     tokio::time::sleep(Duration::from_secs(2)).await;

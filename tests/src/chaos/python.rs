@@ -9,6 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 
 use crate::load::LoadSpec;
+use crate::pki;
 use crate::programs::Program;
 use crate::tools::{Python, script};
 
@@ -28,6 +29,9 @@ impl PythonClient {
     /// Starts the clients with the keys and the delay of `spec`, and with timestamps relative to `epoch`. They send no
     /// metadata, so `endpoints` must select the keyspace. Reports a skip and returns `None` if Python or the package is
     /// missing.
+    ///
+    /// # Panics
+    /// When the certificates for `https` endpoints cannot be written.
     pub fn start(
         spec: &LoadSpec,
         value_prefix: &str,
@@ -41,7 +45,12 @@ impl PythonClient {
         let keys = [spec.keys.to_string(), spec.seed.to_string()];
         command.arg(file).args(numbers).arg(spec.prefix).args(keys);
         command.arg(value_prefix).arg(spec.pause.as_secs_f64().to_string());
-        command.args(endpoints.iter().map(|endpoint| endpoint.trim_start_matches("http://")));
+        command.args(endpoints.iter().filter_map(|endpoint| Some(endpoint.split_once("://")?.1)));
+        if endpoints.iter().any(|endpoint| endpoint.starts_with("https://")) {
+            let dir = file.with_extension("certs");
+            std::fs::create_dir_all(&dir).expect("a directory");
+            command.envs(["CA_CERT", "CERT_CERT", "CERT_KEY"].into_iter().zip(pki::client_files(&dir)));
+        }
         let epoch_ns = monotonic_ns() - epoch.elapsed().as_nanos() as i128;
         let mut program = Program::start(command);
         program.expect_line("ready");

@@ -27,6 +27,8 @@ const HISTORY_KEPT: i64 = 2000;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(3);
 /// The key prefix shared by the Rust and Python clients.
 const PREFIX: &str = "chaos";
+/// The key of each workload's last write.
+pub(super) const END_KEY: &str = "chaos/end";
 /// How long the watchers may take to catch up at the end.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// A history with fewer responses proves nothing.
@@ -127,7 +129,7 @@ impl Workload {
         compactor.finish().await;
 
         let context = || format!("keyspace {}", target.name());
-        let (key, value) = (format!("{PREFIX}/end"), format!("{}end", target.value_prefix()));
+        let (key, value) = (END_KEY.to_owned(), format!("{}end", target.value_prefix()));
         let end = target.client(0, Duration::from_secs(5)).put(&key, &value).await.with_context(context)?;
         let (op, at) = (Op::Put { key, value }, timeline.now());
         history.push(Entry { start: at, end: at, op, outcome: Outcome::Wrote { revision: end } });

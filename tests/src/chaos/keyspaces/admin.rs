@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_millis(200);
 
 /// Polls `attempt` until it succeeds. After the timeout, returns its last error.
-pub(super) async fn wait_for<T>(goal: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+pub(in crate::chaos) async fn wait_for<T>(goal: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt().await {

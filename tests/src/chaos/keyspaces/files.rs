@@ -33,7 +33,7 @@ pub(super) fn replicas(data_dir: &Path) -> Result<Vec<String>> {
 }
 
 /// Returns the files that contain `text`, including the WAL.
-pub(super) fn containing(data_dir: &Path, text: &str) -> Result<Vec<String>> {
+pub(in crate::chaos) fn containing(data_dir: &Path, text: &str) -> Result<Vec<String>> {
     // The exit status is also an error if a file is deleted during the search, so only the output counts.
     let output = Command::new("grep").args(["-rlsF", text]).arg(data_dir).output().context("cannot run grep")?;
     Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())

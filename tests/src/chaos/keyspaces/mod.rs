@@ -14,5 +14,7 @@ mod layout;
 mod operator;
 mod scratch;
 
+pub(super) use admin::wait_for;
+pub(super) use files::containing;
 pub use layout::{Layout, MEMBERS};
 pub use operator::{Operator, Pending, Placement};

@@ -71,6 +71,13 @@ impl Operator {
         self.layout.keyspaces.iter().map(|keyspace| self.admin.default.named(&keyspace.name))
     }
 
+    /// The keyspaces that may be stored in any zone, starting with the default. The cluster's backup covers these.
+    pub fn unrestricted_targets(&self) -> Vec<Target> {
+        let named = self.layout.keyspaces.iter().filter(|keyspace| keyspace.zones.is_empty());
+        let named = named.map(|keyspace| self.admin.default.named(&keyspace.name));
+        [self.admin.default.clone()].into_iter().chain(named).collect()
+    }
+
     /// Creates the keyspaces, and waits until they are healthy.
     ///
     /// # Errors
@@ -225,7 +232,14 @@ impl Operator {
     /// When the keyspaces do not converge.
     pub async fn check_replicas(&self, cluster: &Cluster) -> Result<()> {
         checks::converged(&self.admin, cluster, &self.timeline).await?;
-        self.check_zones(cluster)?;
+        self.check_zones(cluster)
+    }
+
+    /// Records a violation for each value on a disk outside its keyspace's zones. The disks must not be encrypted.
+    ///
+    /// # Errors
+    /// When the search fails.
+    pub fn check_values(&self, cluster: &Cluster) -> Result<()> {
         checks::values_are_in_zones(&self.layout, &self.admin.default, cluster, &self.timeline)
     }
 }
