@@ -463,15 +463,16 @@ impl Writer<'_> {
         records.iter_mut().filter(|record| !is_bulk || record.change != Change::Delete).for_each(detach);
         records.shrink_to_fit();
         let records = Arc::new(records);
+        let auth_growth = system.iter().map(|change| self.generation.system.read().tables.auth_growth(change)).sum();
         self.generation.apply(&records, &system);
-        self.push(applied, &records, system, None, Vec::new());
+        self.push(applied, &records, system, auth_growth, None, Vec::new());
         records
     }
 
     /// Commits a membership entry.
     pub fn set_membership(&mut self, membership: Bytes, applied: Applied) {
         self.newest.membership = membership.clone();
-        self.push(applied, &SharedRecords::default(), Vec::new(), Some(membership), Vec::new());
+        self.push(applied, &SharedRecords::default(), Vec::new(), 0, Some(membership), Vec::new());
     }
 
     /// Commits changes to the [catalog](Store::catalog). An empty value deletes its row.
@@ -479,7 +480,7 @@ impl Writer<'_> {
         let mut system = self.generation.system.write();
         rows.iter().for_each(|(id, value)| system.tables.set_catalog_row(*id, value.clone()));
         drop(system);
-        self.push(applied, &SharedRecords::default(), Vec::new(), None, rows);
+        self.push(applied, &SharedRecords::default(), Vec::new(), 0, None, rows);
     }
 
     fn push(
@@ -487,6 +488,7 @@ impl Writer<'_> {
         applied: Applied,
         records: &SharedRecords,
         system: Vec<quorate_core::SystemChange>,
+        auth_growth: usize,
         membership: Option<Bytes>,
         catalog: Vec<(u32, Bytes)>,
     ) {
@@ -497,6 +499,7 @@ impl Writer<'_> {
             revision: self.newest.revision,
             compacted: self.newest.compacted,
             system,
+            auth_growth,
             catalog,
             membership,
         };

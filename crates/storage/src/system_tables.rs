@@ -143,6 +143,22 @@ pub(crate) struct SystemTables {
 }
 
 impl SystemTables {
+    /// Estimates how many bytes `change` would add to the rows of users and roles. A change carries the whole new row,
+    /// so its own size would count a large role again for every permission that is granted.
+    pub fn auth_growth(&self, change: &SystemChange) -> usize {
+        let user_bytes = |name: &str, user: &User| name.len() + encode_user(user).len();
+        let role_bytes = |name: &str, role: &Role| name.len() + encode_role(role).len();
+        if let SystemChange::UserSet(name, user) = change {
+            let old_bytes = self.auth.users().get(name).map_or(0, |old| user_bytes(name, old));
+            return user_bytes(name, user).saturating_sub(old_bytes);
+        }
+        if let SystemChange::RoleSet(name, role) = change {
+            let old_bytes = self.auth.roles().get(name).map_or(0, |old| role_bytes(name, old));
+            return role_bytes(name, role).saturating_sub(old_bytes);
+        }
+        0
+    }
+
     pub fn apply(&mut self, change: &SystemChange) {
         match change {
             SystemChange::LeaseSet(lease) => drop(self.leases.insert(lease.id, *lease)),

@@ -38,6 +38,8 @@ pub(crate) struct Entry {
     pub revision: Revision,
     pub compacted: Revision,
     pub system: Vec<SystemChange>,
+    /// How many bytes `system` adds to the users and roles.
+    pub auth_growth: usize,
     /// Rows of the catalog. An empty value deletes its row.
     pub catalog: Vec<(u32, Bytes)>,
     pub membership: Option<Bytes>,
@@ -74,6 +76,10 @@ fn with_last(records: &[Record]) -> impl Iterator<Item = (&Record, bool)> {
     records.iter().enumerate().map(|(index, record)| (record, index + 1 == records.len()))
 }
 
+fn entry_bytes(entry: &Entry) -> usize {
+    ENTRY_BYTES + entry.auth_growth
+}
+
 fn record_bytes(record: &Record) -> usize {
     RECORD_BYTES + record.payload_bytes()
 }
@@ -89,7 +95,7 @@ pub(crate) fn is_bulk_delete(records: &[Record]) -> bool {
 impl WriteBuffer {
     pub fn push(&mut self, entry: Entry, records: &SharedRecords) {
         debug_assert_eq!(entry.records, records.len());
-        self.bytes += ENTRY_BYTES + records.iter().map(record_bytes).sum::<usize>();
+        self.bytes += entry_bytes(&entry) + records.iter().map(record_bytes).sum::<usize>();
         if is_bulk_delete(records) {
             self.bulk_deletes.push_back((entry.revision, tombstones(records).map(record_bytes).sum()));
         }
@@ -158,7 +164,7 @@ impl WriteBuffer {
 
     /// Removes the entries that [`WriteBuffer::peek`] returned.
     pub fn pop(&mut self, batch: &WriteBackBatch) {
-        self.bytes -= batch.record_bytes + batch.entries.len() * ENTRY_BYTES;
+        self.bytes -= batch.record_bytes + batch.entries.iter().map(entry_bytes).sum::<usize>();
         self.sealed -= batch.entries.len();
         self.revisions.drain(..batch.revisions.len());
         self.entries.drain(..batch.entries.len());

@@ -1,6 +1,6 @@
 //! The node's API for users, roles and tokens. Permissions are checked in [`quorate_core::auth`].
 
-use crate::keyspace::Written;
+use crate::keyspace::{Written, auth_cost};
 use crate::{Error, Node, WithHeader};
 use quorate_core::auth::TokenId;
 use quorate_core::{AuthCommand, AuthState, Caller, Command, KeyRange, LogIndex, Rejection};
@@ -25,10 +25,12 @@ impl Node {
     /// Changes users or roles, or turns authentication on or off.
     ///
     /// # Errors
-    /// Rejections of [`quorate_core::apply`]. Some errors leave the outcome unknown; see [`Error`].
+    /// Rejections of [`quorate_core::apply`]; [`Rejection::NoSpace`] if a user, role, grant or permission would be
+    /// added beyond the quota or under NOSPACE. Some errors leave the outcome unknown; see [`Error`].
     pub async fn auth_change(&self, command: AuthCommand) -> Result<WithHeader<()>, Error> {
         self.default.reject_on_learner()?;
-        let written = self.default.write(Command::Auth(command)).await?;
+        let cost = auth_cost(&command);
+        let written = self.default.write_system_rows(Command::Auth(command), cost).await?;
         Ok(WithHeader { header: self.header_at(written.revision), body: () })
     }
 

@@ -8,12 +8,12 @@ use crate::cluster::membership;
 use crate::common::stages::{self, Stage};
 use crate::fleet::Replica;
 use crate::keyspace::watch::{WatchControl, WatchStream};
-use crate::keyspace::{Group, Written, txn_cost, validate};
+use crate::keyspace::{Group, Written, keys_of_copied_values, txn_cost, validate};
 use crate::lifecycle::Running;
 #[cfg(doc)]
 use crate::{Config, Node};
 use crate::{Error, Header, WithHeader};
-use quorate_core::{AuthState, Caller, Command, Rejection, Reply, Revision, Txn, TxnReply};
+use quorate_core::{AuthState, Caller, Command, Rejection, Reply, Revision, Txn, TxnReply, View};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -98,12 +98,41 @@ impl Keyspace {
         if txn.is_read_only() {
             return self.read_txn(txn).await;
         }
-        self.group().admit_space(txn_cost(&txn)).await?;
+        let copied_bytes = self.copied_bytes(&txn).await?;
+        self.group().admit_space(txn_cost(&txn) + copied_bytes).await?;
+        // The limit on bytes in flight covers the values in a request, but not the copies.
+        let _reservation = (copied_bytes > 0).then(|| self.group().space.reserve(copied_bytes));
         let Written { reply, revision, .. } = self.write(Command::Txn(txn)).await?;
         match reply {
             Reply::Txn(body) => Ok(WithHeader { header: self.header_at(revision), body }),
             other => Err(unexpected_reply(&other)),
         }
+    }
+
+    /// The size of the values that the transaction would store again because of `ignore_value`. 0 without a quota.
+    async fn copied_bytes(&self, txn: &Txn) -> Result<usize, Error> {
+        let mut keys = keys_of_copied_values(txn);
+        if keys.is_empty() || self.group().space.quota_bytes().is_none() {
+            return Ok(0);
+        }
+        // A key can be in several branches, of which only one runs.
+        keys.sort();
+        keys.dedup();
+        let caller = self.caller.clone();
+        let command = Command::Txn(txn.clone());
+        let read = self.read(move |view| {
+            // Apply will reject the transaction, so it must not raise the alarm.
+            if quorate_core::auth::authorize(view, &caller, &command).is_err() {
+                return Ok(0);
+            }
+            let mut bytes = 0;
+            for meta in keys.iter().filter_map(|key| view.key(key, view.revision())) {
+                let record = view.record(meta.modified)?;
+                bytes += record.payload_bytes() - record.key.len();
+            }
+            Ok(bytes)
+        });
+        Ok(Box::pin(read).await?.body)
     }
 
     async fn read_txn(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
@@ -144,6 +173,18 @@ impl Keyspace {
     pub(super) async fn write(&self, command: Command) -> Result<Written, Error> {
         self.check_running()?;
         self.group().write_as(&self.caller, command).await
+    }
+
+    /// Writes a command on users, roles or alarms that adds `cost` bytes to the quota's usage.
+    pub(super) async fn write_system_rows(&self, command: Command, cost: usize) -> Result<Written, Error> {
+        if cost == 0 {
+            return self.write(command).await;
+        }
+        self.check_running()?;
+        // Apply checks this too, but by then an unauthorized caller could have raised the alarm.
+        self.check_root()?;
+        let _reservation = self.group().admit_system_rows(cost).await?;
+        self.write(command).await
     }
 
     pub(super) fn reject_on_learner(&self) -> Result<(), Error> {

@@ -63,7 +63,8 @@ impl Node {
     pub async fn alarm_set(&self, alarm: Alarm, active: bool) -> Result<WithHeader<Vec<Alarm>>, Error> {
         self.default.reject_on_learner()?;
         let command = if active { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
-        let Written { reply, revision, .. } = self.default.write(command).await?;
+        let cost = if active { self.group().alarm_cost(alarm) } else { 0 };
+        let Written { reply, revision, .. } = self.default.write_system_rows(command, cost).await?;
         match reply {
             Reply::Alarm(body) => Ok(WithHeader { header: self.header_at(revision), body }),
             other => Err(unexpected_reply(&other)),

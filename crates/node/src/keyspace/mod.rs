@@ -26,9 +26,9 @@ pub mod watch;
 pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
 pub(crate) use progress::Stall;
-pub(crate) use quota::{LEASE_BYTES, inherit_alarm, txn_cost};
+pub(crate) use quota::{LEASE_BYTES, auth_cost, inherit_alarm, keys_of_copied_values, txn_cost};
 pub(crate) use resources::Resources;
-pub(crate) use state::GroupState;
+pub(crate) use state::{GroupMetrics, GroupState};
 pub(crate) use tokens::Tokens;
 
 use self::watch::{History, ProgressJitter, WatchHub, WatchOptions};

@@ -4,15 +4,18 @@
 //! log. From then on, every member rejects commands that need space at apply. INVARIANT(space-at-the-door): size
 //! differs between members, so it is checked here and never at apply.
 //!
+//! Apply accepts users, roles and alarms under NOSPACE, and members of all versions must agree on that. The member that
+//! receives such a request therefore rejects it instead; see [`Group::admit_system_rows`].
+//!
 //! A leader with a full disk also rejects forwarded writes, and followers cache that briefly in [`LeaderSpace`].
 //! [`Maintenance`](super::Maintenance) both raises and clears the alarm for a full disk.
 
-use super::Group;
+use super::{Group, validate};
 use crate::Error;
 use crate::common::DISK_FULL_BACKOFF;
 use bytes::Bytes;
 use quorate_core::codec::decode_batch;
-use quorate_core::{Alarm, AlarmKind, Command, Op, Rejection, Term, Txn};
+use quorate_core::{Alarm, AlarmKind, AuthCommand, Command, Op, Rejection, Term, Txn};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,6 +27,12 @@ const PUT_BYTES: usize = 256;
 
 /// The cost of a lease, as in etcd.
 pub(crate) const LEASE_BYTES: usize = 64;
+
+/// The cost of a user, a role, a grant, a permission or an alarm, in addition to its names and keys.
+const SYSTEM_ROW_BYTES: usize = 256;
+
+/// How many alarms cost nothing: both kinds for each member of a large cluster. A client can invent further member IDs.
+const FREE_ALARMS: usize = 128;
 
 /// The percentage of the quota or index memory that must be free before the alarm clears. Quota usage must also have
 /// dropped by this much since the alarm was raised, so that large writes do not make it flap.
@@ -58,6 +67,8 @@ pub(crate) struct Space {
     sticky: bool,
     /// The size of the engine's rows at the last maintenance check.
     engine_bytes: AtomicU64,
+    /// The total of the [reservations](Reservation).
+    reserved_bytes: AtomicU64,
     /// Whether the last write to the engine failed for lack of space.
     engine_full: AtomicBool,
     /// The usage when a write last exceeded the quota. 0 if the alarm has another cause, and `MAX` if unknown.
@@ -68,6 +79,19 @@ pub(crate) struct Space {
     was_raised: AtomicBool,
     /// Held while raising or clearing the alarm.
     changing: Arc<Mutex<()>>,
+}
+
+/// Counts a write against the quota while it is in flight, so that concurrent writes cannot all claim the same space.
+#[must_use]
+pub(crate) struct Reservation<'a> {
+    space: &'a Space,
+    bytes: u64,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.space.reserved_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// This member's space usage as measured by maintenance.
@@ -88,6 +112,7 @@ impl Space {
             quota_bytes: AtomicU64::new(quota_bytes.unwrap_or(0)),
             sticky,
             engine_bytes: AtomicU64::new(0),
+            reserved_bytes: AtomicU64::new(0),
             engine_full: AtomicBool::new(false),
             exceeded_at: AtomicU64::new(u64::MAX),
             owns_alarm: AtomicBool::new(false),
@@ -115,6 +140,12 @@ impl Space {
     /// The size of the engine's rows at the last maintenance check.
     pub(crate) fn engine_bytes(&self) -> u64 {
         self.engine_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts `bytes` as used until the result is dropped.
+    pub(crate) fn reserve(&self, bytes: usize) -> Reservation<'_> {
+        self.reserved_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        Reservation { space: self, bytes: bytes as u64 }
     }
 
     pub(super) fn record_engine_full(&self, full: bool) {
@@ -168,7 +199,8 @@ impl Space {
     /// of the write buffer and is called only if there is a quota.
     fn exceeds(&self, buffered_bytes: impl FnOnce() -> usize, cost: usize) -> Option<u64> {
         let quota = self.quota_bytes()?;
-        let used = self.engine_bytes.load(Ordering::Relaxed) + buffered_bytes() as u64;
+        let reserved_bytes = self.reserved_bytes.load(Ordering::Relaxed);
+        let used = self.engine_bytes.load(Ordering::Relaxed) + buffered_bytes() as u64 + reserved_bytes;
         (cost > 0 && used + cost as u64 >= quota).then_some(used)
     }
 }
@@ -203,6 +235,27 @@ impl Group {
         let Some(used) = self.space.exceeds(|| self.state.store.write_buffer_bytes(), cost) else { return Ok(()) };
         self.raise_no_space(Some(used)).await;
         Err(Error::Rejected(Rejection::NoSpace))
+    }
+
+    /// As [`Group::admit_space`], for a command that apply would accept under NOSPACE. Keep the reservation until the
+    /// command has been applied.
+    pub(crate) async fn admit_system_rows(self: &Arc<Self>, cost: usize) -> Result<Reservation<'_>, Error> {
+        let has_alarm = || self.state.store.alarms().iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
+        if has_alarm() {
+            // Another member may have just acknowledged that the alarm is disarmed.
+            self.linearize().await?;
+            if has_alarm() {
+                return Err(Error::Rejected(Rejection::NoSpace));
+            }
+        }
+        self.admit_space(cost).await?;
+        Ok(self.space.reserve(cost))
+    }
+
+    /// The quota cost of raising `alarm` for a client.
+    pub(crate) fn alarm_cost(&self, alarm: Alarm) -> usize {
+        let alarms = self.state.store.alarms();
+        if alarms.len() < FREE_ALARMS || alarms.contains(&alarm) { 0 } else { SYSTEM_ROW_BYTES }
     }
 
     /// Whether a forwarded batch needs space while this member is the leader and its disk is full. If so, raises the
@@ -276,7 +329,8 @@ impl Group {
     }
 }
 
-/// The quota cost of a command. A command that costs 0 is never rejected for lack of space.
+/// The cost of a command that has been proposed. It is 0 for exactly those that apply accepts under NOSPACE. A follower
+/// resends those after the leader has rejected their batch, so all versions must agree on which they are.
 pub(super) fn command_cost(command: &Command) -> usize {
     match command {
         Command::Txn(txn) => txn_cost(txn),
@@ -293,6 +347,40 @@ pub(super) fn command_cost(command: &Command) -> usize {
         | Command::DowngradeCancel
         | Command::Auth(_) => 0,
     }
+}
+
+/// The quota cost of a change to users or roles. Logging in, changing a password and taking access away cost nothing,
+/// so that a full keyspace can still be used and secured.
+pub(crate) fn auth_cost(command: &AuthCommand) -> usize {
+    match command {
+        AuthCommand::UserAdd { .. }
+        | AuthCommand::UserGrantRole { .. }
+        | AuthCommand::RoleAdd { .. }
+        | AuthCommand::RoleGrantPermission { .. } => SYSTEM_ROW_BYTES + validate::auth_bytes(command),
+        // The user's cost covers any real hash, but an embedding program can pass a text of any length.
+        AuthCommand::UserChangePassword { password, .. } => password.expose().len().saturating_sub(SYSTEM_ROW_BYTES),
+        AuthCommand::Enable
+        | AuthCommand::Disable
+        | AuthCommand::UserDelete { .. }
+        | AuthCommand::UserRevokeRole { .. }
+        | AuthCommand::RoleDelete { .. }
+        | AuthCommand::RoleRevokePermission { .. }
+        | AuthCommand::TokenAssign { .. } => 0,
+    }
+}
+
+/// The keys of the puts that keep their value, in all branches. Each stores another copy of that value, which
+/// [`txn_cost`] cannot know.
+pub(crate) fn keys_of_copied_values(txn: &Txn) -> Vec<Bytes> {
+    let mut keys = Vec::new();
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            Op::Put(put) if put.ignore_value => keys.push(put.key.clone()),
+            Op::Txn(nested) => keys.extend(keys_of_copied_values(nested)),
+            Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => {}
+        }
+    }
+    keys
 }
 
 /// The quota cost of a transaction's more expensive branch. Unlike in etcd, puts in nested transactions count.

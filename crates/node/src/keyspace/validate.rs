@@ -79,7 +79,7 @@ pub(crate) fn command_bytes(command: &Command) -> usize {
     }
 }
 
-fn auth_bytes(command: &AuthCommand) -> usize {
+pub(super) fn auth_bytes(command: &AuthCommand) -> usize {
     match command {
         AuthCommand::Enable | AuthCommand::Disable => 0,
         AuthCommand::UserAdd { user, password: Some(password) }

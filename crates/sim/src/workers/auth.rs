@@ -52,7 +52,8 @@ impl Worker {
             attempts += 1;
             let (member, request) = (self.any_member(), command.clone());
             match self.rpc.call(member, move |node| async move { node.auth_change(request).await }).await {
-                // No other client changes auth, so a rejection means that an earlier attempt was applied.
+                Some(Err(Error::Rejected(quorate_core::Rejection::NoSpace))) => self.pause().await,
+                // No other client changes auth, so any other rejection means that an earlier attempt was applied.
                 Some(Ok(_) | Err(Error::Rejected(_))) => return attempts,
                 Some(Err(_)) | None => self.pause().await,
             }

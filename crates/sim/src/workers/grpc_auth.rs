@@ -120,6 +120,7 @@ impl Worker {
             attempts += 1;
             match change.clone().send(&users.root.all().auth()).await {
                 Ok(()) => return attempts,
+                Err(error) if error.is_no_space() => self.pause().await,
                 // No other client changes auth, so a rejection means that an earlier attempt was applied, unless it
                 // concerns root's own login.
                 Err(Error::Rejected { message, .. }) if attempts > 1 && !is_login_error(&message) => return attempts,
