@@ -4,6 +4,9 @@ route:
   group_by: [quorate_cluster, alertname]
   group_wait: 30s
   group_interval: 1m
+  routes:
+    - matchers: [alertname = QuorateKeyspaceCannotCommit]
+      group_wait: 0s
 
 receivers:
   - name: default
@@ -15,6 +18,9 @@ inhibit_rules:
   - source_matchers: [alertname = QuorateNoQuorum]
     target_matchers: ['alertname =~ "Quorate(VotersMissing|SLOBurnFast|SLOBurnSlow|TrafficAnomaly|BackupInactive)"']
     equal: [quorate_cluster]
+  - source_matchers: [alertname = QuorateKeyspaceCannotCommit]
+    target_matchers: ['alertname =~ "QuorateKeyspace(NoLeader|ReplicasMissing)"']
+    equal: [quorate_cluster, keyspace]
   - source_matchers: [alertname = QuorateSLOBurnFast]
     target_matchers: [alertname = QuorateSLOBurnSlow]
     equal: [quorate_cluster, slo]

@@ -14,6 +14,8 @@ alerting:
 
 scrape_configs:
   - job_name: quorate
+    # QuorateKeyspaceCannotCommit relies on this to fire within 30 s, and to stay silent during an election.
+    scrape_interval: 5s
     scheme: https
     tls_config:
       ca_file: quorate-certs/ca.crt

@@ -68,7 +68,8 @@ serviceMonitor:
   # Needs the Prometheus Operator.
   enabled: false
   labels: {}
-  interval: 15s
+  # The alert QuorateKeyspaceCannotCommit relies on this interval.
+  interval: 5s
 
 # DoNotSchedule enforces an even spread. ScheduleAnyway prefers it, and also works on one node without zone labels.
 spread:

@@ -1,5 +1,26 @@
-# Named keyspaces. Only members that hold a replica export these series. The other files cover the default keyspace.
+# Named keyspaces. The other files cover the default keyspace and the members.
+# Use only the metrics that every replica exports: see "Named keyspaces" in docs/MONITORING.md.
 groups:
+  # The alert fires within 25 s: 5 s to the next scrape, 5 s for it to time out, 5 s to the next evaluation, and `for`.
+  - name: quorate-keyspaces-commit
+    interval: 5s
+    rules:
+      # A leader reports has_leader only while a quorum responds. The catalog's series covers a keyspace whose replicas
+      # are all down.
+      - alert: QuorateKeyspaceCannotCommit
+        expr: |
+          count by (quorate_cluster, keyspace) (
+            quorate_keyspace_replicas{quorate_cluster!=""} or quorate_keyspace_is_serving{quorate_cluster!=""} == 1
+          )
+          unless on (quorate_cluster, keyspace) (
+            quorate_keyspace_is_leader * quorate_keyspace_has_leader * quorate_keyspace_is_serving == 1
+          )
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} of {{ $labels.quorate_cluster }} cannot commit writes."
+          runbook_url: docs/RUNBOOKS.md#quoratekeyspacecannotcommit
+
   - name: quorate-keyspaces
     rules:
       - alert: QuorateKeyspaceNoLeader
@@ -33,3 +54,58 @@ groups:
         annotations:
           summary: "The backup of keyspace {{ $labels.keyspace }} of {{ $labels.quorate_cluster }} is {{ $value | humanizeDuration }} behind."
           runbook_url: docs/RUNBOOKS.md#quoratekeyspacebackuplagging
+      - alert: QuorateKeyspaceReplicasMissing
+        expr: |
+          max by (quorate_cluster, keyspace) (quorate_keyspace_replicas{quorate_cluster!=""})
+          - sum by (quorate_cluster, keyspace) (quorate_keyspace_is_serving * quorate_keyspace_has_leader) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} of {{ $labels.quorate_cluster }} is missing {{ $value }} of its replicas."
+          runbook_url: docs/RUNBOOKS.md#quoratekeyspacereplicasmissing
+      - alert: QuorateKeyspaceReplicaNotServing
+        expr: quorate_keyspace_is_serving{quorate_cluster!=""} * quorate_keyspace_has_leader == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica of {{ $labels.keyspace }} on {{ $labels.instance }} has not served for 15 minutes."
+          runbook_url: docs/RUNBOOKS.md#quoratekeyspacereplicanotserving
+      - alert: QuorateKeyspaceReplicaLagging
+        expr: |
+          quorate_keyspace_applied_index{quorate_cluster!=""}
+          < on (quorate_cluster, keyspace) group_left
+          max by (quorate_cluster, keyspace) (quorate_keyspace_applied_index offset 2m)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica of {{ $labels.keyspace }} on {{ $labels.instance }} is more than 2 minutes behind."
+          runbook_url: docs/RUNBOOKS.md#quoratekeyspacereplicalagging
+      - alert: QuorateKeyspaceFrequentLeaderChanges
+        expr: |
+          max by (quorate_cluster, keyspace) (
+            increase(quorate_keyspace_leader_changes_total{quorate_cluster!=""}[15m])
+          ) > 4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} of {{ $labels.quorate_cluster }} changed leader more than 4 times in 15 minutes."
+          runbook_url: docs/RUNBOOKS.md#quoratekeyspacefrequentleaderchanges
+      - alert: QuorateKeyspaceQuotaFillingUp
+        expr: |
+          max by (quorate_cluster, keyspace) (
+            quorate_keyspace_size_bytes{quorate_cluster!=""} / (quorate_keyspace_quota_bytes > 0) > 0.4
+            and predict_linear(quorate_keyspace_size_bytes[2h], 4 * 3600) > quorate_keyspace_quota_bytes
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} of {{ $labels.quorate_cluster }} will reach its quota within 4 hours."
+          runbook_url: docs/RUNBOOKS.md#quoratekeyspacequotafillingup
+      - alert: QuorateKeyspaceCorruptionDetected
+        expr: |
+          increase(quorate_keyspace_corruption_found_total{quorate_cluster!=""}[1h]) > 0
+          or max_over_time(quorate_keyspace_out_of_service{quorate_cluster!=""}[1h]) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} detected corruption in keyspace {{ $labels.keyspace }} in the last hour."
+          runbook_url: docs/RUNBOOKS.md#quoratekeyspacecorruptiondetected

@@ -72,3 +72,110 @@ tests:
             exp_annotations:
               summary: The backup of keyspace orders of a is 7m 0s behind.
               runbook_url: docs/RUNBOOKS.md#quoratekeyspacebackuplagging
+
+  - name: one replica is down and one has failed, compared with a restart
+    interval: 1m
+    input_series:
+      - {series: 'quorate_keyspace_replicas{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 3x16}
+      - {series: 'quorate_keyspace_replicas{quorate_cluster="a", keyspace="users", instance="a1"}', values: 1x16}
+      - {series: 'quorate_keyspace_is_serving{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 1x16}
+      - {series: 'quorate_keyspace_has_leader{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 1x16}
+      - {series: 'quorate_keyspace_is_serving{quorate_cluster="a", keyspace="orders", instance="a2"}', values: 0x16}
+      - {series: 'quorate_keyspace_has_leader{quorate_cluster="a", keyspace="orders", instance="a2"}', values: 0x16}
+      - {series: 'quorate_keyspace_is_serving{quorate_cluster="a", keyspace="users", instance="a1"}', values: 0 0 1x14}
+      - {series: 'quorate_keyspace_has_leader{quorate_cluster="a", keyspace="users", instance="a1"}', values: 1x16}
+    alert_rule_test:
+      - {alertname: QuorateKeyspaceReplicasMissing, eval_time: 4m}
+      - alertname: QuorateKeyspaceReplicasMissing
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, keyspace: orders}
+            exp_annotations:
+              summary: Keyspace orders of a is missing 2 of its replicas.
+              runbook_url: docs/RUNBOOKS.md#quoratekeyspacereplicasmissing
+
+  - name: a replica does not start, compared with one that does
+    interval: 1m
+    input_series:
+      - {series: 'quorate_keyspace_is_serving{quorate_cluster="a", keyspace="orders", instance="a2"}', values: 0x16}
+      - {series: 'quorate_keyspace_has_leader{quorate_cluster="a", keyspace="orders", instance="a2"}', values: 0x16}
+      - {series: 'quorate_keyspace_is_serving{quorate_cluster="a", keyspace="users", instance="a1"}', values: 0 0 1x14}
+      - {series: 'quorate_keyspace_has_leader{quorate_cluster="a", keyspace="users", instance="a1"}', values: 1x16}
+    alert_rule_test:
+      - {alertname: QuorateKeyspaceReplicaNotServing, eval_time: 14m}
+      - alertname: QuorateKeyspaceReplicaNotServing
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, keyspace: orders, instance: a2}
+            exp_annotations:
+              summary: The replica of orders on a2 has not served for 15 minutes.
+              runbook_url: docs/RUNBOOKS.md#quoratekeyspacereplicanotserving
+
+  - name: a replica stops applying, compared with an idle keyspace
+    interval: 1m
+    input_series:
+      - {series: 'quorate_keyspace_applied_index{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 10+10x9}
+      - {series: 'quorate_keyspace_applied_index{quorate_cluster="a", keyspace="orders", instance="a2"}', values: 10x9}
+      - {series: 'quorate_keyspace_applied_index{quorate_cluster="a", keyspace="users", instance="a1"}', values: 5x9}
+    alert_rule_test:
+      - {alertname: QuorateKeyspaceReplicaLagging, eval_time: 7m}
+      - alertname: QuorateKeyspaceReplicaLagging
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, keyspace: orders, instance: a2}
+            exp_annotations:
+              summary: The replica of orders on a2 is more than 2 minutes behind.
+              runbook_url: docs/RUNBOOKS.md#quoratekeyspacereplicalagging
+
+  - name: the leader keeps changing, compared with a rolling restart
+    interval: 1m
+    input_series:
+      - {series: 'quorate_keyspace_leader_changes_total{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 0+1x15}
+      - {series: 'quorate_keyspace_leader_changes_total{quorate_cluster="a", keyspace="users", instance="a1"}', values: 0 1 2 3x12}
+    alert_rule_test:
+      - {alertname: QuorateKeyspaceFrequentLeaderChanges, eval_time: 8m}
+      - alertname: QuorateKeyspaceFrequentLeaderChanges
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, keyspace: orders}
+            exp_annotations:
+              summary: Keyspace orders of a changed leader more than 4 times in 15 minutes.
+              runbook_url: docs/RUNBOOKS.md#quoratekeyspacefrequentleaderchanges
+
+  - name: a keyspace grows towards its quota, compared with a steady one
+    interval: 1m
+    input_series:
+      - {series: 'quorate_keyspace_size_bytes{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 500+5x20}
+      - {series: 'quorate_keyspace_quota_bytes{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 1000x20}
+      - {series: 'quorate_keyspace_size_bytes{quorate_cluster="a", keyspace="users", instance="a1"}', values: 700x20}
+      - {series: 'quorate_keyspace_quota_bytes{quorate_cluster="a", keyspace="users", instance="a1"}', values: 1000x20}
+    alert_rule_test:
+      - {alertname: QuorateKeyspaceQuotaFillingUp, eval_time: 14m}
+      - alertname: QuorateKeyspaceQuotaFillingUp
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, keyspace: orders}
+            exp_annotations:
+              summary: Keyspace orders of a will reach its quota within 4 hours.
+              runbook_url: docs/RUNBOOKS.md#quoratekeyspacequotafillingup
+
+  - name: a leader finds a mismatch and a replica is quarantined, compared with an old mismatch
+    interval: 1m
+    input_series:
+      - {series: 'quorate_keyspace_corruption_found_total{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 0 0 1 1}
+      - {series: 'quorate_keyspace_out_of_service{quorate_cluster="a", keyspace="orders", instance="a2"}', values: 0 0 1 stale}
+      - {series: 'quorate_keyspace_corruption_found_total{quorate_cluster="a", keyspace="users", instance="a1"}', values: 1x3}
+      - {series: 'quorate_keyspace_out_of_service{quorate_cluster="a", keyspace="users", instance="a1"}', values: 0x3}
+    alert_rule_test:
+      - {alertname: QuorateKeyspaceCorruptionDetected, eval_time: 1m}
+      - alertname: QuorateKeyspaceCorruptionDetected
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, keyspace: orders, instance: a1}
+            exp_annotations:
+              summary: a1 detected corruption in keyspace orders in the last hour.
+              runbook_url: docs/RUNBOOKS.md#quoratekeyspacecorruptiondetected
+          - exp_labels: {severity: warning, quorate_cluster: a, keyspace: orders, instance: a2}
+            exp_annotations:
+              summary: a2 detected corruption in keyspace orders in the last hour.
+              runbook_url: docs/RUNBOOKS.md#quoratekeyspacecorruptiondetected
