@@ -220,8 +220,9 @@ impl Endpoints {
         self.replicas.iter().filter(|replica| replica.connection.is_open())
     }
 
-    /// The endpoints not in `tried`, best first: healthy replicas, other healthy endpoints, then the rest by the end of
-    /// their ejection. Within each of the first two groups, local ones come first and the order is round-robin.
+    /// The endpoints not in `tried`, best first: healthy replicas, other healthy endpoints, replicas that have not
+    /// responded since a failure, then the rest by the end of their ejection. Within each of the first two groups, local
+    /// ones come first and the order is round-robin.
     pub(crate) fn candidates(&self, tried: &[Arc<Backend>]) -> Vec<Arc<Backend>> {
         self.candidates_from(self.next_index.fetch_add(1, Ordering::Relaxed), tried)
     }
@@ -233,7 +234,12 @@ impl Endpoints {
         candidates.splice(..0, replicas);
         candidates.retain(|backend| !contains(tried, backend));
         // Cached, because other calls change health during the sort.
-        candidates.sort_by_cached_key(|backend| backend.ejected_until());
+        candidates.sort_by_cached_key(|backend| {
+            // A frozen member's connection stays open, so the end of its ejection does not show that it is back. The
+            // placement lookup finds that out without stalling a call.
+            let is_failed_replica = contains(&self.replicas, backend) && !backend.is_healthy();
+            (backend.ejected_until(), is_failed_replica)
+        });
         candidates
     }
 }
@@ -309,6 +315,10 @@ mod tests {
         assert_eq!(picked(&endpoints, 4), "2222");
         replica.failed();
         assert_eq!(picked(&endpoints, 4), "0000");
+        tokio::time::advance(EJECTION_MAX).await;
+        assert_eq!(picked(&endpoints, 4), "0000", "the replicas may still be frozen");
+        replica.succeeded();
+        assert_eq!(picked(&endpoints, 4), "2222");
     }
 
     #[tokio::test(start_paused = true)]
