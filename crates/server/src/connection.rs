@@ -29,10 +29,12 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// The keyspace that a host name under `--keyspace-domain` selects.
+    /// The keyspace that a host name under `--keyspace-domain` selects. That is its first label, so that further labels
+    /// can give each member a name of its own.
     pub fn of_host(host: &str, domain: &str) -> Option<Self> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
-        Some(Self::Keyspace(host.strip_suffix(domain)?.strip_suffix('.')?.into()))
+        let labels = host.strip_suffix(domain)?.strip_suffix('.')?;
+        Some(Self::Keyspace(labels.split('.').next()?.into()))
     }
 }
 

@@ -209,6 +209,15 @@ impl Method {
             )
     }
 
+    /// Whether a call can change anything. Such a call must not be sent to a second member while the first may still
+    /// execute it. That includes those that are safe to repeat: if a frozen member executes an `Unlock` late, it releases
+    /// the lock that the client has acquired since.
+    pub const fn can_write(self) -> bool {
+        self.is_unsafe_to_repeat()
+            || matches!(self, Self::Lock | Self::Unlock | Self::Campaign | Self::Proclaim | Self::Resign)
+            || matches!(self, Self::MemberDrain)
+    }
+
     /// Whether the method needs the keyspace's keys or leases.
     pub fn needs_data(self) -> bool {
         matches!(self.names().0, "etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" | "quorate.v1.Browse")
@@ -252,6 +261,13 @@ mod tests {
             assert_eq!(Method::from_path(method.path()), Some(*method));
             let (service, name) = method.names();
             assert_eq!(format!("/{service}/{name}"), method.path());
+        }
+    }
+
+    #[test]
+    fn lock_and_election_calls_write_unless_they_only_observe() {
+        for method in Method::ALL.iter().filter(|method| method.is_concurrency_api()) {
+            assert_eq!(method.can_write(), !matches!(method, Method::Leader | Method::Observe), "{method:?}");
         }
     }
 

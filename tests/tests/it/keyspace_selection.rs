@@ -4,6 +4,7 @@ use quorate_client::{Client, ConnectOptions, Error, KeyspaceOptions, TlsOptions}
 use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_testkit::free_port;
 use quorate_tests::cluster::WAIT_TIMEOUT;
+use quorate_tests::poll::eventually;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{in_path, skip};
 
@@ -13,14 +14,18 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
     if !cluster.is_quorate() {
         return;
     }
-    let names = ["127.0.0.1", "localhost", "a.ks.test", "b.ks.test", "c.ks.test"];
+    let names = ["127.0.0.1", "localhost", "a.ks.test", "b.ks.test", "c.ks.test", "both.m0.ks.test", "both.m1.ks.test"];
     cluster.write(&cluster.ca.issue("server", &names), "server");
     for name in ["root", "root@a", "root@b"] {
         cluster.write(&cluster.ca.issue(name, &[]), name);
     }
     let bound = [(); 2].map(|()| format!("https://127.0.0.1:{}", free_port().expect("a port")));
     for (member, url) in bound.iter().enumerate() {
-        let own = vec!["--keyspace-domain=ks.test".to_owned(), format!("--listen-keyspace-urls=a={url}")];
+        let own = vec![
+            "--keyspace-domain=ks.test".to_owned(),
+            format!("--listen-keyspace-urls=a={url}"),
+            format!("--advertise-keyspace-urls=*=https://*.m{member}.ks.test:443"),
+        ];
         let flags = [cluster.client_flags("server"), cluster.peer_flags("server"), own].concat();
         cluster.set_flags(member, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     }
@@ -45,6 +50,8 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
         let client = connect(&cluster.endpoint(0), &server_name, &certificate, ConnectOptions::new()).await;
         client.expect("a client").put("k", format!("in {name}"), None).await.expect("a put");
     }
+    let holder = admin.keyspace_status("a").await.expect("a status").replicas.remove(0).member_name;
+    let holders_url = &bound[usize::from(holder.ends_with('1'))];
     // Each keyspace has one replica, so one of the two members forwards.
     for (member, bound) in bound.iter().enumerate() {
         let (any, plain) = (&cluster.endpoint(member), ConnectOptions::new);
@@ -76,12 +83,11 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
             assert_eq!(found, expected, "{certificate} at {server_name} on {endpoint}");
         }
         let client = connect(bound, "localhost", "root@a", plain()).await.expect("a client");
-        let members = client.cluster().member_list(MemberListRequest::default()).await.expect("the members").members;
-        assert_eq!(
-            members[0].client_urls,
-            std::slice::from_ref(bound),
-            "a client that syncs must stay in its keyspace"
-        );
+        let lists_holder = async || {
+            let list = client.cluster().member_list(MemberListRequest::default()).await.expect("the members");
+            list.members[0].client_urls == std::slice::from_ref(holders_url)
+        };
+        eventually("the replica's own port in the member list", WAIT_TIMEOUT, lists_holder).await;
     }
 
     // The JSON gateway rejects a client with only a certificate if its own keyspace has authentication on.
@@ -94,6 +100,26 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
         String::from_utf8_lossy(&command.output().expect("curl").stdout).into_owned()
     };
     admin.keyspace_create("open", KeyspaceOptions::new().replicas(1), None).await.expect("a keyspace");
+    admin.keyspace_create("both", KeyspaceOptions::new(), None).await.expect("a keyspace");
+
+    // A client that selects by name gets each member's name for the keyspace, and each of those selects it.
+    let by_name = |member: usize, path: &str, arguments: &[&str]| {
+        let [ca, certificate, key] = ["ca.pem", "root.pem", "root.key"].map(|name| cluster.file(name));
+        let address = format!("::{}", cluster.endpoint(member).trim_start_matches("https://"));
+        let mut command = std::process::Command::new(&curl);
+        command.args(["-sS", "--noproxy", "*", "--cacert", &ca, "--cert", &certificate, "--key", &key]);
+        command.args(["--connect-to", &address, &format!("https://both.m{member}.ks.test{path}")]).args(arguments);
+        String::from_utf8_lossy(&command.output().expect("curl").stdout).into_owned()
+    };
+    for member in 0..2 {
+        let lists_both = async || {
+            let list = by_name(member, "/v3/cluster/member/list", &["-d", "{}"]);
+            (0..2).all(|listed| list.contains(&format!(r#""clientURLs":["https://both.m{listed}.ks.test:443"]"#)))
+        };
+        eventually("both members' names", WAIT_TIMEOUT * 3, lists_both).await;
+        assert_eq!(by_name(member, "/debug/vars", &[]), "404 page not found\n");
+    }
+
     post(0, "default", "auth/user/add", r#"{"name":"root","password":"pw"}"#);
     post(0, "default", "auth/user/grant", r#"{"user":"root","role":"root"}"#);
     post(0, "default", "auth/enable", "{}");

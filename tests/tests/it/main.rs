@@ -31,6 +31,7 @@ mod import_export;
 mod keyspace_cli;
 mod keyspace_health;
 mod keyspace_overload;
+mod keyspace_ports;
 mod keyspace_restore;
 mod keyspace_selection;
 mod keyspaces;

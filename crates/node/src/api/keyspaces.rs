@@ -258,6 +258,12 @@ impl Node {
         self.default.replica.rate_limit.admit()
     }
 
+    /// Whether this handle's replica can still serve clients. It could when [`Node::in_keyspace`] returned the handle.
+    #[doc(hidden)]
+    pub fn is_replica_serving(&self) -> bool {
+        self.default.replica.can_serve()
+    }
+
     /// A handle for each replica of a named keyspace that runs here, serving or not, with the replica's unique ID.
     #[doc(hidden)]
     pub fn local_replicas(&self) -> Vec<(u32, Self)> {

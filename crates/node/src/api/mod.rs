@@ -7,6 +7,7 @@ mod default_keyspace;
 mod fleet;
 mod keyspace;
 mod keyspace_restore;
+mod keyspace_urls;
 mod keyspaces;
 pub mod kv;
 mod leases;

@@ -66,6 +66,11 @@ impl ScopeArgs {
             let reason = describe(&error);
             CliError::failed(format!("failed to fetch endpoints from etcd cluster member list: {reason}"))
         })?;
+        // A member without a name has not started. As in etcdctl, it is skipped silently.
+        for member in response.members.iter().filter(|member| !member.name.is_empty() && member.client_urls.is_empty())
+        {
+            eprintln!("Skipping member {}, which advertises no URL of its own for this keyspace", member.name);
+        }
         Ok(response.members.into_iter().flat_map(|member| member.client_urls).collect())
     }
 }

@@ -171,6 +171,13 @@ pub const FLAGS: &[Flag] = &[
         "URLs to listen on for HTTP clients; --listen-client-urls then serves only gRPC",
     ),
     used("listen-keyspace-urls", "", List, Member, "NAME=URL pairs: client listeners that serve only one keyspace"),
+    used(
+        "advertise-keyspace-urls",
+        "",
+        List,
+        Member,
+        "NAME=URL pairs: where clients of a keyspace reach this member; by default, from --listen-keyspace-urls",
+    ),
     used("keyspace-domain", "", Text, Member, "Lets the TLS server name NAME.DOMAIN select keyspace NAME"),
     used("heartbeat-interval", "100", Integer, Member, "Interval between leader heartbeats, in milliseconds"),
     used(

@@ -1,7 +1,7 @@
 //! [`ServerOptions`]: settings that cannot be added to [`ServerConfig`] without breaking its API.
 
 use super::settings::Settings;
-use super::{Endpoint, ServerConfig, autopilot, backup, encryption, keyspaces, special_values};
+use super::{Endpoint, ServerConfig, autopilot, backup, encryption, keyspace_urls, keyspaces, special_values};
 use crate::error::StartError;
 use quorate_node::NodeOptions;
 use std::ffi::OsString;
@@ -26,6 +26,8 @@ pub struct ServerOptions {
     pub keyspace_listeners: Vec<(String, Endpoint)>,
     /// A TLS server name `NAME.DOMAIN` selects keyspace `NAME`. In lowercase.
     pub keyspace_domain: Option<String>,
+    /// The pairs of `--advertise-keyspace-urls`.
+    pub(crate) advertised_keyspace_urls: Vec<(String, String)>,
 }
 
 impl ServerOptions {
@@ -63,6 +65,7 @@ impl ServerOptions {
             return Err(StartError::config("--enable-ui needs the JSON gateway; remove --enable-grpc-gateway=false"));
         }
         options.keyspace_domain = keyspaces::domain(settings)?;
+        options.advertised_keyspace_urls = keyspace_urls::read(settings, &config, &options)?;
         backup::read(settings, &mut options)?;
         Ok((config, options))
     }

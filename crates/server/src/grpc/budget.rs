@@ -3,6 +3,7 @@
 use crate::auth::Passwords;
 use crate::config::Limits;
 use crate::limits::Limiter;
+use crate::telemetry::metrics::Traffic;
 use parking_lot::RwLock;
 use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError, Node};
 use std::collections::BTreeMap;
@@ -20,6 +21,8 @@ pub struct Budget {
     pub response_bytes: Arc<Limiter>,
     /// Hashes and verifies passwords.
     pub passwords: Passwords,
+    /// The calls that this member has served, if the budget is a named keyspace's.
+    pub traffic: Traffic,
 }
 
 impl Budget {
@@ -30,6 +33,7 @@ impl Budget {
             inflight: self.inflight.share(),
             response_bytes: self.response_bytes.share(),
             passwords: self.passwords.share(),
+            traffic: Traffic::default(),
         })
     }
 }
@@ -51,6 +55,7 @@ impl Budgets {
             inflight: Arc::new(Limiter::new(limits.inflight_bytes_max)),
             response_bytes: Arc::new(Limiter::new(limits.answer_bytes_max)),
             passwords,
+            traffic: Traffic::default(),
         });
         Self { node, default: total.share(), total, named: RwLock::default() }
     }

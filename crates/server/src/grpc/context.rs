@@ -131,6 +131,12 @@ impl RequestContext {
         }
     }
 
+    /// Whether the connection is bound to a named keyspace. Its client is then a tenant, who must learn nothing about the
+    /// other keyspaces or where backups are stored.
+    pub fn is_tenant(&self) -> bool {
+        self.client_urls.is_some()
+    }
+
     /// The state shared by all connections.
     pub fn shared(&self) -> &Arc<SharedState> {
         &self.shared

@@ -8,6 +8,7 @@ mod codec;
 mod context;
 pub mod convert;
 mod layer;
+mod member_urls;
 mod message;
 pub mod relay;
 pub mod report;
@@ -31,7 +32,7 @@ pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, Source, decode, encode, prefix, read_timeout_error, split_messages,
 };
 pub use response_memory::track_response;
-pub use routing::{KEYSPACE_HEADER, selected_keyspace};
+pub use routing::{DialedAuthority, KEYSPACE_HEADER, Probed, probe, selected_keyspace};
 pub use rule::Rule;
 pub use session::LEADERLESS_TIMEOUTS_MAX;
 pub use state::SharedState;

@@ -1,11 +1,12 @@
 //! This member's report on its disks, certificates, backup and requests, for clients and for the other members.
-//! The quota and the backup are those of the keyspace in which it was requested.
+//! The quota, the backup and, in a named keyspace, the requests are those of the keyspace in which it was requested.
 
 use super::SharedState;
 use super::context::RequestContext;
 use crate::method::Method;
 use crate::os::filesystem::Filesystem;
 use crate::status::status;
+use crate::telemetry::metrics::{Histogram, Traffic};
 use crate::transport::tls::expiries;
 use prost::Message;
 use quorate_node::{DEFAULT_KEYSPACE, Node};
@@ -17,9 +18,17 @@ use tonic::Status;
 /// Builds the report on another thread, so that a hung disk does not block the other requests of this one.
 pub async fn collect(ctx: &RequestContext) -> Result<pb::MemberReportResponse, Status> {
     let ctx = ctx.clone();
-    tokio::task::spawn_blocking(move || report(&ctx, &ctx.system))
+    tokio::task::spawn_blocking(move || redact(&ctx, report(&ctx, &ctx.system)))
         .await
         .map_err(|_| status(quorate_node::Error::Stopped))
+}
+
+/// Removes what the client must not see. An error of the object store may quote the backup's URL.
+pub fn redact(ctx: &RequestContext, mut report: pb::MemberReportResponse) -> pb::MemberReportResponse {
+    if let Some(backup) = report.backup.as_mut().filter(|backup| ctx.is_tenant() && !backup.error.is_empty()) {
+        backup.error = "the member's log has the cause".to_owned();
+    }
+    report
 }
 
 /// Lets the other members request the report over the peer network.
@@ -47,12 +56,16 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     report.quota_used_bytes = quota.used_bytes;
     report.quota_bytes = quota.limit_bytes;
     report.fsync_latency_micros = u64::try_from(fsync_latency.as_micros()).unwrap_or(u64::MAX);
-    report.reads = latency(shared, &[Method::Range]);
-    report.writes = latency(shared, &[Method::Put, Method::DeleteRange, Method::Txn]);
     if node.keyspace_name() == DEFAULT_KEYSPACE {
+        let of_member = |method: &Method| shared.metrics.method(*method).requests.iter().flatten();
+        report.reads = latency(Traffic::READS.iter().flat_map(of_member));
+        report.writes = latency(Traffic::WRITES.iter().flat_map(of_member));
         report.has_named_keyspaces = node.has_named_keyspaces();
         report.backup = shared.backup.get().map(|backup| backup());
     } else {
+        let traffic = &shared.budgets.of(node.keyspace_name()).traffic;
+        report.reads = latency([&traffic.reads]);
+        report.writes = latency([&traffic.writes]);
         let backup = shared.keyspace_backups.lock().get(node.keyspace_name()).and_then(Weak::upgrade);
         report.backup = backup.map(|backup| backup());
     }
@@ -79,10 +92,10 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     report
 }
 
-/// The combined latency histogram of the successful and failed calls of `methods`.
-fn latency(shared: &SharedState, methods: &[Method]) -> Vec<pb::LatencyBucket> {
+/// Combines latency histograms.
+fn latency<'a>(histograms: impl IntoIterator<Item = &'a Histogram>) -> Vec<pb::LatencyBucket> {
     let mut buckets: BTreeMap<u64, pb::LatencyBucket> = BTreeMap::new();
-    for histogram in methods.iter().flat_map(|method| shared.metrics.method(*method).requests.iter().flatten()) {
+    for histogram in histograms {
         for (seconds, count) in histogram.buckets().into_iter().filter(|(_, count)| *count > 0) {
             let max_micros = (seconds * 1e6).round() as u64;
             let bucket = buckets.entry(max_micros).or_default();

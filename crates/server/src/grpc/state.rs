@@ -52,7 +52,8 @@ pub struct SharedState {
     pub pprof: bool,
     /// Canceled at shutdown, which ends all streams.
     pub stopping: CancellationToken,
-    /// Tasks that outlive the call that spawned them. Each counts as a request and ends soon after `stopping`.
+    /// Tasks that outlive the call that spawned them. Each ends soon after `stopping`. Each counts as a request, except
+    /// for the monitors of `tunnels`, of which there is one per member.
     pub detached: TaskTracker,
     /// Executes lists.
     pub lists: ListRuntime,
@@ -64,6 +65,8 @@ pub struct SharedState {
     pub keyspace_backups: parking_lot::Mutex<BTreeMap<String, Weak<dyn Fn() -> BackupReport + Send + Sync>>>,
     /// The connections for calls to keyspaces that have no replica here.
     pub tunnels: Tunnels,
+    /// `--keyspace-domain`.
+    pub keyspace_domain: Option<String>,
     slow_requests: AtomicU64,
     draining: AtomicBool,
 }
@@ -76,6 +79,7 @@ impl SharedState {
         tokens: Tokens,
         passwords: Passwords,
         config: &ServerConfig,
+        keyspace_domain: Option<String>,
         metrics: Arc<Metrics>,
         audit: Option<AuditLog>,
         traces: Option<Traces>,
@@ -105,6 +109,7 @@ impl SharedState {
             backup: OnceLock::new(),
             keyspace_backups: parking_lot::Mutex::default(),
             tunnels: Tunnels::default(),
+            keyspace_domain,
             slow_requests: AtomicU64::new(0),
             draining: AtomicBool::new(false),
         }

@@ -28,6 +28,11 @@ impl<S: Deref<Target = SharedState>> CallTracker<S> {
         Self { shared, method, start: Instant::now(), received_bytes: 0, sent_bytes: 0, ended: false, span }
     }
 
+    /// The time since the call started.
+    pub fn elapsed(&self) -> Duration {
+        self.start.elapsed()
+    }
+
     /// Counts a message from the client.
     pub fn received(&mut self, bytes: usize) {
         self.received_bytes += bytes;

@@ -59,12 +59,17 @@ impl Handler for Dispatcher {
                 response::too_many_requests()
             };
         }
+        let routers = match self.peer.scope {
+            Scope::Any => &running.cluster,
+            Scope::Tunnel if !is_grpc => return call_router(&running.tunnel, request).await,
+            Scope::Keyspace(_) | Scope::Tunnel => &running.tenant,
+        };
         match (is_grpc, self.serves) {
             (true, Serves::All | Serves::Grpc) => {
                 grpc::serve(Arc::clone(&running.shared), request.map(grpc::Source::Client)).await
             }
-            (false, Serves::All | Serves::Http) => call_router(&running.client, request).await,
-            (false, Serves::Metrics) => call_router(&running.monitoring, request).await,
+            (false, Serves::All | Serves::Http) => call_router(&routers.client, request).await,
+            (false, Serves::Metrics) => call_router(&routers.monitoring, request).await,
             (true, Serves::Http | Serves::Metrics) | (false, Serves::Grpc) => {
                 drain(request.into_body().into_data_stream()).await;
                 let mut response = Response::new(Body::Empty);

@@ -1,18 +1,22 @@
 //! The health endpoints: `/health`, `/livez`, `/readyz` and `/leader`.
+//!
+//! `/livez` describes the process. The others describe the keyspace that the connection or the request selects. For a
+//! named keyspace without a replica here, the replica to which calls would be forwarded responds.
 
 use super::middleware::{get_only, get_or_head};
 use super::response::{Failure, HEALTHY};
-use crate::grpc::SharedState;
+use crate::connection::{Connection, Scope};
 use crate::grpc::convert::alarm_name;
+use crate::grpc::{self, Probed, SharedState};
 use crate::telemetry::health_checks::{CHECKS, Check, CheckKind};
 use axum::Router;
 use axum::extract::{FromRequestParts, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
 use bytes::Bytes;
-use http::{Uri, header, request};
+use http::{StatusCode, Uri, header, request};
 use quorate_core::{AlarmKind, KeyRange, RangeRequest};
-use quorate_node::{Error, Node};
+use quorate_node::{DEFAULT_KEYSPACE, Error, Node};
 use std::collections::HashSet;
 use std::convert::Infallible;
 use std::fmt::Write;
@@ -73,45 +77,95 @@ impl<S: Sync> FromRequestParts<S> for Query {
     }
 }
 
+/// What a request to a health endpoint asks about.
+struct Probe {
+    keyspace: String,
+    /// Whether the connection serves only that keyspace.
+    is_bound: bool,
+    /// Whether another member has sent it through a tunnel.
+    is_forwarded: bool,
+    /// Whether the member that the prober would use is about to shut down.
+    is_draining: bool,
+}
+
+impl FromRequestParts<Arc<SharedState>> for Probe {
+    type Rejection = Failure;
+
+    async fn from_request_parts(head: &mut request::Parts, shared: &Arc<SharedState>) -> Result<Self, Failure> {
+        let connection: Option<&Arc<Connection>> = head.extensions.get();
+        let invalid = || Failure(StatusCode::BAD_REQUEST, "the keyspace is invalid, or not this connection's".into());
+        let keyspace = grpc::selected_keyspace(&head.headers, connection).ok_or_else(invalid)?;
+        let is_forwarded = connection.is_some_and(|connection| connection.scope == Scope::Tunnel);
+        let is_bound = connection.is_some_and(|connection| matches!(connection.scope, Scope::Keyspace(_)));
+        Ok(Self { keyspace, is_bound, is_forwarded, is_draining: !is_forwarded && shared.is_draining() })
+    }
+}
+
+impl Probe {
+    /// Whether it checks the member itself. Only such probes are counted in the metrics.
+    fn is_of_member(&self) -> bool {
+        self.keyspace == DEFAULT_KEYSPACE
+    }
+
+    /// The error is the reason why the keyspace cannot be checked.
+    async fn route(&self, shared: &Arc<SharedState>, uri: &Uri) -> Result<Probed, String> {
+        if self.is_of_member() {
+            return Ok(Probed::Here(shared.system.clone()));
+        }
+        let probed = Box::pin(grpc::probe(shared, &self.keyspace, uri, self.is_forwarded)).await;
+        probed.map_err(|failure| failure.message().to_owned())
+    }
+}
+
 /// 200 on a leader that has a quorum and serves clients, 503 elsewhere.
-async fn leader(State(shared): State<Arc<SharedState>>) -> Result<&'static str, Failure> {
-    let node = &shared.system;
-    if shared.is_draining() {
+async fn leader(State(shared): State<Arc<SharedState>>, probe: Probe) -> Result<&'static str, Failure> {
+    let leads = |node: Node| node.leads() && node.has_leader() && node.out_of_service().is_none();
+    if probe.is_draining {
         Err(Failure::unavailable(DRAINING))
-    } else if node.leads() && node.has_leader() && node.out_of_service().is_none() {
+    } else if shared.system.in_keyspace(&probe.keyspace).is_ok_and(leads) {
         Ok("leader\n")
     } else {
         Err(Failure::unavailable("not leader"))
     }
 }
 
-async fn health(State(shared): State<Arc<SharedState>>, query: Query) -> Result<&'static str, Failure> {
-    if shared.is_draining() {
+async fn health(
+    State(shared): State<Arc<SharedState>>,
+    probe: Probe,
+    uri: Uri,
+    query: Query,
+) -> Result<Response, Failure> {
+    if probe.is_draining {
         return Err(Failure::unhealthy(DRAINING));
     }
-    if let Some(reason) = unhealthy_reason(&shared, &query).await {
-        shared.metrics.health_failures.increment();
-        tracing::warn!(reason, "health check failed");
-        return Err(Failure::unhealthy(&reason));
+    let reason = match probe.route(&shared, &uri).await {
+        Ok(Probed::Here(node)) => unhealthy_reason(&node, &query).await,
+        Ok(Probed::Relayed(response)) => return Ok(response.map(Into::into)),
+        Ok(Probed::ReadSucceeded) => None,
+        Err(reason) => Some(reason),
+    };
+    if probe.is_of_member() {
+        if reason.is_some() { &shared.metrics.health_failures } else { &shared.metrics.health_success }.increment();
     }
-    shared.metrics.health_success.increment();
-    Ok(HEALTHY)
+    let Some(reason) = reason else { return Ok(HEALTHY.into_response()) };
+    tracing::warn!(keyspace = probe.keyspace, reason, "health check failed");
+    Err(Failure::unhealthy(&reason))
 }
 
-async fn unhealthy_reason(shared: &SharedState, query: &Query) -> Option<String> {
-    if let Some(reason) = shared.system.out_of_service() {
+async fn unhealthy_reason(node: &Node, query: &Query) -> Option<String> {
+    if let Some(reason) = node.out_of_service() {
         return Some(reason);
     }
-    for alarm in shared.system.alarms() {
+    for alarm in node.alarms() {
         let name = alarm_name(alarm.kind);
         if !query.exclude.contains(name) {
             return Some(format!("ALARM {name}"));
         }
     }
-    if !query.serializable && !shared.system.has_leader() {
+    if !query.serializable && !node.has_leader() {
         return Some("RAFT NO LEADER".to_owned());
     }
-    check_read(shared, query.serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
+    check_read(node, query.serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
 /// Checks that the member can read its local state, which needs no leader.
@@ -138,12 +192,12 @@ async fn probe_read(node: &Node) -> Result<(), Error> {
     }
 }
 
-async fn check_read(shared: &SharedState, serializable: bool) -> Result<(), String> {
+async fn check_read(node: &Node, serializable: bool) -> Result<(), String> {
     with_check_timeout(async {
         if !serializable {
-            shared.system.catch_up().await?;
+            node.catch_up().await?;
         }
-        probe_read(&shared.system).await
+        probe_read(node).await
     })
     .await
 }
@@ -163,16 +217,33 @@ fn find_checks(path: &str) -> impl Iterator<Item = (usize, &'static Check)> {
     CHECKS.iter().enumerate().filter(move |(_, check)| is_selected(check))
 }
 
-async fn run_checks(State(shared): State<Arc<SharedState>>, uri: Uri, query: Query) -> Result<Response, Failure> {
+async fn run_checks(
+    State(shared): State<Arc<SharedState>>,
+    mut probe: Probe,
+    uri: Uri,
+    query: Query,
+) -> Result<Response, Failure> {
     let path = uri.path().trim_start_matches('/');
-    if path == "readyz" && shared.is_draining() {
+    if path.starts_with("livez") {
+        // Restarting the process would not help a keyspace, and would harm its neighbours.
+        DEFAULT_KEYSPACE.clone_into(&mut probe.keyspace);
+    }
+    if path == "readyz" && probe.is_draining {
         return Err(Failure::unavailable(format!("[-]shutdown failed: {DRAINING}\n")));
     }
     if path == "readyz"
+        && probe.is_of_member()
         && let Some(keyspace) = shared.system.rejoining_keyspace()
     {
+        let keyspace = if probe.is_bound { "a keyspace" } else { &keyspace };
         return Err(Failure::unavailable(format!("[-]keyspaces failed: still rejoining {keyspace}\n")));
     }
+    let node = match probe.route(&shared, &uri).await {
+        Ok(Probed::Here(node)) => node,
+        Ok(Probed::Relayed(response)) => return Ok(response.map(Into::into)),
+        Ok(Probed::ReadSucceeded) => return Ok(passed("[+]linearizable_read ok\n", &query)),
+        Err(reason) => return Err(Failure::unavailable(format!("[-]keyspace failed: {reason}\n"))),
+    };
     let mut report = String::new();
     let mut failed = false;
     for (index, check) in find_checks(path) {
@@ -180,8 +251,10 @@ async fn run_checks(State(shared): State<Arc<SharedState>>, uri: Uri, query: Que
         if !path.contains('/') && query.exclude.contains(check.name) {
             continue;
         }
-        let result = run_check(&shared, check.kind).await;
-        shared.metrics.checks.0[index].count(result.is_ok());
+        let result = run_check(&node, check.kind).await;
+        if probe.is_of_member() {
+            shared.metrics.checks.0[index].count(result.is_ok());
+        }
         let _ = match result {
             Ok(()) => writeln!(report, "[+]{} ok", check.name),
             Err(reason) => {
@@ -191,7 +264,7 @@ async fn run_checks(State(shared): State<Arc<SharedState>>, uri: Uri, query: Que
         };
     }
     if failed {
-        tracing::error!(path, report, "health check failed");
+        tracing::error!(keyspace = probe.keyspace, path, report, "health check failed");
         return Err(Failure::unavailable(report));
     }
     Ok(passed(&report, &query))
@@ -203,22 +276,22 @@ pub fn passed(report: &str, query: &Query) -> Response {
     ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], format!("{report}ok\n")).into_response()
 }
 
-async fn run_check(shared: &SharedState, kind: CheckKind) -> Result<(), String> {
+async fn run_check(node: &Node, kind: CheckKind) -> Result<(), String> {
     match kind {
         CheckKind::DataCorruption => {
-            if let Some(reason) = shared.system.out_of_service() {
+            if let Some(reason) = node.out_of_service() {
                 return Err(reason);
             }
-            if shared.system.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+            if node.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
                 return Err(format!("alarm activated: {}", alarm_name(AlarmKind::Corrupt)));
             }
             Ok(())
         }
-        CheckKind::Liveness => with_check_timeout(check_liveness(&shared.system)).await,
-        CheckKind::SerializableRead => check_read(shared, true).await,
-        CheckKind::LinearizableRead => check_read(shared, false).await,
+        CheckKind::Liveness => with_check_timeout(check_liveness(node)).await,
+        CheckKind::SerializableRead => check_read(node, true).await,
+        CheckKind::LinearizableRead => check_read(node, false).await,
         CheckKind::NonLearner => {
-            if shared.system.is_standby() {
+            if node.is_standby() {
                 return Err("not supported for learner".to_owned());
             }
             Ok(())

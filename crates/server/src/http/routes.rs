@@ -3,21 +3,49 @@
 use super::middleware::{check_host, check_origin, cors, discard_body, get_only, get_or_head, preflight, with_gzip};
 use super::response::{self, failure, not_found};
 use super::{console, debug, gateway, health, metrics};
+use crate::connection::{Connection, Scope};
 use crate::grpc::SharedState;
 use crate::transport::RequestBody;
 use crate::version;
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::middleware::{from_fn, from_fn_with_state, map_request};
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, Uri, header};
+use quorate_node::DEFAULT_KEYSPACE;
 use std::sync::Arc;
 
+/// Who is at the other end of a connection.
+#[derive(Clone, Copy)]
+pub enum Audience {
+    /// The connection can reach every keyspace.
+    Cluster,
+    /// The connection is bound to one keyspace, and must learn nothing about the others or the member's configuration.
+    Tenant,
+}
+
+/// The routers for one [`Audience`].
+pub struct Routers {
+    pub client: Router,
+    pub monitoring: Router,
+}
+
+impl Routers {
+    pub fn new(shared: &Arc<SharedState>, audience: Audience, with_console: bool) -> Self {
+        Self { client: client(shared, audience, with_console), monitoring: monitoring(shared, audience) }
+    }
+}
+
+/// Builds the router of the tunnels, on which other members forward health probes.
+pub fn tunnel(shared: &Arc<SharedState>) -> Router {
+    health::routes().fallback(not_found).layer(map_request(discard_body)).with_state(Arc::clone(shared))
+}
+
 /// Builds the router of the client listeners.
-pub fn client(shared: &Arc<SharedState>, with_console: bool) -> Router {
+fn client(shared: &Arc<SharedState>, audience: Audience, with_console: bool) -> Router {
     let access = Arc::new(shared.access.clone());
     let console = if with_console { console::routes().route_layer(map_request(discard_body)) } else { Router::new() };
-    endpoints(shared)
+    endpoints(shared, audience)
         .merge(console)
         .fallback(gateway_or_unmatched)
         .layer(from_fn(preflight))
@@ -29,8 +57,8 @@ pub fn client(shared: &Arc<SharedState>, with_console: bool) -> Router {
 
 /// Builds the router of the metrics listeners. As in etcd, it does not check the host: these endpoints offer nothing
 /// that a malicious page could use.
-pub fn monitoring(shared: &Arc<SharedState>) -> Router {
-    endpoints(shared)
+fn monitoring(shared: &Arc<SharedState>, audience: Audience) -> Router {
+    endpoints(shared, audience)
         .fallback(unmatched)
         .layer(from_fn(preflight))
         .layer(from_fn_with_state(Arc::new(shared.access.clone()), cors))
@@ -38,13 +66,12 @@ pub fn monitoring(shared: &Arc<SharedState>) -> Router {
 }
 
 /// The routes that both kinds of listener serve. None of them reads a request body.
-fn endpoints(shared: &SharedState) -> Router<Arc<SharedState>> {
-    Router::new()
-        .route("/version", get_only(version))
-        .route("/metrics", with_gzip(get_or_head(metrics)))
-        .merge(health::routes())
-        .merge(debug::routes(shared.pprof))
-        .route_layer(map_request(discard_body))
+fn endpoints(shared: &SharedState, audience: Audience) -> Router<Arc<SharedState>> {
+    let router = match audience {
+        Audience::Cluster => debug::routes(shared.pprof).route("/metrics", with_gzip(get_or_head(metrics))),
+        Audience::Tenant => Router::new().route("/metrics", with_gzip(get_or_head(tenant_metrics))),
+    };
+    router.route("/version", get_only(version)).merge(health::routes()).route_layer(map_request(discard_body))
 }
 
 async fn version(State(shared): State<Arc<SharedState>>) -> Response {
@@ -53,6 +80,24 @@ async fn version(State(shared): State<Arc<SharedState>>) -> Response {
 
 async fn metrics(State(shared): State<Arc<SharedState>>) -> Response {
     response::metrics(metrics::render(&shared))
+}
+
+/// The page is empty unless the keyspace has a replica here. Another replica's counters would jump whenever forwarding
+/// chose a different one.
+async fn tenant_metrics(
+    State(shared): State<Arc<SharedState>>,
+    Extension(connection): Extension<Arc<Connection>>,
+) -> Response {
+    let replica = match &connection.scope {
+        Scope::Keyspace(name) if **name == *DEFAULT_KEYSPACE => Some(shared.system.clone()),
+        // A replica that does not serve has metrics too.
+        Scope::Keyspace(name) => {
+            let replicas = shared.system.local_replicas().into_iter();
+            replicas.map(|(_, replica)| replica).rfind(|replica| replica.keyspace_name() == &**name)
+        }
+        Scope::Any | Scope::Tunnel => None,
+    };
+    response::metrics(replica.map(|replica| replica.replica_metrics().encode()).unwrap_or_default())
 }
 
 /// The gateway matches its own paths, including the unknown ones under its prefixes.

@@ -3,9 +3,10 @@
 //! Once the node is available it receives every request, including those on existing connections, so probes see no gap.
 
 use super::health::{self, Query};
+use super::metrics;
 use super::middleware::{cors, discard_body, get_only, get_or_head, with_gzip};
 use super::response::{self, Failure};
-use super::{metrics, routes};
+use super::routes::{self, Audience, Routers};
 use crate::config::Access;
 use crate::grpc::SharedState;
 use crate::telemetry::metrics::Metrics;
@@ -29,8 +30,9 @@ pub struct StartupGate {
 
 pub(super) struct Running {
     pub shared: Arc<SharedState>,
-    pub client: Router,
-    pub monitoring: Router,
+    pub cluster: Routers,
+    pub tenant: Routers,
+    pub tunnel: Router,
 }
 
 impl StartupGate {
@@ -57,8 +59,12 @@ impl StartupGate {
     /// # Panics
     /// Panics if the gate is already open.
     pub fn open(&self, shared: Arc<SharedState>, console: bool) {
-        let running =
-            Running { client: routes::client(&shared, console), monitoring: routes::monitoring(&shared), shared };
+        let running = Running {
+            cluster: Routers::new(&shared, Audience::Cluster, console),
+            tenant: Routers::new(&shared, Audience::Tenant, console),
+            tunnel: routes::tunnel(&shared),
+            shared,
+        };
         assert!(self.running.set(running).is_ok(), "the startup gate is already open");
     }
 

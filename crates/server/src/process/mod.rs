@@ -14,6 +14,7 @@ pub mod offline;
 pub mod panics;
 mod server;
 mod tunnel_listener;
+mod url_publisher;
 
 pub use check::check;
 pub use launch::run_with_args;

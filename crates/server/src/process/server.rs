@@ -2,7 +2,7 @@
 
 use super::{data_dir, panics, tunnel_listener};
 use crate::auth::{Passwords, Tokens};
-use crate::config::{KEYSPACE_LISTEN_FLAG, ServerConfig, ServerOptions};
+use crate::config::{KEYSPACE_LISTEN_FLAG, KeyspaceUrls, ServerConfig, ServerOptions};
 use crate::connection::Scope;
 use crate::error::StartError;
 use crate::grpc::SharedState;
@@ -13,6 +13,7 @@ use crate::process::acceptor::Acceptor;
 use crate::process::compactor::Compactor;
 use crate::process::keyspace_tasks::KeyspaceTasks;
 use crate::process::leader_watch::LeaderWatch;
+use crate::process::url_publisher::UrlPublisher;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::log;
 use crate::telemetry::metrics::{Histogram, Metrics};
@@ -254,6 +255,7 @@ impl Server {
             tokens,
             passwords,
             &config,
+            options.keyspace_domain.clone(),
             metrics,
             audit,
             traces,
@@ -268,6 +270,9 @@ impl Server {
         gate.open(Arc::clone(&shared), options.console);
         let (tasks, keyspace_tasks, drained) = (TaskTracker::new(), TaskTracker::new(), CancellationToken::new());
         tasks.spawn(leader_watch.run(stopping.clone()));
+        tasks.spawn(
+            UrlPublisher { node: node.clone(), urls: KeyspaceUrls::new(&config, options) }.run(stopping.clone()),
+        );
         if let Some(mode) = config.auto_compaction {
             tasks.spawn(Compactor::new(node.clone(), mode).run(stopping.clone()));
         }

@@ -100,6 +100,37 @@ impl MethodMetrics {
     }
 }
 
+/// The latency of one named keyspace's reads and writes. The metrics of a method cover all keyspaces together.
+#[derive(Debug)]
+pub struct Traffic {
+    /// The calls in [`Traffic::READS`].
+    pub reads: Histogram,
+    /// The calls in [`Traffic::WRITES`].
+    pub writes: Histogram,
+}
+
+impl Default for Traffic {
+    fn default() -> Self {
+        Self { reads: Histogram::for_requests(), writes: Histogram::for_requests() }
+    }
+}
+
+impl Traffic {
+    /// The methods that count as reads.
+    pub const READS: &[Method] = &[Method::Range];
+    /// The methods that count as writes.
+    pub const WRITES: &[Method] = &[Method::Put, Method::DeleteRange, Method::Txn];
+
+    /// Records a finished call, if it is a read or a write.
+    pub fn observe(&self, method: Method, took: Duration) {
+        if Self::READS.contains(&method) {
+            self.reads.observe(took);
+        } else if Self::WRITES.contains(&method) {
+            self.writes.observe(took);
+        }
+    }
+}
+
 /// How many client API minor versions get their own label. Clients control the value, so cardinality must be limited.
 pub const CLIENT_API_MINORS: usize = 16;
 

@@ -1,8 +1,8 @@
 //! Forwards one call to a member, and relays its response. A call is sent to another member only if it was not executed,
-//! or is safe to repeat.
+//! or changes nothing.
 
-use super::NOT_SERVED_HEADER;
 use super::origin::Origin;
+use super::{NOT_SERVED_HEADER, tunnels};
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{
     Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, error_response, ok_response, track_response,
@@ -96,7 +96,7 @@ impl Forward {
 
     /// `None` if another member should be tried.
     pub async fn send(&mut self, member: MemberId) -> Result<Option<Accepted>, Status> {
-        let Some(mut sender) = self.shared.tunnels.sender(&self.shared.system, member).await else { return Ok(None) };
+        let Some(mut sender) = tunnels::sender(&self.shared, member).await else { return Ok(None) };
         // A stream can be read only once, so it is held back until the member has responded.
         let (connect, connected) = oneshot::channel::<Messages>();
         let body = match &self.message {
@@ -112,7 +112,7 @@ impl Forward {
         match sender.try_send_request(request).await {
             Ok(response) if response.headers().contains_key(NOT_SERVED_HEADER) => Ok(None),
             Ok(response) => Ok(Some(Accepted { response, connect })),
-            Err(error) if error.message().is_some() || !self.method.is_unsafe_to_repeat() => Ok(None),
+            Err(error) if error.message().is_some() || !self.method.can_write() => Ok(None),
             Err(error) => Err(lost(&error.into_error().to_string())),
         }
     }

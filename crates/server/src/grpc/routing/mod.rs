@@ -4,9 +4,11 @@
 
 mod forward;
 mod origin;
+mod probe;
 mod tunnels;
 
-pub use origin::{KEYSPACE_HEADER, selected_keyspace};
+pub use origin::{DialedAuthority, KEYSPACE_HEADER, selected_keyspace};
+pub use probe::{Probed, probe};
 pub use tunnels::Tunnels;
 
 use super::{SharedState, Source, error_response, serve_locally};
@@ -37,7 +39,7 @@ const REPLICA_BACKOFF: Duration = Duration::from_millis(50);
 pub struct Selected {
     /// The keyspace, with full privileges.
     pub system: Node,
-    /// If the connection selected it: the URLs that are known to select it too.
+    /// Set if the connection selected it. Holds the URL that the client dialed, if that is known.
     pub client_urls: Option<Arc<[String]>>,
 }
 
@@ -66,10 +68,10 @@ async fn serve_selected(shared: Arc<SharedState>, mut request: Request<Source>) 
     if origin.keyspace == DEFAULT_KEYSPACE && !method.is_some_and(Method::needs_data) {
         return serve_locally(shared, request).await;
     }
-    match locate(&shared, &origin).await {
+    match locate(&shared, &origin.keyspace, origin.is_forwarded).await {
         Ok(Location::Here(system)) => execute(shared, system, &origin, request).await,
         Ok(Location::Elsewhere(_)) if origin.is_forwarded => {
-            let mut response = reject(request, &unavailable(&origin));
+            let mut response = reject(request, &unavailable(&origin.keyspace));
             response.headers_mut().insert(NOT_SERVED_HEADER, HeaderValue::from_static("true"));
             response
         }
@@ -83,21 +85,27 @@ async fn serve_selected(shared: Arc<SharedState>, mut request: Request<Source>) 
 
 enum Location {
     Here(Node),
+    /// The members to try, in order.
     Elsewhere(Vec<MemberId>),
 }
 
-async fn locate(shared: &SharedState, origin: &Origin) -> Result<Location, Status> {
-    let mut found = shared.system.in_keyspace(&origin.keyspace);
+async fn locate(shared: &SharedState, keyspace: &str, is_forwarded: bool) -> Result<Location, Status> {
+    let mut found = shared.system.in_keyspace(keyspace);
     // Another member may have just acknowledged its creation.
     if matches!(found, Err(KeyspaceError::NotFound(_))) {
         shared.system.refresh_catalog().await;
-        found = shared.system.in_keyspace(&origin.keyspace);
+        found = shared.system.in_keyspace(keyspace);
     }
     match found {
         Ok(system) => Ok(Location::Here(system)),
-        Err(KeyspaceError::NotServedHere { members, .. }) => Ok(Location::Elsewhere(members)),
+        Err(KeyspaceError::NotServedHere { mut members, .. }) => {
+            // Different members start with different replicas, and each keeps to its choice.
+            let first = shared.system.member_id().get().checked_rem(members.len() as u64).unwrap_or(0);
+            members.rotate_left(first as usize);
+            Ok(Location::Elsewhere(members))
+        }
         // The sender's catalog may be newer than this member's.
-        Err(KeyspaceError::NotFound(_)) if origin.is_forwarded => Ok(Location::Elsewhere(Vec::new())),
+        Err(KeyspaceError::NotFound(_)) if is_forwarded => Ok(Location::Elsewhere(Vec::new())),
         Err(error) => Err(keyspace_status(error)),
     }
 }
@@ -133,19 +141,16 @@ async fn route(
     let routed = async {
         let mut call = Forward::read(&shared, method, origin, request).await?;
         loop {
-            // Different members start with different replicas, and each keeps to its choice.
-            let first = shared.system.member_id().get().checked_rem(members.len() as u64).unwrap_or(0);
-            members.rotate_left(first as usize);
             for member in members {
                 if let Some(response) = call.send(member).await? {
                     return Ok(call.relay(response).await);
                 }
             }
             if Instant::now() >= deadline || shared.stopping.is_cancelled() {
-                return Err(unavailable(origin));
+                return Err(unavailable(&origin.keyspace));
             }
             tokio::time::sleep(REPLICA_BACKOFF).await;
-            members = match locate(&shared, origin).await? {
+            members = match locate(&shared, &origin.keyspace, origin.is_forwarded).await? {
                 Location::Here(system) => return Ok(execute(shared.clone(), system, origin, call.into_local()).await),
                 Location::Elsewhere(members) => members,
             };
@@ -154,8 +159,8 @@ async fn route(
     routed.await.unwrap_or_else(|failure: Status| error_response(&failure))
 }
 
-fn unavailable(origin: &Origin) -> Status {
-    Status::unavailable(format!("quorate: no replica of keyspace {:?} is available", origin.keyspace))
+fn unavailable(keyspace: &str) -> Status {
+    Status::unavailable(format!("quorate: no replica of keyspace {keyspace:?} is available"))
 }
 
 fn reject_unknown(request: Request<Source>) -> Response<Body> {

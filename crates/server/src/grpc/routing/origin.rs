@@ -5,6 +5,7 @@ use crate::grpc::Source;
 use crate::status::keyspace_status;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use quorate_node::{DEFAULT_KEYSPACE, check_keyspace_name};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,10 @@ pub const KEYSPACE_HEADER: HeaderName = HeaderName::from_static("quorate-keyspac
 
 /// A [`Client`], as JSON in Base64. Believed only on a tunnel, which only a peer can open.
 const CLIENT_HEADER: HeaderName = HeaderName::from_static("quorate-forwarded-client");
+
+/// Request extension: the host and port that the client of the JSON gateway dialed. Its call's URI has only a path.
+#[derive(Clone)]
+pub struct DialedAuthority(pub Authority);
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -48,15 +53,9 @@ impl Origin {
             Scope::Keyspace(_) => {
                 let scheme = if connection.as_ref().is_some_and(|it| it.encrypted) { "https" } else { "http" };
                 let is_tcp = connection.as_ref().is_some_and(|it| it.remote != Remote::Unix);
-                Some(
-                    request
-                        .uri()
-                        .authority()
-                        .filter(|_| is_tcp)
-                        .map(|it| format!("{scheme}://{it}"))
-                        .into_iter()
-                        .collect(),
-                )
+                let of_gateway = request.extensions().get().map(|DialedAuthority(authority)| authority);
+                let authority = request.uri().authority().or(of_gateway).filter(|_| is_tcp);
+                Some(authority.map(|authority| format!("{scheme}://{authority}")).into_iter().collect())
             }
             Scope::Tunnel => {
                 let json = forwarded.and_then(|value| BASE64_STANDARD.decode(value).ok());

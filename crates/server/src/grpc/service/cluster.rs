@@ -12,11 +12,7 @@ use tonic::{Request, Response};
 #[tonic::async_trait]
 impl Cluster for RequestContext {
     async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Rpc<pb::MemberListResponse> {
-        let mut reply = self.node.members(request.into_inner().linearizable).await.map_err(status)?;
-        // A client that adopted the advertised URLs would end up in the default keyspace.
-        if let Some(urls) = &self.client_urls {
-            reply.body.iter_mut().for_each(|member| member.client_urls = urls.to_vec());
-        }
+        let reply = self.members(request.into_inner().linearizable).await.map_err(status)?;
         Ok(Response::new(pb::MemberListResponse {
             header: Some(convert::cluster_header(reply.header)),
             members: convert::members(reply.body),

@@ -16,7 +16,8 @@ impl Quorate for RequestContext {
             cluster_id: self.node.cluster_id().get(),
             member_id: self.node.member_id().get(),
             members: members.into_iter().map(member).collect(),
-            warnings: self.security.warnings(),
+            // They name the listeners of other keyspaces.
+            warnings: if self.is_tenant() { Vec::new() } else { self.security.warnings() },
         }))
     }
 

@@ -1,5 +1,8 @@
-//! The standard gRPC health service. As in etcd, the only service name is "", and it is serving as long as the process
-//! runs. Use `/readyz` for cluster health.
+//! The standard gRPC health service. As in etcd, the only service name is "".
+//!
+//! In the default keyspace it is serving as long as the process runs, also as in etcd. A named keyspace is serving while
+//! the replica that executes its calls has a leader and no CORRUPT alarm. The check never waits for a quorum, because the
+//! Rust client makes it on every new connection.
 //!
 //! tonic-health is not used because its `Watch` fails for an unknown service, where the protocol and etcd report
 //! `SERVICE_UNKNOWN`.
@@ -10,30 +13,49 @@ use crate::grpc::context::RequestContext;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
 use crate::transport::Body;
+use quorate_core::AlarmKind;
+use quorate_node::DEFAULT_KEYSPACE;
 use quorate_proto::health as pb;
 use quorate_proto::health::health_check_response::ServingStatus;
+use std::time::Duration;
 use tonic::{Request, Response, Status};
+
+/// How often `Watch` checks a named keyspace.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 #[tonic::async_trait]
 impl Health for RequestContext {
     async fn check(&self, request: Request<pb::HealthCheckRequest>) -> Rpc<pb::HealthCheckResponse> {
         if request.into_inner().service.is_empty() {
-            Ok(Response::new(pb::HealthCheckResponse { status: ServingStatus::Serving as i32 }))
+            Ok(Response::new(pb::HealthCheckResponse { status: serving_status(self)? as i32 }))
         } else {
             Err(Status::not_found("unknown service"))
         }
     }
 }
 
-/// Sends the serving status and keeps the stream open.
+/// Fails once the replica has stopped serving, so that the client's next call is routed to another.
+fn serving_status(ctx: &RequestContext) -> Result<ServingStatus, Status> {
+    let node = &ctx.system;
+    if node.keyspace_name() == DEFAULT_KEYSPACE {
+        return Ok(ServingStatus::Serving);
+    }
+    if !node.is_replica_serving() {
+        return Err(crate::status::status(quorate_node::Error::Stopped));
+    }
+    let is_corrupt = node.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
+    Ok(if node.has_leader() && !is_corrupt { ServingStatus::Serving } else { ServingStatus::NotServing })
+}
+
+/// Sends the serving status, and again whenever it changes.
 pub async fn watch(session: Session, request: pb::HealthCheckRequest) -> Result<Body, (Session, Status)> {
-    let status = if request.service.is_empty() { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
-    Ok(body(HealthResponses { session, pending: Some(status) }))
+    Ok(body(HealthResponses { session, is_known_service: request.service.is_empty(), sent: None }))
 }
 
 struct HealthResponses {
     session: Session,
-    pending: Option<ServingStatus>,
+    is_known_service: bool,
+    sent: Option<ServingStatus>,
 }
 
 impl ResponseStream for HealthResponses {
@@ -42,10 +64,19 @@ impl ResponseStream for HealthResponses {
     }
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
-        if let Some(status) = self.pending.take() {
-            out.push(&pb::HealthCheckResponse { status: status as i32 });
-            return Ok(true);
+        let Session { ctx, end, .. } = &mut self.session;
+        let can_change = self.is_known_service && ctx.system.keyspace_name() != DEFAULT_KEYSPACE;
+        loop {
+            let status = if self.is_known_service { serving_status(ctx)? } else { ServingStatus::ServiceUnknown };
+            if self.sent.replace(status) != Some(status) {
+                out.push(&pb::HealthCheckResponse { status: status as i32 });
+                return Ok(true);
+            }
+            tokio::select! {
+                biased;
+                failure = end.reached(ctx) => return Err(failure),
+                () = tokio::time::sleep(WATCH_INTERVAL), if can_change => {}
+            }
         }
-        Err(self.session.end.reached(&self.session.ctx).await)
     }
 }

@@ -28,7 +28,7 @@ impl Overview for RequestContext {
         );
         let mut peers = peers.map_err(status)?;
         peers.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
-        let members = self.node.members(false).await.map_err(status)?.body;
+        let members = self.members(false).await.map_err(status)?.body;
         let own_report =
             own_report.map_or_else(|_| Ok(Report::Failed("timed out".into())), |r| r.map(Report::Received))?;
 
@@ -43,9 +43,10 @@ impl Overview for RequestContext {
             let report = match encoded {
                 _ if health.id == self.node.member_id() => own_report.clone(),
                 _ if health.state.is_err() => Report::NotRequested,
-                Some(encoded) => {
-                    Message::decode(encoded).map_or_else(|e| Report::Failed(e.to_string()), Report::Received)
-                }
+                Some(encoded) => match Message::decode(encoded) {
+                    Ok(received) => Report::Received(report::redact(self, received)),
+                    Err(error) => Report::Failed(error.to_string()),
+                },
                 None => Report::Unsupported,
             };
             let mut member = pb::MemberOverview::default();

@@ -135,7 +135,11 @@ impl Call {
     fn new(shared: &Arc<SharedState>, route: Route, head: &mut request::Parts) -> Result<Self, Status> {
         let metadata = metadata(&head.headers)?;
         // The extensions identify the client's connection.
-        let extensions = std::mem::take(&mut head.extensions);
+        let mut extensions = std::mem::take(&mut head.extensions);
+        let host = || head.headers.get(header::HOST)?.as_bytes().try_into().ok();
+        if let Some(authority) = head.uri.authority().cloned().or_else(host) {
+            extensions.insert(grpc::DialedAuthority(authority));
+        }
         let keyspace = grpc::selected_keyspace(&metadata, extensions.get());
         let budget = shared.budgets.of(keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE));
         Ok(Self { shared: Arc::clone(shared), budget, route, metadata, extensions, start: Instant::now() })

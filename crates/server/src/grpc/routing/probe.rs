@@ -1,0 +1,83 @@
+//! Routes an HTTP health probe to the replica that would execute the keyspace's calls.
+
+use super::{KEYSPACE_HEADER, Location, REPLICA_BACKOFF, locate, tunnels, unavailable};
+use crate::grpc::{SharedState, Source, prefix};
+use crate::method::Method;
+use bytes::Bytes;
+use futures::stream;
+use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Limited};
+use quorate_core::MemberId;
+use quorate_node::Node;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Status;
+
+/// How long a probe looks for a replica. Load balancers give up sooner than clients do.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
+
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+
+/// The result of routing a probe.
+pub enum Probed {
+    /// This member's replica, which the caller checks.
+    Here(Node),
+    /// The response of another member's replica.
+    Relayed(Response<Bytes>),
+    /// The replica runs a version that takes no probes through a tunnel, and has served a linearizable read instead.
+    ReadSucceeded,
+}
+
+/// Routes the probe of `uri` for a named keyspace. One that `is_forwarded` is not forwarded again.
+///
+/// # Errors
+/// The keyspace does not exist, no replica is available, or the read of [`Probed::ReadSucceeded`] has failed.
+pub async fn probe(shared: &Arc<SharedState>, keyspace: &str, uri: &Uri, is_forwarded: bool) -> Result<Probed, Status> {
+    let deadline = Instant::now() + REPLICA_TIMEOUT;
+    loop {
+        let members = match locate(shared, keyspace, is_forwarded).await? {
+            Location::Here(node) => return Ok(Probed::Here(node)),
+            Location::Elsewhere(_) if is_forwarded => {
+                let mut response = Response::new(Bytes::new());
+                *response.status_mut() = StatusCode::MISDIRECTED_REQUEST;
+                return Ok(Probed::Relayed(response));
+            }
+            Location::Elsewhere(members) => members,
+        };
+        for member in members {
+            let Some(response) = send(shared, member, keyspace, uri).await else { continue };
+            match response.status() {
+                StatusCode::MISDIRECTED_REQUEST => {}
+                StatusCode::UNSUPPORTED_MEDIA_TYPE => return read(shared, keyspace).await,
+                _ => return Ok(Probed::Relayed(response)),
+            }
+        }
+        if Instant::now() >= deadline {
+            return Err(unavailable(keyspace));
+        }
+        tokio::time::sleep(REPLICA_BACKOFF).await;
+    }
+}
+
+/// `None` if the member does not respond.
+async fn send(shared: &SharedState, member: MemberId, keyspace: &str, uri: &Uri) -> Option<Response<Bytes>> {
+    let mut sender = tunnels::sender(shared, member).await?;
+    let request = Request::get(format!("http://member{}", uri.path_and_query()?)).header(KEYSPACE_HEADER, keyspace);
+    let (head, body) = sender.send_request(request.body(UnsyncBoxBody::default()).ok()?).await.ok()?.into_parts();
+    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.ok()?;
+    Some(Response::from_parts(head, body.to_bytes()))
+}
+
+/// `AuthStatus` is the only linearizable read that needs no credentials.
+async fn read(shared: &Arc<SharedState>, keyspace: &str) -> Result<Probed, Status> {
+    let empty_message = Bytes::copy_from_slice(&prefix(0)?);
+    let mut request = Request::new(Source::local(stream::iter([Ok(empty_message)])));
+    *request.method_mut() = http::Method::POST;
+    *request.uri_mut() = Uri::from_static(Method::AuthStatus.path());
+    let name = HeaderValue::from_str(keyspace).map_err(|error| Status::internal(error.to_string()))?;
+    request.headers_mut().insert(KEYSPACE_HEADER, name);
+    let response = Box::pin(super::serve(Arc::clone(shared), request)).await;
+    Status::from_header_map(response.headers()).map_or(Ok(Probed::ReadSucceeded), Err)
+}
