@@ -212,8 +212,9 @@ async fn everything_that_a_tenant_stores_counts_against_its_quota() {
     }
     let invent =
         |id| format!(r#"POST /v3/maintenance/alarm {{"action":"ACTIVATE","memberID":{id},"alarm":"NOSPACE"}}"#);
-    all_at_once(&port, (1..130).map(invent).collect()).await;
-    assert!(request(&port, &invent(130)).await.1.contains("database space exceeded"));
+    // A named keyspace clears the alarms of unknown members by itself. The default one keeps them.
+    all_at_once(&cluster.endpoint(0), (1..130).map(invent).collect()).await;
+    assert!(request(&cluster.endpoint(0), &invent(130)).await.1.contains("database space exceeded"));
 
     for (path, body) in [
         ("auth/user/changepw", r#"{"name":"root","password":"new"}"#),
