@@ -14,12 +14,22 @@ groups:
           )
           unless on (quorate_cluster, keyspace) (
             quorate_keyspace_is_leader * quorate_keyspace_has_leader * quorate_keyspace_is_serving == 1
+            unless quorate_keyspace_is_stalled == 1
           )
         for: 10s
         labels: {severity: critical}
         annotations:
           summary: "Keyspace {{ $labels.keyspace }} of {{ $labels.quorate_cluster }} cannot commit writes."
           runbook_url: docs/RUNBOOKS.md#quoratekeyspacecannotcommit
+      # The metric already waits for 10 s. This rule covers the default keyspace too.
+      - alert: QuorateReplicaStalled
+        expr: |
+          quorate_keyspace_is_stalled{quorate_cluster!=""} == 1
+          or label_replace(quorate_is_stalled{quorate_cluster!=""} == 1, "keyspace", "default", "", "")
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica of {{ $labels.keyspace }} on {{ $labels.instance }} makes no progress."
+          runbook_url: docs/RUNBOOKS.md#quoratereplicastalled
 
   - name: quorate-keyspaces
     rules:

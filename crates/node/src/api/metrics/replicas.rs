@@ -95,7 +95,8 @@ fn replicas_max(row: &Row) -> usize {
 }
 
 fn is_healthy(replica: &Replica) -> bool {
-    replica.can_serve() && replica.group.has_leader() && replica.group.state.store.alarms().is_empty()
+    let group = &replica.group;
+    replica.can_serve() && group.has_leader() && group.stall().is_none() && group.state.store.alarms().is_empty()
 }
 
 /// Orders unhealthy replicas first, and then the busiest. The count of calls is a total since the start, so the order

@@ -23,6 +23,11 @@ pub(super) const ROWS: &[Row] = &[
         it.replica.can_serve().to_f64()
     })
     .for_every_replica(),
+    gauge("is_stalled", "Whether this replica has had no leader, or has not applied what it should, for 10 s.", |it| {
+        it.group.stall().is_some().to_f64()
+    })
+    .unlabelled("quorate_is_stalled")
+    .for_every_replica(),
     counter("leader_changes_total", "Leader changes seen.", |it| it.counters.leader_changes.to_f64())
         .unlabelled("etcd_server_leader_changes_seen_total")
         .for_every_replica(),
