@@ -21,6 +21,7 @@ use crate::http;
 use crate::memory::MemoryGroup;
 use crate::network::{Namespaces, Network, NetworkKind};
 use crate::pki;
+use crate::poll::eventually;
 use crate::replicas;
 use crate::tools::{scratch_dir, skip};
 
@@ -201,7 +202,19 @@ impl Cluster {
         spec: ClusterSpec,
         discovery_flags: impl FnOnce(&[String], &[String]) -> Vec<String>,
     ) -> Option<Cluster> {
-        let mut cluster = Cluster::prepare(spec)?;
+        Cluster::start_server_with_discovery(Server::find().expect("a server binary"), spec, discovery_flags).await
+    }
+
+    /// Like [`start_with_discovery`](Self::start_with_discovery), with the given server binary.
+    ///
+    /// # Panics
+    /// When the cluster fails to start.
+    pub async fn start_server_with_discovery(
+        server: Server,
+        spec: ClusterSpec,
+        discovery_flags: impl FnOnce(&[String], &[String]) -> Vec<String>,
+    ) -> Option<Cluster> {
+        let mut cluster = Cluster::prepare_with(server, spec)?;
         let peers: Vec<String> = (0..cluster.len()).map(|member| cluster.peer_url(member)).collect();
         cluster.spec.discovery_flags = discovery_flags(&peers, &cluster.endpoints());
         Some(cluster.launch().await)
@@ -802,6 +815,19 @@ impl Cluster {
         }
     }
 
+    /// Waits until a member passes `/readyz`, which includes having rejoined its named keyspaces.
+    ///
+    /// # Panics
+    /// On timeout, or as soon as the member has exited.
+    pub async fn wait_member_ready(&self, member: usize) {
+        let is_ready = async || {
+            self.assert_not_exited(member);
+            let response = http::request(&self.members[member].client, "GET /readyz").await;
+            response.is_ok_and(|response| response.body == "ok\n")
+        };
+        eventually(&format!("m{member} is ready"), READY_TIMEOUT, is_ready).await;
+    }
+
     fn assert_not_exited(&self, member: usize) {
         assert_eq!(self.process(member).exit_status(), None, "m{member} exited");
     }
@@ -823,10 +849,23 @@ impl Cluster {
     /// # Panics
     /// When the hashes still differ or cannot be fetched at the timeout.
     pub async fn assert_replicas_equal(&self) {
+        self.assert_hashes_equal(|member| self.endpoint(member)).await;
+    }
+
+    /// Like [`assert_replicas_equal`](Self::assert_replicas_equal), for a keyspace that every running member holds.
+    ///
+    /// # Panics
+    /// As that, or unless the keyspace is in [`ClusterSpec::keyspace_listeners`].
+    pub async fn assert_keyspace_replicas_equal(&self, keyspace: &str) {
+        self.assert_hashes_equal(|member| self.keyspace_endpoint(member, keyspace)).await;
+    }
+
+    async fn assert_hashes_equal(&self, endpoint: impl Fn(usize) -> String) {
+        let client = |member| Client::new(&endpoint(member), Duration::from_secs(5));
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             // Members apply a compaction at different times, so retry.
-            let clients: Vec<_> = self.running().into_iter().map(|member| (member, self.client(member))).collect();
+            let clients: Vec<_> = self.running().into_iter().map(|member| (member, client(member))).collect();
             match replicas::compare(&clients).await {
                 Ok(revision) => return println!("replicas are equal at revision {revision}"),
                 Err(error) => assert!(Instant::now() < deadline, "{error:#}"),

@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade` and `cargo xtask api`: the compatibility promises, checked against the last release.
+//! `cargo xtask upgrade` and `cargo xtask api`: the compatibility promises, checked against each release.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,22 +7,37 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::cargo::{cargo, product_crates, target_dir, workspace_root};
 use crate::step::{Steps, capture, exec};
-use crate::{files, test, tools};
+use crate::{dependency_cache, files, test, tools};
 
-/// The commit of version 0.1.0.
-const RELEASE: &str = "d516861";
+/// The commit of version 0.1.0, which the benchmarks compare with.
+const FIRST_RELEASE: &str = "d516861";
+
+/// The commits of all releases.
+const RELEASES: [&str; 2] = [FIRST_RELEASE, "3ad9611"];
 
 /// rustdoc's JSON output is unstable. A wrapper enables it for rustdoc alone, so that dependencies are not rebuilt.
 const RUSTDOC_WRAPPER: &str = "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n";
 const RUSTDOC_FLAGS: &str =
     "-Zunstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
 
-/// Runs the tests that mix the baseline's binary with the current one.
+/// Runs the tests that mix each baseline's binary with the current one.
 pub fn upgrade(args: &[String]) -> Result<()> {
-    let baseline = Baseline::extract(args)?;
-    exec(baseline.cargo().args(["build", "--locked", "--workspace", "--bin", "quorate"]))?;
+    let baselines = Baseline::select(args)?;
     tools::fetch_for_tests()?;
+    // First, so that the baselines can reuse its dependencies.
     test::build()?;
+    let mut steps = Steps::default();
+    for baseline in &baselines {
+        steps.run(&format!("upgrade from {}", baseline.revision), || upgrade_from(baseline));
+    }
+    steps.finish()
+}
+
+fn upgrade_from(baseline: &Baseline) -> Result<()> {
+    baseline.reuse_dependencies()?;
+    // Selecting an example enables the features that dev-dependencies ask for, as in the current build. Dependencies
+    // with other features could not be reused.
+    exec(baseline.cargo().args(["build", "--locked", "--workspace", "--bin", "quorate", "--example", "embedded"]))?;
     exec(
         test::nextest()
             .args(["--filterset", "test(/rolling_upgrade|mixed_version/)", "--run-ignored", "only"])
@@ -30,47 +45,61 @@ pub fn upgrade(args: &[String]) -> Result<()> {
     )
 }
 
-/// Checks that no product crate has broken the public Rust API of the baseline.
+/// Checks that no product crate has broken the public Rust API of a baseline.
 pub fn api(args: &[String]) -> Result<()> {
-    let baseline = Baseline::extract(args)?;
+    let baselines = Baseline::select(args)?;
     let checker = tools::fetch_crate("cargo-semver-checks", "0.51.0")?;
     let wrapper = target_dir().join("rustdoc-json");
     files::write(&wrapper, RUSTDOC_WRAPPER, 0o755)?;
-    for mut cargo in [baseline.cargo(), cargo()] {
+    let write_json = |mut cargo: Command| {
         cargo.env("RUSTDOC", &wrapper).env("RUSTDOCFLAGS", RUSTDOC_FLAGS);
-        exec(cargo.args(["doc", "--locked", "--workspace", "--no-deps", "--lib"]))?;
-    }
+        exec(cargo.args(["doc", "--locked", "--workspace", "--no-deps", "--lib"]))
+    };
+    // First, so that the baselines can reuse its dependencies.
+    write_json(cargo())?;
     let json = |target: &Path, name: &str| target.join("doc").join(format!("{}.json", name.replace('-', "_")));
-    let mut libraries = product_crates()?;
-    libraries.retain(|name| json(&baseline.target(), name).is_file());
-    ensure!(!libraries.is_empty(), "rustdoc wrote no JSON for the baseline");
     let mut steps = Steps::default();
-    for name in libraries {
-        let mut check = Command::new(&checker);
-        check.args(["semver-checks", "--release-type", "minor"]);
-        check.arg("--baseline-rustdoc").arg(json(&baseline.target(), &name));
-        steps.run(&name, || exec(check.arg("--current-rustdoc").arg(json(&target_dir(), &name))));
+    for baseline in &baselines {
+        baseline.reuse_dependencies()?;
+        write_json(baseline.cargo())?;
+        let mut libraries = product_crates()?;
+        libraries.retain(|name| json(&baseline.target(), name).is_file());
+        ensure!(!libraries.is_empty(), "rustdoc wrote no JSON for {}", baseline.revision);
+        for name in libraries {
+            let mut check = Command::new(&checker);
+            check.args(["semver-checks", "--release-type", "minor"]);
+            check.arg("--baseline-rustdoc").arg(json(&baseline.target(), &name));
+            check.arg("--current-rustdoc").arg(json(&target_dir(), &name));
+            steps.run(&format!("{name} against {}", baseline.revision), || exec(&mut check));
+        }
     }
     steps.finish()
 }
 
-/// Builds the last release with optimizations, and returns its binary.
+/// Builds version 0.1.0 with optimizations, and returns its binary.
 pub fn build_release() -> Result<PathBuf> {
-    let baseline = Baseline::extract(&[])?;
+    let baseline = Baseline::extract(FIRST_RELEASE)?;
     exec(baseline.cargo().args(["build", "--locked", "--release", "--package", "quorate"]))?;
     Ok(baseline.target().join("release").join("quorate"))
 }
 
 /// The source tree of an earlier commit.
-struct Baseline(PathBuf);
+struct Baseline {
+    revision: String,
+    source: PathBuf,
+}
 
 impl Baseline {
-    fn extract(args: &[String]) -> Result<Self> {
-        let revision = match args {
-            [] => RELEASE,
-            [flag, revision] if flag == "--from" => revision,
+    /// The commit that the arguments name, or else all releases.
+    fn select(args: &[String]) -> Result<Vec<Self>> {
+        match args {
+            [] => RELEASES.into_iter().map(Self::extract).collect(),
+            [flag, revision] if flag == "--from" => Ok(vec![Self::extract(revision)?]),
             _ => bail!("expected no arguments or --from REVISION"),
-        };
+        }
+    }
+
+    fn extract(revision: &str) -> Result<Self> {
         let commit =
             capture(git().args(["rev-parse", "--verify", "--end-of-options", &format!("{revision}^{{commit}}")]))
                 .with_context(|| format!("this clone has no commit {revision}; fetch the full history"))?;
@@ -83,17 +112,22 @@ impl Baseline {
             exec(Command::new("tar").arg("-xf").arg(archive.path()).current_dir(&partial))?;
             std::fs::rename(partial.keep(), &source)?;
         }
-        Ok(Self(source))
+        Ok(Self { revision: revision.to_owned(), source })
     }
 
     /// A separate build directory. In a shared one, cargo would mistake the baseline's crates for the current ones.
     fn target(&self) -> PathBuf {
-        self.0.join("target")
+        self.source.join("target")
+    }
+
+    fn reuse_dependencies(&self) -> Result<()> {
+        let lock_file = std::fs::read_to_string(self.source.join("Cargo.lock"))?;
+        dependency_cache::copy(&lock_file, &target_dir().join("debug"), &self.target().join("debug"))
     }
 
     fn cargo(&self) -> Command {
         let mut command = cargo();
-        command.current_dir(&self.0).env("CARGO_TARGET_DIR", self.target());
+        command.current_dir(&self.source).env("CARGO_TARGET_DIR", self.target());
         command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
         command
     }

@@ -11,6 +11,7 @@ mod chaos;
 mod ci;
 mod compat;
 mod console;
+mod dependency_cache;
 mod dist;
 mod files;
 mod fuzz;
@@ -48,7 +49,7 @@ usage: cargo xtask <command>
   audit                 check licences, banned crates and sources with cargo-deny
   examples              run every example in the workspace
   bench [--baseline] [ARGS...]
-                        benchmark Quorate against etcd, or with --baseline against the last release;
+                        benchmark Quorate against etcd, or with --baseline against version 0.1.0;
                         ARGS go to `quorate-bench` (--help lists them)
   sim [--rare] [ARGS...]
                         run the deterministic simulation; --rare enables failpoints;
@@ -58,8 +59,8 @@ usage: cargo xtask <command>
                         ARGS go to `quorate-chaos` (--help lists them)
   fuzz [--rounds N] [--seed FIRST]
                         fuzz the on-disk formats for longer than CI does
-  upgrade [--from REV]  test a rolling upgrade from the last release, and a rollback, under load
-  api [--from REV]      check the public Rust API against the last release
+  upgrade [--from REV]  test a rolling upgrade from each release, and a rollback, under load
+  api [--from REV]      check the public Rust API against each release
   sabotage [ARGS...]    check that the simulation detects deliberate bugs (--help lists the ARGS)
   install-tools         fetch the programs that the test suites need into target/tools
 ";

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use quorate_checker::register::assert_linearizable;
 use quorate_client::{
-    Client, Compare, ConnectOptions, Error, GetOptions, Is, KeyValue, Op as TxnOp, OpResponse, PutOptions, Txn,
-    WatchOptions,
+    Client, Compare, ConnectOptions, Error, GetOptions, Is, KeyValue, KeyspaceOptions, Op as TxnOp, OpResponse,
+    PutOptions, Txn, WatchOptions,
 };
+use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_testkit::Server;
 use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
 use quorate_tests::engines::Engines;
@@ -25,6 +26,8 @@ use tokio::task::JoinHandle;
 
 /// A binary that does not support the stored format exits within this time.
 const FORMAT_REJECTION_TIMEOUT: Duration = Duration::from_secs(4);
+/// The named keyspace of the upgrade test.
+const KEYSPACE: &str = "tenant";
 /// Keys that the workers share.
 const KEYS: usize = 4;
 /// Tasks that write and read through one client.
@@ -35,10 +38,10 @@ const CALLS_BETWEEN: usize = 100;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_request() {
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(Engines::Mixed)).await else { return };
-    let clients = Clients::start(&cluster).await;
+    let clients = Clients::start(&cluster, None).await;
     // Restarting the leader is the hardest case, so do it once more at the end.
     for member in [0, 1, 2, cluster.wait_leader().await] {
-        restart_and_wait(&mut cluster, &clients, member, None).await;
+        restart_and_wait(&mut cluster, &clients, member).await;
     }
     clients.finish(&cluster).await;
 }
@@ -54,10 +57,10 @@ mod slow {
         let restarts: usize = std::env::var("QUORATE_RESTARTS").map_or(12, |count| count.parse().expect("a number"));
         for first in (0..restarts).step_by(RESTARTS_PER_CLUSTER) {
             let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(Engines::Mixed)).await else { return };
-            let clients = Clients::start(&cluster).await;
+            let clients = Clients::start(&cluster, None).await;
             let (calls, end) = (clients.calls.clone(), restarts.min(first + RESTARTS_PER_CLUSTER));
             for restart in first..end {
-                restart_and_wait(&mut cluster, &clients, restart % 3, None).await;
+                restart_and_wait(&mut cluster, &clients, restart % 3).await;
             }
             clients.finish(&cluster).await;
             println!("restarts {first}..{end}: {} calls, none failed", calls.load(Ordering::Relaxed));
@@ -65,7 +68,8 @@ mod slow {
     }
 }
 
-/// Upgrades from an earlier commit's build and rolls back, with mixed versions in between.
+/// Upgrades from an earlier commit's build and rolls back, with mixed versions in between. If that build has keyspaces,
+/// the cluster runs autopilot, and a named keyspace gets the same load as the default one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a build of an earlier commit: cargo xtask upgrade"]
 async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
@@ -76,11 +80,21 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     let new = Server::find().expect("a server binary");
     let bytes = |server: &Server| std::fs::read(server.binary()).expect("a program");
     assert!(bytes(&old) != bytes(&new), "the old and new binaries are identical");
-    let spec = ClusterSpec::new(3).on(Engines::Mixed);
-    let Some(mut cluster) = Cluster::start_with(old.clone(), spec).await else { return };
-    let clients = Clients::start(&cluster).await;
+    let has_keyspaces = old.knows("--listen-keyspace-urls");
+    let started = if has_keyspaces {
+        start_with_autopilot_and_keyspace(old.clone()).await
+    } else {
+        Cluster::start_with(old.clone(), ClusterSpec::new(3).on(Engines::Mixed)).await
+    };
+    let Some(mut cluster) = started else { return };
+    let member_ids = sorted_member_ids(&cluster).await;
+    let mut clients = vec![Clients::start(&cluster, None).await];
+    if has_keyspaces {
+        clients.push(Clients::start(&cluster, Some(KEYSPACE)).await);
+    }
     for member in 0..3 {
-        restart_and_wait(&mut cluster, &clients, member, Some(&new)).await;
+        stop_and_start(&mut cluster, &clients, member, Some(&new)).await;
+        cluster.wait_member_ready(member).await;
     }
     for member in 0..3 {
         stop_and_start(&mut cluster, &clients, member, Some(&old)).await;
@@ -91,25 +105,52 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
             cluster.set_server(member, new.clone());
             cluster.restart(member);
         }
-        cluster.wait_member_serving(member).await;
+        cluster.wait_member_ready(member).await;
     }
-    clients.finish(&cluster).await;
+    for clients in clients {
+        clients.finish(&cluster).await;
+    }
+    assert_eq!(sorted_member_ids(&cluster).await, member_ids, "a member was replaced");
 }
 
-async fn restart_and_wait(cluster: &mut Cluster, clients: &Clients, member: usize, binary: Option<&Server>) {
-    stop_and_start(cluster, clients, member, binary).await;
+async fn start_with_autopilot_and_keyspace(server: Server) -> Option<Cluster> {
+    let spec = ClusterSpec { keyspace_listeners: vec![KEYSPACE.into()], ..ClusterSpec::new(3).on(Engines::Mixed) };
+    let join = |peers: &[String], _: &[String]| vec![format!("--join={}", peers.join(",")), "--cluster-size=3".into()];
+    let cluster = Cluster::start_server_with_discovery(server, spec, join).await?;
+    let options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
+    let admin = Client::connect(cluster.endpoints(), options).await.expect("a client");
+    admin.keyspace_create(KEYSPACE, KeyspaceOptions::new().replicas(3), None).await.expect("a keyspace");
+    cluster.assert_keyspace_replicas_equal(KEYSPACE).await;
+    Some(cluster)
+}
+
+async fn sorted_member_ids(cluster: &Cluster) -> Vec<u64> {
+    let request = MemberListRequest { linearizable: true };
+    let members = cluster.client(0).cluster().member_list(request).await.expect("the members").into_inner().members;
+    let mut ids: Vec<u64> = members.iter().map(|member| member.id).collect();
+    ids.sort_unstable();
+    ids
+}
+
+async fn restart_and_wait(cluster: &mut Cluster, clients: &Clients, member: usize) {
+    stop_and_start(cluster, std::slice::from_ref(clients), member, None).await;
     cluster.wait_member_serving(member).await;
 }
 
 /// Stops a member gracefully and starts it again, with `binary` if given.
-async fn stop_and_start(cluster: &mut Cluster, clients: &Clients, member: usize, binary: Option<&Server>) {
-    clients.wait_progress(CALLS_BETWEEN).await;
+async fn stop_and_start(cluster: &mut Cluster, clients: &[Clients], member: usize, binary: Option<&Server>) {
+    let wait_progress = async || {
+        for clients in clients {
+            clients.wait_progress(CALLS_BETWEEN).await;
+        }
+    };
+    wait_progress().await;
     let start = Instant::now();
     let status = cluster.terminate(member).await;
     // etcd re-raises the signal after it has shut down.
     assert!(status.success() || !cluster.is_quorate(), "m{member} exited with {status}");
     println!("m{member} took {:?} to stop", start.elapsed());
-    clients.wait_progress(CALLS_BETWEEN).await;
+    wait_progress().await;
     if let Some(binary) = binary {
         cluster.set_server(member, binary.clone());
     }
@@ -118,6 +159,8 @@ async fn stop_and_start(cluster: &mut Cluster, clients: &Clients, member: usize,
 
 /// A running mix of readers, writers, a watcher, a lease and etcdctl.
 struct Clients {
+    /// `None` for the default keyspace.
+    keyspace: Option<&'static str>,
     client: Client,
     history: Arc<History>,
     stop: Arc<AtomicBool>,
@@ -129,8 +172,13 @@ struct Clients {
 }
 
 impl Clients {
-    async fn start(cluster: &Cluster) -> Clients {
-        let client = Client::connect(cluster.endpoints(), ConnectOptions::new()).await.expect("endpoints");
+    async fn start(cluster: &Cluster, keyspace: Option<&'static str>) -> Clients {
+        let endpoint = |member| match keyspace {
+            Some(keyspace) => cluster.keyspace_endpoint(member, keyspace),
+            None => cluster.endpoint(member),
+        };
+        let endpoints: Vec<String> = (0..cluster.len()).map(endpoint).collect();
+        let client = Client::connect(&endpoints, ConnectOptions::new()).await.expect("endpoints");
         let history = Arc::new(History::default());
         let (stop, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let granted = client.lease_grant(5).await.expect("a lease");
@@ -144,11 +192,21 @@ impl Clients {
             tokio::spawn(worker.run(stop.clone(), calls.clone()))
         });
         let tools = Etcdctl::all().into_iter().map(|etcdctl| {
-            let etcdctl = etcdctl.with_endpoints(&cluster.endpoints());
+            let etcdctl = etcdctl.with_endpoints(&endpoints);
             let stop = stop.clone();
             tokio::task::spawn_blocking(move || run_etcdctl(&etcdctl, &stop))
         });
-        Clients { workers: workers.collect(), tools: tools.collect(), client, history, stop, calls, watcher, lease }
+        Clients {
+            keyspace,
+            workers: workers.collect(),
+            tools: tools.collect(),
+            client,
+            history,
+            stop,
+            calls,
+            watcher,
+            lease,
+        }
     }
 
     /// Waits until `calls` more requests have succeeded.
@@ -191,7 +249,10 @@ impl Clients {
             let Outcome::Wrote { revision } = entry.outcome else { continue };
             assert_eq!(seen.get(&revision), Some(value), "the event of revision {revision}");
         }
-        cluster.assert_replicas_equal().await;
+        match self.keyspace {
+            Some(keyspace) => cluster.assert_keyspace_replicas_equal(keyspace).await,
+            None => cluster.assert_replicas_equal().await,
+        }
     }
 }
 
