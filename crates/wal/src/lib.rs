@@ -74,7 +74,8 @@
 //! of a segment, its *preamble*, repeats the floor and each group's vote, purged position and committed position. Old
 //! segments can therefore be freed, oldest first, once they hold no live entry: the writer syncs a floor record, and
 //! the files are then renamed to spares or removed. A recycled file is not erased, because its stale records have a
-//! different nonce.
+//! different nonce. If the log has several groups, the preamble also has a truncate record for each, at the index after
+//! its last entry. It removes nothing, and tells a recovery that skips the older segments which entries they held.
 //!
 //! **Recovery** replays the segments in order.
 //! - A sealed segment's records must end at the offset stored in the next segment's header.

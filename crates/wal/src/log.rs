@@ -8,7 +8,7 @@ use crate::options::WalOptions;
 use crate::prepare::Preparer;
 use crate::queue::{Completion, Op};
 use crate::recover;
-use crate::segment::Segment;
+use crate::segment::{Segment, SegmentPool};
 use crate::shared::{FatalHook, Shared, WalMetrics};
 use crate::state::{Entry, Group, GroupState, Location, LogEntry, LogState};
 use crate::writer::Writer;
@@ -180,6 +180,27 @@ pub struct GroupLog {
 }
 
 impl GroupLog {
+    /// Reads one group of a log that is not open, without changing any file. A torn tail is ignored, and every mutation
+    /// fails with [`WalError::Closed`]. [`WalOptions::state_has`] must name no other group.
+    ///
+    /// Returns `None` if the directory holds no log, or one that was written with another [`WalOptions::node_nonce`].
+    ///
+    /// # Errors
+    /// As for [`Wal::open`].
+    pub fn open_read_only(
+        disk: Arc<dyn Disk>,
+        options: WalOptions,
+        cipher: Option<Arc<dyn BodyCipher>>,
+        group: u32,
+    ) -> Result<Option<GroupLog>, WalError> {
+        // Only a write can call the hook.
+        let fatal: FatalHook = Arc::new(|_| {});
+        let shared = Arc::new(Shared::new(options.clamped(), disk, fatal, cipher, SegmentPool::new(Vec::new(), 0)));
+        shared.queue.close(WalError::Closed);
+        let is_found = recover::recover_read_only(&shared, group)?;
+        Ok(is_found.then(|| GroupLog { group: shared.group(group), handle: Arc::new(Handle(shared)) }))
+    }
+
     /// See [`WalMetrics::short_of_space`].
     pub fn is_short_of_space(&self) -> bool {
         self.handle.0.metrics.is_short_of_space()

@@ -29,8 +29,8 @@ pub struct WalOptions {
     /// Seeds the segment nonces. Use a value that differs between nodes, such as the member ID.
     pub node_nonce: u64,
     /// For each group, the term and index of the last entry that its state machine has durably applied. Recovery skips
-    /// corrupt sealed segments if they can only have held applied entries. If this is empty, any corruption fails the
-    /// open.
+    /// corrupt sealed segments if they can only have held applied or purged entries. If this is empty, any corruption
+    /// fails the open.
     pub state_has: BTreeMap<u32, (u64, u64)>,
     /// Used to time writes and fsyncs. Without it, no latency is measured.
     pub clock: Option<Clock>,

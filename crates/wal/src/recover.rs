@@ -6,7 +6,7 @@
 //!
 //! The one exception needs [`WalOptions::state_has`](crate::WalOptions::state_has): a corrupt sealed segment and all
 //! older ones are skipped if the state machines have applied every entry that they could hold. The next segment's
-//! preamble supplies each group's vote and purged position, and its first entries show which indexes were lost.
+//! preamble supplies each group's vote and purged position, and the records that remain show which indexes were lost.
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::WalError;
@@ -14,7 +14,7 @@ use crate::format::{
     BadRecord, Frame, Kind, RECORD_ALIGN, RECORD_HEADER_BYTES, Record, SEGMENT_HEADER_BYTES, SegmentHeader,
     decode_record, peek_frame, record_bytes, u64_at,
 };
-use crate::segment::{FileName, Segment, SegmentPool, Spare, write_zeros};
+use crate::segment::{FileName, Segment, SegmentPool, Spare, segment_nonce, write_zeros};
 use crate::shared::Shared;
 use crate::state::{Entry, GroupState, Location, Position, WrittenState};
 use crate::writer::{LogEnd, encode_preamble};
@@ -53,11 +53,48 @@ pub(crate) fn list(disk: &dyn Disk, dir: &Path, spares_max: usize) -> Result<Lis
             FileName::Other => {}
         }
     }
+    Ok(Listing { sequences: contiguous(dir, sequences)?, pool: SegmentPool::new(spares, next_spare) })
+}
+
+/// Sorts the sequence numbers, and fails if one is missing.
+fn contiguous(dir: &Path, mut sequences: Vec<u64>) -> Result<Vec<u64>, WalError> {
     sequences.sort_unstable();
-    if let Some(gap) = sequences.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
-        return Err(WalError::Missing { path: dir.join(FileName::segment(gap[0] + 1)) });
+    match sequences.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
+        Some(gap) => Err(WalError::Missing { path: dir.join(FileName::segment(gap[0] + 1)) }),
+        None => Ok(sequences),
     }
-    Ok(Listing { sequences, pool: SegmentPool::new(spares, next_spare) })
+}
+
+/// What a replay is for.
+#[derive(Clone, Copy, Default)]
+enum Scope {
+    /// Appending to the log, which needs every group.
+    #[default]
+    WholeLog,
+    /// Reading one group. The files are opened read-only, and the other groups' records are ignored.
+    ReadGroup(u32),
+}
+
+/// Replays one group into `shared`, without changing any file. Returns `false` if the directory holds no segment, or
+/// those of a log with another [`node_nonce`](crate::WalOptions::node_nonce).
+pub(crate) fn recover_read_only(shared: &Shared, group: u32) -> Result<bool, WalError> {
+    let dir = &shared.options.dir;
+    let names = shared.disk.list(dir).map_err(|error| WalError::io("list", dir, error))?;
+    let sequence = |name: &String| match FileName::parse(name) {
+        FileName::Segment(sequence) => Some(sequence),
+        FileName::Spare(_) | FileName::Invalid | FileName::Other => None,
+    };
+    let sequences = contiguous(dir, names.iter().filter_map(sequence).collect())?;
+    let Some(&last) = sequences.last() else { return Ok(false) };
+    let scope = Scope::ReadGroup(group);
+    if open_segment(shared, last, scope)?.0.nonce != segment_nonce(shared.options.node_nonce, last) {
+        return Ok(false);
+    }
+    let (_, mut read) = replay_skipping_corrupt(shared, &sequences, scope)?;
+    read.segments.insert(last, Arc::new(read.segment));
+    *shared.segments.lock() = read.segments;
+    *shared.group(group).state.lock() = read.replay.groups.remove(&group).unwrap_or_default();
+    Ok(true)
 }
 
 /// Replays the segments into `shared` and returns the end of the log. Creates a new log if there are none.
@@ -65,7 +102,7 @@ pub(crate) fn recover(shared: &Shared, sequences: &[u64]) -> Result<LogEnd, WalE
     let Some(&last_sequence) = sequences.last() else {
         return create_log(shared);
     };
-    let (skipped, read) = replay_skipping_corrupt(shared, sequences)?;
+    let (skipped, read) = replay_skipping_corrupt(shared, sequences, Scope::WholeLog)?;
     let Replayed { replay, mut segments, segment, header, end } = read;
     repair_tail(shared, &segment, &end)?;
 
@@ -109,11 +146,15 @@ struct Replayed {
 }
 
 /// Replays the log, skipping a corrupt prefix of segments if that is safe. Also returns the skipped sequence numbers.
-fn replay_skipping_corrupt<'a>(shared: &Shared, sequences: &'a [u64]) -> Result<(&'a [u64], Replayed), WalError> {
+fn replay_skipping_corrupt<'a>(
+    shared: &Shared,
+    sequences: &'a [u64],
+    scope: Scope,
+) -> Result<(&'a [u64], Replayed), WalError> {
     let state_has = &shared.options.state_has;
     let (mut first, mut corruption) = (0, None);
     loop {
-        let error = match replay_segments(shared, &sequences[first..]) {
+        let error = match replay_segments(shared, &sequences[first..], scope) {
             Ok(mut read) => {
                 if let Some(corruption) = corruption
                     && !read.replay.purge_applied(state_has)
@@ -139,12 +180,12 @@ fn replay_skipping_corrupt<'a>(shared: &Shared, sequences: &'a [u64]) -> Result<
 }
 
 /// Replays consecutive segments, up to the last one in the log.
-fn replay_segments(shared: &Shared, sequences: &[u64]) -> Result<Replayed, WalError> {
-    let mut replay = Replay::default();
+fn replay_segments(shared: &Shared, sequences: &[u64], scope: Scope) -> Result<Replayed, WalError> {
+    let mut replay = Replay { scope, ..Replay::default() };
     let mut segments = BTreeMap::new();
-    let (mut segment, mut header) = open_segment(shared, sequences[0])?;
+    let (mut segment, mut header) = open_segment(shared, sequences[0], scope)?;
     for &next in &sequences[1..] {
-        let (next, next_header) = open_segment(shared, next)?;
+        let (next, next_header) = open_segment(shared, next, scope)?;
         replay.sealed_segment(&segment, &header, next_header.previous_end)?;
         segments.insert(segment.sequence, Arc::new(segment));
         (segment, header) = (next, next_header);
@@ -176,9 +217,13 @@ fn create_log(shared: &Shared) -> Result<LogEnd, WalError> {
     })
 }
 
-fn open_segment(shared: &Shared, sequence: u64) -> Result<(Segment, SegmentHeader), WalError> {
+fn open_segment(shared: &Shared, sequence: u64, scope: Scope) -> Result<(Segment, SegmentHeader), WalError> {
     let path = shared.segment_path(sequence);
-    let file = shared.disk.open(&path).map_err(|error| WalError::io("open", &path, error))?;
+    let opened = match scope {
+        Scope::WholeLog => shared.disk.open(&path),
+        Scope::ReadGroup(_) => shared.disk.open_read(&path),
+    };
+    let file = opened.map_err(|error| WalError::io("open", &path, error))?;
     read_header(path, file, sequence)
 }
 
@@ -238,7 +283,10 @@ fn repair_tail(shared: &Shared, segment: &Segment, end: &Tail) -> Result<(), Wal
 /// The state rebuilt during replay.
 #[derive(Default)]
 struct Replay {
+    scope: Scope,
     groups: BTreeMap<u32, GroupState>,
+    /// By group: the segments before the replayed ones hold no live entry at or after this index.
+    older_ends: BTreeMap<u32, u64>,
     floor: u64,
 }
 
@@ -303,10 +351,15 @@ impl Replay {
             self.floor = index;
             return Ok(());
         }
-        if kind == Kind::Mark {
+        if kind == Kind::Mark || matches!(self.scope, Scope::ReadGroup(wanted) if wanted != group) {
             return Ok(());
         }
         let state = self.groups.entry(group).or_default();
+        let is_first_entry = kind == Kind::Append && state.entries.is_empty();
+        if is_first_entry || matches!(kind, Kind::Truncate | Kind::Rewrite) {
+            let older_end = self.older_ends.entry(group).or_insert(index);
+            *older_end = index.min(*older_end);
+        }
         match kind {
             Kind::Append => {
                 // Earlier entries may have been purged along with their segments, so the first entry may have any
@@ -336,20 +389,22 @@ impl Replay {
     /// Purges the applied entries after older segments were skipped. Returns `false` if those segments may have held
     /// anything else.
     ///
-    /// INVARIANT(log-given-up): only entries before the first surviving one can be lost, because a later preamble
-    /// repeats all other state. Every group appears in it, since a group saves a vote before it has entries. A group
-    /// with no surviving entry fails the check: it may have acknowledged entries that it never applied.
+    /// INVARIANT(log-given-up): only entries can be lost, because a later preamble repeats all other state. Each of them
+    /// must be purged or durably applied. A group fails the check if no record shows where its lost entries end, which
+    /// happens when it is idle and an earlier version wrote the preambles: it may have acknowledged entries that it
+    /// never applied. A group that no record mentions has never voted, and so has acknowledged nothing.
     fn purge_applied(&mut self, state_has: &BTreeMap<u32, (u64, u64)>) -> bool {
-        let all_have_state = self.groups.keys().all(|group| state_has.contains_key(group));
         let all_in_log = state_has.keys().all(|group| self.groups.contains_key(group));
-        all_have_state
-            && all_in_log
+        all_in_log
             && self.groups.iter_mut().all(|(group, state)| {
-                let (term, index) = state_has[group];
-                let term_matches = state.entry(index).is_none_or(|entry| entry.term == term);
-                let has_no_gap = !state.entries.is_empty() && state.first_index <= index + 1;
-                state.purge(term, index);
-                term_matches && has_no_gap
+                if let Some(&(term, index)) = state_has.get(group) {
+                    if state.entry(index).is_some_and(|entry| entry.term != term) {
+                        return false;
+                    }
+                    state.purge(term, index);
+                }
+                let first_needed = state.purged.map_or(0, |(_, index)| index + 1);
+                self.older_ends.get(group).is_some_and(|older_end| *older_end <= first_needed)
             })
     }
 

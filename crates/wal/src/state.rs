@@ -225,6 +225,11 @@ impl WrittenState {
         }
     }
 
+    /// One past the index of the last entry, or 0 if there is none.
+    pub fn end_index(&self) -> u64 {
+        self.spans.back().map_or(0, |span| span.last + 1)
+    }
+
     /// The oldest segment that holds an entry of this group.
     pub fn oldest_segment(&self) -> Option<u64> {
         self.spans.front().map(|span| span.sequence)

@@ -375,6 +375,9 @@ async fn wait_for_space(shared: &Shared, error: WalError) -> Result<(), WalError
 const BATCH_BYTES_KEPT: usize = 4 << 20;
 
 /// Encodes a segment's preamble: the floor, and each group's vote, purged position and committed position.
+///
+/// In a log with several groups, it also says where each group's entries end, as a truncation that removes nothing. An
+/// idle group writes nothing else to the segment, so recovery could not otherwise tell what older segments hold of it.
 pub(crate) fn encode_preamble(out: &mut Vec<u8>, nonce: u64, groups: &BTreeMap<u32, WrittenState>, floor: u64) {
     let start = offset_u32(out.len() as u64);
     let mut put = |group, kind, term, index, body: &[u8]| {
@@ -390,6 +393,9 @@ pub(crate) fn encode_preamble(out: &mut Vec<u8>, nonce: u64, groups: &BTreeMap<u
         }
         if let Some(committed) = &written.committed {
             put(group, Kind::Committed, 0, 0, committed);
+        }
+        if groups.len() > 1 {
+            put(group, Kind::Truncate, 0, written.end_index(), &[]);
         }
     }
 }

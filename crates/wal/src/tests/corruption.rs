@@ -2,8 +2,9 @@
 
 use super::{DIR, all, append, entry, open, options, run, segment_path, settle, vote};
 use crate::fault::FaultDisk;
-use crate::{Disk, FORMAT_VERSION, LogEntry, LogState, WalError, WalOptions};
+use crate::{Disk, FORMAT_VERSION, GroupLog, LogEntry, LogState, WalError, WalOptions};
 use std::path::Path;
+use std::sync::Arc;
 
 const SEGMENT_BYTES: u64 = 2 << 10;
 
@@ -274,32 +275,61 @@ fn corrupt_sealed_segment_is_skipped_if_its_entries_are_applied() {
     });
 }
 
+/// A log with a corrupt first segment, which holds all entries of the idle group 2 and of the removed group 3.
+async fn corrupt_log_with_idle_groups() -> FaultDisk {
+    let disk = FaultDisk::new();
+    let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
+    for group in [1, 2, 3] {
+        vote(&log.wal.group(group), "for her").await.unwrap();
+        append(&log.wal.group(group), vec![entry(1, 0, "only"), entry(1, 1, "here")]).await.unwrap();
+    }
+    for index in 2..20 {
+        append(&log.wal.group(1), vec![entry(1, index, [b'a'; 130])]).await.unwrap();
+    }
+    log.wal.remove_group(3).unwrap();
+    log.close().await;
+    disk.flip_bit(&segment_path(1), 8 * 400);
+    disk
+}
+
+fn with_state(state_has: &[(u32, (u64, u64))]) -> WalOptions {
+    WalOptions { state_has: state_has.iter().copied().collect(), ..options(SEGMENT_BYTES) }
+}
+
 #[test]
-fn segment_is_not_skipped_if_it_may_hold_unapplied_entries() {
+fn segment_is_skipped_only_if_idle_groups_have_applied_its_entries() {
     run(async {
-        let disk = FaultDisk::new();
+        let disk = corrupt_log_with_idle_groups().await;
+        let busy = (1, (1, 19));
+        // Group 2 has no state, or lacks its last entry. Group 4 is not in the log at all.
+        for states in [&[busy][..], &[busy, (2, (1, 0))], &[busy, (2, (1, 1)), (4, (1, 5))]] {
+            let error = open(&disk.copy(), &with_state(states)).err();
+            assert!(matches!(error, Some(WalError::Corrupt { path, .. }) if path == segment_path(1)), "{states:?}");
+        }
+        open(&disk, &with_state(&[busy, (2, (1, 1))])).unwrap().close().await;
         let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
-        for index in 0..8 {
-            append(&log.wal.group(1), vec![entry(1, index, [b'a'; 130])]).await.unwrap();
-        }
-        vote(&log.wal.group(2), "for her").await.unwrap();
-        append(&log.wal.group(2), vec![entry(1, 0, "only here")]).await.unwrap();
-        for index in 8..20 {
-            append(&log.wal.group(1), vec![entry(1, index, [b'a'; 130])]).await.unwrap();
-        }
-        log.close().await;
-        disk.flip_bit(&segment_path(1), 8 * 400);
-        let open = |state_has: &[(u32, (u64, u64))]| {
-            let state_has = state_has.iter().copied().collect();
-            open(&disk.copy(), &WalOptions { state_has, ..options(SEGMENT_BYTES) }).err()
+        let idle = log.wal.group(2).state();
+        assert_eq!((idle.vote.as_deref(), idle.last), (Some(&b"for her"[..]), Some((1, 1))));
+        log.abandon().await;
+    });
+}
+
+#[test]
+fn one_group_is_read_without_the_others_and_without_a_write() {
+    run(async {
+        let disk = corrupt_log_with_idle_groups().await;
+        let files = || -> Vec<_> {
+            let names = disk.list(Path::new(DIR)).unwrap().into_iter();
+            names.map(|name| (disk.content(&Path::new(DIR).join(&name)), name)).collect()
         };
-        // Group 2 has no surviving entry, so it may have lost unapplied ones. Group 3 is not in the log at all.
-        for states in [&[(1, (1, 19))][..], &[(1, (1, 19)), (2, (1, 0))], &[(1, (1, 19)), (2, (1, 0)), (3, (1, 5))]] {
-            assert!(
-                matches!(open(states), Some(WalError::Corrupt { path, .. }) if path == segment_path(1)),
-                "{states:?}"
-            );
-        }
+        let before = files();
+        let read = |options| GroupLog::open_read_only(Arc::new(disk.clone()), options, None, 1);
+        let log = read(with_state(&[(1, (1, 17))])).unwrap().unwrap();
+        assert_eq!(all(&log), [18, 19].map(|index| entry(1, index, [b'a'; 130])));
+        assert!(matches!(log.purge(1, 19), Err(WalError::Closed)));
+        assert!(matches!(read(with_state(&[(1, (1, 0))])), Err(WalError::Corrupt { .. })));
+        assert!(read(WalOptions { node_nonce: 7, ..with_state(&[]) }).unwrap().is_none());
+        assert!(files() == before);
     });
 }
 
