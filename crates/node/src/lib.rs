@@ -80,7 +80,7 @@ pub use data_dir::identity::{is_unclaimed, member_id};
 pub use deprecated::Answer;
 pub use fleet::{DEFAULT_KEYSPACE, KEYSPACES_DIR, KeyspaceError, Work, check_keyspace_name};
 pub use integrity::rebuild::SUSPECT_FILE;
-pub use integrity::verify::{DiskFault, Verified, Verify, verify, verify_with};
+pub use integrity::verify::{DiskFault, Verified, VerifiedReplica, Verify, verify, verify_keyspaces, verify_with};
 pub use keyspace::watch::{WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
 pub use keyspace::{lease_clock, watch};
 pub use prometheus;
@@ -97,6 +97,6 @@ pub use snapshot::restore::{
     restore, restore_with, snapshot_hash, snapshot_hash_with,
 };
 pub use snapshot::{
-    EtcdRestoreLog, SNAPSHOT_CONTEXT, SNAPSHOT_MAGIC, SnapshotReader, SnapshotStatus, etcd_members, snapshot_status,
-    snapshot_status_with,
+    EtcdRestoreLog, ReplicaSnapshot, SNAPSHOT_CONTEXT, SNAPSHOT_MAGIC, SnapshotReader, SnapshotStatus, etcd_members,
+    snapshot_status, snapshot_status_with,
 };

@@ -98,7 +98,13 @@ fn states(engine: &dyn Engine, fault: &mut dyn FnMut(RowFault)) -> Result<(BTree
             groups.insert(group.get(), GroupCheck::new(state));
         }
     }
-    if engine.get(&keys::FORMAT_KEY)?.is_none() {
+    // A crash before its first flush leaves an engine without any row, which opens as a new one.
+    let mut has_rows = false;
+    engine.scan(&keys::FORMAT_KEY, &[u8::MAX], &mut |_, _| {
+        has_rows = true;
+        ControlFlow::Break(())
+    })?;
+    if has_rows && engine.get(&keys::FORMAT_KEY)?.is_none() {
         fault(RowFault::of(&keys::FORMAT_KEY, "the format version row is missing"));
     }
     Ok((groups, known_groups))

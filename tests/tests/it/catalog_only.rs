@@ -61,6 +61,14 @@ async fn a_learner_forwards_the_default_keyspace_and_stores_it_only_once_it_is_p
     assert_eq!(holders.iter().map(|replica| replica.member_name.as_str()).collect::<Vec<_>>(), ["m0"]);
     assert!(contains_secret(&cluster.data_dir(0)) && !contains_secret(&cluster.data_dir(learner)));
 
+    cluster.stop(learner);
+    let copy = cluster.dir().join("copy");
+    let copied = std::process::Command::new("cp").arg("-a").arg(cluster.data_dir(learner)).arg(&copy).status();
+    cluster.cont(learner);
+    assert!(copied.expect("cp").success());
+    let offline = run(&format!("snapshot save {} --data-dir {}", snapshot.display(), copy.display()));
+    assert!(offline.expect_err("no keys to save").to_string().contains("this member is catalog-only"));
+
     run("--user root:pw member scale-down 1 --keep m1").expect("a scale-down");
     eventually("the voter to exit", WAIT_TIMEOUT * 3, async || cluster.try_exit(0).is_some()).await;
     assert_eq!(admin.get("before", None).await.expect("a get").kvs[0].value, SECRET.as_bytes());

@@ -19,11 +19,11 @@ engine_tests! {
 }
 
 /// Part of every key, value, user name and role name that these tests write.
-const MARKER: &str = "top-secret";
+pub(crate) const MARKER: &str = "top-secret";
 
-const KEY_A: &str = "--encryption-key-command=echo qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqo=";
-const OLD_KEY_A: &str = "--encryption-old-key-command=echo qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqo=";
-const KEY_B: &str = "--encryption-key-command=echo u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7s=";
+pub(crate) const KEY_A: &str = "--encryption-key-command=echo qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqo=";
+pub(crate) const OLD_KEY_A: &str = "--encryption-old-key-command=echo qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqo=";
+pub(crate) const KEY_B: &str = "--encryption-key-command=echo u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7u7s=";
 
 fn spec(members: usize, engines: Engines) -> ClusterSpec {
     // Small segments, so that some are sealed or recycled.
@@ -48,23 +48,26 @@ async fn assert_has_keys(cluster: &Cluster, count: usize) {
     assert!(found.into_iter().map(|kv| (kv.key, kv.value)).eq(expected), "expected {count} keys");
 }
 
-fn is_plaintext(bytes: &[u8]) -> bool {
+pub(crate) fn is_plaintext(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
     text.contains(MARKER) || text.contains("$argon2")
 }
 
 /// The files and rows of a stopped member that hold a marker or a password hash. sled compresses its files, so the rows
 /// are also read as the engine stores them.
-fn plaintext(cluster: &Cluster, member: usize) -> Vec<String> {
+pub(crate) fn plaintext(cluster: &Cluster, member: usize) -> Vec<String> {
     let dir = cluster.data_dir(member);
     let readable = files(&dir).into_iter().filter(|(_, content)| is_plaintext(content));
     let mut found: Vec<_> = readable.map(|(path, _)| path.display().to_string()).collect();
-    let (engine, _) = open_for_check(engine_kind(&dir), &dir, cluster.dir()).expect("the engine");
     let mut visit = |key: &[u8], value: &[u8]| {
         found.extend((is_plaintext(key) || is_plaintext(value)).then(|| format!("table {}", key[0])));
         ControlFlow::Continue(())
     };
-    engine.scan(&[], &[0xff], &mut visit).expect("a scan");
+    let named = fs::read_dir(dir.join("keyspaces")).into_iter().flatten().map(|entry| entry.expect("an entry").path());
+    for dir in named.filter(|path| path.is_dir()).chain([dir.clone()]) {
+        let (engine, _) = open_for_check(engine_kind(&dir), &dir, cluster.dir()).expect("the engine");
+        engine.scan(&[], &[0xff], &mut visit).expect("a scan");
+    }
     found.dedup();
     found
 }

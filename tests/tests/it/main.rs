@@ -29,6 +29,7 @@ mod go;
 mod hostile;
 mod import_export;
 mod keyspace_cli;
+mod keyspace_files;
 mod keyspace_health;
 mod keyspace_overload;
 mod keyspace_ports;

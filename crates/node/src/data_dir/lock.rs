@@ -42,6 +42,13 @@ pub(crate) async fn lock_wal_dir_with_retry(
     Ok(Some(guard))
 }
 
+/// Locks a directory for a tool that must not change it. Without a lock file no member has run there, and none is
+/// created.
+pub(crate) fn lock_if_used(dir: &Path, env: &dyn Env) -> Result<Option<Box<dyn Send + Sync>>, Error> {
+    let is_used = env.disk().open_read(&dir.join("LOCK")).is_ok();
+    is_used.then(|| env.lock_dir(dir).map_err(|error| lock_error(dir, &error))).transpose()
+}
+
 async fn lock_with_retry(dir: &Path, env: &dyn Env) -> std::io::Result<Box<dyn Send + Sync>> {
     env.disk().create_dir_all(dir)?;
     let deadline = Instant::now() + LOCK_TIMEOUT;

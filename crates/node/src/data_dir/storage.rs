@@ -54,6 +54,10 @@ pub(crate) fn create_replacement(
     let dir = env.begin_replacement(&config.data_dir).map_err(|error| replacement_error(config, &error))?;
     let engine = EngineConfig::with_cache(config.engine_cache_bytes);
     let engine = env.open_engine(config.engine, &dir, engine).map_err(Error::fatal)?;
+    // Engines do not sync the directory entries of new files, and the caller may commit to the swap before it begins.
+    for dir in [&dir, &config.data_dir] {
+        env.disk().sync_dir(dir).map_err(|error| replacement_error(config, &error))?;
+    }
     Ok(Arc::new(Store::open(with_ciphers(engine, ciphers), GroupId::DEFAULT, StoreConfig::default())?))
 }
 

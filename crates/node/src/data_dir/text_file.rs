@@ -22,7 +22,7 @@ pub(crate) fn verify_checksum(text: &str) -> Option<&str> {
 
 /// Reads a small text file. Returns `None` if it does not exist.
 pub(crate) fn read_text(disk: &dyn Disk, path: &Path) -> Result<Option<String>, Error> {
-    let file = match disk.open(path) {
+    let file = match disk.open_read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.context(path.display())?,
     };

@@ -3,18 +3,16 @@
 //! `keyspaces/N.replica` exists from before either is written. Renaming it to `N.deleted` commits to their deletion.
 
 use crate::common::error::Context;
+use crate::data_dir::replicas::{LIVE, UNENCRYPTED, ids_with_marker};
 use crate::data_dir::text_file::{remove_file, write_text};
 use crate::env::Env;
 use crate::{Config, Error};
 use quorate_wal::Wal;
 use std::collections::BTreeSet;
-use std::io;
 use std::path::PathBuf;
 
-/// The folder of a data directory that holds the replicas of named keyspaces.
-pub const KEYSPACES_DIR: &str = "keyspaces";
+pub use crate::data_dir::replicas::KEYSPACES_DIR;
 
-const LIVE: &str = "replica";
 const DELETED: &str = "deleted";
 /// What [`write_text`] leaves if it is interrupted.
 const INCOMPLETE: &str = "new";
@@ -54,12 +52,7 @@ impl<'a> ReplicaFiles<'a> {
     }
 
     fn with_marker(&self, extension: &str) -> Result<BTreeSet<u32>, Error> {
-        let names = match self.env.disk().list(&self.dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            names => names.context(self.dir.display())?,
-        };
-        let id = |name: &String| name.split_once('.').filter(|(_, rest)| *rest == extension)?.0.parse().ok();
-        Ok(names.iter().filter_map(id).collect())
+        ids_with_marker(&self.dir, extension, self.env)
     }
 
     /// The marker holds the keyspace's name, for operators.
@@ -89,6 +82,9 @@ impl<'a> ReplicaFiles<'a> {
         wal.remove_group(id)?;
         let dir = self.engine_dir(id);
         self.env.remove_engine_dir(&dir).context(dir.display())?;
+        if self.with_marker(UNENCRYPTED)?.contains(&id) {
+            remove_file(self.env.disk().as_ref(), &self.dir, &self.marker(id, UNENCRYPTED))?;
+        }
         remove_file(self.env.disk().as_ref(), &self.dir, &self.marker(id, DELETED))
     }
 }

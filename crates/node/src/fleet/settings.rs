@@ -4,8 +4,7 @@ use super::KeyspaceError;
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use quorate_proto::quorate_v1::KeyspaceSettings;
 
-/// The name of the keyspace that every cluster has, and that serves requests which select no other.
-pub const DEFAULT_KEYSPACE: &str = "default";
+pub use crate::data_dir::replicas::DEFAULT_KEYSPACE;
 
 /// A name must be a DNS label, so that a TLS server name can select it.
 const NAME_BYTES_MAX: usize = 63;

@@ -131,7 +131,7 @@ fn log_fault(group: &Group, error: &WalError) {
     group.state.metrics.scrub_faults.fetch_add(1, Relaxed);
     tracing::error!(
         %error,
-        "a sealed segment of the write-ahead log is corrupt. A restart discards it if the storage engine has its \
+        "a sealed segment of the write-ahead log is corrupt. A restart discards it if the storage engines have its \
          entries, and fails otherwise. Check this member's disk, or replace the member (`quorate member replace`)"
     );
 }

@@ -1,9 +1,10 @@
-//! Offline verification of a stopped member's identity, write-ahead log and storage engine. Reports every fault with
-//! its location and changes nothing.
+//! Offline verification of a stopped member's identity, its write-ahead log and the storage engine of each of its
+//! replicas. Reports every fault with its location and changes nothing.
 
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
 use crate::data_dir::identity::{self, IDENTITY_FILE};
-use crate::data_dir::lock::lock_error;
+use crate::data_dir::lock::lock_if_used;
+use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::env::Env;
 use crate::raft::{self, check_entry};
 use crate::{EngineKind, Error};
@@ -70,14 +71,28 @@ pub struct Verified {
     pub engine: Option<EngineKind>,
     /// Results for the write-ahead log.
     pub log: WalCheck,
-    /// Results for the engine.
+    /// Results for the default keyspace's engine.
     pub rows: EngineCheck,
-    /// The number of faults found.
+    /// The number of faults found, in all keyspaces.
+    pub faults: u64,
+}
+
+/// The results for one replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VerifiedReplica {
+    /// The name of its keyspace.
+    pub keyspace: String,
+    /// Its group in the write-ahead log: 0 in the default keyspace, and otherwise the replica's ID.
+    pub group: GroupId,
+    /// Results for its engine.
+    pub rows: EngineCheck,
+    /// The number of faults in its engine, or between that and the log.
     pub faults: u64,
 }
 
 /// Verifies everything that the member in `request.data_dir` has on disk. Calls `fault` for each fault as it is found,
-/// and `progress` with the engine's verified and total bytes. Blocks on the disk.
+/// and `progress` with each engine's verified and total bytes. Blocks on the disk.
 ///
 /// # Errors
 /// [`Error::Fatal`] if a member is running on the directory, it is not a Quorate data directory, or the disk fails.
@@ -101,16 +116,26 @@ pub fn verify_with(
     fault: &mut dyn FnMut(DiskFault),
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Verified, Error> {
+    verify_keyspaces(request, keyring, env, fault, progress).map(|(summary, _)| summary)
+}
+
+/// Like [`verify_with`], and also returns the results for each replica, the default keyspace's first.
+///
+/// # Errors
+/// As [`verify_with`].
+pub fn verify_keyspaces(
+    request: &Verify,
+    keyring: Option<&Keyring>,
+    env: &dyn Env,
+    fault: &mut dyn FnMut(DiskFault),
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(Verified, Vec<VerifiedReplica>), Error> {
     let dir = &request.data_dir;
     let disk = env.disk();
     if disk.open_read(&dir.join(IDENTITY_FILE)).is_err() {
         return Err(identity::missing_identity(dir));
     }
-    // If no member has run here there is no lock file, and verification must not create one.
-    let _lock = match disk.open_read(&dir.join("LOCK")) {
-        Ok(_) => Some(env.lock_dir(dir).map_err(|error| lock_error(dir, &error))?),
-        Err(_) => None,
-    };
+    let _lock = lock_if_used(dir, env)?;
     let mut summary = Verified::default();
     let mut faults = 0;
     let mut report = |found: DiskFault| {
@@ -130,7 +155,7 @@ pub fn verify_with(
             report(DiskFault::of_file(&dir.join(IDENTITY_FILE), error.to_string()));
             if identity::mentions_data_key(dir, env) {
                 // Without the data key, every entry and row would be reported as corrupt.
-                return Ok(Verified { faults, ..summary });
+                return Ok((Verified { faults, ..summary }, Vec::new()));
             }
         }
     }
@@ -145,33 +170,84 @@ pub fn verify_with(
         Err(error) => report(DiskFault::of_log(error.into())),
     }
     let exists = |kind: &EngineKind| kind.path(dir).is_some_and(|path| disk.open_read(&path).is_ok());
-    let kinds = EngineKind::ALL.into_iter().filter(|kind| summary.engine.is_none_or(|engine| engine == *kind));
-    if let Some((kind, path)) = kinds.filter(exists).find_map(|kind| Some((kind, kind.path(dir)?))) {
-        summary.engine = Some(kind);
-        if let Some(rows) = verify_engine(request, ciphers.as_ref(), kind, &path, &mut report, progress)? {
-            summary.rows = rows;
-            compare(&summary, &path, &mut report);
-        }
-    } else if summary.log.purged.contains_key(&GroupId::DEFAULT.get()) {
-        report(DiskFault::of_file(
-            dir,
-            "the storage engine's files are missing, and the log no longer has its earliest entries".into(),
-        ));
-    }
+    summary.engine = summary.engine.or_else(|| EngineKind::ALL.into_iter().find(exists));
+    let check = ReplicaCheck { request, env, ciphers: ciphers.as_ref(), engine: summary.engine, log: &summary.log };
+    let replicas = stored_replicas(dir, env)?.into_iter().map(|replica| check.run(replica, &mut report, progress));
+    let replicas = replicas.collect::<Result<Vec<_>, _>>()?;
+    summary.rows = replicas.first().map(|default| default.rows.clone()).unwrap_or_default();
     summary.faults = faults;
-    Ok(summary)
+    Ok((summary, replicas))
+}
+
+/// What the checks of all replicas have in common.
+struct ReplicaCheck<'a> {
+    request: &'a Verify,
+    env: &'a dyn Env,
+    ciphers: Option<&'a Ciphers>,
+    engine: Option<EngineKind>,
+    log: &'a WalCheck,
+}
+
+impl ReplicaCheck<'_> {
+    fn run(
+        &self,
+        replica: StoredReplica,
+        report: &mut dyn FnMut(DiskFault),
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<VerifiedReplica, Error> {
+        let mut faults = 0;
+        let mut report = |mut fault: DiskFault| {
+            faults += 1;
+            if !replica.is_default() {
+                fault.problem = format!("keyspace {}: {}", replica.keyspace, fault.problem);
+            }
+            report(fault);
+        };
+        let rows = self.check(&replica, &mut report, progress)?.unwrap_or_default();
+        Ok(VerifiedReplica { keyspace: replica.keyspace, group: replica.group, rows, faults })
+    }
+
+    /// `None` if the engine is missing or does not open.
+    fn check(
+        &self,
+        replica: &StoredReplica,
+        report: &mut dyn FnMut(DiskFault),
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<Option<EngineCheck>, Error> {
+        let dir = &replica.engine_dir;
+        let purged = self.log.purged.get(&replica.group.get()).map(|(_, index)| *index);
+        let engine = self.engine.and_then(|kind| Some((kind, kind.path(dir)?)));
+        let Some((kind, path)) = engine.filter(|(_, path)| self.env.disk().open_read(path).is_ok()) else {
+            if purged.is_some() {
+                let problem = "the storage engine's files are missing, and the log no longer has its earliest entries";
+                report(DiskFault::of_file(dir, problem.into()));
+            }
+            return Ok(None);
+        };
+        let ciphers = replica.engine_ciphers(self.ciphers, self.env)?;
+        if self.ciphers.is_some() && ciphers.is_none() {
+            let problem = "the engine is not encrypted, because it was unreadable when encryption was turned on";
+            report(DiskFault::of_file(&path, problem.into()));
+        }
+        let rows = verify_engine(dir, &self.request.scratch, ciphers, kind, &path, report, progress)?;
+        if let Some(problem) = rows.as_ref().zip(purged).and_then(|(rows, purged)| gap_before_log(rows, purged)) {
+            report(DiskFault::of_file(&path, problem));
+        }
+        Ok(rows)
+    }
 }
 
 /// `None` if the engine does not open.
 fn verify_engine(
-    request: &Verify,
+    dir: &Path,
+    scratch: &Path,
     ciphers: Option<&Ciphers>,
     kind: EngineKind,
     path: &Path,
     report: &mut dyn FnMut(DiskFault),
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Option<EngineCheck>, Error> {
-    let (engine, corruption) = match open_for_check(kind, &request.data_dir, &request.scratch) {
+    let (engine, corruption) = match open_for_check(kind, dir, scratch) {
         Ok(opened) => opened,
         Err(error @ EngineError::InUse { .. }) => return Err(Error::fatal(error)),
         Err(error) => {
@@ -206,17 +282,13 @@ fn engine_problem(error: EngineError) -> String {
     }
 }
 
-/// Checks that there is no gap between the engine's applied index and the start of the log.
-fn compare(summary: &Verified, engine: &Path, report: &mut dyn FnMut(DiskFault)) {
-    for (group, (_, purged)) in &summary.log.purged {
-        let applied = summary.rows.applied.get(group).and_then(|applied| raft::last_of(*applied));
-        let applied = applied.map_or(0, |last| last.index);
-        if *purged > applied {
-            let problem =
-                format!("the log begins after entry {purged}, and the engine has nothing after entry {applied}");
-            report(DiskFault::of_file(engine, problem));
-        }
-    }
+/// Describes the gap, if there is one, between the engine's applied index and the last index purged from the log.
+fn gap_before_log(rows: &EngineCheck, purged: u64) -> Option<String> {
+    // Each replica has an engine to itself, and stores its rows there as group 0.
+    let applied = rows.applied.get(&GroupId::DEFAULT.get()).and_then(|applied| raft::last_of(*applied));
+    let applied = applied.map_or(0, |last| last.index);
+    (purged > applied)
+        .then(|| format!("the log begins after entry {purged}, and the engine has nothing after entry {applied}"))
 }
 
 struct LogVisitor<'a> {

@@ -9,6 +9,7 @@ use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::generation::Generation;
 use crate::data_dir::identity::{self, DataIdentity};
 use crate::data_dir::lock::{lock_data_dir_with_retry, lock_error, lock_wal_dir_with_retry};
+use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::data_dir::storage::{open_store_with_retry, wal_dir};
 use crate::env::Env;
 use crate::fleet::has_replicas;
@@ -16,7 +17,7 @@ use crate::integrity::corruption::{self, HashRunner};
 use crate::integrity::rebuild::{self, RebuildMarker, SUSPECT_FILE};
 use crate::lifecycle::{bootstrap, encryption, force_new_cluster, rollback};
 use crate::peer::{Peers, open_listeners};
-use crate::raft::{last_of, members_of};
+use crate::raft::{LogId, last_of, members_of};
 use crate::{Config, Error, NodeOptions};
 use quorate_core::{GroupId, MemberId};
 use quorate_storage::{StorageError, Store};
@@ -68,18 +69,16 @@ pub(super) async fn recover(
     };
     let ciphers = ciphers.as_ref();
     let convert_with = keyring.filter(|_| ciphers.is_none());
-    if convert_with.is_some() && has_replicas(config, env.as_ref())? {
-        return Err(Error::Fatal(format!(
-            "{}: cannot encrypt a data directory that holds named keyspaces; start without the key, run `quorate \
-             member drain`, and restart with the key",
-            config.data_dir.display()
-        )));
-    }
     let log_lock = lock_wal_dir_with_retry(config, env.as_ref()).await?;
     match ciphers {
         Some(ciphers) => tracing::info!(key_id = %ciphers.data_key.key_id(), "encryption at rest is on"),
         None if fresh => {}
         None => encryption::discard_staged(config, env.as_ref())?,
+    }
+    if let Some(ciphers) = ciphers
+        && has_replicas(config, env.as_ref())?
+    {
+        encryption::convert_skipped(config, env.as_ref(), ciphers).await?;
     }
     // A forced start uses only local data, because the peers may be permanently lost.
     let forced = force_new_cluster::is_due(config, env.as_ref())?;
@@ -158,26 +157,46 @@ pub(super) async fn check_data(
     Err(Error::Rebuild(failure.to_string()))
 }
 
-/// The term and index of the last durable entry in the engine, by group. Empty if the engine cannot be read.
+/// The term and index of the last durable entry in each engine, by group. Omits the engines that cannot be read.
 pub(super) async fn durable_positions(
     config: &Config,
     env: &dyn Env,
     ciphers: Option<&Ciphers>,
     others: &[String],
-) -> BTreeMap<u32, (u64, u64)> {
+) -> Result<BTreeMap<u32, (u64, u64)>, Error> {
+    let mut positions = BTreeMap::new();
     // Opening an engine creates its files. Without an identity, the next start would mistake them for an interrupted
     // restore.
     if identity::is_unclaimed(&config.data_dir, env) {
-        return BTreeMap::new();
+        return Ok(positions);
     }
-    let is_due =
-        RebuildMarker::read(&config.data_dir, env).map(|marker| marker.is_some_and(|marker| marker.due.is_some()));
-    if !matches!(is_due, Ok(false)) {
-        return BTreeMap::new();
+    for replica in stored_replicas(&config.data_dir, env)? {
+        match durable_position(config, env, &replica, ciphers, others).await {
+            Ok(last) => positions.extend(last.map(|last| (replica.group.get(), (last.term.get(), last.index)))),
+            Err(error) => tracing::warn!(
+                keyspace = replica.keyspace,
+                %error,
+                "cannot read the storage engine, so none of this keyspace's log entries can be discarded"
+            ),
+        }
     }
-    let durable = open_checked(config, env, ciphers, others).await.and_then(|store| store.flush());
-    let last = durable.ok().and_then(last_of);
-    last.map(|last| (GroupId::DEFAULT.get(), (last.term.get(), last.index))).into_iter().collect()
+    Ok(positions)
+}
+
+/// `None` if the engine has applied nothing, or is about to be replaced.
+async fn durable_position(
+    member: &Config,
+    env: &dyn Env,
+    replica: &StoredReplica,
+    ciphers: Option<&Ciphers>,
+    others: &[String],
+) -> Result<Option<LogId>, Error> {
+    let is_rebuild_due = RebuildMarker::read(&replica.engine_dir, env)?.is_some_and(|marker| marker.due.is_some());
+    if is_rebuild_due || !replica.has_engine_dir(env) {
+        return Ok(None);
+    }
+    let store = open_checked(&replica.config(member), env, replica.engine_ciphers(ciphers, env)?, others).await?;
+    Ok(last_of(store.flush()?))
 }
 
 /// A follower applies committed entries even before its own log has synced them. If it crashes after an engine flush,

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// An open log, and a flag that is set when its writer has finished.
 pub(super) type OpenWal = (Wal, watch::Receiver<bool>);
 
-/// Opens the log and starts its writer. Discards a corrupt part if the storage engine already has its entries.
+/// Opens the log and starts its writer. Discards a corrupt part if the storage engines already have its entries.
 /// The caller starts the preparer.
 pub(super) async fn open_wal(
     config: &Config,
@@ -34,7 +34,7 @@ pub(super) async fn open_wal(
     let open = |options| Wal::open_with_cipher(env.disk(), options, on_fatal.clone(), cipher.clone());
     let opened = match open(options.clone()) {
         Err(damage @ WalError::Corrupt { .. }) => {
-            let state_has = durable_positions(config, env.as_ref(), ciphers, others).await;
+            let state_has = durable_positions(config, env.as_ref(), ciphers, others).await?;
             let opened = open(WalOptions { state_has: state_has.clone(), ..options });
             if opened.is_ok() {
                 tracing::warn!(

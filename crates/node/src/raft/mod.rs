@@ -28,7 +28,7 @@ pub(crate) use codec::{
 };
 pub(crate) use fence::{check_not_fenced, new_group_start};
 pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions, Role};
-pub(crate) use offline::{apply_whole_log, raise_term};
+pub(crate) use offline::{apply_whole_log, apply_whole_log_in_memory, raise_term};
 pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes};
 pub(crate) use tick_grid::TickGrid;
 pub(crate) use types::{LogId, MemberNode};

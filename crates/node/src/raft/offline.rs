@@ -28,21 +28,31 @@ pub(crate) async fn raise_term(log: &GroupLog, term: Term) -> Result<(), FatalEr
 
 /// Applies every entry of `log` that `store` lacks, committed or not, and flushes the result. Blocks on disk I/O.
 pub(crate) fn apply_whole_log(log: &GroupLog, store: &Arc<Store>) -> Result<(), FatalError> {
-    let log = LogStore::new(log.clone(), DurableMarks::default());
-    let machine = StateMachine::new(store.clone(), Arc::new(NoHooks), DurableMarks::default());
-    loop {
-        let next = last_of(store.applied()).map_or(0, |last| last.index + 1);
-        let entries = log.read(next, u64::MAX, READ_BYTES_MAX)?;
-        for entry in &entries {
-            machine.apply_entry(entry, Instant::now())?;
-        }
-        if entries.is_empty() || store.write_buffer_is_full() {
+    while apply_next_entries(log, store)? {
+        if store.write_buffer_is_full() {
             store.flush().map_err(io::Error::other)?;
         }
-        if entries.is_empty() {
-            return Ok(());
-        }
     }
+    store.flush().map_err(io::Error::other)?;
+    Ok(())
+}
+
+/// Like [`apply_whole_log`], for an engine that must not be written. The changes stay in the write buffer, whatever
+/// its limit.
+pub(crate) fn apply_whole_log_in_memory(log: &GroupLog, store: &Arc<Store>) -> Result<(), FatalError> {
+    while apply_next_entries(log, store)? {}
+    Ok(())
+}
+
+/// Returns `false` if `store` already has every entry.
+fn apply_next_entries(log: &GroupLog, store: &Arc<Store>) -> Result<bool, FatalError> {
+    let machine = StateMachine::new(store.clone(), Arc::new(NoHooks), DurableMarks::default());
+    let next = last_of(store.applied()).map_or(0, |last| last.index + 1);
+    let entries = LogStore::new(log.clone(), DurableMarks::default()).read(next, u64::MAX, READ_BYTES_MAX)?;
+    for entry in &entries {
+        machine.apply_entry(entry, Instant::now())?;
+    }
+    Ok(!entries.is_empty())
 }
 
 /// There are no clients or watchers to notify yet.

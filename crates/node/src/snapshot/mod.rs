@@ -14,6 +14,7 @@ mod file;
 mod live_keys;
 mod reader;
 pub(crate) mod replay;
+mod replica;
 pub(crate) mod restore;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ pub use etcd_wal::EtcdRestoreLog;
 pub(crate) use file::{HashCheck, Opened, SnapshotFile};
 pub use file::{SnapshotStatus, snapshot_status, snapshot_status_with};
 pub use reader::SnapshotReader;
+pub use replica::ReplicaSnapshot;
 
 /// The number of bytes that each checksum covers.
 const REGION_BYTES: usize = 256 << 10;

@@ -5,9 +5,11 @@
 //! `IDENTITY` is written last and startup rejects data without it, so an interrupted restore is never mistaken for a
 //! member.
 
+use crate::common::error::Context;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{self, configured_members, local_member, new_identity};
 use crate::data_dir::lock::lock_data_dir;
+use crate::data_dir::replicas::stored_replicas;
 use crate::data_dir::storage::{open_store, wal_completion, wal_dir, wal_options};
 use crate::env::Env;
 use crate::raft::{self, LogId, MemberNode};
@@ -321,14 +323,14 @@ async fn create_log(config: &Config, identity: &identity::DataIdentity, env: &Ar
 /// The result of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Defragmented {
-    /// The size of the engine's files before.
+    /// The size of all engines' files before.
     pub bytes_before: u64,
     /// Their size afterwards.
     pub bytes_after: u64,
 }
 
-/// Returns the unused space in a stopped member's engine to the file system. Calls `progress` with the completed and
-/// total bytes of rows. Blocks on disk I/O.
+/// Returns the unused space in the engines of a stopped member to the file system. Calls `progress` with the completed
+/// and total bytes of each engine's rows. Blocks on disk I/O.
 ///
 /// # Errors
 /// [`Error::Fatal`]: the directory is in use or is not a Quorate data directory, or the disk fails.
@@ -350,7 +352,24 @@ pub fn defragment_with(
     let config = Config { data_dir: data_dir.to_owned(), engine: identity.engine, ..Config::default() };
     let _lock = lock_data_dir(&config, env)?;
     let ciphers = Ciphers::unlock_offline(data_dir, &identity, keyring)?;
-    let store = open_store(&config, env, ciphers.as_ref())?;
+    let mut total = Defragmented { bytes_before: 0, bytes_after: 0 };
+    for replica in stored_replicas(data_dir, env)?.iter().filter(|replica| replica.has_engine_dir(env)) {
+        let ciphers = replica.engine_ciphers(ciphers.as_ref(), env)?;
+        let done = defragment_engine(&replica.config(&config), env, ciphers, progress)
+            .context(format_args!("keyspace {}", replica.keyspace))?;
+        total.bytes_before += done.bytes_before;
+        total.bytes_after += done.bytes_after;
+    }
+    Ok(total)
+}
+
+fn defragment_engine(
+    config: &Config,
+    env: &dyn Env,
+    ciphers: Option<&Ciphers>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Defragmented, Error> {
+    let store = open_store(config, env, ciphers)?;
     let file_bytes = || store.engine_usage().map(|usage| usage.file_bytes);
     let bytes_before = file_bytes()?;
     store.defragment(progress)?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use clap::{Args, Subcommand};
-use quorate_server::offline::{self, DiskFault, Verified};
+use quorate_server::offline::{self, DiskFault, Verified, VerifiedReplica};
 
 use crate::context::Context;
 use crate::error::{CliError, Exit};
@@ -20,9 +20,10 @@ const FAULTS_MAX: usize = 1000;
 pub enum DebugCommand {
     /// Check the data directory of a stopped member for corruption
     #[command(
-        after_help = "Reads the write-ahead log, every storage engine row and the index, verifies all checksums, and \
-                      cross-checks them. Nothing is modified. Prints one line per fault with its location, and exits \
-                      with 1 if any is found. A sled database is first copied to TMPDIR.\n\nExamples:\n  quorate \
+        after_help = "Reads the write-ahead log, and every keyspace's storage engine rows and index, verifies all \
+                      checksums, and cross-checks them. Nothing is modified. Prints one line per fault with its \
+                      location, and exits with 1 if any is found. Each sled database is first copied to \
+                      TMPDIR.\n\nExamples:\n  quorate \
                       debug verify --data-dir /var/lib/quorate\n  quorate debug verify --data-dir /var/lib/quorate -w \
                       json"
     )]
@@ -59,7 +60,7 @@ impl VerifyArgs {
         let faults = Arc::new(Mutex::new(Vec::new()));
         report_panics(context, &faults, self.data_dir.clone());
         let progress = Progress::new("verifying", Unit::Bytes);
-        let verified = offline::verify_with(
+        let verified = offline::verify_keyspaces(
             self.data_dir,
             self.wal_dir,
             keyring.as_ref(),
@@ -67,9 +68,9 @@ impl VerifyArgs {
             &mut |done, total| progress.update(done, total),
         );
         drop(progress);
-        let verified = verified.map_err(CliError::failed)?;
+        let (verified, replicas) = verified.map_err(CliError::failed)?;
         let count = verified.faults;
-        print_report(context, verified, &faults)?;
+        print_report(context, verified, replicas, &faults)?;
         if count == 0 { Ok(()) } else { Err(CliError::silent(Exit::Error)) }
     }
 }
@@ -83,9 +84,14 @@ fn record(faults: &Faults, fault: DiskFault) {
     }
 }
 
-fn print_report(context: &Context, verified: Verified, faults: &Faults) -> Result<(), CliError> {
+fn print_report(
+    context: &Context,
+    verified: Verified,
+    replicas: Vec<VerifiedReplica>,
+    faults: &Faults,
+) -> Result<(), CliError> {
     let faults = faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    context.print(Reply::DirectoryCheck(&DirectoryCheck { verified, faults }))
+    context.print(Reply::DirectoryCheck(&DirectoryCheck { verified, replicas, faults }))
 }
 
 /// A storage engine may panic on a corrupt file. Installs a hook that prints the faults found so far, with the panic as
@@ -106,7 +112,7 @@ fn report_panics(context: &Context, faults: &Faults, data_dir: PathBuf) {
         );
         let count = faults.lock().unwrap_or_else(PoisonError::into_inner).len() as u64;
         // A failure to print the report cannot be reported.
-        let _ = print_report(&context, Verified { faults: count, ..Verified::default() }, &faults);
+        let _ = print_report(&context, Verified { faults: count, ..Verified::default() }, Vec::new(), &faults);
         std::process::exit(Exit::Error.code().into());
     }));
 }

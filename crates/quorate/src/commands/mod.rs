@@ -30,6 +30,7 @@ pub mod put;
 pub mod role;
 pub mod server;
 pub mod snapshot;
+mod snapshot_offline;
 mod snapshot_url;
 pub mod txn;
 pub mod user;

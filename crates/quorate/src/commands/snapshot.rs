@@ -1,6 +1,7 @@
 //! `snapshot save`, `status` and `restore`.
 //!
-//! `save` downloads from a member. The other two work offline and take etcdutl's arguments.
+//! `save` downloads from a member, unless it is given a data directory. The other two work offline and take etcdutl's
+//! arguments.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -10,12 +11,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use futures::stream::LocalBoxStream;
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use quorate_backup::Upload;
 use quorate_client::Client;
 use quorate_crypto::{Encryptor, Keyring};
 use quorate_proto::etcdserverpb::*;
 use quorate_server::offline::{self, RestoreRequest, Restored, SNAPSHOT_CONTEXT};
 
+use super::snapshot_offline::{self, DirectoryArgs};
 use super::snapshot_url::{LocalSnapshot, Storage, create_parents};
 use crate::context::Context;
 use crate::error::{CliError, Exit, describe};
@@ -39,10 +43,11 @@ pub enum SnapshotCommand {
     #[command(
         override_usage = "quorate snapshot save [OPTIONS] <FILE>",
         after_help = "The snapshot is written to FILE.part and renamed when complete, so FILE is never \
-                      partial. It is encrypted only if this command is given a key.\n\nExample:\n  quorate --endpoints \
-                      10.0.0.1:2379 snapshot save backup.db"
+                      partial. It is encrypted only if this command is given a key.\n\nExamples:\n  quorate --endpoints \
+                      10.0.0.1:2379 snapshot save backup.db\n  quorate --keyspace team-a snapshot save team-a.db \
+                      --data-dir /var/lib/quorate"
     )]
-    Save(SnapshotArgs),
+    Save(SaveArgs),
 
     /// Verify a snapshot file and show a summary
     #[command(
@@ -84,7 +89,20 @@ impl FileArgs {
     }
 }
 
-/// Arguments of `snapshot save` and `snapshot status`.
+/// Arguments of `snapshot save`.
+#[derive(Debug, Clone, Default, Args)]
+pub struct SaveArgs {
+    #[command(flatten)]
+    file: FileArgs,
+
+    #[command(flatten)]
+    directory: DirectoryArgs,
+
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+/// Arguments of `snapshot status`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SnapshotArgs {
     #[command(flatten)]
@@ -167,8 +185,13 @@ impl SnapshotCommand {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         match self {
-            Self::Save(SnapshotArgs { file, keys }) => {
-                save(file.path("snapshot save expects one argument")?, keys.keyring()?.as_ref(), context).await
+            Self::Save(SaveArgs { file, directory: DirectoryArgs { data_dir, wal_dir }, keys }) => {
+                let path = file.path("snapshot save expects one argument")?;
+                let keyring = keys.keyring()?;
+                match data_dir {
+                    Some(data_dir) => snapshot_offline::save(path, data_dir, wal_dir, keyring.as_ref(), context).await,
+                    None => save(path, keyring.as_ref(), context).await,
+                }
             }
             Self::Status(SnapshotArgs { file, keys }) => {
                 let file = file.path("snapshot status requires exactly one argument")?;
@@ -191,17 +214,40 @@ async fn save(path: PathBuf, keyring: Option<&Keyring>, context: &Context) -> Re
         .long_running_client(&client)
         .await
         .map_err(|error| CliError::new(Exit::Interrupted, describe(&error)))?;
+    let version = write_snapshot(chunks(&client), &path, storage, keyring, context).await?;
+    if version.is_empty() { Ok(()) } else { print_line(format_args!("Server version {version}")) }
+}
+
+/// The pieces of a snapshot file, the last of which is its SHA-256.
+pub(super) type Chunks<'a> = LocalBoxStream<'a, Result<SnapshotResponse, String>>;
+
+fn chunks(client: &Client) -> Chunks<'_> {
+    let open = async {
+        let stream = client.maintenance().snapshot(SnapshotRequest {}).await.map_err(|error| describe(&error))?;
+        Ok(stream.map_err(|status| status.message().to_owned()))
+    };
+    open.try_flatten_stream().boxed_local()
+}
+
+/// Writes a snapshot to `storage`, which the user named as `path`, and reports that. Returns its storage version.
+pub(super) async fn write_snapshot(
+    chunks: Chunks<'_>,
+    path: &Path,
+    storage: Storage,
+    keyring: Option<&Keyring>,
+    context: &Context,
+) -> Result<String, CliError> {
     let limit = Limit { timeout: context.long_timeout(), signals: Signals::new()? };
     let saved = match storage {
-        Storage::File(file) => match create_parents(&path, &file) {
-            Ok(()) => save_file(&client, keyring, &file, limit).await,
+        Storage::File(file) => match create_parents(path, &file) {
+            Ok(()) => save_file(chunks, keyring, &file, limit).await,
             Err(message) => Err(message),
         },
-        Storage::Object(location) => save_object(&client, keyring, location.upload(), limit).await,
+        Storage::Object(location) => save_object(chunks, keyring, location.upload(), limit).await,
     };
     let version = saved.map_err(|message| CliError::new(Exit::Interrupted, message))?;
     print_line(format_args!("Snapshot saved at {}", path.display()))?;
-    if version.is_empty() { Ok(()) } else { print_line(format_args!("Server version {version}")) }
+    Ok(version)
 }
 
 /// What ends a save early.
@@ -221,24 +267,24 @@ impl Limit {
     }
 }
 
-async fn save_file(client: &Client, keyring: Option<&Keyring>, path: &Path, limit: Limit) -> Result<String, String> {
+async fn save_file(chunks: Chunks<'_>, keyring: Option<&Keyring>, path: &Path, limit: Limit) -> Result<String, String> {
     let part = part_of(path);
     // Keep the file open, and therefore locked, until it is renamed.
     let mut file = open_part(&part)?;
-    let saved = limit.run(download_to_file(client, keyring, &mut file, &part)).await;
+    let saved = limit.run(download_to_file(chunks, keyring, &mut file, &part)).await;
     // If removal fails, the next save overwrites the partial file.
     saved.and_then(|version| publish(&part, path).map(|()| version)).inspect_err(|_| drop(fs::remove_file(&part)))
 }
 
 async fn save_object(
-    client: &Client,
+    chunks: Chunks<'_>,
     keyring: Option<&Keyring>,
     mut upload: Upload,
     limit: Limit,
 ) -> Result<String, String> {
     let save = async {
         let write = async |bytes: &[u8]| upload.write(bytes).await.map_err(|error| error.to_string());
-        let version = download(client, keyring, write).await?;
+        let version = download(chunks, keyring, write).await?;
         upload.finish().await.map_err(|error| error.to_string())?;
         Ok(version)
     };
@@ -255,30 +301,28 @@ fn part_of(path: &Path) -> PathBuf {
 
 /// Streams the snapshot into `file` and syncs it. Returns the snapshot's storage version.
 async fn download_to_file(
-    client: &Client,
+    chunks: Chunks<'_>,
     keyring: Option<&Keyring>,
     file: &mut File,
     path: &Path,
 ) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("could not write {} ({error})", path.display());
-    let version = download(client, keyring, async |bytes| file.write_all(bytes).map_err(failed)).await?;
+    let version = download(chunks, keyring, async |bytes| file.write_all(bytes).map_err(failed)).await?;
     file.sync_all().map_err(failed)?;
     Ok(version)
 }
 
 /// Passes the snapshot to `write` piece by piece, encrypted if there is a keyring. Returns its storage version.
 async fn download(
-    client: &Client,
+    mut chunks: Chunks<'_>,
     keyring: Option<&Keyring>,
     mut write: impl AsyncFnMut(&[u8]) -> Result<(), String>,
 ) -> Result<String, String> {
     let encryptor = keyring.map(|keyring| Encryptor::new(keyring, SNAPSHOT_CONTEXT)).transpose();
     let (mut encryptor, mut sealed) = (encryptor.map_err(|error| error.to_string())?, Vec::new());
-    let stream = client.maintenance().snapshot(SnapshotRequest {}).await;
-    let mut stream = stream.map_err(|error| describe(&error))?;
     let (mut written, mut remaining, mut version) = (0, 0, String::new());
     let progress = Progress::new("saving", Unit::Bytes);
-    while let Some(chunk) = stream.message().await.map_err(|status| status.message().to_owned())? {
+    while let Some(chunk) = chunks.try_next().await? {
         match &mut encryptor {
             Some(encryptor) => {
                 encryptor.update(&chunk.blob, &mut sealed).map_err(|error| error.to_string())?;

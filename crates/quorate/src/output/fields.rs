@@ -67,6 +67,10 @@ impl Fields<'_> {
             }
             Reply::DirectoryCheck(check) => {
                 put!(self.out, "\"Faults\" : {}", check.verified.faults);
+                for replica in &check.replicas {
+                    put!(self.out, "\"Keyspace\" : {}", quote(replica.keyspace.as_bytes()));
+                    put!(self.out, "\"EngineFaults\" : {}", replica.faults);
+                }
                 for fault in &check.faults {
                     put!(self.out, "\"File\" : {}", quote(fault.file.display().to_string().as_bytes()));
                     if let Some(offset) = fault.offset {

@@ -109,6 +109,15 @@ fn directory_check(check: &DirectoryCheck) -> Object<'_> {
         .field("keys", rows.index_rows)
         .field("otherRows", rows.other_rows)
         .field("revision", rows.revisions.values().map(|revision| revision.get()).max().unwrap_or_default());
+    let keyspaces = check.replicas.iter().map(|replica| {
+        object()
+            .field("name", &replica.keyspace)
+            .field("group", u64::from(replica.group.get()))
+            .field("rows", replica.rows.rows)
+            .field("bytes", replica.rows.bytes)
+            .field("revision", replica.rows.revisions.values().map(|revision| revision.get()).max().unwrap_or_default())
+            .field("engineFaults", replica.faults)
+    });
     let faults = check.faults.iter().map(|fault| {
         let file = object().field("file", fault.file.display().to_string());
         // Zero is a valid offset, so it is not omitted.
@@ -125,6 +134,7 @@ fn directory_check(check: &DirectoryCheck) -> Object<'_> {
         .optional("engine", verified.engine.map(|engine| engine.name()))
         .field("log", log)
         .field("rows", rows)
+        .field("keyspaces", array(keyspaces))
         .field("faultCount", verified.faults)
         .field("faults", array(faults))
 }

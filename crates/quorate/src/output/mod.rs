@@ -76,6 +76,8 @@ pub enum Reply<'a> {
 pub struct DirectoryCheck {
     /// Totals for the data that was read.
     pub verified: quorate_server::offline::Verified,
+    /// The results for each keyspace.
+    pub replicas: Vec<quorate_server::offline::VerifiedReplica>,
     /// The faults found, truncated to a limit.
     pub faults: Vec<quorate_server::offline::DiskFault>,
 }

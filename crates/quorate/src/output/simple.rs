@@ -132,6 +132,17 @@ fn directory_check(check: &DirectoryCheck, out: &mut Vec<u8>) {
         rows.index_rows,
         rows.other_rows
     );
+    for replica in &check.replicas {
+        let outcome = if replica.faults == 0 { "ok" } else { "DAMAGED" };
+        let revision = replica.rows.revisions.values().map(|revision| revision.get()).max().unwrap_or_default();
+        let size = human_bytes(replica.rows.bytes);
+        put!(
+            out,
+            "keyspace {}: engine {outcome}, {} rows, {size}, revision {revision}",
+            replica.keyspace,
+            replica.rows.rows
+        );
+    }
     match verified.faults {
         0 => put!(out, "no fault was found"),
         1 => put!(out, "1 fault was found"),

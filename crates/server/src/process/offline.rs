@@ -1,5 +1,5 @@
-//! Operations that need no running member: snapshot status, hash and restore, verification, and defragmentation. This
-//! module handles flags and directories; `quorate-node` handles the file contents.
+//! Operations that need no running member: snapshot save, status, hash and restore, verification, and defragmentation.
+//! This module handles flags and directories; `quorate-node` handles the file contents.
 
 use super::data_dir;
 use super::new_data_dir::{CleanupGuard, NewDataDir};
@@ -12,7 +12,9 @@ use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-pub use quorate_node::{DiskFault, HashKv, Restored, SNAPSHOT_CONTEXT, SnapshotStatus, Verified};
+pub use quorate_node::{
+    DiskFault, HashKv, ReplicaSnapshot, Restored, SNAPSHOT_CONTEXT, SnapshotStatus, Verified, VerifiedReplica,
+};
 
 /// The parameters of [`restore`].
 #[derive(Clone, Debug)]
@@ -147,13 +149,42 @@ pub fn verify_with(
     fault: &mut dyn FnMut(DiskFault),
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Verified, Error> {
-    let wal_dir = wal_dir.map(data_dir::effective_wal_dir);
-    let request = quorate_node::Verify { data_dir, wal_dir, scratch: std::env::temp_dir() };
-    quorate_node::verify_with(&request, keyring, &OsEnv::new(), fault, progress)
+    verify_keyspaces(data_dir, wal_dir, keyring, fault, progress).map(|(summary, _)| summary)
 }
 
-/// Returns the storage engine's unused space to the file system. `progress` receives the row bytes processed and the
-/// total.
+/// Like [`verify_with`], and also returns the results for each replica, the default keyspace's first.
+///
+/// # Errors
+/// As [`verify_with`].
+pub fn verify_keyspaces(
+    data_dir: PathBuf,
+    wal_dir: Option<PathBuf>,
+    keyring: Option<&Keyring>,
+    fault: &mut dyn FnMut(DiskFault),
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(Verified, Vec<VerifiedReplica>), Error> {
+    let wal_dir = wal_dir.map(|wal_dir| data_dir::offline_wal_dir(&data_dir, wal_dir));
+    let request = quorate_node::Verify { data_dir, wal_dir, scratch: std::env::temp_dir() };
+    quorate_node::verify_keyspaces(&request, keyring, &OsEnv::new(), fault, progress)
+}
+
+/// Opens a snapshot of the replica of `keyspace` in a stopped member's data directory, or in its `removed/`. `wal_dir`
+/// is the member's `--wal-dir`, if it has one. Changes nothing in either. Blocks on disk I/O.
+///
+/// # Errors
+/// As [`ReplicaSnapshot::open`].
+pub fn snapshot_replica(
+    data_dir: &Path,
+    wal_dir: Option<PathBuf>,
+    keyspace: &str,
+    keyring: Option<&Keyring>,
+) -> Result<ReplicaSnapshot, Error> {
+    let wal_dir = wal_dir.map(|wal_dir| data_dir::offline_wal_dir(data_dir, wal_dir));
+    ReplicaSnapshot::open(data_dir, wal_dir.as_deref(), keyspace, keyring, &std::env::temp_dir(), &OsEnv::new())
+}
+
+/// Returns the unused space of every keyspace's storage engine to the file system. `progress` receives the row bytes
+/// processed and the total, for one engine after another.
 ///
 /// # Errors
 /// [`Error::Fatal`] if the directory is in use or is not a data directory, or on a disk error.

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::{SETTLE, config};
-use quorate_node::{Config, Keyring, MasterKey};
+use quorate_node::{Config, Keyring, KeyspaceSettings, MasterKey};
 use quorate_wal::fault::FaultDisk;
 use std::ops::Range;
 
@@ -83,6 +83,31 @@ mod slow {
         cluster.machines[0].options.encryption = Some(keyring(1));
         let cuts = cut_power_throughout_start(&mut cluster, |cluster| assert_encrypted_with_keys(cluster, 0, 32));
         assert!(cuts > 30, "only {cuts} operations; was anything converted?");
+    }
+
+    #[test]
+    fn conversion_of_a_named_keyspace_survives_a_power_cut_at_every_step() {
+        let mut cluster = plaintext_member();
+        cluster.boot(0);
+        cluster.wait_ready(0);
+        cluster.call(0, |node| async move {
+            node.create_keyspace("named", KeyspaceSettings::default(), None).await.unwrap();
+            let (key, value) = pair(0);
+            node.open_keyspace("named").await.unwrap().put(key, value).await.unwrap();
+        });
+        cluster.run_for(SETTLE);
+        cluster.machines[0].kill();
+        let files = files_with_plaintext(&cluster.machines[0].disk).join(" ");
+        assert!(files.contains("keyspaces/"), "{files}");
+        cluster.machines[0].options.encryption = Some(keyring(1));
+        cut_power_throughout_start(&mut cluster, |cluster| {
+            assert_encrypted_with_keys(cluster, 0, 32);
+            cluster.call(0, |node| async move {
+                let (key, value) = pair(0);
+                let found = node.open_keyspace("named").await.unwrap().get(key).await.unwrap();
+                assert_eq!(found.unwrap().value, value.as_str());
+            });
+        });
     }
 
     #[test]

@@ -46,6 +46,13 @@ pub(crate) async fn prepare(config: &mut Config, keyring: Option<&Keyring>) -> R
     Ok(())
 }
 
+/// The WAL directory of `data_dir`, given the member's `--wal-dir`. The log of the data in `removed/` was set aside too.
+pub(crate) fn offline_wal_dir(data_dir: &Path, wal_dir: PathBuf) -> PathBuf {
+    let wal_dir = effective_wal_dir(wal_dir);
+    let set_aside = wal_dir.join(reset::REMOVED_WAL);
+    if data_dir.ends_with(reset::REMOVED) && set_aside.is_dir() { set_aside } else { wal_dir }
+}
+
 /// Data that was set aside is the operator's to delete, and encrypting the member does not cover it.
 fn warn_about_retained_data(layout: Layout<'_>) {
     let names = files::names(layout.0).unwrap_or_default();

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 const PENDING: &str = "removed.tmp";
 pub(super) const REMOVED: &str = "removed";
+pub(super) const REMOVED_WAL: &str = "removed-wal";
 
 /// How long the stopped node's last tasks may take to release the data directory.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,7 +63,7 @@ async fn lock(config: &Config) -> Result<impl Sized + use<>, Error> {
 }
 
 fn move_segments(wal_dir: &Path) -> Result<(), Error> {
-    let (pending, removed) = (wal_dir.join("removed-wal.tmp"), wal_dir.join("removed-wal"));
+    let (pending, removed) = (wal_dir.join("removed-wal.tmp"), wal_dir.join(REMOVED_WAL));
     for name in files::names(wal_dir)?.iter().filter(|name| name.ends_with(".wal")) {
         files::move_entry(name, wal_dir, &pending)?;
     }
