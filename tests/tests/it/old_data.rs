@@ -27,26 +27,27 @@ const FIXTURES: &[(&str, Engines)] = &[
     ("sled-d516861", Engines::Sled),
     ("redb-3-encrypted", Engines::Redb),
     ("sled-3-encrypted", Engines::Sled),
+    ("redb-3ad9611-encrypted", Engines::Redb),
 ];
 
 /// Fixtures that include a snapshot file. Its format does not depend on the engine.
 const SNAPSHOTS: &[&str] = &["redb-d516861", "redb-3-encrypted"];
 
 /// The key of the fixtures that are named as encrypted.
-const KEY_FLAG: &str = "--encryption-key-command=echo Zml4dHVyZS1maXh0dXJlLWZpeHR1cmUtZml4dHVyZSE=";
+pub const KEY_FLAG: &str = "--encryption-key-command=echo Zml4dHVyZS1maXh0dXJlLWZpeHR1cmUtZml4dHVyZSE=";
 
 /// The size limit of an archive in the repository.
-const PACKED_BYTES_MAX: u64 = 200_000;
+pub const PACKED_BYTES_MAX: u64 = 200_000;
 
 pub fn file(name: &str, suffix: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(format!("{name}.{suffix}"))
 }
 
-fn key_flag(name: &str) -> Option<&'static str> {
+pub fn key_flag(name: &str) -> Option<&'static str> {
     name.ends_with("-encrypted").then_some(KEY_FLAG)
 }
 
-fn spec(name: &str, engines: Engines) -> ClusterSpec {
+pub fn spec(name: &str, engines: Engines) -> ClusterSpec {
     // Small segments give several files that compress well.
     let spec = ClusterSpec::new(1).on(engines).quorate_flag("--wal-segment-bytes=1048576");
     key_flag(name).into_iter().fold(spec, |spec, flag| spec.quorate_flag(flag))
