@@ -306,7 +306,10 @@ fn segment_is_skipped_only_if_idle_groups_have_applied_its_entries() {
             let error = open(&disk.copy(), &with_state(states)).err();
             assert!(matches!(error, Some(WalError::Corrupt { path, .. }) if path == segment_path(1)), "{states:?}");
         }
-        open(&disk, &with_state(&[busy, (2, (1, 1))])).unwrap().close().await;
+        let log = open(&disk, &with_state(&[busy, (2, (1, 1))])).unwrap();
+        // Lets the preparer free the skipped segment.
+        settle().await;
+        log.close().await;
         let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
         let idle = log.wal.group(2).state();
         assert_eq!((idle.vote.as_deref(), idle.last), (Some(&b"for her"[..]), Some((1, 1))));
