@@ -389,7 +389,7 @@ impl Replay {
     /// Purges the applied entries after older segments were skipped. Returns `false` if those segments may have held
     /// anything else.
     ///
-    /// INVARIANT(log-given-up): only entries can be lost, because a later preamble repeats all other state. Each of them
+    /// INVARIANT(log-given-up): only entries can be lost, because a later preamble repeats all other state. Each one
     /// must be purged or durably applied. A group fails the check if no record shows where its lost entries end, which
     /// happens when it is idle and an earlier version wrote the preambles: it may have acknowledged entries that it
     /// never applied. A group that no record mentions has never voted, and so has acknowledged nothing.

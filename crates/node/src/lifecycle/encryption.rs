@@ -104,8 +104,8 @@ fn replicas_with_engines(config: &Config, env: &dyn Env) -> Result<Vec<StoredRep
     Ok(replicas)
 }
 
-/// Writes encrypted copies of `wal` and of every engine, and commits to them. `default` is the default keyspace's store.
-/// Both must be idle, and the other engines closed.
+/// Writes encrypted copies of `wal` and of every engine, and commits to them. `default` is the default keyspace's
+/// store. Both must be idle, and the other engines closed.
 pub(super) async fn stage(
     config: &Config,
     env: &dyn Env,
@@ -182,7 +182,7 @@ pub(super) async fn convert_skipped(config: &Config, env: &dyn Env, ciphers: &Ci
             );
         }
         if replica.has_marker(ENCRYPTING, env)? {
-            // A failure is fatal, because a replica that started in the middle of the swap would create an empty engine.
+            // A failure is fatal, because a replica that started during the swap would create an empty engine.
             let markers_dir = config.data_dir.join(KEYSPACES_DIR);
             env.disk().sync_dir(&markers_dir).context(markers_dir.display())?;
             install_copy(&replica.config(config), env)?;

@@ -187,8 +187,8 @@ fn reject_catalog_only(store: &Store, member: u64) -> Result<(), Error> {
     let has_only_catalog = store.revision() == Revision::INITIAL && !store.catalog().is_empty();
     if flag.unwrap_or(has_only_catalog) {
         return Err(Error::fatal(
-            "this member is catalog-only and has none of the keys; use the data directory of a voter, or select a named \
-             keyspace with --keyspace",
+            "this member is catalog-only and has none of the keys; use the data directory of a voter, or select a \
+             named keyspace with --keyspace",
         ));
     }
     Ok(())

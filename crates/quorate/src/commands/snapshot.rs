@@ -43,9 +43,9 @@ pub enum SnapshotCommand {
     #[command(
         override_usage = "quorate snapshot save [OPTIONS] <FILE>",
         after_help = "The snapshot is written to FILE.part and renamed when complete, so FILE is never \
-                      partial. It is encrypted only if this command is given a key.\n\nExamples:\n  quorate --endpoints \
-                      10.0.0.1:2379 snapshot save backup.db\n  quorate --keyspace team-a snapshot save team-a.db \
-                      --data-dir /var/lib/quorate"
+                      partial. It is encrypted only if this command is given a key.\n\nExamples:\n  quorate \
+                      --endpoints 10.0.0.1:2379 snapshot save backup.db\n  quorate --keyspace team-a snapshot save \
+                      team-a.db --data-dir /var/lib/quorate"
     )]
     Save(SaveArgs),
 

@@ -46,7 +46,7 @@ pub(crate) async fn prepare(config: &mut Config, keyring: Option<&Keyring>) -> R
     Ok(())
 }
 
-/// The WAL directory of `data_dir`, given the member's `--wal-dir`. The log of the data in `removed/` was set aside too.
+/// The WAL directory of `data_dir`, given the member's `--wal-dir`. The log of `removed/` was set aside too.
 pub(crate) fn offline_wal_dir(data_dir: &Path, wal_dir: PathBuf) -> PathBuf {
     let wal_dir = effective_wal_dir(wal_dir);
     let set_aside = wal_dir.join(reset::REMOVED_WAL);
