@@ -29,7 +29,7 @@ pub(crate) fn has_replicas(config: &Config, env: &dyn Env) -> Result<bool, Error
 }
 
 /// The IDs of the named keyspaces' replicas that have files in the data directory.
-pub(crate) fn stored_replicas(config: &Config, env: &dyn Env) -> Result<BTreeSet<u32>, Error> {
+pub(crate) fn stored_replica_ids(config: &Config, env: &dyn Env) -> Result<BTreeSet<u32>, Error> {
     ReplicaFiles::new(config, env).list()
 }
 

@@ -9,7 +9,7 @@ use crate::cluster::expulsion::Expulsion;
 use crate::common::stop_signal::stop;
 use crate::data_dir::identity::{missing_identity, stored_identity};
 use crate::env::{Env, blocking};
-use crate::fleet::stored_replicas;
+use crate::fleet::stored_replica_ids;
 use crate::integrity::rebuild;
 use crate::{Config, Error};
 use std::collections::BTreeSet;
@@ -42,7 +42,7 @@ pub(super) async fn wait_for_release(config: &Config, env: &dyn Env, autopilot: 
     let others = blocking(|| rebuild::others(config, env, &identity));
     let mut released = BTreeSet::new();
     for attempt in (0..LOG_EVERY).cycle() {
-        let needed = &blocking(|| stored_replicas(config, env))? - &released;
+        let needed = &blocking(|| stored_replica_ids(config, env))? - &released;
         if needed.is_empty() || blocking(|| has_retirement_notice(config, env)) {
             break;
         }
