@@ -50,7 +50,7 @@ impl Worker {
 }
 
 /// Executes a put or a linearizable get.
-pub async fn execute_register_op(replica: Node, op: Op) -> Outcome {
+async fn execute_register_op(replica: Node, op: Op) -> Outcome {
     let outcome = match op {
         Op::Put { key, value } => {
             let response = replica.put(Put { key: key.into(), value: value.into(), ..Put::default() }).await;

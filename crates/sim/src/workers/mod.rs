@@ -18,8 +18,6 @@ pub use backup::Backup;
 pub use election::{candidates, written_by};
 pub use grpc_auth::ROOT;
 pub use incarnations::Incarnations;
-#[cfg(test)]
-pub use incarnations::execute_register_op;
 pub use low_rate::QUIET_KEY;
 pub use transactional::{ACCOUNTS, TOTAL_BALANCE, account_balance};
 pub use watch::WatchPace;
