@@ -6,20 +6,29 @@
 
 use crate::Location;
 use crate::error::Result;
-use crate::format::{Base, Head, Name, Segment, TimelineId};
+use crate::format::{Base, Head, Home, Name, Pack, Segment, TimelineId};
 use quorate_core::Revision;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A name and the object's size.
 pub(crate) type Stored<T> = (T, u64);
 
 pub(crate) struct Catalog {
-    pub timeline: TimelineId,
+    pub home: Home,
     /// Each list is sorted.
     pub bases: Vec<Stored<Base>>,
     pub segments: Vec<Stored<Segment>>,
     pub heads: Vec<Head>,
+    /// Empty unless the home is shared.
+    pub places: Places,
+    /// The newest base that a member's head mentions, if the home is shared.
+    pub announced_base: Option<Base>,
 }
+
+/// The pack that holds each segment, and the segment's offset in it.
+pub(crate) type Places = Arc<BTreeMap<Segment, (Pack, u64)>>;
 
 /// Consecutive segments. Never empty.
 struct Run(Vec<Stored<Segment>>);
@@ -64,6 +73,17 @@ pub(crate) async fn list<T: Name>(
 }
 
 impl Catalog {
+    pub(crate) fn empty(home: Home) -> Self {
+        Self {
+            home,
+            bases: Vec::new(),
+            segments: Vec::new(),
+            heads: Vec::new(),
+            places: Places::default(),
+            announced_base: None,
+        }
+    }
+
     pub(crate) async fn load(location: &Location, timeline: TimelineId) -> Result<Self> {
         // In this order, uploads and deletions between the listings never look like missing objects.
         let heads = list(location, timeline, None).await?.into_iter().map(|(head, _)| head).collect();
@@ -76,7 +96,7 @@ impl Catalog {
             segments.extend(newer.into_iter().filter(|(segment, _)| segment.next > end_index));
             segments.sort();
         }
-        Ok(Self { timeline, bases, segments, heads })
+        Ok(Self { bases, segments, heads, ..Self::empty(Home::Own(timeline)) })
     }
 
     /// Oldest first.
@@ -135,12 +155,15 @@ impl Catalog {
         self.bases.last().is_none_or(|(base, _)| base.next < first).then_some(first)
     }
 
-    /// Describes the segments that were uploaded and should still exist. A recorded gap is not among them.
+    /// Describes the objects that were uploaded and should still exist. A recorded gap is not among them.
     pub(crate) fn missing(&self) -> Vec<String> {
-        let directory = Segment::directory(self.timeline);
+        let directory = self.home.prefix::<Segment>();
         let describe = |from: u64, next: u64| format!("{directory}: log entries {from} to {} are missing", next - 1);
-        let Some((oldest, _)) = self.bases.first() else { return Vec::new() };
-        let (mut missing, mut reached) = (Vec::new(), oldest.next);
+        let is_lost = |base: &&Base| self.bases.last().is_none_or(|(newest, _)| newest.next < base.next);
+        let lost_base = self.announced_base.iter().filter(is_lost);
+        let mut missing: Vec<_> = lost_base.map(|base| format!("{} is missing", self.home.path(base))).collect();
+        let Some((oldest, _)) = self.bases.first() else { return missing };
+        let mut reached = oldest.next;
         for run in self.runs() {
             if run.first().previous_hash != 0 && run.first().first > reached {
                 missing.push(describe(reached, run.first().first));
@@ -157,18 +180,15 @@ impl Catalog {
 
     /// The bases, and then the other objects, that no point at or after `cutoff_ms` needs.
     pub(crate) fn expired(&self, cutoff_ms: u64) -> [Vec<String>; 2] {
-        let paths = |bases: &[Stored<Base>]| bases.iter().map(|(base, _)| base.path(self.timeline)).collect();
-        let old_heads = self.heads.iter().rev().skip(1).map(|head| head.path(self.timeline));
+        let paths = |bases: &[Stored<Base>]| bases.iter().map(|(base, _)| self.home.path(base)).collect();
+        let old_heads = self.heads.iter().rev().skip(1).map(|head| self.home.path(head));
         let old_bases = self.bases.iter().take_while(|(base, _)| base.time_ms <= cutoff_ms).count();
         let Some(kept) = old_bases.checked_sub(1) else { return [Vec::new(), old_heads.collect()] };
         // The next leader continues from the newest segment.
         let newest = self.segments.iter().map(|(segment, _)| segment.next).max().unwrap_or(0);
         let needed = self.bases[kept].0.next.min(newest);
         let segments = self.segments.iter().filter(|(segment, _)| segment.next < needed);
-        [
-            paths(&self.bases[..kept]),
-            segments.map(|(segment, _)| segment.path(self.timeline)).chain(old_heads).collect(),
-        ]
+        [paths(&self.bases[..kept]), segments.map(|(segment, _)| self.home.path(segment)).chain(old_heads).collect()]
     }
 }
 
@@ -180,7 +200,7 @@ mod tests {
     /// `2-5` is a segment, `!2-5` one after a gap, `b5` a base and `h5` a head. Times and revisions equal the index.
     fn catalog(objects: &str) -> Catalog {
         let timeline = TimelineId::new(ClusterId::new(1), 0, None);
-        let mut catalog = Catalog { timeline, bases: Vec::new(), segments: Vec::new(), heads: Vec::new() };
+        let mut catalog = Catalog::empty(Home::Own(timeline));
         for object in objects.split_whitespace() {
             let numbers = object.trim_start_matches(['!', 'b', 'h']).split('-').map(|text| text.parse().unwrap());
             let (first, next): (u64, u64) = (numbers.clone().next().unwrap(), numbers.max().unwrap());
@@ -228,7 +248,8 @@ mod tests {
         let objects = "b0 !0-2 2-4 b3 4-6 6-8 b8 8-9";
         for (cutoff_ms, deleted, start) in [(2, 0, 0), (3, 2, 3), (7, 2, 3), (8, 5, 8), (50, 5, 8)] {
             let mut catalog = catalog(objects);
-            let (expired, timeline) = (catalog.expired(cutoff_ms).concat(), catalog.timeline);
+            let expired = catalog.expired(cutoff_ms).concat();
+            let timeline = catalog.home.timeline();
             catalog.bases.retain(|(base, _)| !expired.contains(&base.path(timeline)));
             catalog.segments.retain(|(segment, _)| !expired.contains(&segment.path(timeline)));
             let [span] = &catalog.spans()[..] else { panic!("one span remains") };

@@ -39,6 +39,14 @@ pub enum BackupError {
     /// No timeline, or more than one, holds the requested point.
     #[error("{0}")]
     Target(String),
+    /// The backup of one named keyspace failed.
+    #[error("keyspace {name}: {error}")]
+    Keyspace {
+        /// The keyspace.
+        name: String,
+        /// The cause.
+        error: Box<BackupError>,
+    },
     /// Encryption failed.
     #[error(transparent)]
     Encryption(#[from] CryptoError),
@@ -58,6 +66,10 @@ pub enum BackupError {
 impl BackupError {
     pub(crate) fn corrupt(object: &str, reason: impl ToString) -> Self {
         Self::Corrupt { object: object.to_owned(), reason: reason.to_string() }
+    }
+
+    pub(crate) fn in_keyspace(self, name: &str) -> Self {
+        Self::Keyspace { name: name.to_owned(), error: Box::new(self) }
     }
 
     pub(crate) fn io(path: &std::path::Path, error: std::io::Error) -> Self {

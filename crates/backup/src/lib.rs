@@ -1,7 +1,7 @@
 //! Continuous backup of a Quorate cluster to object storage, and point-in-time restore.
 //!
-//! The leader archives committed log entries about once a second, on top of periodic base snapshots. An [`Archiver`]
-//! runs beside every member. An [`Archive`] lists, verifies and restores what they wrote.
+//! The leader of each keyspace archives committed log entries about once a second, on top of periodic base snapshots.
+//! An [`Archiver`] runs beside every member. An [`Archive`] lists, verifies and restores what they wrote.
 //!
 //! ```
 //! # #[tokio::main]
@@ -26,9 +26,12 @@ mod archiver;
 mod catalog;
 mod error;
 mod format;
+mod shared;
 mod store;
 
-pub use archive::{Archive, Plan, Point, PointSnapshot, Target, Timeline, Window};
+pub use archive::{
+    Archive, KeyspaceBackup, KeyspaceOutcome, Plan, Point, PointSnapshot, RestoredCluster, Target, Timeline, Window,
+};
 pub use archiver::{Archiver, BackupOptions, BackupStatus, StatusReader};
 pub use error::BackupError;
 pub use store::{BackupUrl, Location, Upload};

@@ -1,21 +1,28 @@
 //! Reads an archive: lists its timelines, verifies them, and restores a point.
 
+mod cluster;
+mod keyspaces;
 mod objects;
+mod one_keyspace;
 mod plan;
 mod replay;
+mod selection;
 mod snapshot;
 mod summary;
 
+pub use cluster::{KeyspaceOutcome, RestoredCluster};
 pub use plan::{Plan, Target};
 pub use snapshot::PointSnapshot;
-pub use summary::{Point, Timeline, Window};
+pub use summary::{KeyspaceBackup, Point, Timeline, Window};
 
 use crate::catalog::{self, Catalog};
 use crate::error::{BackupError, Result};
-use crate::format::{Base, Name};
+use crate::format::Base;
 use crate::{BackupUrl, Location};
+use keyspaces::Keyspaces;
 use quorate_crypto::Keyring;
 use quorate_node::Config;
+use quorate_node::archive::BaseInstall;
 use quorate_node::env::{Env, OsEnv};
 use replay::Replayer;
 use std::sync::Arc;
@@ -25,6 +32,8 @@ pub struct Archive {
     location: Location,
     /// Never empty.
     catalogs: Vec<Catalog>,
+    /// The named keyspaces of each of those timelines.
+    keyspaces: Vec<Arc<Keyspaces>>,
 }
 
 impl Archive {
@@ -41,16 +50,27 @@ impl Archive {
             }
         }
         catalogs.retain(|catalog| catalog.end_index() > 0 || !catalog.bases.is_empty());
+        let mut keyspaces = Vec::new();
+        for catalog in &catalogs {
+            keyspaces.push(Arc::new(Keyspaces::load(&location, catalog.home.timeline()).await?));
+        }
         match timeline {
-            _ if !catalogs.is_empty() => Ok(Self { location, catalogs }),
+            _ if !catalogs.is_empty() => Ok(Self { location, catalogs, keyspaces }),
             None => Err(BackupError::Target(format!("{url} holds no backup"))),
             Some(id) => Err(BackupError::Target(format!("{url} has no timeline {id}; see `quorate backup list`"))),
         }
     }
 
-    /// The timelines and their restorable windows, according to the objects' names.
+    /// The timelines and their restorable windows, according to the objects' names and tables.
     pub fn timelines(&self) -> Vec<Timeline> {
-        self.catalogs.iter().map(Timeline::new).collect()
+        let summarize = |(catalog, keyspaces): (&Catalog, &Arc<Keyspaces>)| {
+            let mut timeline = Timeline::new(catalog);
+            timeline.keyspaces = keyspaces.summaries();
+            timeline.bytes += timeline.keyspaces.iter().map(|keyspace| keyspace.bytes).sum::<u64>();
+            timeline.problems.extend(keyspaces.problems.iter().cloned());
+            timeline
+        };
+        self.catalogs.iter().zip(&self.keyspaces).map(summarize).collect()
     }
 
     /// Finds the objects that restore `target`.
@@ -58,37 +78,60 @@ impl Archive {
     /// # Errors
     /// [`BackupError::Target`] if no window holds it, or windows of several timelines do.
     pub fn plan(&self, target: Target) -> Result<Plan> {
-        Plan::new(&self.location, &self.catalogs, target)
+        Plan::new(&self.location, &self.catalogs, &self.keyspaces, target)
     }
 
-    /// Replays every window in a temporary directory, which needs as much space as the data. Checks every hash, and
-    /// compares the replayed state with each later base. Calls `progress` with the completed and total bytes.
+    /// Replays every window of every keyspace in a temporary directory, which needs as much space as the largest. Checks
+    /// every hash, and compares the replayed state with each later base. Calls `progress` with the completed and total bytes.
     ///
     /// # Errors
     /// An object is missing or corrupt, a key is missing, or the store or the disk fails.
     pub async fn verify(&self, keyring: Option<&Keyring>, mut progress: impl FnMut(u64, u64) + Send) -> Result<()> {
-        let mut replayers = Vec::new();
-        for catalog in &self.catalogs {
-            if let Some(missing) = catalog.missing().into_iter().next() {
-                return Err(BackupError::Missing(missing));
+        let mut histories = Vec::new();
+        for (catalog, keyspaces) in self.catalogs.iter().zip(&self.keyspaces) {
+            check_complete(catalog)?;
+            histories.push((None, catalog));
+            if let Some(problem) = keyspaces.problems.first() {
+                return Err(BackupError::Missing(problem.clone()));
             }
-            if catalog.bases.is_empty() {
-                let directory = Base::directory(catalog.timeline);
-                return Err(BackupError::Missing(format!("{directory}: the base is missing, or is still uploading")));
+            for position in 0..keyspaces.versions.len() {
+                keyspaces.settings(&self.location, keyring, position).await?;
             }
-            let spans = catalog.spans().into_iter();
-            replayers.extend(spans.map(|span| Replayer::new(&self.location, catalog.timeline, span, Target::Latest)));
+            for known in keyspaces.known.values() {
+                let name = known.listed.name.as_str();
+                keyspaces.check_complete(known).map_err(|error| error.in_keyspace(name))?;
+                histories.extend(known.tracks.iter().map(|track| (Some(name), track)));
+            }
         }
-        let (mut done, total) = (0, replayers.iter().map(Replayer::bytes).sum());
+        let mut replayers = Vec::new();
+        for (name, catalog) in histories {
+            let spans = catalog.spans().into_iter();
+            replayers.extend(spans.map(|span| (name, Replayer::new(&self.location, catalog, span, Target::Latest))));
+        }
+        let mut done = 0;
+        let total = replayers.iter().map(|(_, replayer)| replayer.bytes()).sum();
         let env: Arc<dyn Env> = Arc::new(OsEnv::new());
-        for replayer in replayers {
+        for (name, replayer) in replayers {
             let scratch = tempfile::Builder::new().prefix("quorate-verify-").tempdir();
             let scratch = scratch.map_err(|error| BackupError::io(&std::env::temp_dir(), error))?;
             let config = Config { data_dir: scratch.path().join("data"), ..Config::default() };
             let _lock = quorate_node::claim(&config, env.as_ref())?;
-            replayer.run(&config, keyring, keyring, &env, &mut |bytes| progress(done + bytes, total)).await?;
+            let begin = |header: &[u8]| BaseInstall::new(&config, keyring, env.clone(), header);
+            let replayed = replayer.run(begin, keyring, &mut |bytes| progress(done + bytes, total)).await;
+            replayed.map_err(|error| name.into_iter().fold(error, BackupError::in_keyspace))?;
             done += replayer.bytes();
         }
         Ok(())
     }
+}
+
+fn check_complete(catalog: &Catalog) -> Result<()> {
+    if let Some(missing) = catalog.missing().into_iter().next() {
+        return Err(BackupError::Missing(missing));
+    }
+    if catalog.bases.is_empty() {
+        let directory = catalog.home.prefix::<Base>();
+        return Err(BackupError::Missing(format!("{directory}: the base is missing, or is still uploading")));
+    }
+    Ok(())
 }

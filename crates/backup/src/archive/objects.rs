@@ -7,6 +7,16 @@ use crate::store::{Chunk, Downloads};
 use bytes::Bytes;
 use quorate_crypto::Keyring;
 use std::collections::VecDeque;
+use std::ops::Range;
+
+/// Where a base or a segment is stored.
+pub(super) struct Extent {
+    /// The name that starts its hash chain.
+    pub name: String,
+    /// The object with that name, or the pack that holds it.
+    pub object: String,
+    pub range: Range<u64>,
+}
 
 pub(super) struct Objects<'a> {
     names: VecDeque<String>,
@@ -21,15 +31,16 @@ pub(super) struct Objects<'a> {
 }
 
 impl<'a> Objects<'a> {
-    /// `objects` are names and sizes. `progress` receives the bytes read so far.
+    /// `progress` receives the bytes read so far.
     pub(super) fn new(
         location: &Location,
-        objects: Vec<(String, u64)>,
+        objects: Vec<Extent>,
         keyring: Option<&'a Keyring>,
         progress: &'a mut (dyn FnMut(u64) + Send),
     ) -> Self {
-        let names = objects.iter().map(|(name, _)| name.clone()).collect();
-        let (downloads, frames) = (Downloads::new(location, objects), VecDeque::new());
+        let (names, objects) = objects.into_iter().map(|it| (it.name, (it.object, it.range))).unzip();
+        let downloads = Downloads::new(location, objects);
+        let frames = VecDeque::new();
         Self { names, downloads, keyring, reader: None, frames, is_ending: false, done_bytes: 0, progress }
     }
 

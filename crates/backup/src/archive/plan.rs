@@ -1,7 +1,8 @@
 //! Chooses the timeline, base and segments that restore a point.
 
+use super::keyspaces::Keyspaces;
 use super::replay::Replayer;
-use super::summary::{Timeline, Window, rfc3339};
+use super::summary::{Point, Timeline, Window, rfc3339};
 use crate::Location;
 use crate::catalog::{Catalog, Span};
 use crate::error::{BackupError, Result};
@@ -48,7 +49,7 @@ impl Target {
         }
     }
 
-    fn is_in(self, Window { start, end, .. }: Window) -> bool {
+    pub(super) fn is_in(self, Window { start, end, .. }: Window) -> bool {
         match self {
             Self::Latest => true,
             Self::Time(time) => (start.time..=end.time).contains(&time),
@@ -71,10 +72,21 @@ impl fmt::Display for Target {
 pub struct Plan {
     timeline: TimelineId,
     pub(super) replayer: Replayer,
+    /// The named keyspaces of the timeline. `None` in the plan for one of them.
+    pub(super) keyspaces: Option<Arc<Keyspaces>>,
+    pub(super) skipped: Vec<String>,
+    /// The end of the chosen window.
+    pub(super) end: Target,
+    ends_early: Option<Point>,
 }
 
 impl Plan {
-    pub(super) fn new(location: &Location, catalogs: &[Catalog], target: Target) -> Result<Self> {
+    pub(super) fn new(
+        location: &Location,
+        catalogs: &[Catalog],
+        keyspaces: &[Arc<Keyspaces>],
+        target: Target,
+    ) -> Result<Self> {
         let (catalog, span) = choose(catalogs, target).map_err(|reason| {
             let lines = catalogs.iter().map(Timeline::new).flat_map(|Timeline { id, windows, problems, .. }| {
                 let lines = windows.into_iter().map(|window| window.to_string()).chain(problems);
@@ -82,8 +94,33 @@ impl Plan {
             });
             BackupError::Target(format!("{target} {reason}:{}", lines.collect::<String>()))
         })?;
-        let timeline = catalog.timeline;
-        Ok(Self { timeline, replayer: Replayer::new(location, timeline, trim(span, target), target) })
+        let is_last = span.end_index >= catalog.end_index();
+        let end = if is_last { Target::Latest } else { Target::Time(Window::new(&span).end.time) };
+        let keyspaces = keyspaces.iter().find(|it| it.timeline == catalog.home.timeline()).cloned();
+        Ok(Self { keyspaces, end, ..Self::of_keyspace(location, catalog, span, target, None) })
+    }
+
+    pub(super) fn of_keyspace(
+        location: &Location,
+        catalog: &Catalog,
+        span: Span,
+        target: Target,
+        ends_early: Option<Point>,
+    ) -> Self {
+        Self {
+            timeline: catalog.home.timeline(),
+            replayer: Replayer::new(location, catalog, trim(span, target), target),
+            keyspaces: None,
+            skipped: Vec::new(),
+            end: Target::Latest,
+            ends_early,
+        }
+    }
+
+    /// Where the backup of a [named keyspace](super::Archive::plan_keyspace) ends, if that is before the target. The plan
+    /// restores this point instead, and any later write is missing.
+    pub fn ends_early(&self) -> Option<Point> {
+        self.ends_early
     }
 
     /// The id of the chosen timeline.
@@ -95,6 +132,8 @@ impl Plan {
     /// keyring, that directory is encrypted too. Calls `progress` with the completed and total bytes, and blocks on
     /// disk I/O between them. For `revision_bump`, see [`quorate_node::Restore`].
     ///
+    /// The named keyspaces are restored too. [`Plan::restore_cluster`] also tells which were left out.
+    ///
     /// If it fails or is canceled, it leaves files without an identity, which the caller should remove.
     ///
     /// # Errors
@@ -105,16 +144,15 @@ impl Plan {
         keyring: Option<&Keyring>,
         revision_bump: u64,
         env: &Arc<dyn Env>,
-        mut progress: impl FnMut(u64, u64) + Send,
+        progress: impl FnMut(u64, u64) + Send,
     ) -> Result<Restored> {
-        let total = self.replayer.bytes();
-        let replay = self.replayer.run(config, keyring, keyring, env, &mut |done| progress(done, total)).await?;
-        Ok(replay.finish(&self.timeline(), revision_bump).await?)
+        Ok(self.restore_cluster(config, keyring, revision_bump, env, progress).await?.member)
     }
 }
 
-/// Never guesses between unrelated clusters, and never returns less than the latest write in its place.
-fn choose(catalogs: &[Catalog], target: Target) -> std::result::Result<(&Catalog, Span), &'static str> {
+/// Chooses the timeline to restore. Several clusters can share a URL, so if more than one timeline covers the target and
+/// they do not continue each other, this fails. It also fails if the latest write is wanted and cannot be restored.
+pub(super) fn choose(catalogs: &[Catalog], target: Target) -> std::result::Result<(&Catalog, Span), &'static str> {
     let mut candidates: Vec<(&Catalog, Span)> = Vec::new();
     for catalog in catalogs {
         let span = catalog.spans().into_iter().rfind(|span| target.is_in(Window::new(span)));
@@ -136,7 +174,7 @@ fn choose(catalogs: &[Catalog], target: Target) -> std::result::Result<(&Catalog
 }
 
 /// Keeps the last base before the target, and the segments from there to the target.
-fn trim(mut span: Span, target: Target) -> Span {
+pub(super) fn trim(mut span: Span, target: Target) -> Span {
     let usable = span.bases.iter().take_while(|(base, _)| !target.precedes(base.time_ms, base.revision)).count();
     let base = span.bases.swap_remove(usable.saturating_sub(1));
     span.segments.retain(|(segment, _)| segment.next > base.0.next);

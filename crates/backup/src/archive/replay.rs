@@ -1,61 +1,76 @@
 //! Replays a span: installs its first base, applies its segments, and compares the result with each later base.
 
 use super::Target;
-use super::objects::Objects;
+use super::objects::{Extent, Objects};
 use crate::Location;
-use crate::catalog::{Span, Stored};
+use crate::catalog::{Catalog, Places, Span, Stored};
 use crate::error::{BackupError, Result};
-use crate::format::{Base, Name, Segment, TimelineId, decode_entries, decode_records, entry_hash, entry_time_ms};
+use crate::format::{Base, Home, Name, Segment, decode_entries, decode_records, entry_hash, entry_time_ms};
 use bytes::Bytes;
 use quorate_core::{Record, Revision, Term};
 use quorate_crypto::Keyring;
-use quorate_node::Config;
 use quorate_node::archive::{BaseInstall, Replay};
-use quorate_node::env::Env;
-use std::sync::Arc;
 
 pub(super) struct Replayer {
     location: Location,
-    timeline: TimelineId,
+    home: Home,
+    places: Places,
     span: Span,
     target: Target,
 }
 
 impl Replayer {
-    pub(super) fn new(location: &Location, timeline: TimelineId, span: Span, target: Target) -> Self {
-        Self { location: location.clone(), timeline, span, target }
+    /// `span` is one of `catalog`'s.
+    pub(super) fn new(location: &Location, catalog: &Catalog, span: Span, target: Target) -> Self {
+        Self { location: location.clone(), home: catalog.home, places: catalog.places.clone(), span, target }
+    }
+
+    pub(super) fn location(&self) -> &Location {
+        &self.location
+    }
+
+    pub(super) fn target(&self) -> Target {
+        self.target
     }
 
     /// The size of the objects to read.
     pub(super) fn bytes(&self) -> u64 {
-        self.objects().iter().map(|(_, bytes)| bytes).sum()
+        self.objects().iter().map(|extent| extent.range.end - extent.range.start).sum()
     }
 
     /// The objects in the order in which they are read. A later base follows the segment that reaches it.
-    fn objects(&self) -> Vec<(String, u64)> {
-        let base = |(base, bytes): &Stored<Base>| (base.path(self.timeline), *bytes);
+    fn objects(&self) -> Vec<Extent> {
+        let whole = |name: String, bytes| Extent { object: name.clone(), name, range: 0..bytes };
+        let base = |(base, bytes): &Stored<Base>| whole(self.home.path(base), *bytes);
         let mut objects = vec![base(&self.span.bases[0])];
         let mut later = self.span.bases[1..].iter().peekable();
         for (segment, bytes) in &self.span.segments {
-            objects.push((segment.path(self.timeline), *bytes));
+            let name = self.home.path(segment);
+            objects.push(match self.places.get(segment) {
+                Some((pack, offset)) => Extent {
+                    name,
+                    object: pack.path(self.home.timeline()),
+                    range: *offset..offset.saturating_add(*bytes),
+                },
+                None => whole(name, *bytes),
+            });
             objects.extend(std::iter::from_fn(|| later.next_if(|(base, _)| base.next <= segment.next)).map(base));
         }
         objects
     }
 
-    /// Reads with `keyring`, and encrypts the new store with `store_keyring`. Calls `progress` with the bytes read so far.
+    /// Reads with `keyring`, into the store that `begin` creates from the base's header. Calls `progress` with the bytes
+    /// read so far. If the target is before the span's end, also returns the time of the entry at which it stopped.
     pub(super) async fn run(
         &self,
-        config: &Config,
+        begin: impl FnOnce(&[u8]) -> std::result::Result<BaseInstall, quorate_node::Error>,
         keyring: Option<&Keyring>,
-        store_keyring: Option<&Keyring>,
-        env: &Arc<dyn Env>,
         progress: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<Replay> {
+    ) -> Result<(Replay, Option<u64>)> {
         let mut objects = Objects::new(&self.location, self.objects(), keyring, progress);
         let start = &self.span.bases[0].0;
-        let name = start.path(self.timeline);
-        let mut install = BaseInstall::new(config, store_keyring, env.clone(), &header(&mut objects, &name).await?)?;
+        let name = self.home.path(start);
+        let mut install = begin(&header(&mut objects, &name).await?)?;
         while let Some(records) = next_records(&mut objects, &name).await? {
             records.into_iter().try_for_each(|record| install.push(record))?;
         }
@@ -69,9 +84,10 @@ impl Replayer {
                 while let Some(base) = later.next_if(|base| base.next <= index) {
                     self.compare(&mut objects, &replay, base).await?;
                 }
-                let is_late = entry_time_ms(&commands).is_some_and(|at| self.target.precedes(at, Revision::ZERO));
+                let time_ms = entry_time_ms(&commands);
+                let is_late = time_ms.is_some_and(|at| self.target.precedes(at, Revision::ZERO));
                 if index >= start.next && (is_late || !replay.apply(commands, revision_max)?) {
-                    return Ok(replay);
+                    return Ok((replay, time_ms));
                 }
             }
             while let Some(base) = later.next_if(|base| base.next <= segment.next) {
@@ -79,10 +95,10 @@ impl Replayer {
             }
             if segment.revision != Revision::ZERO && segment.revision != replay.revision() {
                 let reason = format!("replaying it ends at revision {}", replay.revision());
-                return Err(BackupError::corrupt(&segment.path(self.timeline), reason));
+                return Err(BackupError::corrupt(&self.home.path(segment), reason));
             }
         }
-        Ok(replay)
+        Ok((replay, None))
     }
 
     /// Reads a segment, and checks that it matches its name and belongs to the same history as `base`.
@@ -92,7 +108,7 @@ impl Replayer {
         segment: &Segment,
         base: &Base,
     ) -> Result<Vec<(Term, Bytes)>> {
-        let name = segment.path(self.timeline);
+        let name = self.home.path(segment);
         let mut entries = Vec::new();
         while let Some(frame) = objects.next_frame().await? {
             entries.extend(decode_entries(frame).ok_or_else(|| BackupError::corrupt(&name, "an entry is invalid"))?);
@@ -113,7 +129,7 @@ impl Replayer {
     }
 
     async fn compare(&self, objects: &mut Objects<'_>, replay: &Replay, base: &Base) -> Result<()> {
-        let name = base.path(self.timeline);
+        let name = self.home.path(base);
         let mut comparison = replay.compare(&header(objects, &name).await?)?;
         while let Some(records) = next_records(objects, &name).await? {
             records.iter().try_for_each(|record| comparison.push(record))?;

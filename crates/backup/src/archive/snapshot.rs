@@ -4,7 +4,7 @@ use super::Plan;
 use crate::error::{BackupError, Result};
 use bytes::Bytes;
 use quorate_crypto::{Keyring, MasterKey};
-use quorate_node::archive::Replay;
+use quorate_node::archive::{BaseInstall, Replay};
 use quorate_node::env::{Env, OsEnv};
 use quorate_node::{Config, SnapshotReader};
 use sha2::{Digest, Sha256};
@@ -21,7 +21,7 @@ pub struct PointSnapshot {
 }
 
 impl Plan {
-    /// Replays the point in a temporary directory, which needs as much space as the data. Its files are encrypted with
+    /// Replays the point of one keyspace in a temporary directory, which needs as much space as the data. Its files are encrypted with
     /// a key that is never saved. Calls `progress` with the completed and total bytes, and blocks on disk I/O.
     ///
     /// # Errors
@@ -38,7 +38,8 @@ impl Plan {
         let _lock = quorate_node::claim(&config, env.as_ref())?;
         let (temporary, total) = (Keyring::new(MasterKey::new(rand::random())), self.replayer.bytes());
         let mut progress = |done| progress(done, total);
-        let replay = self.replayer.run(&config, keyring, Some(&temporary), &env, &mut progress).await?;
+        let begin = |header: &[u8]| BaseInstall::new(&config, Some(&temporary), env.clone(), header);
+        let (replay, _) = self.replayer.run(begin, keyring, &mut progress).await?;
         Ok(PointSnapshot {
             reader: replay.snapshot()?,
             sha256: Some(Sha256::new()),

@@ -12,12 +12,39 @@ use time::OffsetDateTime;
 pub struct Timeline {
     /// The name of its directory, which starts with the cluster id.
     pub id: String,
-    /// Oldest first. Between two windows is a gap.
+    /// Those of the default keyspace, oldest first. Between two windows is a gap.
     pub windows: Vec<Window>,
     /// Missing objects, and other reasons why archived writes cannot be restored.
     pub problems: Vec<String>,
     /// The size of its objects.
     pub bytes: u64,
+    /// The named keyspaces, by name. A name that was deleted and used again appears once for each use.
+    pub keyspaces: Vec<KeyspaceBackup>,
+}
+
+/// What a timeline holds of one named keyspace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyspaceBackup {
+    /// The keyspace's name.
+    pub name: String,
+    /// False if it is limited to some zones, so that its writes are not archived here.
+    pub is_covered: bool,
+    /// When it was deleted.
+    pub deleted: Option<SystemTime>,
+    /// Oldest first. Between two windows is a gap or a recovery.
+    pub windows: Vec<Window>,
+    /// As [`Timeline::problems`].
+    pub problems: Vec<String>,
+    /// The size of its bases and segments.
+    pub bytes: u64,
+}
+
+impl KeyspaceBackup {
+    /// [`Self::deleted`] in the form of [`Point::rfc3339`].
+    pub fn deleted_rfc3339(&self) -> Option<String> {
+        self.deleted.map(rfc3339)
+    }
 }
 
 /// A period in which every point can be restored.
@@ -50,13 +77,13 @@ impl Timeline {
         }
         let sizes = catalog.bases.iter().map(|base| base.1).chain(catalog.segments.iter().map(|segment| segment.1));
         let windows = catalog.spans().iter().map(Window::new).collect();
-        Self { id: catalog.timeline.to_string(), windows, problems, bytes: sizes.sum() }
+        Self { id: catalog.home.timeline().to_string(), windows, problems, bytes: sizes.sum(), keyspaces: Vec::new() }
     }
 }
 
 impl Window {
     pub(super) fn new(span: &Span) -> Self {
-        let point = |time_ms, revision| Point { time: UNIX_EPOCH + Duration::from_millis(time_ms), revision };
+        let point = |time_ms, revision| Point { time: system_time(time_ms), revision };
         let base = &span.bases[0].0;
         let (start, end) = (point(base.time_ms, base.revision), point(span.end_time_ms, span.end_revision));
         Self { start, end, bases: span.bases.len() }
@@ -68,6 +95,10 @@ impl Point {
     pub fn rfc3339(&self) -> String {
         rfc3339(self.time)
     }
+}
+
+pub(super) fn system_time(time_ms: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(time_ms)
 }
 
 pub(super) fn rfc3339(time: SystemTime) -> String {

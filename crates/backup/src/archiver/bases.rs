@@ -6,7 +6,7 @@ use super::until;
 use crate::Upload;
 use crate::catalog::Catalog;
 use crate::error::Result;
-use crate::format::{Base, FrameWriter, Name, TimelineId, encode_records, entry_time_ms};
+use crate::format::{Base, FrameWriter, Home, TimelineId, encode_records, entry_time_ms};
 use quorate_node::archive::{ArchiveSource, BaseExport};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,82 +22,111 @@ const BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// How long a base waits for the log before it. After that, a base behind a gap is better than none.
 const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Which base a keyspace needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BaseKind {
+    /// The archive reaches back to the keyspace's first entry, so its first base is the empty state before that.
+    Empty,
+    /// The current state, without which the newest segments cannot be restored.
+    First,
+    /// The current state, in place of an outdated base.
+    Periodic,
+}
+
+/// The growing delay between failed attempts.
+#[derive(Default)]
+pub(super) struct Backoff(Option<Duration>);
+
+impl Backoff {
+    /// The delay before the next attempt, or `None` after a success.
+    pub(super) fn after(&mut self, has_succeeded: bool) -> Option<Duration> {
+        self.0 = (!has_succeeded).then(|| self.0.map_or(BACKOFF_MIN, |delay| (delay * 2).min(BACKOFF_MAX)));
+        self.0
+    }
+}
+
 /// Checks the timeline periodically, and whenever `runs` announces it.
 pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> Infallible {
-    let options = &context.options;
-    let shortest = Some(options.retention).filter(|retention| !retention.is_zero()).unwrap_or(Duration::MAX);
-    let check_interval = (options.base_interval.min(shortest) / 4).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::default();
     loop {
         let timeline = *runs.borrow_and_update();
         let outcome = match timeline {
             Some(timeline) => maintain(context, timeline).await,
             None => Ok(()),
         };
-        let delay = if outcome.is_ok() { check_interval } else { backoff };
-        backoff = if outcome.is_ok() { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
+        let delay = backoff.after(outcome.is_ok()).unwrap_or_else(|| check_interval(context));
         context.status.report(Task::Base, outcome);
         // The sender outlives this future, so an early return is always an announcement.
         let _ = timeout(delay, runs.changed()).await;
     }
 }
 
+pub(super) fn check_interval(context: &Context) -> Duration {
+    let options = &context.options;
+    let shortest = Some(options.retention).filter(|retention| !retention.is_zero()).unwrap_or(Duration::MAX);
+    (options.base_interval.min(shortest) / 4).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
+}
+
 async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
     let catalog = Catalog::load(&context.location, timeline).await?;
     let newest = catalog.bases.last().map(|(base, _)| base);
     context.status.base_taken(newest.map(|base| base.time_ms));
+    if let Some(kind) = due(context, catalog.run_without_base(), newest) {
+        upload(context, Home::Own(timeline), kind).await?;
+    }
+    // Bases go first, so that an interruption never leaves one without its segments.
+    for names in catalog.expired(context.cutoff_ms()) {
+        context.location.delete(names).await?;
+    }
+    Ok(())
+}
+
+/// `run_without_base` is the first index of the newest consecutive segments, if no base makes them restorable.
+pub(super) fn due(context: &Context, run_without_base: Option<u64>, newest: Option<&Base>) -> Option<BaseKind> {
     let is_outdated = |base: &Base| {
         let age = Duration::from_millis(now_ms().saturating_sub(base.time_ms));
         age >= context.options.base_interval && base.next < context.source.next_index()
             // After a rotation, the newest points must not depend on the old key.
             || base.key != key_name(&context.source)
     };
-    match catalog.run_without_base() {
-        Some(0) => upload_first_base(context, timeline).await?,
-        Some(_) => upload_current_base(context, timeline).await?,
-        None if newest.is_some_and(is_outdated) => upload_current_base(context, timeline).await?,
-        None => {}
+    match run_without_base {
+        Some(0) => Some(BaseKind::Empty),
+        Some(_) => Some(BaseKind::First),
+        None => newest.is_some_and(is_outdated).then_some(BaseKind::Periodic),
     }
-    let retention_ms = u64::try_from(context.options.retention.as_millis()).unwrap_or(u64::MAX);
-    let cutoff_ms = if retention_ms == 0 { 0 } else { now_ms().saturating_sub(retention_ms) };
-    // Bases go first, so that an interruption never leaves one without its segments.
-    for names in catalog.expired(cutoff_ms) {
-        context.location.delete(names).await?;
-    }
-    Ok(())
 }
 
 fn key_name(source: &ArchiveSource) -> String {
-    source.keyring().map_or_else(|| "plain".into(), |keyring| keyring.current_id().to_string())
+    source.keyring().map_or_else(|| Base::PLAIN.into(), |keyring| keyring.current_id().to_string())
 }
 
-/// The archive reaches back to the cluster's first entry, so its first base is the empty state before that.
-async fn upload_first_base(context: &Context, timeline: TimelineId) -> Result<()> {
-    let entries = context.blocking(|source| Ok(source.read(0..u64::MAX, FRAME_BYTES as u64)?)).await?;
-    match entries.iter().find_map(|entry| entry_time_ms(&entry.commands)) {
-        Some(time_ms) => upload(context, timeline, BaseExport::empty(), time_ms).await,
-        None => upload_current_base(context, timeline).await,
+/// Returns the state for a base, and its time.
+async fn export(context: &Context, kind: BaseKind) -> Result<(BaseExport, u64)> {
+    if kind == BaseKind::Empty {
+        let entries = context.blocking(|source| Ok(source.read(0..u64::MAX, FRAME_BYTES as u64)?)).await?;
+        if let Some(time_ms) = entries.iter().find_map(|entry| entry_time_ms(&entry.commands)) {
+            return Ok((BaseExport::empty(), time_ms));
+        }
     }
+    Ok((context.blocking(|source| Ok(source.export()?)).await?, now_ms()))
 }
 
-async fn upload_current_base(context: &Context, timeline: TimelineId) -> Result<()> {
-    let export = context.blocking(|source| Ok(source.export()?)).await?;
-    upload(context, timeline, export, now_ms()).await
-}
-
-async fn upload(context: &Context, timeline: TimelineId, export: BaseExport, time_ms: u64) -> Result<()> {
+pub(super) async fn upload(context: &Context, home: Home, kind: BaseKind) -> Result<Base> {
+    let (export, time_ms) = export(context, kind).await?;
     let position = export.position();
     let last_hash = context.hash_before(position.next_index).await?.unwrap_or(0);
     let key = key_name(&context.source);
-    let name = Base { next: position.next_index, time_ms, revision: position.revision, last_hash, key }.path(timeline);
+    let base = Base { next: position.next_index, time_ms, revision: position.revision, last_hash, key };
+    let name = home.path(&base);
     let mut upload = Upload::new(context.location.clone(), name.clone());
     if let Err(error) = stream(context, &name, export, &mut upload).await {
         upload.abort().await;
         return Err(error);
     }
-    tracing::info!(object = name, revision = position.revision.get(), "archived a base snapshot");
+    let keyspace = context.node.keyspace_name();
+    tracing::info!(keyspace, object = name, revision = position.revision.get(), "archived a base snapshot");
     context.status.base_taken(Some(time_ms));
-    Ok(())
+    Ok(base)
 }
 
 async fn stream(context: &Context, name: &str, mut export: BaseExport, upload: &mut Upload) -> Result<()> {

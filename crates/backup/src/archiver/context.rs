@@ -1,22 +1,47 @@
 //! What the archiver's parts share.
 
+use super::clock::RetentionClock;
 use super::{BackupOptions, StatusReader};
 use crate::Location;
 use crate::error::Result;
 use crate::format::entry_hash;
+use parking_lot::Mutex;
 use quorate_node::archive::ArchiveSource;
 use quorate_node::{Error, Node};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+/// The backup of one keyspace on this member.
 pub(super) struct Context {
     pub node: Node,
     pub source: ArchiveSource,
     pub location: Location,
     pub options: BackupOptions,
     pub status: StatusReader,
+    clock: Mutex<RetentionClock>,
 }
 
 impl Context {
+    pub(super) fn new(source: ArchiveSource, location: Location, options: BackupOptions) -> Self {
+        let clock = Mutex::new(RetentionClock::new());
+        let status = StatusReader::new(location.requests());
+        Self { node: source.node().clone(), source, location, options, status, clock }
+    }
+
+    /// The context of a named keyspace in the same archive.
+    pub(super) fn for_keyspace(&self, source: ArchiveSource) -> Self {
+        Self::new(source, self.location.clone(), self.options.clone())
+    }
+
+    /// Points before this time have expired.
+    pub(super) fn cutoff_ms(&self) -> u64 {
+        self.clock.lock().cutoff_ms(self.options.retention)
+    }
+
+    /// Whether this is the default keyspace, whose backup also covers the named ones.
+    pub(super) fn is_cluster(&self) -> bool {
+        self.node.keyspace_name() == quorate_node::DEFAULT_KEYSPACE
+    }
+
     /// Runs work that reads the disk or encrypts on a blocking thread.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,

@@ -1,10 +1,12 @@
 //! Uploads applied entries as segments.
 
 use super::context::{Context, now_ms};
-use super::resume::{Tail, find_tail};
+use super::resume::{Tail, find_tail, record_gap};
 use super::status::Task;
 use crate::error::Result;
-use crate::format::{FrameWriter, Head, Member, Name, Segment, TimelineId, encode_entries, entry_hash, entry_time_ms};
+use crate::format::{
+    FrameWriter, Head, Home, Member, Name, Segment, TimelineId, encode_entries, entry_hash, entry_time_ms,
+};
 use bytes::Bytes;
 use quorate_core::Revision;
 use quorate_node::archive::{ArchiveSource, CommittedEntry};
@@ -13,12 +15,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two heads, in uploads.
 const UPLOADS_PER_HEAD: u32 = 4;
 /// The same once nothing has been written for [`QUIET_MS`]. Every head is a request, and a version in some buckets.
 const UPLOADS_PER_QUIET_HEAD: u32 = 30;
-const QUIET_MS: u64 = 120_000;
+pub(super) const QUIET_MS: u64 = 120_000;
 const SEGMENT_BYTES: u64 = 8 << 20;
 
 pub(super) struct LogWriter<'a> {
@@ -31,11 +33,11 @@ pub(super) struct LogWriter<'a> {
 }
 
 /// A segment that is ready to upload.
-struct Encoded {
-    segment: Segment,
-    bytes: Bytes,
+pub(super) struct Encoded {
+    pub segment: Segment,
+    pub bytes: Bytes,
     /// Whether it ends at the last applied entry.
-    is_newest: bool,
+    pub is_newest: bool,
 }
 
 impl<'a> LogWriter<'a> {
@@ -73,7 +75,7 @@ impl<'a> LogWriter<'a> {
                 tail
             }
         };
-        record_gap(context, tail);
+        record_gap(context, &mut tail.segment);
         for id in &context.source.data_dir_ids() - &tail.members {
             context.location.put(&Member(id).path(tail.timeline), Bytes::new()).await?;
             tail.members.insert(id);
@@ -81,9 +83,10 @@ impl<'a> LogWriter<'a> {
         let (time_ms, is_idle) = (confirmed_time_ms(context).await, is_archived(context, tail));
         let mut is_complete = is_idle;
         while !is_complete {
-            record_gap(context, tail);
+            record_gap(context, &mut tail.segment);
             let (timeline, previous) = (tail.timeline, tail.segment);
-            let encoded = context.blocking(move |source| encode(source, timeline, previous, time_ms)).await?;
+            let encoded =
+                context.blocking(move |source| encode(source, Home::Own(timeline), previous, time_ms)).await?;
             let Some(Encoded { segment, bytes, is_newest }) = encoded else { return Ok(()) };
             let length = bytes.len();
             context.location.put(&segment.path(timeline), bytes).await?;
@@ -118,20 +121,9 @@ fn is_archived(context: &Context, tail: &Tail) -> bool {
 
 /// A time such that this member has applied every write acknowledged before it. 0 without a quorum, in which case the
 /// applied entries must still be archived.
-async fn confirmed_time_ms(context: &Context) -> u64 {
+pub(super) async fn confirmed_time_ms(context: &Context) -> u64 {
     let time_ms = now_ms();
     if matches!(timeout(UPLOAD_INTERVAL, context.node.keyspace().catch_up()).await, Ok(Ok(()))) { time_ms } else { 0 }
-}
-
-/// Gives up on the tail if the entries after it have been purged.
-fn record_gap(context: &Context, tail: &mut Tail) {
-    if let Some(segment) = tail.segment.take_if(|segment| segment.next < context.source.first_index()) {
-        tracing::error!(
-            last_archived_index = segment.next - 1,
-            "the backup has a gap: the log was purged before it could be archived; continuing from a new base"
-        );
-        context.status.gap();
-    }
 }
 
 async fn write_head(context: &Context, tail: &mut Tail, confirmed_ms: u64) -> Result<()> {
@@ -151,9 +143,9 @@ async fn write_head(context: &Context, tail: &mut Tail, confirmed_ms: u64) -> Re
 
 /// Encodes the entries after `previous`. Without one, starts at the cluster's first entry if the log still has it,
 /// which makes the whole history restorable, and otherwise at the newest. Returns `None` if a purge came first.
-fn encode(
+pub(super) fn encode(
     source: &ArchiveSource,
-    timeline: TimelineId,
+    home: Home,
     previous: Option<Segment>,
     confirmed_ms: u64,
 ) -> Result<Option<Encoded>> {
@@ -175,7 +167,7 @@ fn encode(
         previous_hash: previous.map_or(0, |previous| previous.last_hash),
         last_hash: entry_hash(*term, *index, commands),
     };
-    let mut frames = FrameWriter::new(&segment.path(timeline), source.keyring())?;
+    let mut frames = FrameWriter::new(&home.path(&segment), source.keyring())?;
     frames.push(&encode_entries(&entries))?;
     Ok(Some(Encoded { segment, bytes: frames.finish()?.into(), is_newest }))
 }

@@ -4,7 +4,9 @@
 //! Nothing here is on the write path. The archiver reads entries from the log after they are applied.
 
 mod bases;
+mod clock;
 mod context;
+mod keyspaces;
 mod log;
 mod resume;
 mod status;
@@ -14,12 +16,16 @@ pub use status::{BackupStatus, StatusReader};
 use crate::error::{BackupError, Result};
 use crate::{BackupUrl, Location};
 use context::Context;
+use keyspaces::KeyspaceArchiver;
+use keyspaces::catalog::CatalogWriter;
 use log::LogWriter;
 use quorate_node::Node;
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -77,11 +83,15 @@ pub struct Archiver {
 impl Archiver {
     /// Starts the task on the current runtime. An unreachable store is not an error: see [`Archiver::status`].
     ///
+    /// With the handle of the default keyspace, it backs up the whole cluster, except for keyspaces that are limited to
+    /// some zones. With that of a [named keyspace](Node::in_keyspace), it backs up only that one.
+    ///
     /// # Errors
     /// As [`BackupOptions::check`], or the node's handle lacks the root role.
     pub fn start(node: &Node, options: BackupOptions) -> Result<Self> {
-        let (location, source, status) = (options.open()?, node.archive_source()?, StatusReader::default());
-        let context = Context { node: node.clone(), source, location, options, status: status.clone() };
+        let location = options.open()?;
+        let context = Context::new(node.archive_source()?, location, options);
+        let status = context.status.clone();
         let stop = CancellationToken::new();
         Ok(Self { task: tokio::spawn(run(context, stop.clone())), status, stop: stop.drop_guard() })
     }
@@ -91,7 +101,7 @@ impl Archiver {
         self.status.clone()
     }
 
-    /// Uploads the remaining entries, for up to five seconds, and stops. Call it before [`Node::shutdown`].
+    /// Uploads the remaining entries, for up to ten seconds, and stops. Call it before [`Node::shutdown`].
     pub async fn shutdown(self) {
         drop(self.stop);
         if let Err(error) = self.task.await {
@@ -101,6 +111,20 @@ impl Archiver {
 }
 
 async fn run(context: Context, stop: CancellationToken) {
+    if !context.is_cluster() {
+        return run_own(&context, stop).await;
+    }
+    let mut keyspaces = KeyspaceArchiver::new(&context);
+    tokio::select! {
+        () = run_own(&context, stop) => {}
+        never = keyspaces.run() => match never {},
+    }
+    // After the default keyspace, which may only just have begun the timeline.
+    log_flush(timeout(FLUSH_TIMEOUT, keyspaces.flush()).await);
+}
+
+/// Archives the keyspace that has the timeline's own objects.
+async fn run_own(context: &Context, stop: CancellationToken) {
     let mut stopped = std::pin::pin!(async {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -117,28 +141,39 @@ async fn run(context: Context, stop: CancellationToken) {
             biased;
             () = until(|| context.node.leads()) => {}
             () = &mut stopped => return,
-            never = follow(&context) => match never {},
+            never = follow(context) => match never {},
         }
         let (started, runs) = watch::channel(None);
-        let mut log = LogWriter::new(&context, started);
+        let mut log = LogWriter::new(context, started);
+        let mut catalog = CatalogWriter::new(context, runs.clone());
         context.status.begin();
         let is_stopping = tokio::select! {
             () = until(|| !context.node.leads()) => false,
             () = &mut stopped => true,
             never = log.run() => match never {},
-            never = bases::run(&context, runs) => match never {},
-            never = track_lag(&context) => match never {},
+            never = bases::run(context, runs.clone()) => match never {},
+            never = catalog.run() => match never {},
+            never = keyspaces::retention::run(context, runs) => match never {},
+            never = track_lag(context) => match never {},
         };
         // There may be no next leader, as when the whole cluster stops.
-        match timeout(FLUSH_TIMEOUT, log.flush()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "cannot archive the last writes; the next leader will"),
-            Err(_) => tracing::warn!("archiving the last writes timed out; the next leader will archive them"),
-        }
+        let flush = async {
+            log.flush().await?;
+            catalog.upload().await
+        };
+        log_flush(timeout(FLUSH_TIMEOUT, flush).await);
         context.status.end();
         if is_stopping {
             return;
         }
+    }
+}
+
+fn log_flush(outcome: std::result::Result<std::result::Result<(), impl Display>, Elapsed>) {
+    match outcome {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "cannot archive the last writes; the next leader will"),
+        Err(_) => tracing::warn!("archiving the last writes timed out; the next leader will archive them"),
     }
 }
 
@@ -152,6 +187,8 @@ async fn until(condition: impl Fn() -> bool) {
 async fn track_lag(context: &Context) -> Infallible {
     loop {
         context.status.applied(context.source.next_index());
+        let BackupStatus { lag, last_gap, error, .. } = context.status.get();
+        context.source.report(lag, last_gap, error);
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -163,7 +200,7 @@ async fn follow(context: &Context) -> Infallible {
         if context.source.delays_purging() {
             match resume::archived_index(context).await {
                 Ok(index) => context.source.release_before(index),
-                Err(error) => context.status.follower_failed(&error),
+                Err(error) => context.status.log_failure(&error),
             }
         }
     }

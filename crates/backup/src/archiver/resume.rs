@@ -7,7 +7,11 @@ use super::context::{Context, now_ms};
 use crate::catalog::{list, timelines};
 use crate::error::Result;
 use crate::format::{Head, Member, Segment, TimelineId};
+use quorate_node::archive::ArchiveSource;
 use std::collections::BTreeSet;
+
+/// More revisions than the commands of one log entry make.
+const REVISIONS_PER_ENTRY: u64 = 1 << 16;
 
 /// The end of a timeline, from which a leader continues.
 pub(super) struct Tail {
@@ -18,7 +22,7 @@ pub(super) struct Tail {
     pub head: Option<Head>,
 }
 
-async fn own_timeline(context: &Context) -> Result<Option<Tail>> {
+pub(super) async fn own_timeline(context: &Context) -> Result<Option<Tail>> {
     let (location, own) = (&context.location, context.source.data_dir_ids());
     for timeline in timelines(location).await?.into_iter().rev().filter(|id| id.cluster == context.node.cluster_id()) {
         let members = list(location, timeline, None).await?.into_iter().map(|(Member(id), _)| id).collect();
@@ -50,13 +54,51 @@ pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
     }
     tail.segment = segments.into_iter().map(|(segment, _)| segment).max_by_key(|segment| segment.next);
     let Some(segment) = tail.segment else { return Ok(tail) };
-    // Everything in the archive is committed, so after this the member has applied all of it.
-    context.node.keyspace().catch_up().await?;
-    let differs = context.hash_before(segment.next).await?.is_some_and(|hash| hash != segment.last_hash);
-    if differs || segment.next > context.source.next_index() {
+    if !continues(context, &segment).await? {
         let timeline = tail.timeline.to_string();
         tracing::warn!(timeline, "the archive holds writes that this cluster lacks; starting a new timeline");
         return Ok(new(Some(tail.timeline)));
     }
     Ok(tail)
+}
+
+/// Whether the keyspace's log is the one that `segment`, the newest in the archive, was taken from.
+///
+/// A recovery from a lost quorum uses log indexes again, for other entries. It also resets the log, so there may be no
+/// entry left to compare. What gives it away then is that it compacts all earlier revisions. A compaction during a gap
+/// looks the same and also starts a new history, which costs nothing, because a gap needs a new base anyway.
+pub(super) async fn continues(context: &Context, segment: &Segment) -> Result<bool> {
+    let source = &context.source;
+    // Everything in the archive is committed, so after this the member has applied all of it.
+    context.node.keyspace().catch_up().await?;
+    if segment.next > source.next_index() {
+        return Ok(false);
+    }
+    if let Some(hash) = context.hash_before(segment.next).await?.filter(|_| segment.last_hash != 0) {
+        return Ok(hash == segment.last_hash);
+    }
+    let is_compacted = *source.revisions().start() > segment.revision;
+    if is_compacted && segment.next < source.first_index() && !was_recovered(source, segment) {
+        record_gap(context, &mut Some(*segment));
+    }
+    Ok(!is_compacted)
+}
+
+/// Whether the revision has advanced further since `segment` than the log entries since then can explain.
+pub(super) fn was_recovered(source: &ArchiveSource, segment: &Segment) -> bool {
+    let entries = source.next_index().saturating_sub(segment.next);
+    let explained = segment.revision.get().saturating_add_unsigned(entries.saturating_mul(REVISIONS_PER_ENTRY));
+    source.revisions().end().get() > explained
+}
+
+/// Gives up on the tail if the entries after it have been purged.
+pub(super) fn record_gap(context: &Context, tail: &mut Option<Segment>) {
+    if let Some(segment) = tail.take_if(|segment| segment.next < context.source.first_index()) {
+        tracing::error!(
+            keyspace = context.node.keyspace_name(),
+            last_archived_index = segment.next - 1,
+            "the backup has a gap: the log was purged before it could be archived; continuing from a new base"
+        );
+        context.status.gap();
+    }
 }

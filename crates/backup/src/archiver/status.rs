@@ -3,7 +3,9 @@
 use super::context::now_ms;
 use crate::BackupError;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Failures are logged at most this often.
@@ -31,6 +33,8 @@ pub struct BackupStatus {
     pub gaps: u64,
     /// Bytes uploaded since the start.
     pub uploaded_bytes: u64,
+    /// Requests to the store since the start, for all keyspaces together. Each deleted object counts as one.
+    pub requests: u64,
 }
 
 /// Reads an [`Archiver`](super::Archiver)'s status. Cheap to clone.
@@ -41,23 +45,27 @@ pub struct StatusReader(Arc<Mutex<State>>);
 pub(super) enum Task {
     Log,
     Base,
+    Catalog,
+    Retention,
 }
 
 #[derive(Debug, Default)]
 struct State {
     status: BackupStatus,
     /// The latest error of each [`Task`].
-    errors: [Option<String>; 2],
+    errors: [Option<String>; 4],
     archived_index: u64,
     applied_index: u64,
     /// When the oldest entry that is not archived was applied, or slightly earlier.
     pending_since_ms: Option<u64>,
     logged: Option<Instant>,
+    requests: Arc<AtomicU64>,
+    /// The named keyspaces that have a replica here, by name.
+    keyspaces: BTreeMap<String, StatusReader>,
 }
 
 impl State {
-    fn failed(&mut self, error: &BackupError) {
-        self.status.failures += 1;
+    fn log(&mut self, error: &BackupError) {
         if self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
             self.logged = Some(Instant::now());
             tracing::warn!(%error, "backup failed; retrying");
@@ -66,12 +74,27 @@ impl State {
 }
 
 impl StatusReader {
+    pub(super) fn new(requests: Arc<AtomicU64>) -> Self {
+        Self(Arc::new(Mutex::new(State { requests, ..State::default() })))
+    }
+
     /// The current status.
     pub fn get(&self) -> BackupStatus {
         let state = self.0.lock();
         let lag_ms = state.pending_since_ms.map_or(0, |since_ms| now_ms().saturating_sub(since_ms));
         let error = state.errors.iter().flatten().next().cloned();
-        BackupStatus { lag: Duration::from_millis(lag_ms), error, ..state.status.clone() }
+        let requests = state.requests.load(Relaxed);
+        BackupStatus { lag: Duration::from_millis(lag_ms), error, requests, ..state.status.clone() }
+    }
+
+    /// The status of a named keyspace in the cluster's backup, if this member has a replica of it.
+    pub fn keyspace(&self, name: &str) -> Option<BackupStatus> {
+        let reader = self.0.lock().keyspaces.get(name).cloned();
+        reader.map(|reader| reader.get())
+    }
+
+    pub(super) fn set_keyspaces(&self, keyspaces: BTreeMap<String, Self>) {
+        self.0.lock().keyspaces = keyspaces;
     }
 
     pub(super) fn begin(&self) {
@@ -81,7 +104,8 @@ impl StatusReader {
     pub(super) fn end(&self) {
         let mut state = self.0.lock();
         let status = BackupStatus { is_active: false, last_success: None, last_base: None, ..state.status.clone() };
-        *state = State { status, ..State::default() };
+        let keyspaces = std::mem::take(&mut state.keyspaces);
+        *state = State { status, keyspaces, requests: state.requests.clone(), ..State::default() };
     }
 
     /// The entries before `next_index` are applied.
@@ -120,20 +144,33 @@ impl StatusReader {
         status.last_gap = Some(SystemTime::now());
     }
 
+    /// Records the outcome of an attempt, and logs a failure or the recovery from one.
     pub(super) fn report(&self, task: Task, outcome: Result<(), BackupError>) {
+        let had_failed = self.0.lock().errors[task as usize].is_some();
+        self.record(task, outcome.as_ref().err());
         let mut state = self.0.lock();
-        match (&outcome, task) {
-            (Err(error), _) => state.failed(error),
-            (Ok(()), Task::Log) => state.status.last_success = Some(SystemTime::now()),
-            (Ok(()), Task::Base) => {}
-        }
-        let previous = std::mem::replace(&mut state.errors[task as usize], outcome.err().map(|e| e.to_string()));
-        if previous.is_some() && state.errors == [None, None] && state.logged.take().is_some() {
+        if let Err(error) = &outcome {
+            state.log(error);
+        } else if had_failed && state.errors.iter().all(Option::is_none) && state.logged.take().is_some() {
             tracing::info!("backup has recovered");
         }
     }
 
-    pub(super) fn follower_failed(&self, error: &BackupError) {
-        self.0.lock().failed(error);
+    /// As [`Self::report`], without logging.
+    pub(super) fn record(&self, task: Task, error: Option<&BackupError>) {
+        let mut state = self.0.lock();
+        match (error, task) {
+            (Some(_), _) => state.status.failures += 1,
+            (None, Task::Log) => state.status.last_success = Some(SystemTime::now()),
+            (None, Task::Base | Task::Catalog | Task::Retention) => {}
+        }
+        state.errors[task as usize] = error.map(ToString::to_string);
+    }
+
+    /// Counts and logs a failure that does not become the status's error.
+    pub(super) fn log_failure(&self, error: &BackupError) {
+        let mut state = self.0.lock();
+        state.status.failures += 1;
+        state.log(error);
     }
 }

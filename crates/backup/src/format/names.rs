@@ -35,6 +35,7 @@ impl fmt::Display for TimelineId {
 
 /// The name of one kind of object.
 pub(crate) trait Name: fmt::Display + Ord + Sized {
+    const PARENT: &str = "default";
     const DIRECTORY: &str;
 
     fn from_fields(text: &str) -> Option<Self>;
@@ -45,7 +46,7 @@ pub(crate) trait Name: fmt::Display + Ord + Sized {
     }
 
     fn directory(timeline: TimelineId) -> String {
-        format!("{timeline}/default/{}", Self::DIRECTORY)
+        format!("{timeline}/{}/{}", Self::PARENT, Self::DIRECTORY)
     }
 
     /// The full name, relative to the archive's URL.
@@ -102,6 +103,15 @@ pub(crate) struct Base {
     pub last_hash: u64,
     /// The id of the master key, or `plain`.
     pub key: String,
+}
+
+impl Base {
+    /// The [`Self::key`] of a base that is not encrypted.
+    pub(crate) const PLAIN: &str = "plain";
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.key != Self::PLAIN
+    }
 }
 
 impl Name for Base {
@@ -168,16 +178,16 @@ impl fmt::Display for Member {
     }
 }
 
-fn fields<const N: usize>(text: &str) -> Option<[&str; N]> {
+pub(super) fn fields<const N: usize>(text: &str) -> Option<[&str; N]> {
     text.split('-').collect::<Vec<_>>().try_into().ok()
 }
 
-fn hex(text: &str) -> Option<u64> {
+pub(super) fn hex(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok()
 }
 
 /// Rejects times that have no RFC 3339 form.
-fn time(text: &str) -> Option<u64> {
+pub(super) fn time(text: &str) -> Option<u64> {
     const YEAR_9999_MS: u64 = 253_370_764_800_000;
     text.parse().ok().filter(|time_ms| *time_ms < YEAR_9999_MS)
 }

@@ -4,6 +4,7 @@ use super::{Location, PART_BYTES};
 use crate::error::Result;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
+use std::ops::Range;
 
 /// With [`PART_BYTES`], this limits the memory of a download.
 const REQUESTS_MAX: usize = 12;
@@ -17,17 +18,19 @@ pub(crate) struct Chunk {
 pub(crate) struct Downloads(BoxStream<'static, Result<Chunk>>);
 
 impl Downloads {
-    /// `objects` are names and sizes. Each part is a request of its own, so that a failure repeats only that part.
-    pub(crate) fn new(location: &Location, objects: Vec<(String, u64)>) -> Self {
+    /// `objects` are names and the bytes to read of each. Each part is a request of its own, so that a failure repeats
+    /// only that part.
+    pub(crate) fn new(location: &Location, objects: Vec<(String, Range<u64>)>) -> Self {
         let location = location.clone();
-        let parts = objects.into_iter().flat_map(|(name, size)| {
-            (0..size.max(1)).step_by(PART_BYTES).map(move |start| (name.clone(), start, size))
+        let parts = objects.into_iter().flat_map(|(name, Range { start, end })| {
+            (start..end.max(start + 1)).step_by(PART_BYTES).map(move |start| (name.clone(), start, end))
         });
-        let requests = futures::stream::iter(parts).map(move |(name, start, size)| {
-            let (location, end) = (location.clone(), size.min(start + PART_BYTES as u64));
+        let requests = futures::stream::iter(parts).map(move |(name, start, object_end)| {
+            let location = location.clone();
+            let end = object_end.min(start + PART_BYTES as u64);
             async move {
-                let bytes = if size == 0 { Bytes::new() } else { location.get(&name, start..end).await? };
-                Ok(Chunk { bytes, ends_object: end == size })
+                let bytes = if start == end { Bytes::new() } else { location.get(&name, start..end).await? };
+                Ok(Chunk { bytes, ends_object: end == object_end })
             }
         });
         Self(requests.buffered(REQUESTS_MAX).boxed())

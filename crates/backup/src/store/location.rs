@@ -15,13 +15,18 @@ use std::io::Write;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+
+/// The most names that S3 and GCS return for one request.
+const LISTING_PAGE: usize = 1000;
 
 /// An archive or a single object in a store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Location {
     url: Arc<BackupUrl>,
-    pub(super) store: Arc<dyn ObjectStore>,
+    store: Arc<dyn ObjectStore>,
+    requests: Arc<AtomicU64>,
 }
 
 /// Rides out throttling, but reports an outage within seconds.
@@ -57,7 +62,22 @@ impl Location {
             let fix = if message.contains("No CA certificates") { "; install them, or set SSL_CERT_FILE" } else { "" };
             BackupError::Config(format!("{url}: {message}{fix}"))
         })?;
-        Ok(Self { url: Arc::new(url.clone()), store })
+        Ok(Self { url: Arc::new(url.clone()), store, requests: Arc::default() })
+    }
+
+    /// The store, for one request.
+    pub(super) fn request(&self) -> &dyn ObjectStore {
+        self.count_requests(1);
+        self.store.as_ref()
+    }
+
+    pub(super) fn count_requests(&self, count: usize) {
+        self.requests.fetch_add(count as u64, Relaxed);
+    }
+
+    /// Counts the requests of this location and its clones. Retries are not included.
+    pub(crate) fn requests(&self) -> Arc<AtomicU64> {
+        self.requests.clone()
     }
 
     /// The URL.
@@ -75,8 +95,8 @@ impl Location {
     /// # Errors
     /// The object does not exist, or the store or the file fails.
     pub async fn download(&self, file: &mut impl Write, mut progress: impl FnMut(u64, u64)) -> Result<()> {
-        let size = self.store.head(&self.url.path).await.map_err(|error| self.error("", &error))?.size;
-        let (mut downloads, mut done) = (Downloads::new(self, vec![(String::new(), size)]), 0);
+        let size = self.request().head(&self.url.path).await.map_err(|error| self.error("", &error))?.size;
+        let (mut downloads, mut done) = (Downloads::new(self, vec![(String::new(), 0..size)]), 0);
         while let Some(chunk) = downloads.next().await? {
             let failed = |error| BackupError::Io { path: format!("the local copy of {}", self.url), error };
             file.write_all(&chunk.bytes).map_err(failed)?;
@@ -104,16 +124,27 @@ impl Location {
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
-        self.store.put(&self.path(name), bytes.into()).await.map(drop).map_err(|error| self.error(name, &error))
+        self.request().put(&self.path(name), bytes.into()).await.map(drop).map_err(|error| self.error(name, &error))
     }
 
     pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        self.store.get_range(&self.path(name), range).await.map_err(|error| self.error(name, &error))
+        self.request().get_range(&self.path(name), range).await.map_err(|error| self.error(name, &error))
+    }
+
+    /// The first `bytes` of an object, or `None` if it does not exist.
+    pub(crate) async fn get_start(&self, name: &str, bytes: u64) -> Result<Option<Bytes>> {
+        if bytes == 0 {
+            return Ok(Some(Bytes::new()));
+        }
+        match self.request().get_range(&self.path(name), 0..bytes).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            outcome => outcome.map(Some).map_err(|error| self.error(name, &error)),
+        }
     }
 
     /// The names of the directories directly under the URL.
     pub(crate) async fn directories(&self) -> Result<Vec<String>> {
-        let listing = self.store.list_with_delimiter(Some(&self.url.path)).await;
+        let listing = self.request().list_with_delimiter(Some(&self.url.path)).await;
         let prefixes = listing.map_err(|error| self.error("", &error))?.common_prefixes;
         Ok(prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
     }
@@ -128,18 +159,20 @@ impl Location {
     ) -> Result<Vec<(T, u64)>> {
         let prefix = self.path(directory);
         let mut objects = match after {
-            Some(after) => self.store.list_with_offset(Some(&prefix), &prefix.clone().join(after)),
-            None => self.store.list(Some(&prefix)),
+            Some(after) => self.request().list_with_offset(Some(&prefix), &prefix.clone().join(after)),
+            None => self.request().list(Some(&prefix)),
         };
         let mut found = Vec::new();
         while let Some(object) = objects.try_next().await.map_err(|error| self.error(directory, &error))? {
             found.extend(object.location.filename().and_then(&parse).map(|name| (name, object.size)));
         }
+        self.count_requests(found.len() / LISTING_PAGE);
         Ok(found)
     }
 
     /// Deletes objects. One that is already gone is not an error.
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<()> {
+        self.count_requests(names.len());
         let location = self.clone();
         let paths = futures::stream::iter(names).map(move |name| Ok(location.path(&name)));
         let mut results = self.store.delete_stream(paths.boxed());

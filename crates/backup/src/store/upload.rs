@@ -46,9 +46,10 @@ impl Upload {
     async fn send_part(&mut self) -> object_store::Result<()> {
         let multipart = match &mut self.multipart {
             Some(multipart) => multipart,
-            none => none.insert(self.location.store.put_multipart(&self.location.path(&self.name)).await?),
+            none => none.insert(self.location.request().put_multipart(&self.location.path(&self.name)).await?),
         };
         self.parts += 1;
+        self.location.count_requests(1);
         multipart.put_part(std::mem::take(&mut self.buffer).into()).await
     }
 
@@ -66,6 +67,7 @@ impl Upload {
     async fn complete(&mut self) -> object_store::Result<()> {
         self.send_part().await?;
         if let Some(multipart) = &mut self.multipart {
+            self.location.count_requests(1);
             multipart.complete().await?;
         }
         self.multipart = None;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_proto::quorate_v1::BackupReport;
+use quorate_proto::quorate_v1::{BackupReport, KeyspaceStatus};
 
 use super::evaluate::Evaluator;
 use super::{Check, MemberObservation, Report, Severity};
@@ -11,6 +11,11 @@ use super::{Check, MemberObservation, Report, Severity};
 const RECENT_GAP: Duration = Duration::from_hours(1);
 
 const STORE_REMEDY: &str = "Check the object store, the member's credentials for it, and its log";
+const GAP_REMEDY: &str =
+    "Check with `quorate backup list` that a new window has begun, and raise --backup-buffer-bytes";
+
+/// The most keyspaces that one finding names.
+const NAMES_MAX: usize = 10;
 
 fn backup_of(member: &MemberObservation) -> Option<&BackupReport> {
     if let Report::Received(report) = &member.report { report.backup.as_ref() } else { None }
@@ -23,6 +28,7 @@ impl Evaluator<'_> {
         for (member, report) in &reports {
             self.member_backup(member, report);
         }
+        self.keyspace_backups(!reports.is_empty());
         let Some(leader) = members.iter().find(|member| member.is_leader && backup_of(member).is_none()) else {
             return;
         };
@@ -55,14 +61,72 @@ impl Evaluator<'_> {
         if !report.error.is_empty() {
             problems.push((Severity::Warning, format!("cannot write the backup: {}", report.error), STORE_REMEDY));
         }
-        let now = self.observation.time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        if now.saturating_sub(Duration::from_secs(report.last_gap.unsigned_abs())) < RECENT_GAP {
-            let remedy =
-                "Check with `quorate backup list` that a new window has begun, and raise --backup-buffer-bytes";
-            problems.push((Severity::Warning, "recorded a gap in the backup within the last hour".into(), remedy));
+        if self.has_recent_gap(report) {
+            problems.push((Severity::Warning, "recorded a gap in the backup within the last hour".into(), GAP_REMEDY));
         }
         for (severity, problem, remedy) in problems {
             self.flag(severity, Check::Backup, member.label(), problem, remedy);
         }
+    }
+
+    fn has_recent_gap(&self, report: &BackupReport) -> bool {
+        let now = self.observation.time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        now.saturating_sub(Duration::from_secs(report.last_gap.unsigned_abs())) < RECENT_GAP
+    }
+
+    /// An operator who backs the cluster up expects all of it to come back. One outage of the store affects every
+    /// keyspace, so there is one finding for each kind of problem.
+    fn keyspace_backups(&mut self, has_member_backup: bool) {
+        let Ok(keyspaces) = &self.observation.keyspaces else { return };
+        let (default, named): (Vec<_>, Vec<_>) = keyspaces.iter().partition(|it| it.name == "default");
+        if !has_member_backup && default.iter().all(|default| default.backups.is_empty()) {
+            return;
+        }
+        // Only a leader reports on the backup, and the keyspace check covers those that have none.
+        let has_leader = |it: &&KeyspaceStatus| it.replicas.iter().any(|replica| replica.role == "leader");
+        let led: Vec<_> = named.into_iter().filter(has_leader).collect();
+        let is_limited = |it: &KeyspaceStatus| it.settings.as_ref().is_some_and(|it| it.zones.is_some());
+        let (limited, others): (Vec<_>, Vec<_>) =
+            led.iter().copied().filter(|it| it.backups.is_empty()).partition(|it| is_limited(it));
+        let problem = "no backup, because the cluster's leaves out keyspaces that are limited to some zones";
+        let remedy = "Run `quorate keyspace update NAME --backup-url URL` with a store in those zones";
+        self.flag_keyspaces(Severity::Warning, &limited, problem, remedy);
+        let problem = "no backup, because the leader has no --backup-url or runs an earlier version";
+        self.flag_keyspaces(Severity::Warning, &others, problem, "Give every member the same --backup-url and version");
+
+        let with = |has_problem: &dyn Fn(&BackupReport) -> bool| -> Vec<_> {
+            led.iter().copied().filter(|it| it.backups.iter().any(has_problem)).collect()
+        };
+        let reports = || led.iter().flat_map(|it| &it.backups);
+        let severity_of =
+            |lag_millis| self.thresholds.backup_lag.severity(|it| Duration::from_millis(lag_millis) > *it);
+        let lag_millis = reports().map(|report| report.lag_millis).max().unwrap_or(0);
+        let lag_severity = severity_of(lag_millis);
+        let lagging = with(&|report| severity_of(report.lag_millis) > Severity::Ok);
+        let failing = with(&|report| !report.error.is_empty());
+        let with_gap = with(&|report| self.has_recent_gap(report));
+        let problem = format!("a backup that lacks the writes of the last {}s", lag_millis / 1000);
+        self.flag_keyspaces(lag_severity, &lagging, &problem, STORE_REMEDY);
+        let error = reports().map(|report| report.error.as_str()).find(|error| !error.is_empty()).unwrap_or_default();
+        self.flag_keyspaces(Severity::Warning, &failing, &format!("a failing backup: {error}"), STORE_REMEDY);
+        self.flag_keyspaces(Severity::Warning, &with_gap, "a backup with a gap within the last hour", GAP_REMEDY);
+    }
+
+    fn flag_keyspaces(
+        &mut self,
+        severity: Severity,
+        keyspaces: &[&KeyspaceStatus],
+        problem: &str,
+        remedy: &'static str,
+    ) {
+        let names: Vec<_> = keyspaces.iter().take(NAMES_MAX).map(|it| it.name.as_str()).collect();
+        let names = names.join(", ");
+        let subject = match keyspaces.len() {
+            0 => return,
+            1 => format!("keyspace {names} has"),
+            2..=NAMES_MAX => format!("keyspaces {names} have"),
+            count => format!("keyspaces {names} and {} more have", count - NAMES_MAX),
+        };
+        self.add(severity, Check::Backup, format!("{subject} {problem}"), remedy);
     }
 }

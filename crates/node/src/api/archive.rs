@@ -1,21 +1,47 @@
 //! What a continuous backup needs from a node: its committed log, copies of its state, and a way to replay both into a
 //! new data directory. The `quorate-backup` crate is built on this module.
 
-use crate::keyspace::Group;
+use crate::fleet::is_in_cluster_backup;
+use crate::keyspace::{Backup, Group};
 use crate::{Error, Node, raft};
 use bytes::Bytes;
-use quorate_core::{Record, Revision, Term};
+use prost::Message;
+use quorate_core::{GroupId, Record, Revision, Term};
 use quorate_crypto::Keyring;
+use quorate_proto::fleet_v1::KeyspaceRecord;
+use quorate_proto::quorate_v1::{BackupReport, KeyspaceSettings};
 use quorate_storage::{Exporter, SnapshotMeta};
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub use crate::fleet::ClusterReplay;
 pub use crate::snapshot::replay::{BaseComparison, BaseInstall, Replay};
 
 /// Read access to a node's log and state. Get one from [`Node::archive_source`].
 #[derive(Clone)]
 pub struct ArchiveSource {
     node: Node,
+    backup: Backup,
+}
+
+/// A named keyspace, as the catalog lists it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CatalogEntry {
+    /// Unlike the name, it is never used again in the same cluster.
+    pub id: GroupId,
+    /// Its name.
+    pub name: String,
+    /// Whether the cluster's backup covers it. It leaves out a keyspace that is limited to some zones.
+    pub is_covered: bool,
+    /// The input of [`decode_settings`] and [`ClusterReplay::begin_keyspace`].
+    pub settings: Bytes,
+}
+
+/// Decodes [`CatalogEntry::settings`].
+pub fn decode_settings(settings: &[u8]) -> Option<KeyspaceSettings> {
+    KeyspaceSettings::decode(settings).ok()
 }
 
 /// How much of the log is applied.
@@ -49,13 +75,72 @@ impl Node {
     /// [`NodeOptions::archive_log_bytes`]: crate::NodeOptions::archive_log_bytes
     pub fn archive_source(&self) -> Result<ArchiveSource, Error> {
         self.default.check_root()?;
-        Ok(ArchiveSource { node: self.clone() })
+        Ok(ArchiveSource { node: self.clone(), backup: Backup::Own })
     }
 }
 
 impl ArchiveSource {
     fn group(&self) -> &Group {
         self.node.group()
+    }
+
+    /// The handle of the keyspace that this source reads.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// The ID of that keyspace.
+    pub fn keyspace_id(&self) -> GroupId {
+        self.group().state.group
+    }
+
+    /// Whether both read the same run of the same replica. One that has restarted may have another history.
+    pub fn reads_same_replica(&self, other: &Self) -> bool {
+        std::ptr::eq(self.group(), other.group())
+    }
+
+    /// The named keyspaces that have been set up, oldest first, according to this member's copy of the catalog.
+    ///
+    /// # Errors
+    /// [`Error::Fatal`] if the catalog cannot be decoded.
+    pub fn catalog(&self) -> Result<Vec<CatalogEntry>, Error> {
+        let catalog = self.node.running().fleet.catalog()?;
+        let entries = catalog.keyspaces().filter(|record| record.is_ready).map(|record| CatalogEntry {
+            id: GroupId::new(record.id),
+            name: record.name.clone(),
+            is_covered: is_in_cluster_backup(record),
+            settings: record.settings.as_ref().map(Message::encode_to_vec).unwrap_or_default().into(),
+        });
+        Ok(entries.collect())
+    }
+
+    /// A source for each local replica of a named keyspace that the cluster's backup covers, with the replica's unique
+    /// ID. Drop a source once it is no longer returned, because it keeps the replica's engine open.
+    ///
+    /// # Errors
+    /// As [`ArchiveSource::catalog`].
+    pub fn named_keyspaces(&self) -> Result<Vec<(u32, Self)>, Error> {
+        let catalog = self.node.running().fleet.catalog()?;
+        let is_covered = |record: &KeyspaceRecord| record.is_ready && is_in_cluster_backup(record);
+        let replicas = self.node.local_replicas().into_iter();
+        let sources = replicas.map(|(id, node)| (id, Self { node, backup: Backup::Cluster }));
+        Ok(sources.filter(|(_, it)| catalog.get(it.keyspace_id().get()).is_some_and(|it| is_covered(it))).collect())
+    }
+
+    /// Sets what the keyspace's [status](crate::KeyspaceStatus::backups) says about this backup while this member leads.
+    pub fn report(&self, lag: Duration, last_gap: Option<SystemTime>, error: Option<String>) {
+        let mut report = BackupReport::default();
+        report.lag_millis = lag.as_millis() as u64;
+        let last_gap = last_gap.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        report.last_gap = last_gap.as_secs().cast_signed();
+        report.error = error.unwrap_or_default();
+        self.group().archive_hold.set_report(self.backup, report);
+    }
+
+    /// The revisions that are not compacted. Does not block.
+    pub fn revisions(&self) -> RangeInclusive<Revision> {
+        let store = &self.group().state.store;
+        store.compacted()..=store.revision()
     }
 
     /// The node's master keys, if it encrypts its data.
@@ -100,7 +185,7 @@ impl ArchiveSource {
 
     /// Lets the node purge the entries before `index`.
     pub fn release_before(&self, index: u64) {
-        self.group().archive_hold.release_before(index);
+        self.group().archive_hold.release_before(self.backup, index);
     }
 
     /// Whether the log is larger than the node would keep it without a backup.

@@ -38,7 +38,9 @@ pub use replica::Work;
 pub(crate) use replica::{Launch, Replica, cluster_id, keyspace_span};
 pub use replica_files::KEYSPACES_DIR;
 pub(crate) use replica_files::{has_replicas, stored_replica_ids};
+pub use restore::ClusterReplay;
 pub(crate) use restore::Relay;
+pub(crate) use settings::is_in_cluster_backup;
 pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
 pub(crate) use status::{drain_progress, statuses};
 

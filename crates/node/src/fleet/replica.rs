@@ -198,6 +198,8 @@ impl Replica {
         let archive_bytes = Some(fleet.options.archive_log_bytes).filter(|bytes| *bytes > 0);
         let archive_bytes = new.backup_url.as_ref().map(|_| archive_bytes.unwrap_or(ARCHIVE_LOG_BYTES));
         self.group.archive_hold.enable(archive_bytes.unwrap_or(0));
+        let cluster_bytes = if super::is_in_cluster_backup(record) { fleet.options.archive_log_bytes } else { 0 };
+        self.group.archive_hold.enable_for_cluster(cluster_bytes);
         true
     }
 

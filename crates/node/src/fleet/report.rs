@@ -90,6 +90,7 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         keys: metrics.keys,
         size_bytes: group.space.engine_bytes() + metrics.tail_bytes,
         alarms: alarms.collect(),
+        backups: if role.is_leader { group.archive_hold.reports() } else { Vec::new() },
         leadership: (role.is_leader && group.has_leader()).then(|| leadership(group, config)).transpose()?,
     })
 }

@@ -103,6 +103,11 @@ pub(super) fn zones(record: &KeyspaceRecord) -> &[String] {
     record.settings.as_ref().and_then(|settings| settings.zones.as_ref()).map_or(&[], |zones| &zones.names)
 }
 
+/// Whether the server's `--backup-url` covers the keyspace. That store may be outside the zones of a restricted one.
+pub(crate) fn is_in_cluster_backup(record: &KeyspaceRecord) -> bool {
+    zones(record).is_empty()
+}
+
 pub(crate) fn allows_zone(record: &KeyspaceRecord, zone: &str) -> bool {
     zones(record).is_empty() || zones(record).iter().any(|allowed| allowed == zone)
 }

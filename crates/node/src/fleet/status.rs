@@ -100,6 +100,7 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
     let reports = record.replicas.iter().filter_map(|replica| survey.report(replica));
     if let Some(report) = leader.and_then(|it| survey.report(it)).or_else(|| reports.max_by_key(|it| it.revision)) {
         (status.revision, status.keys, status.size_bytes) = (report.revision, report.keys, report.size_bytes);
+        status.backups.clone_from(&report.backups);
     }
     (status.name, status.cluster_id) = (record.name.clone(), id.get());
     (status.settings, status.problems) = (record.settings.clone(), problems);

@@ -38,6 +38,7 @@ use crate::env::Env;
 use crate::peer::Peers;
 use crate::raft::{ProposeError, RaftGroup, RaftOptions, Role, entry_body, is_on_user_data, last_of};
 use archive_hold::ArchiveHold;
+pub(crate) use archive_hold::Backup;
 use bytes::Bytes;
 use lease_forwarder::LeaseForwarder;
 use proposer::{Forwarded, Proposal, Proposer};

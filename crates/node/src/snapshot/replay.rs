@@ -10,10 +10,11 @@ use crate::env::Env;
 use crate::{Config, Error};
 use bytes::Bytes;
 use quorate_core::codec::decode_entry;
-use quorate_core::{ClusterId, Record, Request, Revision, SystemChange, View};
+use quorate_core::{ClusterId, Delta, Record, Request, Revision, SystemChange, View};
 use quorate_crypto::Keyring;
-use quorate_storage::{Exporter, Installer, NewCluster, Progress, SnapshotMeta};
+use quorate_storage::{CatalogRows, Exporter, Installer, NewCluster, Progress, SnapshotMeta};
 use sha2::{Digest, Sha256};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The size of each cache. A replay mostly writes.
@@ -157,14 +158,77 @@ impl Replay {
     /// # Errors
     /// [`Error::Fatal`] if the disk fails.
     pub async fn finish(self, origin: &str, revision_bump: u64) -> Result<Restored, Error> {
+        self.finish_with_replicas(origin.as_bytes(), revision_bump, &[]).await
+    }
+}
+
+/// What a restore of the whole cluster needs.
+impl Replay {
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(crate) fn env(&self) -> &dyn Env {
+        self.env.as_ref()
+    }
+
+    pub(crate) fn member(&self) -> u64 {
+        self.member
+    }
+
+    /// Starts the replay of a named keyspace, whose engine is in `dir`.
+    pub(crate) fn begin_beside(&self, dir: PathBuf, membership: Bytes, header: &[u8]) -> Result<BaseInstall, Error> {
+        let meta = SnapshotMeta::decode(header)?;
+        let config = Config { data_dir: dir, ..self.config.clone() };
+        let target = self.target.create_beside(&config, self.env())?;
+        let installer = target.store.begin_install()?;
+        let cluster = NewCluster { membership, ..restore::without_members(0) };
+        let replay = Self { config, env: self.env.clone(), target, members_id: self.members_id, member: self.member };
+        Ok(BaseInstall { replay, installer, meta, cluster })
+    }
+
+    pub(crate) fn has_version(&self) -> bool {
+        self.target.store.versions().current.is_some()
+    }
+
+    /// Alarms name the old cluster's members.
+    pub(crate) fn clear_alarms(&self) {
+        let system = self.target.store.alarms().into_iter().map(SystemChange::AlarmRemove).collect();
+        let mut writer = self.target.store.writer();
+        let applied = writer.applied();
+        writer.commit(Delta { system, ..Delta::default() }, applied);
+        writer.publish();
+    }
+
+    /// Returns the whole catalog after the change.
+    pub(crate) fn set_catalog_rows(&self, rows: Vec<(u32, Bytes)>) -> Arc<CatalogRows> {
+        let mut writer = self.target.store.writer();
+        let applied = writer.applied();
+        writer.set_catalog_rows(rows, applied);
+        writer.publish();
+        drop(writer);
+        self.target.store.catalog()
+    }
+
+    /// Makes the store durable and bumps its revision. Returns a digest of `origin` and the point that was reached.
+    pub(crate) fn complete(&self, origin: &[u8], revision_bump: u64) -> Result<[u8; 32], Error> {
         self.write_back()?;
         let state = self.target.store.export().meta().encode();
-        let content = Sha256::new().chain_update(origin).chain_update(state).finalize().into();
         if revision_bump > 0 {
             self.target.store.bump_revision(revision_bump)?;
         }
+        Ok(Sha256::new().chain_update(origin).chain_update(state).finalize().into())
+    }
+
+    pub(crate) async fn finish_with_replicas(
+        self,
+        origin: &[u8],
+        revision_bump: u64,
+        replicas: &[u32],
+    ) -> Result<Restored, Error> {
+        let content = self.complete(origin, revision_bump)?;
         let cluster_id = identity::restored_cluster_id(self.members_id, &content, revision_bump);
-        restore::finish(&self.config, &self.env, &self.target, cluster_id, self.member).await
+        restore::finish(&self.config, &self.env, &self.target, cluster_id, self.member, replicas).await
     }
 }
 

@@ -107,7 +107,7 @@ pub async fn restore_with(
     let new = new_cluster(members.into_iter().map(|(id, (_, urls))| (id, urls)), restore.revision_bump)?;
     installer.finish_as_new(&meta, new)?;
     let cluster_id = identity::restored_cluster_id(members_id, &sha256, restore.revision_bump);
-    finish(config, env, &target, cluster_id, me).await
+    finish(config, env, &target, cluster_id, me, &[]).await
 }
 
 /// Like [`restore`], for the database that `etcdutl snapshot restore` wrote. The revision is kept, and the membership
@@ -154,7 +154,7 @@ pub async fn import_etcd_with(
     meta.records = 0;
     let history = hash_store(&target.store, Revision::ZERO).await?.hash;
     let content = Sha256::new().chain_update(meta.encode()).chain_update(history.to_be_bytes()).finalize().into();
-    finish(config, env, &target, identity::restored_cluster_id(members_id, &content, 0), local.get()).await
+    finish(config, env, &target, identity::restored_cluster_id(members_id, &content, 0), local.get(), &[]).await
 }
 
 /// The random id that a data directory got when it was created or restored, or `None` if it has no identity.
@@ -185,23 +185,32 @@ pub(crate) struct NewStore {
     ciphers: Option<Ciphers>,
 }
 
+impl NewStore {
+    /// Creates the empty store of a named keyspace in the same data directory, whose data key it shares.
+    pub(super) fn create_beside(&self, config: &Config, env: &dyn Env) -> Result<Self, Error> {
+        Ok(Self { store: open_store(config, env, self.ciphers.as_ref())?, ciphers: self.ciphers.clone() })
+    }
+}
+
 /// Creates an empty store. With a `keyring`, it is encrypted under a new data key, which only [`finish`] saves.
 pub(crate) fn create_store(config: &Config, env: &dyn Env, keyring: Option<&Keyring>) -> Result<NewStore, Error> {
     let ciphers = keyring.map(Ciphers::generate);
     Ok(NewStore { store: open_store(config, env, ciphers.as_ref())?, ciphers })
 }
 
-/// Writes the log and the identity once the store is complete.
+/// Writes the log and the identity once the store, and those of the named keyspaces' `replicas`, are complete.
 pub(crate) async fn finish(
     config: &Config,
     env: &Arc<dyn Env>,
     NewStore { store, ciphers }: &NewStore,
     cluster_id: ClusterId,
     me: u64,
+    replicas: &[u32],
 ) -> Result<Restored, Error> {
     let mut identity = new_identity(config, env.as_ref(), cluster_id, me, BTreeMap::new());
     identity.data_key = ciphers.as_ref().map(|ciphers| ciphers.data_key);
-    create_log(config, &identity, env).await?;
+    identity.has_catalog = !store.catalog().is_empty();
+    create_logs(config, &identity, env, replicas).await?;
     // INVARIANT(identity-last): until this write, startup rejects the directory.
     identity::store_identity(config, env.as_ref(), &identity)?;
     Ok(Restored {
@@ -303,21 +312,33 @@ async fn hash_store(store: &Store, revision: Revision) -> Result<HashKv, Error> 
     }
 }
 
-/// Creates an empty log that starts after [`RESTORED_LOG_ID`]. Saves a vote in that term, so that the first leader
-/// uses a new one. It has no entries, and so nothing to encrypt.
-async fn create_log(config: &Config, identity: &identity::DataIdentity, env: &Arc<dyn Env>) -> Result<(), WalError> {
+/// Creates empty logs that start after [`RESTORED_LOG_ID`], for the default keyspace and for `replicas`. Saves a vote in
+/// that term, so that the first leader uses a new one. They have no entries, and so nothing to encrypt.
+async fn create_logs(
+    config: &Config,
+    identity: &identity::DataIdentity,
+    env: &Arc<dyn Env>,
+    replicas: &[u32],
+) -> Result<(), WalError> {
     let fatal = env.clone();
     let on_fatal = Arc::new(move |error: &WalError| fatal.fatal(&error.to_string()));
     let (wal, writer, _) = Wal::open(env.disk(), wal_options(config, wal_dir(config), identity, env), on_fatal)?;
     let LogId { term, index } = RESTORED_LOG_ID;
-    let log = wal.group(GroupId::DEFAULT.get());
-    let (completion, durable) = wal_completion();
-    log.purge(term.get(), index)?;
-    log.save_vote(raft::vote_of(term, identity.member_id), completion)?;
+    let mut votes = Vec::new();
+    for id in [GroupId::DEFAULT.get()].iter().chain(replicas) {
+        let log = wal.group(*id);
+        let (completion, durable) = wal_completion();
+        log.purge(term.get(), index)?;
+        log.save_vote(raft::vote_of(term, identity.member_id), completion)?;
+        votes.push(durable);
+    }
     wal.close();
     // Writes what is queued, and returns because the log is closed.
     writer.run().await;
-    durable.await.unwrap_or(Err(WalError::Closed))
+    for durable in votes {
+        durable.await.unwrap_or(Err(WalError::Closed))?;
+    }
+    Ok(())
 }
 
 /// The result of a defragmentation.

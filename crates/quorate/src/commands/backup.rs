@@ -1,7 +1,10 @@
 //! `backup list`, `verify` and `restore`. They work on the archive alone and contact no member.
 
 use clap::{Args, Subcommand};
-use quorate_backup::{Archive, BackupError, BackupUrl, Point, Target, Timeline};
+use indicatif::DecimalBytes;
+use quorate_backup::{
+    Archive, BackupError, BackupUrl, KeyspaceBackup, KeyspaceOutcome, Point, Target, Timeline, Window,
+};
 use quorate_server::offline;
 use serde_json::json;
 
@@ -16,7 +19,7 @@ use crate::signals::Signals;
 /// Subcommands of `backup`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum BackupCommand {
-    /// Show the times and revisions that can be restored
+    /// Show the times and revisions that can be restored, for each keyspace
     #[command(after_help = "Example:\n  quorate backup list s3://backups/prod")]
     List {
         #[command(flatten)]
@@ -29,7 +32,7 @@ pub enum BackupCommand {
 
     /// Replay the archive and check its hashes
     #[command(
-        after_help = "Needs as much space in TMPDIR as the database takes.\n\nExample:\n  quorate backup verify \
+        after_help = "Needs as much space in TMPDIR as the largest keyspace takes.\n\nExample:\n  quorate backup verify \
                             s3://backups/prod"
     )]
     Verify {
@@ -41,9 +44,12 @@ pub enum BackupCommand {
     },
 
     /// Restore a point in time into a data directory for a member of a new cluster
-    #[command(after_help = "Restores the latest write unless a time or revision is given. Restore the same point on \
-                            every member, as with `quorate snapshot restore`.\n\nExample:\n  quorate backup restore \
-                            s3://backups/prod --to-time 2026-03-01T14:29:59Z --data-dir /var/lib/quorate")]
+    #[command(
+        after_help = "Restores every keyspace, to its latest write unless a time or revision is given. A revision \
+                            is the default keyspace's, and the others return to the same moment. Restore the same \
+                            point on every member, as with `quorate snapshot restore`.\n\nExample:\n  quorate backup restore \
+                            s3://backups/prod --to-time 2026-03-01T14:29:59Z --data-dir /var/lib/quorate"
+    )]
     Restore(Box<RestoreArgs>),
 }
 
@@ -67,6 +73,10 @@ pub struct RestoreArgs {
 
     #[command(flatten)]
     point: PointArgs,
+
+    /// Leave out this named keyspace, such as one whose backup is damaged; repeat it on every member
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    skip_keyspace: Vec<String>,
 
     #[command(flatten)]
     options: RestoreOptions,
@@ -139,18 +149,52 @@ async fn verify(archive: ArchiveArgs, keys: &KeyArgs, context: &Context) -> Resu
 
 impl RestoreArgs {
     async fn run(self) -> Result<(), CliError> {
-        let Self { archive, point, options } = self;
+        let Self { archive, point, skip_keyspace, options } = self;
         let (revision_bump, keyring) = (options.content.revision_bump()?, options.keys.keyring()?);
-        let plan = archive.open().await?.plan(point.target().unwrap_or(Target::Latest))?;
+        let mut plan = archive.open().await?.plan(point.target().unwrap_or(Target::Latest))?;
+        skip_keyspace.iter().try_for_each(|name| plan.skip_keyspace(name))?;
         let progress = Progress::new("restoring", Unit::Bytes);
         let report = |done, total| progress.update(done, total);
-        let restored = offline::restore_backup(&plan, options.flags(), keyring.as_ref(), revision_bump, report).await;
+        let restored =
+            offline::restore_cluster_backup(&plan, options.flags(), keyring.as_ref(), revision_bump, report).await;
         drop(progress);
         let (restored, data_dir) = restored.map_err(CliError::failed)?;
-        let reached = restored.revision.get().saturating_sub_unsigned(revision_bump);
+        let reached = restored.member.revision.get().saturating_sub_unsigned(revision_bump);
         print_line(format_args!("Replayed timeline {} to revision {reached}", plan.timeline()))?;
-        print_restored(&restored, &data_dir)
+        restored.keyspaces.iter().try_for_each(|(name, outcome)| print_outcome(name, outcome))?;
+        restored
+            .problems
+            .iter()
+            .try_for_each(|it| warn(format_args!("a keyspace or its last writes may be missing: {it}")))?;
+        print_restored(&restored.member, &data_dir)
     }
+}
+
+fn print_outcome(name: &str, outcome: &KeyspaceOutcome) -> Result<(), CliError> {
+    match outcome {
+        KeyspaceOutcome::Restored { revision, ends_early, replicas_missing, .. } => {
+            print_line(format_args!("Replayed keyspace {name} to revision {revision}"))?;
+            ends_early.iter().try_for_each(|end| warn_ends_early(name, end))?;
+            if *replicas_missing > 0 {
+                warn(format_args!(
+                    "keyspace {name} serves, but is degraded until the cluster has {replicas_missing} more member(s); \
+                     add them, or lower its --replicas with `quorate keyspace update`"
+                ))?;
+            }
+            Ok(())
+        }
+        KeyspaceOutcome::Absent(reason) => print_line(format_args!("Keyspace {name} is not restored: {reason}")),
+        KeyspaceOutcome::LeftOut(reason) => warn(format_args!("keyspace {name} is NOT restored: {reason}")),
+        other => warn(format_args!("keyspace {name}: {other:?}")),
+    }
+}
+
+pub(super) fn warn_ends_early(keyspace: &str, end: &Point) -> Result<(), CliError> {
+    warn(format_args!("the backup of keyspace {keyspace} ends at {}; any write after that is missing", end.rfc3339()))
+}
+
+fn warn(message: impl std::fmt::Display) -> Result<(), CliError> {
+    write(format!("warning: {message}\n").as_bytes(), std::io::stderr())
 }
 
 fn print(timelines: &[Timeline], context: &Context) -> Result<(), CliError> {
@@ -164,32 +208,82 @@ fn print(timelines: &[Timeline], context: &Context) -> Result<(), CliError> {
 
 fn to_json(timeline: &Timeline) -> serde_json::Value {
     let point = |point: &Point| json!({ "time": point.rfc3339(), "revision": point.revision.get() });
-    let windows = timeline.windows.iter();
-    let windows: Vec<_> =
-        windows.map(|w| json!({ "start": point(&w.start), "end": point(&w.end), "bases": w.bases })).collect();
-    json!({ "id": timeline.id, "bytes": timeline.bytes, "windows": windows, "problems": timeline.problems })
+    let window = |it: &Window| json!({ "start": point(&it.start), "end": point(&it.end), "bases": it.bases });
+    let windows = |windows: &[Window]| windows.iter().map(window).collect::<Vec<_>>();
+    let keyspace = |keyspace: &KeyspaceBackup| {
+        json!({
+            "name": keyspace.name,
+            "covered": keyspace.is_covered,
+            "deleted": keyspace.deleted_rfc3339(),
+            "bytes": keyspace.bytes,
+            "windows": windows(&keyspace.windows),
+            "problems": keyspace.problems,
+        })
+    };
+    json!({
+        "id": timeline.id,
+        "bytes": timeline.bytes,
+        "windows": windows(&timeline.windows),
+        "problems": timeline.problems,
+        "keyspaces": timeline.keyspaces.iter().map(keyspace).collect::<Vec<_>>(),
+    })
 }
 
+const NOT_COVERED: &str = "limited to some zones, so this archive does not cover it";
+
 fn print_simple(timeline: &Timeline) -> Result<(), CliError> {
-    print_line(format_args!("Timeline {}, {}", timeline.id, indicatif::DecimalBytes(timeline.bytes)))?;
-    for (index, window) in timeline.windows.iter().enumerate() {
-        if index > 0 {
-            print_line("  gap")?;
-        }
-        print_line(format_args!("  restorable from {window}"))?;
+    print_line(format_args!("Timeline {}, {}", timeline.id, DecimalBytes(timeline.bytes)))?;
+    if timeline.keyspaces.is_empty() {
+        return print_windows("  ", &timeline.windows, &timeline.problems);
     }
-    timeline.problems.iter().try_for_each(|problem| print_line(format_args!("  warning: {problem}")))
+    print_line("  Keyspace default")?;
+    print_windows("    ", &timeline.windows, &timeline.problems)?;
+    for keyspace in &timeline.keyspaces {
+        let deleted = keyspace.deleted_rfc3339().map(|time| format!(", deleted at {time}")).unwrap_or_default();
+        print_line(format_args!("  Keyspace {}, {}{deleted}", keyspace.name, DecimalBytes(keyspace.bytes)))?;
+        print_windows("    ", &keyspace.windows, &keyspace.problems)?;
+        if !keyspace.is_covered {
+            print_line(format_args!("    {NOT_COVERED}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn print_windows(indent: &str, windows: &[Window], problems: &[String]) -> Result<(), CliError> {
+    for (index, window) in windows.iter().enumerate() {
+        if index > 0 {
+            print_line(format_args!("{indent}gap"))?;
+        }
+        print_line(format_args!("{indent}restorable from {window}"))?;
+    }
+    problems.iter().try_for_each(|problem| print_line(format_args!("{indent}warning: {problem}")))
 }
 
 fn print_table(timelines: &[Timeline]) -> Result<(), CliError> {
-    let (mut rows, mut out) = (Vec::new(), Vec::new());
-    for Timeline { id, windows, problems, .. } in timelines {
-        rows.extend(windows.iter().map(|window| {
-            let (start, end) = (window.start, window.end);
-            [id.clone(), start.rfc3339(), end.rfc3339(), start.revision.to_string(), end.revision.to_string()]
-        }));
-        problems.iter().try_for_each(|problem| write(format!("warning: {problem}\n").as_bytes(), std::io::stderr()))?;
+    let mut rows = Vec::new();
+    for timeline in timelines {
+        let mut add = |keyspace: &str, windows: &[Window]| {
+            rows.extend(windows.iter().map(|Window { start, end, .. }| {
+                let id = timeline.id.clone();
+                [
+                    id,
+                    start.rfc3339(),
+                    end.rfc3339(),
+                    start.revision.to_string(),
+                    end.revision.to_string(),
+                    keyspace.into(),
+                ]
+            }));
+        };
+        add("default", &timeline.windows);
+        timeline.problems.iter().try_for_each(warn)?;
+        for KeyspaceBackup { name, is_covered, windows, problems, .. } in &timeline.keyspaces {
+            add(name, windows);
+            let mut problems = problems.iter().map(String::as_str).chain((!is_covered).then_some(NOT_COVERED));
+            problems.try_for_each(|problem| warn(format_args!("keyspace {name}: {problem}")))?;
+        }
     }
-    table::draw(&["timeline", "from", "to", "first revision", "last revision"], &rows, &mut out);
+    let mut out = Vec::new();
+    table::draw(&["timeline", "from", "to", "first revision", "last revision", "keyspace"], &rows, &mut out);
     write(&out, std::io::stdout().lock())
 }

@@ -17,6 +17,7 @@ use quorate_backup::Upload;
 use quorate_client::Client;
 use quorate_crypto::{Encryptor, Keyring};
 use quorate_proto::etcdserverpb::*;
+use quorate_proto::quorate_v1::MemberReportRequest;
 use quorate_server::offline::{self, RestoreRequest, Restored, SNAPSHOT_CONTEXT};
 
 use super::snapshot_offline::{self, DirectoryArgs};
@@ -31,6 +32,9 @@ use crate::signals::Signals;
 
 /// Default revision bump of `restore`: about a week of 1,500 writes per second.
 const REVISION_BUMP: u64 = 1_000_000_000;
+
+/// How long a save that has succeeded waits for the names of the keyspaces that it left out.
+const KEYSPACES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A complete snapshot is a whole number of sectors followed by a SHA-256 hash.
 const SECTOR_BYTES: u64 = 512;
@@ -215,7 +219,29 @@ async fn save(path: PathBuf, keyring: Option<&Keyring>, context: &Context) -> Re
         .await
         .map_err(|error| CliError::new(Exit::Interrupted, describe(&error)))?;
     let version = write_snapshot(chunks(&client), &path, storage, keyring, context).await?;
-    if version.is_empty() { Ok(()) } else { print_line(format_args!("Server version {version}")) }
+    if !version.is_empty() {
+        print_line(format_args!("Server version {version}"))?;
+    }
+    if context.named_keyspace().is_none()
+        && let Ok(Some(keyspaces)) = tokio::time::timeout(KEYSPACES_TIMEOUT, named_keyspaces(&client)).await
+    {
+        eprintln!(
+            "warning: this snapshot holds only the default keyspace and leaves out {keyspaces}; save each with \
+             --keyspace NAME, or back up the whole cluster with the server's --backup-url"
+        );
+    }
+    Ok(())
+}
+
+/// Names the cluster's named keyspaces. `None` if it has none, as with etcd, or has stopped responding.
+async fn named_keyspaces(client: &Client) -> Option<String> {
+    let report = client.diagnostics().member_report(MemberReportRequest::default()).await.ok()?;
+    if !report.has_named_keyspaces {
+        return None;
+    }
+    let Ok(keyspaces) = client.keyspace_list().await else { return Some("all named keyspaces".into()) };
+    let names: Vec<_> = keyspaces.iter().map(|it| it.name.as_str()).filter(|name| *name != "default").collect();
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// The pieces of a snapshot file, the last of which is its SHA-256.

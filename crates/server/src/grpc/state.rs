@@ -19,6 +19,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+type KeyspaceReporter = dyn Fn(&str) -> BackupReport + Send + Sync;
+
 /// Server state shared by all connections.
 pub struct SharedState {
     /// The default keyspace with full privileges, for the server's own operations. Client requests must go through
@@ -61,6 +63,8 @@ pub struct SharedState {
     pub gateway: bool,
     /// Reports on the continuous backup, if one is running.
     pub backup: OnceLock<Box<dyn Fn() -> BackupReport + Send + Sync>>,
+    /// Reports on the named keyspace with this name in that backup.
+    pub keyspace_in_backup: OnceLock<Box<KeyspaceReporter>>,
     /// Reports on the backups of named keyspaces, by their names.
     pub keyspace_backups: parking_lot::Mutex<BTreeMap<String, Weak<dyn Fn() -> BackupReport + Send + Sync>>>,
     /// The connections for calls to keyspaces that have no replica here.
@@ -107,6 +111,7 @@ impl SharedState {
             lists: ListRuntime::default(),
             gateway: config.gateway,
             backup: OnceLock::new(),
+            keyspace_in_backup: OnceLock::new(),
             keyspace_backups: parking_lot::Mutex::default(),
             tunnels: Tunnels::default(),
             keyspace_domain,

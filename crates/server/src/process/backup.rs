@@ -1,5 +1,6 @@
 //! Connects the continuous backup to the server's metrics and health reports.
 
+use super::keyspace_reports::publish;
 use crate::config::ServerOptions;
 use crate::error::StartError;
 use crate::grpc::SharedState;
@@ -7,17 +8,19 @@ use quorate_backup::{Archiver, BackupOptions, BackupStatus};
 use quorate_node::Node;
 use quorate_proto::quorate_v1::BackupReport;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio_util::sync::CancellationToken;
 
 pub(super) fn start(shared: &SharedState, options: BackupOptions) -> Result<Archiver, StartError> {
     let archiver = Archiver::start(&shared.system, options).map_err(|error| StartError::config(error.to_string()))?;
     let status = archiver.status();
     shared.backup.get_or_init(|| Box::new(move || report(status.get())));
+    let status = archiver.status();
+    shared.keyspace_in_backup.get_or_init(|| Box::new(move |name| report(status.keyspace(name).unwrap_or_default())));
     Ok(archiver)
 }
 
-/// Backs up a named keyspace until `stop` is cancelled.
+/// Backs up a named keyspace to its own URL until `stop` is cancelled.
 pub(super) async fn run_for_keyspace(
     shared: Arc<SharedState>,
     server: ServerOptions,
@@ -34,16 +37,14 @@ pub(super) async fn run_for_keyspace(
     });
     let status = started.as_ref().map(Archiver::status).map_err(|error| {
         tracing::error!(keyspace = node.keyspace_name(), error, "cannot start the backup of a keyspace");
+        node.archive_source().into_iter().for_each(|source| source.report(Duration::ZERO, None, Some(error.clone())));
         let mut failed = BackupReport::default();
-        (failed.error, failed.failures) = (error.clone(), 1);
+        failed.error.clone_from(error);
+        failed.failures = 1;
         failed
     });
-    let reporter: Arc<dyn Fn() -> BackupReport + Send + Sync> =
-        Arc::new(move || status.as_ref().map_or_else(Clone::clone, |status| report(status.get())));
-    shared.keyspace_backups.lock().insert(node.keyspace_name().to_owned(), Arc::downgrade(&reporter));
-    stop.cancelled().await;
-    drop(reporter);
-    shared.keyspace_backups.lock().retain(|_, reporter| reporter.strong_count() > 0);
+    let reporter = move || status.as_ref().map_or_else(Clone::clone, |status| report(status.get()));
+    publish(&shared, node.keyspace_name(), reporter, stop).await;
     if let Ok(archiver) = started {
         archiver.shutdown().await;
     }
@@ -63,5 +64,6 @@ fn report(status: BackupStatus) -> BackupReport {
     report.failures = status.failures;
     report.gaps = status.gaps;
     report.uploaded_bytes = status.uploaded_bytes;
+    report.requests = status.requests;
     report
 }

@@ -1,6 +1,7 @@
 //! Runs auto-compaction and the continuous backup for each replica of a named keyspace on this member.
 
 use super::compactor::Compactor;
+use super::keyspace_reports::publish_cluster_backup;
 use crate::config::{AutoCompaction, ServerOptions};
 use crate::grpc::SharedState;
 use quorate_node::{KeyspaceSettings, Node};
@@ -17,7 +18,14 @@ pub struct KeyspaceTasks {
     auto_compaction: Option<AutoCompaction>,
     tracker: TaskTracker,
     compactors: Running<AutoCompaction>,
-    backups: Running<String>,
+    backups: Running<Backup>,
+}
+
+/// The backup that a keyspace's metrics describe. One with a URL of its own may be in the cluster's backup as well.
+#[derive(Clone, PartialEq)]
+enum Backup {
+    Own(String),
+    Cluster,
 }
 
 /// One kind of task, by replica, each with the setting that it was started with.
@@ -76,14 +84,19 @@ impl KeyspaceTasks {
         self.compactors.update(&replicas, compaction, |node, mode, stop| {
             self.tracker.spawn(Compactor::new(node, mode).run(stop));
         });
-        self.backups.update(
-            &replicas,
-            |settings| settings.backup_url,
-            |node, url, stop| {
-                let (shared, options) = (Arc::clone(&self.shared), self.options.clone());
-                self.tracker.spawn(back_up(shared, options, node, url, stop));
-            },
-        );
+        let backup = |settings: KeyspaceSettings| {
+            let is_covered = self.shared.backup.get().is_some() && settings.zones.is_none();
+            settings.backup_url.map(Backup::Own).or(is_covered.then_some(Backup::Cluster))
+        };
+        self.backups.update(&replicas, backup, |node, backup, stop| {
+            let shared = Arc::clone(&self.shared);
+            match backup {
+                Backup::Own(url) => self.tracker.spawn(back_up(shared, self.options.clone(), node, url, stop)),
+                Backup::Cluster => {
+                    self.tracker.spawn(publish_cluster_backup(shared, node.keyspace_name().into(), stop))
+                }
+            };
+        });
     }
 }
 

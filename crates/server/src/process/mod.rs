@@ -6,6 +6,7 @@ mod backup;
 mod check;
 mod compactor;
 mod data_dir;
+mod keyspace_reports;
 mod keyspace_tasks;
 mod launch;
 mod leader_watch;

@@ -70,9 +70,31 @@ pub async fn restore_backup(
     revision_bump: u64,
     progress: impl FnMut(u64, u64) + Send,
 ) -> Result<(Restored, PathBuf), StartError> {
+    let (restored, data_dir) = restore_cluster_backup(plan, flags, keyring, revision_bump, progress).await?;
+    Ok((restored.member, data_dir))
+}
+
+/// Like [`restore_backup`], and tells what became of each named keyspace.
+///
+/// # Errors
+/// As [`restore_backup`].
+#[cfg(feature = "backup")]
+pub async fn restore_cluster_backup(
+    plan: &quorate_backup::Plan,
+    flags: Vec<OsString>,
+    keyring: Option<&Keyring>,
+    revision_bump: u64,
+    progress: impl FnMut(u64, u64) + Send,
+) -> Result<(quorate_backup::RestoredCluster, PathBuf), StartError> {
     let new = NewDataDir::claim(flags)?;
-    let restored = plan.restore(&new.config, keyring, revision_bump, &new.env, progress).await;
-    Ok((restored.map_err(|error| Error::Fatal(error.to_string()))?, new.keep()?))
+    let restored = plan.restore_cluster(&new.config, keyring, revision_bump, &new.env, progress).await;
+    let restored = restored.map_err(|error| match &error {
+        quorate_backup::BackupError::Keyspace { name, .. } => {
+            Error::Fatal(format!("{error}; to restore the other keyspaces without it, add --skip-keyspace {name}"))
+        }
+        _ => Error::Fatal(error.to_string()),
+    })?;
+    Ok((restored, new.keep()?))
 }
 
 /// Verifies a whole snapshot file and summarizes its contents. `progress` receives the bytes processed and the total.

@@ -1,6 +1,7 @@
 //! Continuous backup to a `file://` archive, with real processes. `tests/integration` covers the cloud stores.
 
 mod faults;
+mod keyspaces;
 mod restore;
 
 use std::path::{Path, PathBuf};

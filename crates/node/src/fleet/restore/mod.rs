@@ -2,7 +2,7 @@
 //!
 //! The member that the client calls [relays](relay) the file to a member in the keyspace's zones, which
 //! [receives](uploads) it and builds an [engine](staging). That engine [becomes](first_replica) the first replica, and
-//! Raft copies it to the others.
+//! Raft copies it to the others. [`whole_cluster`] restores all keyspaces of a continuous backup, offline.
 //!
 //! INVARIANT(restore-staged): the catalog lists a restored keyspace only once its engine is complete, and its first
 //! replica is never created without that engine.
@@ -11,7 +11,9 @@ mod first_replica;
 mod relay;
 mod staging;
 mod uploads;
+mod whole_cluster;
 
 pub(super) use first_replica::create_first_replica;
 pub(crate) use relay::Relay;
 pub(super) use uploads::Uploads;
+pub use whole_cluster::ClusterReplay;

@@ -43,7 +43,8 @@ pub enum KeyspaceCommand {
                       --bump-revision=0, as by `quorate snapshot restore`. A backup with authentication enabled keeps \
                       its users; otherwise root is set up as by `quorate keyspace create`. A continuous backup is \
                       replayed in TMPDIR first.\n\nExamples:\n  quorate keyspace restore team-a team-a.db --quota \
-                      2GiB\n  quorate keyspace restore team-a-old s3://backups/team-a --to-time 2026-03-01T14:29:59Z")]
+                      2GiB\n  quorate keyspace restore team-a-old s3://backups/prod --from-keyspace team-a \
+                      --to-time 2026-03-01T14:29:59Z")]
     Restore(Box<RestoreArgs>),
 
     /// Rebuild a keyspace that has lost its quorum for good from a surviving replica

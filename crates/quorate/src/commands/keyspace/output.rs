@@ -101,7 +101,7 @@ impl Output {
             ("Keys", keyspace.keys.to_string()),
             ("Size", human_bytes(keyspace.size_bytes)),
         ];
-        let settings = describe_settings(&keyspace.settings.clone().unwrap_or_default());
+        let settings = describe_settings(&keyspace.settings.clone().unwrap_or_default(), keyspace.backups.len());
         let problems = keyspace.problems.iter().map(|problem| ("Problem", problem.clone()));
         for (label, value) in state.into_iter().chain(settings).chain(problems) {
             print_line(format_args!("{:<12}{}", format!("{label}:"), printable(&value)))?;
@@ -147,7 +147,8 @@ fn zones(settings: &KeyspaceSettings) -> &[String] {
     settings.zones.as_ref().map_or(&[], |zones| &zones.names)
 }
 
-fn describe_settings(settings: &KeyspaceSettings) -> [(&'static str, String); 6] {
+/// `backups` is the number of backups that the keyspace's leader runs.
+fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static str, String); 6] {
     let or = |number: u64, text: String, unset: &str| if number == 0 { unset.to_owned() } else { text };
     let (replicas, quota, rate) = (settings.replicas(), settings.quota_bytes(), settings.requests_per_second());
     let retention = match (settings.retention_seconds(), settings.retention_revisions()) {
@@ -155,13 +156,19 @@ fn describe_settings(settings: &KeyspaceSettings) -> [(&'static str, String); 6]
         (0, revisions) => format!("{revisions} revisions"),
         (seconds, _) => duration(Duration::from_secs(seconds)),
     };
+    let backup = match (settings.backup_url(), backups) {
+        ("", 0) => "none".to_owned(),
+        ("", _) => "with the cluster".to_owned(),
+        (url, 0 | 1) => url.to_owned(),
+        (url, _) => format!("{url}, and with the cluster"),
+    };
     [
         ("Replicas", or(replicas.into(), replicas.to_string(), "default")),
         ("Zones", if zones(settings).is_empty() { "all".to_owned() } else { zones(settings).join(",") }),
         ("Quota", or(quota, BinaryBytes(quota).to_string(), "member default")),
         ("Rate limit", or(rate.into(), format!("{rate}/s per replica"), "none")),
         ("Retention", retention),
-        ("Backup", if settings.backup_url().is_empty() { "none" } else { settings.backup_url() }.to_owned()),
+        ("Backup", backup),
     ]
 }
 

@@ -7,7 +7,7 @@ use quorate_client::{Client, Code, Error, RestoreOptions};
 
 use super::CreateArgs;
 use super::output::Output;
-use super::source::Source;
+use super::source::{Selection, Source};
 use crate::commands::backup::PointArgs;
 use crate::commands::browse::failure;
 use crate::commands::snapshot::ContentArgs;
@@ -34,6 +34,10 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ID")]
     timeline: Option<String>,
 
+    /// The keyspace to take from a cluster's continuous backup [default: NAME if the backup has it, otherwise default]
+    #[arg(long, value_name = "NAME")]
+    from_keyspace: Option<String>,
+
     #[command(flatten)]
     content: ContentArgs,
 
@@ -43,7 +47,7 @@ pub struct RestoreArgs {
 
 impl RestoreArgs {
     pub async fn run(self, context: &Context, output: Output) -> Result<(), CliError> {
-        let Self { keyspace, source, point, timeline, content, keys } = self;
+        let Self { keyspace, source, point, timeline, from_keyspace, content, keys } = self;
         let (password, keyring) = (keyspace.root_password()?, keys.keyring()?);
         let name = keyspace.name;
         let mut options = RestoreOptions::new()
@@ -58,7 +62,8 @@ impl RestoreArgs {
 
         let mut signals = Signals::new()?;
         let upload = async {
-            let mut source = Source::open(source, point.target(), timeline.as_deref(), keyring.as_ref()).await?;
+            let selection = Selection { target: point.target(), timeline, keyspace: from_keyspace };
+            let mut source = Source::open(source, selection, &name, keyring.as_ref()).await?;
             let mut upload = client.begin_keyspace_restore(&name, options).await.map_err(failure)?;
             let (progress, total) = (Progress::new("uploading", Unit::Bytes), source.remaining_bytes());
             while let Some(chunk) = source.next().await? {

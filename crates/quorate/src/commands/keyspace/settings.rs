@@ -34,7 +34,7 @@ pub struct SettingArgs {
     #[arg(long, value_name = "NUMBER", conflicts_with = "retention")]
     retention_revisions: Option<u64>,
 
-    /// Back up continuously to this s3://, gs://, az:// or file:// URL; "" for no backup
+    /// Back up continuously to this s3://, gs://, az:// or file:// URL, besides the cluster's backup; "" for none
     #[arg(long, value_name = "URL")]
     backup_url: Option<String>,
 }

@@ -8,6 +8,7 @@ use quorate_backup::{Archive, BackupError, BackupUrl, PointSnapshot, Target};
 use quorate_crypto::{Decryptor, Keyring, is_encrypted};
 use quorate_server::offline::SNAPSHOT_CONTEXT;
 
+use crate::commands::backup::warn_ends_early;
 use crate::commands::snapshot_url::LocalSnapshot;
 use crate::error::CliError;
 use crate::go_compat::os_error;
@@ -20,20 +21,28 @@ pub enum Source {
     Point(Box<PointSnapshot>),
 }
 
+/// What to take from a continuous backup.
+pub struct Selection {
+    pub target: Option<Target>,
+    pub timeline: Option<String>,
+    pub keyspace: Option<String>,
+}
+
 impl Source {
-    /// A URL is a continuous backup, unless it holds none and may name a snapshot.
+    /// A URL is a continuous backup, unless it holds none and may name a snapshot. `name` is the new keyspace's.
     pub async fn open(
         argument: PathBuf,
-        target: Option<Target>,
-        timeline: Option<&str>,
+        Selection { target, timeline, keyspace }: Selection,
+        name: &str,
         keyring: Option<&Keyring>,
     ) -> Result<Self, CliError> {
         let url = argument.to_str().filter(|text| BackupUrl::is_url(text)).map(str::parse::<BackupUrl>);
         let url = url.transpose().map_err(CliError::usage)?;
-        let has_point = target.is_some() || timeline.is_some();
+        let has_point = target.is_some() || timeline.is_some() || keyspace.is_some();
         let Some(url) = url.filter(|url| !url.local_path().is_some_and(|path| path.is_file())) else {
             if has_point {
-                let reason = "--to-time, --to-revision and --timeline need the URL of a continuous backup";
+                let reason =
+                    "--to-time, --to-revision, --timeline and --from-keyspace need the URL of a continuous backup";
                 return Err(CliError::usage(reason));
             }
             if argument.is_dir() {
@@ -42,7 +51,7 @@ impl Source {
             }
             return SnapshotFile::open(LocalSnapshot::open(argument).await?, keyring);
         };
-        let archive = match Archive::open(&url, timeline).await {
+        let archive = match Archive::open(&url, timeline.as_deref()).await {
             Err(BackupError::Target(no_backup)) if !has_point && url.local_path().is_none() => {
                 let neither = |error: CliError| {
                     CliError::failed(format!("{no_backup}; as a snapshot: {}", error.message.unwrap_or_default()))
@@ -51,7 +60,13 @@ impl Source {
             }
             archive => archive?,
         };
-        let plan = archive.plan(target.unwrap_or(Target::Latest))?;
+        let implied = if archive.has_keyspace(name) { name } else { "default" };
+        if keyspace.is_none() && archive.has_named_keyspaces() {
+            eprintln!("Taking keyspace {implied} from the backup; --from-keyspace chooses another");
+        }
+        let keyspace = keyspace.as_deref().unwrap_or(implied);
+        let plan = archive.plan_keyspace(keyspace, target.unwrap_or(Target::Latest))?;
+        plan.ends_early().iter().try_for_each(|end| warn_ends_early(keyspace, end))?;
         let progress = Progress::new("replaying", Unit::Bytes);
         Ok(Self::Point(Box::new(plan.snapshot(keyring, |done, total| progress.update(done, total)).await?)))
     }

@@ -23,6 +23,11 @@ pub(super) fn add(out: &mut Scrape, report: &BackupReport) {
     );
     out.counter("quorate_backup_failures_total", "Failed attempts to read or write the archive.", report.failures);
     out.counter("quorate_backup_gaps_total", "Times that the log was purged before it was archived.", report.gaps);
+    out.counter(
+        "quorate_backup_requests_total",
+        "Requests to the archive's store, for all keyspaces.",
+        report.requests,
+    );
     out.counter("quorate_backup_uploaded_bytes_total", "Bytes written to the archive.", report.uploaded_bytes);
 }
 

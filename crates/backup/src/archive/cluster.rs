@@ -1,0 +1,174 @@
+//! Restores a whole cluster: the default keyspace, and then every named keyspace that existed at the same moment.
+
+use super::plan::trim;
+use super::replay::Replayer;
+use super::selection::{Choice, Selected, select};
+use super::summary::{Point, system_time};
+use super::{Plan, Target};
+use crate::error::{BackupError, Result};
+use bytes::Bytes;
+use quorate_core::Revision;
+use quorate_crypto::Keyring;
+use quorate_node::archive::{BaseInstall, ClusterReplay, decode_settings};
+use quorate_node::env::Env;
+use quorate_node::{Config, Restored};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+/// The result of [`Plan::restore_cluster`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RestoredCluster {
+    /// The new member and its default keyspace.
+    pub member: Restored,
+    /// Every named keyspace that the timeline knows, by name.
+    pub keyspaces: BTreeMap<String, KeyspaceOutcome>,
+    /// Damage in the archive that may hide a keyspace, or the newest writes of one.
+    pub problems: Vec<String>,
+}
+
+/// What a restore did about one named keyspace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyspaceOutcome {
+    /// It is in the new cluster.
+    #[non_exhaustive]
+    Restored {
+        /// The revision that was reached, before the bump.
+        revision: Revision,
+        /// Where its backup ends, if that is before the target, so that later writes may be missing.
+        ends_early: Option<Point>,
+        /// How many more replicas it wants than the new cluster has members.
+        replicas_missing: usize,
+    },
+    /// It did not exist at the target, for this reason.
+    Absent(String),
+    /// It existed but is not in the new cluster, for this reason.
+    LeftOut(String),
+}
+
+impl Plan {
+    /// Leaves a named keyspace out of the restore, such as one whose backup is damaged.
+    ///
+    /// # Errors
+    /// [`BackupError::Target`] if the timeline has no such keyspace.
+    pub fn skip_keyspace(&mut self, name: &str) -> Result<()> {
+        if !self.keyspaces.iter().flat_map(|it| it.known.values()).any(|known| known.listed.name == name) {
+            let timeline = self.timeline();
+            let message = format!("timeline {timeline} has no named keyspace {name:?}; see `quorate backup list`");
+            return Err(BackupError::Target(message));
+        }
+        self.skipped.push(name.to_owned());
+        Ok(())
+    }
+
+    /// As [`Plan::restore`], and says what became of each named keyspace. With [`Target::Revision`], which is a revision
+    /// of the default keyspace, they return to the last moment at which it had that revision.
+    ///
+    /// # Errors
+    /// As [`Plan::restore`]. [`BackupError::Keyspace`] names a keyspace whose backup cannot be read.
+    pub async fn restore_cluster(
+        &self,
+        config: &Config,
+        keyring: Option<&Keyring>,
+        revision_bump: u64,
+        env: &Arc<dyn Env>,
+        mut progress: impl FnMut(u64, u64) + Send,
+    ) -> Result<RestoredCluster> {
+        let mut done = self.replayer.bytes();
+        let begin = |header: &[u8]| BaseInstall::new(config, keyring, env.clone(), header);
+        let (default, stopped_ms) = self.replayer.run(begin, keyring, &mut |bytes| progress(bytes, done)).await?;
+        let target = match self.replayer.target() {
+            Target::Revision(_) => stopped_ms.map_or(self.end, |at| Target::Time(system_time(at.saturating_sub(1)))),
+            target @ (Target::Latest | Target::Time(_)) => target,
+        };
+        let mut cluster = ClusterReplay::new(default, revision_bump)?;
+        let (replays, mut keyspaces) = self.plan_keyspaces(target, keyring).await?;
+        let total = done + replays.iter().map(|replay| replay.replayer.bytes()).sum::<u64>();
+        for replay in replays {
+            let outcome = replay.run(&mut cluster, keyring, &mut |bytes| progress(done + bytes, total)).await;
+            keyspaces.insert(replay.name.clone(), outcome.map_err(|error| error.in_keyspace(&replay.name))?);
+            done += replay.replayer.bytes();
+        }
+        let problems = self.keyspaces.iter().flat_map(|keyspaces| keyspaces.problems.clone()).collect();
+        Ok(RestoredCluster { member: cluster.finish(&self.timeline()).await?, keyspaces, problems })
+    }
+
+    /// Returns the keyspaces to replay, and the outcome for the others.
+    async fn plan_keyspaces(
+        &self,
+        target: Target,
+        keyring: Option<&Keyring>,
+    ) -> Result<(Vec<KeyspaceReplay>, BTreeMap<String, KeyspaceOutcome>)> {
+        let mut replays = Vec::new();
+        let mut outcomes = BTreeMap::new();
+        let Some(keyspaces) = &self.keyspaces else { return Ok((replays, outcomes)) };
+        let location = self.replayer.location();
+        let mut versions = BTreeMap::new();
+        for (name, Selected { known, version, choice }) in select(keyspaces, target) {
+            let name = name.to_owned();
+            if self.skipped.contains(&name) {
+                outcomes.insert(name, KeyspaceOutcome::LeftOut("it was skipped on request".into()));
+                continue;
+            }
+            if let Entry::Vacant(entry) = versions.entry(version)
+                && !matches!(choice, Choice::Absent(_))
+            {
+                entry.insert(keyspaces.settings(location, keyring, version).await?);
+            }
+            let settings = versions.get(&version).and_then(|it| it.get(&known.listed.id)).cloned().unwrap_or_default();
+            let outcome = match choice {
+                Choice::Restore { track, span, ends_early } => {
+                    let replayer = Replayer::new(location, track, trim(span, target), target);
+                    replays.push(KeyspaceReplay { name, settings, replayer, ends_early });
+                    continue;
+                }
+                Choice::Damaged(missing) => return Err(BackupError::Missing(missing).in_keyspace(&name)),
+                Choice::Absent(reason) => KeyspaceOutcome::Absent(reason),
+                Choice::NotArchived => KeyspaceOutcome::LeftOut("its backup had not begun at this point".into()),
+                Choice::NotCovered => KeyspaceOutcome::LeftOut(not_covered(&name, &settings)),
+            };
+            outcomes.insert(name, outcome);
+        }
+        Ok((replays, outcomes))
+    }
+}
+
+fn not_covered(name: &str, settings: &[u8]) -> String {
+    let settings = decode_settings(settings).unwrap_or_default();
+    let zones = settings.zones.as_ref().map(|zones| zones.names.join(",")).unwrap_or_default();
+    let reason = format!("it is limited to zones {zones}, so this archive does not hold it");
+    match settings.backup_url() {
+        "" => format!("{reason}, and it had no backup of its own"),
+        url => format!(
+            "{reason}; once the cluster runs, use `quorate keyspace restore {name} {url} --zones {zones} --backup-url {url}`"
+        ),
+    }
+}
+
+struct KeyspaceReplay {
+    name: String,
+    settings: Bytes,
+    replayer: Replayer,
+    ends_early: Option<Point>,
+}
+
+impl KeyspaceReplay {
+    async fn run(
+        &self,
+        cluster: &mut ClusterReplay,
+        keyring: Option<&Keyring>,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<KeyspaceOutcome> {
+        let begin = |header: &[u8]| cluster.begin_keyspace(&self.name, &self.settings, header);
+        let (replay, _) = self.replayer.run(begin, keyring, progress).await?;
+        let revision = replay.revision();
+        if !cluster.finish_keyspace(replay)? {
+            return Ok(KeyspaceOutcome::Absent("it was still being created at this point".into()));
+        }
+        let wanted = decode_settings(&self.settings).unwrap_or_default().replicas() as usize;
+        let replicas_missing = wanted.saturating_sub(cluster.members());
+        Ok(KeyspaceOutcome::Restored { revision, ends_early: self.ends_early, replicas_missing })
+    }
+}

@@ -1,0 +1,170 @@
+//! The named keyspaces of one timeline: the versions of the catalog, and each keyspace's bases and segments.
+
+use super::summary::{KeyspaceBackup, Timeline, system_time};
+use crate::Location;
+use crate::catalog::{Catalog, list};
+use crate::error::{BackupError, Result};
+use crate::format::{CatalogVersion, Home, Listed, Name, SharedBase, TimelineId, Track, unseal};
+use crate::shared::{self, Packs};
+use bytes::Bytes;
+use quorate_core::GroupId;
+use quorate_crypto::Keyring;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(super) struct Keyspaces {
+    pub timeline: TimelineId,
+    /// In the order of the log.
+    pub versions: Vec<(CatalogVersion, Vec<Listed>)>,
+    version_bytes: BTreeMap<CatalogVersion, u64>,
+    /// Every keyspace that any version lists.
+    pub known: BTreeMap<GroupId, Known>,
+    /// Damage that cannot be attributed to one keyspace.
+    pub problems: Vec<String>,
+}
+
+/// A keyspace that exists, or has existed.
+pub(super) struct Known {
+    /// As the last version that has it lists it.
+    pub listed: Listed,
+    /// The positions in [`Keyspaces::versions`] of the first and the last version that have it.
+    pub first_version: usize,
+    pub last_version: usize,
+    /// Oldest first. Only the newest may lack a base.
+    pub tracks: Vec<Catalog>,
+}
+
+impl Keyspaces {
+    pub(super) async fn load(location: &Location, timeline: TimelineId) -> Result<Self> {
+        let (tracks, mut problems) = load_tracks(location, timeline).await?;
+        // After the tracks, because a keyspace is listed before it has data.
+        let (versions, version_bytes) = shared::catalog_versions(location, timeline).await?;
+        problems.extend(versions.problems);
+        let mut known: BTreeMap<GroupId, Known> = BTreeMap::new();
+        for (position, (_, table)) in versions.found.iter().enumerate() {
+            for listed in table {
+                let first_version = known.get(&listed.id).map_or(position, |known| known.first_version);
+                let entry = Known { listed: listed.clone(), first_version, last_version: position, tracks: Vec::new() };
+                known.insert(listed.id, entry);
+            }
+        }
+        for (track, catalog) in tracks {
+            match known.get_mut(&track.keyspace) {
+                // Without a base, these are the remains of an expired track in packs that others still need.
+                Some(known) if catalog.bases.is_empty() && !known.listed.is_covered => {}
+                None if catalog.bases.is_empty() => {}
+                Some(known) => {
+                    known.tracks.retain(|older| !older.bases.is_empty());
+                    known.tracks.push(catalog);
+                }
+                None => problems.push(format!(
+                    "{}: the version that lists the keyspace with ID {} is missing",
+                    CatalogVersion::directory(timeline),
+                    track.keyspace.get()
+                )),
+            }
+        }
+        Ok(Self { timeline, versions: versions.found, version_bytes, known, problems })
+    }
+
+    /// When the catalog dropped the keyspace.
+    pub(super) fn deleted_ms(&self, known: &Known) -> Option<u64> {
+        self.versions.get(known.last_version + 1).map(|(version, _)| version.time_ms)
+    }
+
+    /// Fails if an object of the keyspace is missing, or if it still exists and its newest track has no base.
+    pub(super) fn check_complete(&self, known: &Known) -> Result<()> {
+        if let Some(missing) = known.tracks.iter().flat_map(Catalog::missing).next() {
+            return Err(BackupError::Missing(missing));
+        }
+        let needs_base = known.listed.is_covered && self.deleted_ms(known).is_none();
+        if needs_base && known.tracks.last().is_none_or(|track| track.bases.is_empty()) {
+            return Err(BackupError::Missing("the base is missing, or is still uploading".into()));
+        }
+        Ok(())
+    }
+
+    /// By name, and then oldest first.
+    pub(super) fn summaries(&self) -> Vec<KeyspaceBackup> {
+        let summarize = |known: &Known| {
+            let tracks: Vec<_> = known.tracks.iter().map(Timeline::new).collect();
+            let mut problems: Vec<_> = tracks.iter().flat_map(|track| track.problems.clone()).collect();
+            if problems.is_empty() {
+                problems.extend(self.check_complete(known).err().map(|error| error.to_string()));
+            }
+            KeyspaceBackup {
+                name: known.listed.name.clone(),
+                is_covered: known.listed.is_covered,
+                deleted: self.deleted_ms(known).map(system_time),
+                bytes: tracks.iter().map(|track| track.bytes).sum(),
+                windows: tracks.into_iter().flat_map(|track| track.windows).collect(),
+                problems,
+            }
+        };
+        let mut summaries: Vec<_> = self.known.values().map(summarize).collect();
+        summaries.sort_by(|a, b| a.name.cmp(&b.name));
+        summaries
+    }
+
+    /// The settings of the keyspaces in the version at `position`.
+    pub(super) async fn settings(
+        &self,
+        location: &Location,
+        keyring: Option<&Keyring>,
+        position: usize,
+    ) -> Result<BTreeMap<GroupId, Bytes>> {
+        let (version, table) = &self.versions[position];
+        let name = version.path(self.timeline);
+        let object = location.get_start(&name, self.version_bytes[version]).await?;
+        let object = object.ok_or_else(|| BackupError::Missing(format!("{name} is missing")))?;
+        let frames = unseal(&name, keyring, object.get(version.table_bytes as usize..).unwrap_or_default())?;
+        let settings = table.iter().zip(&frames).map(|(listed, frame)| {
+            let line = listed.settings_frame(&[]);
+            frame.starts_with(&line).then(|| (listed.id, frame.slice(line.len()..)))
+        });
+        let settings = settings.collect::<Option<_>>().filter(|_| frames.len() == table.len());
+        settings.ok_or_else(|| BackupError::corrupt(&name, "its table does not match its settings"))
+    }
+}
+
+/// Gives each track the listing that it would have in a directory of its own. Also returns the corrupt tables.
+async fn load_tracks(location: &Location, timeline: TimelineId) -> Result<(BTreeMap<Track, Catalog>, Vec<String>)> {
+    // A base is uploaded after its segments and deleted before them. Only one that is in both listings is therefore
+    // sure to have them in the listing in between.
+    let heads = shared::heads(location, timeline).await?;
+    let bases_before = list::<SharedBase>(location, timeline, None).await?;
+    let packs = Packs::list(location, timeline).await?.tables(location, timeline).await?;
+    let mut bases = list::<SharedBase>(location, timeline, None).await?;
+    bases.retain(|base| bases_before.binary_search(base).is_ok());
+
+    let mut tracks = BTreeMap::new();
+    let new = |track: &Track| Catalog::empty(Home::Shared(timeline, *track));
+    for (SharedBase(track, base), bytes) in bases {
+        tracks.entry(track).or_insert_with_key(new).bases.push((base, bytes));
+    }
+    for (pack, parts) in packs.found {
+        let mut offset = pack.table_bytes;
+        for part in parts {
+            let catalog = tracks.entry(part.track).or_insert_with_key(new);
+            if part.bytes == 0 {
+                catalog.heads.push(part.head());
+                continue;
+            }
+            // An upload whose response was lost is repeated in another pack.
+            if Arc::make_mut(&mut catalog.places).insert(part.segment, (pack, offset)).is_none() {
+                catalog.segments.push((part.segment, part.bytes));
+            }
+            offset = offset.saturating_add(part.bytes);
+        }
+    }
+    for mark in heads.found.into_iter().flat_map(|(_, marks)| marks) {
+        let catalog = tracks.entry(mark.track).or_insert_with_key(new);
+        catalog.heads.push(mark.part().head());
+        catalog.announced_base = catalog.announced_base.take().max(mark.base);
+    }
+    for catalog in tracks.values_mut() {
+        catalog.segments.sort();
+        catalog.heads.sort();
+    }
+    Ok((tracks, [heads.problems, packs.problems].concat()))
+}

@@ -1,0 +1,98 @@
+//! Takes one named keyspace out of a cluster's archive.
+
+use super::keyspaces::{Keyspaces, Known};
+use super::plan::choose;
+use super::selection::{Choice, choose_span, select};
+use super::summary::Point;
+use super::{Archive, Plan, Target};
+use crate::catalog::{Catalog, Span};
+use crate::error::{BackupError, Result};
+
+struct Candidate<'a> {
+    keyspaces: &'a Keyspaces,
+    track: &'a Catalog,
+    span: Span,
+    ends_early: Option<Point>,
+}
+
+impl Archive {
+    /// Whether the archive knows any keyspace besides the default one.
+    pub fn has_named_keyspaces(&self) -> bool {
+        self.keyspaces.iter().any(|keyspaces| !keyspaces.known.is_empty())
+    }
+
+    /// Whether the archive knows a named keyspace with this name, which may have been deleted since.
+    pub fn has_keyspace(&self, name: &str) -> bool {
+        self.keyspaces.iter().flat_map(|keyspaces| keyspaces.known.values()).any(|known| known.listed.name == name)
+    }
+
+    /// Finds the objects that restore `target` in one keyspace, for [`Plan::snapshot`]. A revision is that keyspace's.
+    /// The latest write of a deleted keyspace is its last one. See also [`Plan::ends_early`].
+    ///
+    /// # Errors
+    /// [`BackupError::Target`] if no keyspace with this name holds the point, or several do; [`BackupError::Missing`].
+    pub fn plan_keyspace(&self, name: &str, target: Target) -> Result<Plan> {
+        if name == quorate_node::DEFAULT_KEYSPACE {
+            return self.plan(target);
+        }
+        if !self.has_keyspace(name) {
+            let url = self.location.url();
+            return Err(BackupError::Target(format!("{url} has no keyspace {name:?}; see `quorate backup list`")));
+        }
+        // The default keyspace tells which timeline the cluster was in.
+        let moment = if matches!(target, Target::Revision(_)) { Target::Latest } else { target };
+        let preferred = choose(&self.catalogs, moment).ok().map(|(catalog, _)| catalog.home.timeline());
+        let mut candidates = Vec::new();
+        let mut damage = None;
+        for keyspaces in &self.keyspaces {
+            for choice in choices(keyspaces, name, target) {
+                match choice {
+                    Choice::Restore { ends_early: Some(_), .. } if matches!(target, Target::Revision(_)) => {}
+                    Choice::Restore { track, span, ends_early } => {
+                        candidates.push(Candidate { keyspaces, track, span, ends_early });
+                    }
+                    // An older timeline must not stand in for the damaged one.
+                    Choice::Damaged(missing) if Some(keyspaces.timeline) == preferred => {
+                        return Err(BackupError::Missing(missing));
+                    }
+                    Choice::Damaged(missing) => damage = Some(BackupError::Missing(missing)),
+                    Choice::Absent(_) | Choice::NotCovered | Choice::NotArchived => {}
+                }
+            }
+        }
+        let is_preferred = |candidate: &Candidate| Some(candidate.keyspaces.timeline) == preferred;
+        if moment == target && candidates.iter().any(is_preferred) {
+            candidates.retain(is_preferred);
+        }
+        match candidates.pop() {
+            Some(Candidate { track, span, ends_early, .. }) if candidates.is_empty() => {
+                Ok(Plan::of_keyspace(&self.location, track, span, target, ends_early))
+            }
+            Some(_) => Err(self.no_plan(name, target, "is ambiguous; choose with --timeline or --to-time")),
+            None => Err(damage.unwrap_or_else(|| self.no_plan(name, target, "is outside the restorable window"))),
+        }
+    }
+
+    fn no_plan(&self, name: &str, target: Target, reason: &str) -> BackupError {
+        let mut message = format!("{target} of keyspace {name} {reason}:");
+        for keyspaces in &self.keyspaces {
+            for summary in keyspaces.summaries().into_iter().filter(|summary| summary.name == name) {
+                let zones = (!summary.is_covered).then(|| "limited to some zones; use its own backup URL".to_owned());
+                let lines = summary.windows.iter().map(ToString::to_string).chain(summary.problems).chain(zones);
+                message.extend(lines.map(|line| format!("\n  timeline {}: {line}", keyspaces.timeline)));
+            }
+        }
+        BackupError::Target(message)
+    }
+}
+
+/// A name can be used again after a deletion. A time tells those keyspaces apart, but a revision does not.
+fn choices<'a>(keyspaces: &'a Keyspaces, name: &str, target: Target) -> Vec<Choice<'a>> {
+    let mut named = keyspaces.known.values().filter(|known| known.listed.name == name);
+    let choose = |known: &'a Known| choose_span(known, target);
+    match target {
+        Target::Latest => named.next_back().filter(|known| known.listed.is_covered).map(choose).into_iter().collect(),
+        Target::Time(_) => select(keyspaces, target).remove(name).map(|it| it.choice).into_iter().collect(),
+        Target::Revision(_) => named.map(choose).collect(),
+    }
+}

@@ -1,0 +1,85 @@
+//! Decides which named keyspaces existed at a point, and which of their objects restore it. Pure.
+//!
+//! Keyspaces share no log, so a point in the cluster is a time, or the end of the archive.
+
+use super::Target;
+use super::keyspaces::{Keyspaces, Known};
+use super::summary::{Point, Window, rfc3339, system_time};
+use crate::catalog::{Catalog, Span};
+use quorate_core::Revision;
+use std::collections::BTreeMap;
+
+/// What a restore can do about one keyspace.
+pub(super) enum Choice<'a> {
+    Restore {
+        track: &'a Catalog,
+        span: Span,
+        /// Where the span ends, if writes between there and the target may be missing.
+        ends_early: Option<Point>,
+    },
+    /// The keyspace did not exist at the target, for this reason.
+    Absent(String),
+    /// It was limited to some zones.
+    NotCovered,
+    /// It existed, but nothing from before the target was archived.
+    NotArchived,
+    /// An object that the target needs is missing.
+    Damaged(String),
+}
+
+pub(super) struct Selected<'a> {
+    pub known: &'a Known,
+    /// The position of the catalog version that has its settings.
+    pub version: usize,
+    pub choice: Choice<'a>,
+}
+
+/// One choice for each name. A name that was used again stands for the keyspace that had it at the target.
+pub(super) fn select(keyspaces: &Keyspaces, target: Target) -> BTreeMap<&str, Selected<'_>> {
+    let versions = &keyspaces.versions;
+    let current = versions.iter().rposition(|(version, _)| !target.precedes(version.time_ms, Revision::ZERO));
+    let listed: BTreeMap<_, _> = current.iter().flat_map(|at| &versions[*at].1).map(|it| (it.id, it)).collect();
+    let mut selected = BTreeMap::new();
+    for (id, known) in &keyspaces.known {
+        let is_later = current.is_none_or(|current| known.first_version > current);
+        let choice = match listed.get(id) {
+            Some(listed) if listed.is_covered => choose_span(known, target),
+            Some(_) => Choice::NotCovered,
+            // The catalog is archived a moment after it changes, or after an outage. The keyspace's own log is exact.
+            None if is_later => match choose_span(known, target) {
+                restore @ Choice::Restore { .. } => restore,
+                _ => Choice::Absent("it was created, or first backed up, after this point".into()),
+            },
+            None => {
+                let time = rfc3339(system_time(keyspaces.deleted_ms(known).unwrap_or_default()));
+                Choice::Absent(format!("it was deleted at {time}"))
+            }
+        };
+        let version = current.filter(|_| !is_later).unwrap_or(known.first_version);
+        let name = known.listed.name.as_str();
+        if !matches!(choice, Choice::Absent(_)) || !selected.contains_key(name) {
+            selected.insert(name, Selected { known, version, choice });
+        }
+    }
+    selected
+}
+
+/// Chooses the span that holds the target, or else the last one before it. Tracks are ordered by revision and not by
+/// time, because a recovery always raises the revision.
+pub(super) fn choose_span(known: &Known, target: Target) -> Choice<'_> {
+    let spans = known.tracks.iter().flat_map(|track| track.spans().into_iter().map(move |span| (track, span)));
+    let begun = spans.filter(|(_, span)| !target.precedes(span.bases[0].0.time_ms, span.bases[0].0.revision));
+    let best = begun.max_by_key(|(_, span)| (target.is_in(Window::new(span)), span.end_revision, span.end_index));
+    let is_complete = best.as_ref().is_some_and(|(track, span)| match target {
+        Target::Latest => {
+            span.end_index >= track.end_index() && known.tracks.last().is_some_and(|last| !last.bases.is_empty())
+        }
+        Target::Time(_) | Target::Revision(_) => target.is_in(Window::new(span)),
+    });
+    if !is_complete && let Some(missing) = known.tracks.iter().flat_map(Catalog::missing).next() {
+        return Choice::Damaged(missing);
+    }
+    let Some((track, span)) = best else { return Choice::NotArchived };
+    let ends_early = (!is_complete).then(|| Window::new(&span).end);
+    Choice::Restore { track, span, ends_early }
+}

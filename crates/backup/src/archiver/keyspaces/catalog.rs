@@ -1,0 +1,75 @@
+//! Archives the catalog whenever a keyspace is created, updated or deleted. Runs on the default keyspace's leader.
+//!
+//! The placement of the replicas is not archived, because a restored cluster has other members.
+
+use super::super::POLL_INTERVAL;
+use super::super::bases::Backoff;
+use super::super::context::{Context, now_ms};
+use super::super::status::Task;
+use super::encryption;
+use crate::catalog::list;
+use crate::error::Result;
+use crate::format::{CatalogVersion, Listed, Name, TimelineId, encode_rows, seal};
+use quorate_node::archive::CatalogEntry;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// A keyspace cannot be restored until its name is archived, so retries never wait long.
+const RETRY_MAX: Duration = Duration::from_secs(5);
+
+pub(in crate::archiver) struct CatalogWriter<'a> {
+    context: &'a Context,
+    timeline: watch::Receiver<Option<TimelineId>>,
+    /// `None` until the first upload, so that each leader writes a version, under its current key.
+    archived: Option<Vec<CatalogEntry>>,
+    /// The applied index at which the catalog was last found to be archived.
+    checked_index: Option<u64>,
+}
+
+impl<'a> CatalogWriter<'a> {
+    pub(in crate::archiver) fn new(context: &'a Context, timeline: watch::Receiver<Option<TimelineId>>) -> Self {
+        Self { context, timeline, archived: None, checked_index: None }
+    }
+
+    pub(in crate::archiver) async fn run(&mut self) -> Infallible {
+        let mut backoff = Backoff::default();
+        loop {
+            let outcome = self.upload().await;
+            let delay = backoff.after(outcome.is_ok()).map_or(POLL_INTERVAL, |delay| delay.min(RETRY_MAX));
+            self.context.status.report(Task::Catalog, outcome);
+            sleep(delay).await;
+        }
+    }
+
+    /// Uploads the catalog if it has changed.
+    pub(in crate::archiver) async fn upload(&mut self) -> Result<()> {
+        let context = self.context;
+        let Some(timeline) = self.timeline.borrow().filter(|_| context.is_cluster()) else { return Ok(()) };
+        // Read before the catalog, so that a deposed leader's outdated version sorts before its successor's.
+        let next = context.source.next_index();
+        if self.checked_index == Some(next) {
+            return Ok(());
+        }
+        let entries = context.source.catalog()?;
+        let time_ms = now_ms();
+        let is_archived = match &self.archived {
+            Some(archived) => *archived == entries,
+            None => entries.is_empty() && list::<CatalogVersion>(&context.location, timeline, None).await?.is_empty(),
+        };
+        if !is_archived {
+            encryption::check_timeline(context, timeline).await?;
+            let listed = |it: &CatalogEntry| Listed { id: it.id, name: it.name.clone(), is_covered: it.is_covered };
+            let table = encode_rows(entries.iter().map(listed));
+            let table_bytes = seal("", None, [&table])?.len() as u64;
+            let name = CatalogVersion { next, time_ms, table_bytes }.path(timeline);
+            let settings = entries.iter().map(|entry| listed(entry).settings_frame(&entry.settings));
+            let object = [seal(&name, None, [&table])?, seal(&name, context.source.keyring(), settings)?].concat();
+            context.location.put(&name, object.into()).await?;
+        }
+        self.archived = Some(entries);
+        self.checked_index = Some(next);
+        Ok(())
+    }
+}

@@ -1,0 +1,403 @@
+//! One round of uploads for the named keyspaces that this member leads.
+//!
+//! A new leader continues from the newest head that mentions its keyspace. Its predecessor may have uploaded a few more
+//! packs, which then become an unused side branch. Every replica therefore keeps its log from that head's position, and
+//! not from the last pack's.
+
+use super::super::context::{Context, now_ms};
+use super::super::log::{Encoded, QUIET_MS, UPLOAD_INTERVAL, confirmed_time_ms, encode};
+use super::super::resume::{continues, own_timeline, record_gap, was_recovered};
+use super::super::status::Task;
+use super::packs::PackWriter;
+use super::{Ledger, Replicas, Stream, Tail, encryption};
+use crate::catalog::timelines;
+use crate::error::{BackupError, Result};
+use crate::format::{Home, Mark, MemberHead, Name, Part, Segment, TimelineId, Track, encode_rows, seal};
+use crate::shared;
+use bytes::Bytes;
+use futures::future::join_all;
+use quorate_core::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+/// A pack is uploaded once it has this size, and otherwise at the end of the round.
+const PACK_BYTES: usize = 8 << 20;
+/// The time between heads, and the same once nothing has been written for [`QUIET_MS`].
+const HEAD_INTERVAL: Duration = Duration::from_secs(5);
+const QUIET_HEAD_INTERVAL: Duration = Duration::from_secs(30);
+/// How often to look for a new timeline, and how often a member with unreleased log reads the heads.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a new leader whose log starts after the head waits for its predecessor's last head before it accepts a gap.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Leader<'a> {
+    replicas: Arc<Replicas<'a>>,
+    /// `None` until the default keyspace has begun a timeline.
+    session: Option<Session>,
+    /// The timelines that the archive had when this member last looked for its own.
+    timelines: Vec<TimelineId>,
+    timeline_checked: Option<Instant>,
+}
+
+/// What belongs to one timeline.
+struct Session {
+    timeline: TimelineId,
+    packs: PackWriter,
+    /// The newest marks of all members, as of `heads_read`.
+    known: BTreeMap<GroupId, Mark>,
+    heads_read: Option<Instant>,
+    /// This member's heads in the store, oldest first.
+    own_heads: Vec<MemberHead>,
+    head_written: Option<Instant>,
+    last_segment: Option<Instant>,
+    /// Since when each new leader has waited for its predecessor's last head.
+    handovers: BTreeMap<GroupId, Instant>,
+}
+
+fn has_passed(interval: Duration, since: Option<Instant>) -> bool {
+    since.is_none_or(|since| since.elapsed() >= interval)
+}
+
+impl<'a> Leader<'a> {
+    pub(super) fn new(replicas: Arc<Replicas<'a>>) -> Self {
+        Self { replicas, session: None, timelines: Vec::new(), timeline_checked: None }
+    }
+
+    /// Uploads at most one segment for each keyspace. Returns whether that was all, or the error, which it has reported.
+    pub(super) async fn round(&mut self, is_last: bool) -> std::result::Result<bool, String> {
+        let streams = self.replicas.streams();
+        if streams.is_empty() && self.replicas.ledger.lock().marks.is_empty() {
+            return Ok(true);
+        }
+        let outcome = self.upload(&streams, is_last).await;
+        if let Err(error) = &outcome {
+            self.replicas.log.log_failure(error);
+            let affected = streams.iter().filter(|stream| stream.leads());
+            affected.for_each(|stream| stream.context.status.record(Task::Log, Some(error)));
+        }
+        outcome.map_err(|error| error.to_string())
+    }
+
+    async fn upload(&mut self, streams: &[Arc<Stream>], is_last: bool) -> Result<bool> {
+        if self.session.is_none() || has_passed(REFRESH_INTERVAL, self.timeline_checked) {
+            self.find_timeline(streams).await?;
+        }
+        let replicas = &*self.replicas;
+        let Some(session) = &mut self.session else { return Ok(true) };
+        let new_leaders: Vec<_> = streams.iter().filter(|stream| stream.leads() && stream.tail().is_none()).collect();
+        let holds_log = streams.iter().any(|stream| stream.tail().is_none() && !session.is_released(stream));
+        if !new_leaders.is_empty() || holds_log && has_passed(REFRESH_INTERVAL, session.heads_read) {
+            session.read_heads(replicas, streams).await?;
+        }
+        let checked = encryption::check_bases(replicas.context, session.known.values().flat_map(|mark| &mark.base));
+        replicas.ledger.lock().may_upload = checked.is_ok();
+        checked?;
+        session.resume(replicas, &new_leaders).await;
+
+        let led: Vec<_> = streams.iter().filter(|stream| stream.tail().is_some()).collect();
+        let deposed: Vec<_> = led.iter().filter(|stream| !stream.leads()).collect();
+        let is_quiet = has_passed(Duration::from_millis(QUIET_MS), session.last_segment);
+        let interval = if is_quiet { QUIET_HEAD_INTERVAL } else { HEAD_INTERVAL };
+        let is_head_due = !led.is_empty() && (is_last || has_passed(interval, session.head_written));
+        let is_complete = session.upload_segments(replicas, &led, is_head_due).await?;
+        if is_head_due || !deposed.is_empty() || replicas.ledger.lock().is_urgent {
+            session.write_head(replicas, &led).await?;
+        }
+        deposed.into_iter().for_each(|stream| *stream.tail.lock() = None);
+        session.packs.write_index(is_last).await?;
+        Ok(is_complete)
+    }
+
+    /// Follows the default keyspace into its newest timeline. Every keyspace starts there with a new base.
+    async fn find_timeline(&mut self, streams: &[Arc<Stream>]) -> Result<()> {
+        let context = self.replicas.context;
+        let timelines = timelines(&context.location).await?;
+        if timelines != self.timelines {
+            let mut timeline = self.session.as_ref().map(|session| session.timeline);
+            // A deposed leader may have created a timeline that it never wrote to.
+            let newest = own_timeline(context).await?;
+            if let Some(tail) = newest.as_ref().filter(|tail| tail.head.is_some()) {
+                timeline = Some(tail.timeline);
+            }
+            if let Some(timeline) = timeline.filter(|new| self.session.as_ref().is_none_or(|old| old.timeline != *new))
+            {
+                streams.iter().for_each(|stream| *stream.tail.lock() = None);
+                *self.replicas.ledger.lock() = Ledger { timeline: Some(timeline), ..Ledger::default() };
+                self.session = Some(Session::new(context, timeline));
+                self.timeline_checked = None;
+            }
+            // Otherwise the newest directory is still being filled, or is another cluster's. Look again next time.
+            let latest = timelines.iter().rfind(|it| it.cluster == context.node.cluster_id()).copied();
+            if timeline.is_some() && timeline == latest {
+                self.timelines = timelines;
+            }
+        }
+        if let Some(session) = &self.session {
+            let checked = encryption::check_timeline(context, session.timeline).await;
+            checked.inspect_err(|_| self.replicas.ledger.lock().may_upload = false)?;
+        }
+        self.timeline_checked = Some(Instant::now());
+        Ok(())
+    }
+}
+
+impl Session {
+    fn new(context: &Context, timeline: TimelineId) -> Self {
+        Self {
+            timeline,
+            packs: PackWriter::new(context.location.clone(), timeline),
+            known: BTreeMap::new(),
+            heads_read: None,
+            own_heads: Vec::new(),
+            head_written: None,
+            last_segment: None,
+            handovers: BTreeMap::new(),
+        }
+    }
+
+    /// Whether the heads, as last read, cover all that the replica has applied.
+    fn is_released(&self, stream: &Stream) -> bool {
+        self.known.get(&stream.keyspace).is_some_and(|mark| mark.segment.next >= stream.context.source.next_index())
+    }
+
+    /// Learns how far the other members have come, and lets the followers purge their logs up to there.
+    async fn read_heads(&mut self, replicas: &Replicas<'_>, streams: &[Arc<Stream>]) -> Result<()> {
+        let context = replicas.context;
+        // A keyspace whose head is corrupt continues from an older one, or starts a new track.
+        let heads = shared::heads(&context.location, self.timeline).await?.found;
+        let (own, others): (Vec<_>, Vec<_>) =
+            heads.into_iter().partition(|(head, _)| head.member == context.node.member_id());
+        let others = shared::newest_marks(others.iter().flat_map(|(_, marks)| marks));
+        let mut ledger = replicas.ledger.lock();
+        if self.heads_read.is_none() {
+            ledger.marks = shared::newest_marks(own.iter().flat_map(|(_, marks)| marks));
+        }
+        let led: BTreeSet<_> = streams.iter().filter(|it| it.tail().is_some()).map(|it| it.keyspace).collect();
+        ledger.marks.retain(|keyspace, mark| {
+            led.contains(keyspace) || others.get(keyspace).is_none_or(|other| other.progress() < mark.progress())
+        });
+        self.own_heads = own.iter().map(|(head, _)| *head).collect();
+        self.known = shared::newest_marks(others.values().chain(own.iter().flat_map(|(_, marks)| marks)));
+        self.heads_read = Some(Instant::now());
+        for stream in streams.iter().filter(|stream| !led.contains(&stream.keyspace)) {
+            if let Some(mark) = self.known.get(&stream.keyspace) {
+                release(stream, mark);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the tail of each keyspace that this member has begun to lead. One that fails is tried in the next round.
+    async fn resume(&mut self, replicas: &Replicas<'_>, streams: &[&Arc<Stream>]) {
+        let mut waiting = std::mem::take(&mut self.handovers);
+        let mut ready = Vec::new();
+        for stream in streams {
+            let mark = self.known.get(&stream.keyspace);
+            let since = waiting.remove(&stream.keyspace).unwrap_or_else(Instant::now);
+            let Context { source, .. } = &stream.context;
+            let has_gap =
+                |mark: &Mark| mark.segment.next < source.first_index() && !was_recovered(source, &mark.segment);
+            if mark.is_some_and(has_gap) && since.elapsed() < HANDOVER_TIMEOUT {
+                self.handovers.insert(stream.keyspace, since);
+            } else {
+                ready.push(resume(stream, mark));
+            }
+        }
+        for (stream, outcome) in join_all(ready).await {
+            match outcome {
+                Ok((tail, mark)) => {
+                    *stream.tail.lock() = Some(tail);
+                    replicas.ledger.lock().marks.extend(mark.map(|mark| (stream.keyspace, mark)));
+                }
+                Err(error) => fail(replicas, stream, error),
+            }
+        }
+    }
+
+    /// Returns whether every keyspace has caught up. With `confirms_idle`, also extends the windows of idle keyspaces.
+    async fn upload_segments(
+        &mut self,
+        replicas: &Replicas<'_>,
+        led: &[&Arc<Stream>],
+        confirms_idle: bool,
+    ) -> Result<bool> {
+        let is_archived = |stream: &Stream| {
+            let segment = stream.tail().and_then(|tail| tail.segment);
+            segment.filter(|segment| segment.next >= stream.context.source.next_index())
+        };
+        let due: Vec<&Stream> =
+            led.iter().map(|it| &***it).filter(|it| confirms_idle || is_archived(it).is_none()).collect();
+        let mut times = Vec::new();
+        for stream in &due {
+            times.push(confirmed_time_ms(&stream.context));
+        }
+        let mut pack = Vec::new();
+        let mut pack_bytes = 0;
+        let mut is_complete = true;
+        for (stream, confirmed_ms) in due.into_iter().zip(join_all(times).await) {
+            let Some(tail) = stream.tail() else { continue };
+            if let Some(segment) = is_archived(stream) {
+                commit(replicas, stream, Part { track: tail.track, segment, confirmed_ms, bytes: 0 });
+                continue;
+            }
+            match encode_part(stream, Home::Shared(self.timeline, tail.track), tail, confirmed_ms).await {
+                Ok(Some((part, Encoded { bytes, is_newest, .. }))) => {
+                    is_complete &= is_newest;
+                    pack_bytes += bytes.len();
+                    pack.push((stream, (part, bytes)));
+                }
+                Ok(None) => {}
+                Err(error) => fail(replicas, stream, error),
+            }
+            if pack_bytes >= PACK_BYTES {
+                self.put_pack(replicas, std::mem::take(&mut pack)).await?;
+                pack_bytes = 0;
+            }
+        }
+        self.put_pack(replicas, pack).await?;
+        Ok(is_complete)
+    }
+
+    async fn put_pack(&mut self, replicas: &Replicas<'_>, pack: Vec<(&Stream, (Part, Bytes))>) -> Result<()> {
+        if pack.is_empty() {
+            return Ok(());
+        }
+        let (streams, parts): (Vec<_>, Vec<_>) = pack.into_iter().unzip();
+        self.packs.put(&parts).await?;
+        self.last_segment = Some(Instant::now());
+        streams.into_iter().zip(parts).for_each(|(stream, (part, _))| commit(replicas, stream, part));
+        Ok(())
+    }
+
+    async fn write_head(&mut self, replicas: &Replicas<'_>, led: &[&Arc<Stream>]) -> Result<()> {
+        let context = replicas.context;
+        self.retire_marks(replicas).await?;
+        let marks = {
+            let mut ledger = replicas.ledger.lock();
+            ledger.is_urgent = false;
+            ledger.marks.clone()
+        };
+        let sequence = self.own_heads.last().map_or(0, |head| head.sequence + 1);
+        let head = MemberHead { member: context.node.member_id(), sequence, time_ms: now_ms() };
+        let name = head.path(self.timeline);
+        let object = seal(&name, None, [encode_rows(marks.values().cloned())])?;
+        context.location.put(&name, object.into()).await.inspect_err(|_| replicas.ledger.lock().is_urgent = true)?;
+        self.head_written = Some(Instant::now());
+        for stream in led {
+            if let Some(mark) =
+                marks.get(&stream.keyspace).filter(|it| stream.tail().is_some_and(|tail| tail.track == it.track))
+            {
+                release(stream, mark);
+            }
+        }
+        let old = std::mem::replace(&mut self.own_heads, vec![head]);
+        // A bucket may forbid deletes. The retention task reports that, and the log must not stop for it.
+        if let Err(error) = context.location.delete(old.iter().map(|head| head.path(self.timeline)).collect()).await {
+            tracing::debug!(%error, "cannot delete the previous head");
+        }
+        Ok(())
+    }
+
+    /// Moves the marks of deleted keyspaces from the head into a pack, where they expire with the keyspace's segments.
+    async fn retire_marks(&mut self, replicas: &Replicas<'_>) -> Result<()> {
+        let catalog = replicas.context.source.catalog()?;
+        let covered: BTreeSet<_> = catalog.iter().filter(|entry| entry.is_covered).map(|entry| entry.id).collect();
+        let retired: Vec<_> = {
+            let ledger = replicas.ledger.lock();
+            let marks = ledger.marks.iter().filter(|(keyspace, _)| !covered.contains(keyspace));
+            marks.map(|(_, mark)| (mark.part(), Bytes::new())).collect()
+        };
+        if !retired.is_empty() {
+            self.packs.put(&retired).await?;
+            replicas.ledger.lock().marks.retain(|keyspace, _| covered.contains(keyspace));
+        }
+        Ok(())
+    }
+}
+
+/// Keeps the mark's last entry, by which the next leader recognizes the history.
+fn release(stream: &Stream, mark: &Mark) {
+    stream.context.source.release_before(mark.segment.next - 1);
+}
+
+fn fail(replicas: &Replicas<'_>, stream: &Stream, error: BackupError) {
+    stream.context.status.record(Task::Log, Some(&error));
+    replicas.log.log_failure(&error.in_keyspace(stream.name()));
+}
+
+/// Continues from `mark` if the keyspace has the same history, and otherwise starts a new track.
+async fn resume<'s>(stream: &'s Stream, mark: Option<&Mark>) -> (&'s Stream, Result<(Tail, Option<Mark>)>) {
+    let find = async {
+        if let Some(mark) = mark {
+            let is_continued = timeout(UPLOAD_INTERVAL * 2, continues(&stream.context, &mark.segment)).await;
+            if is_continued.map_err(|_| quorate_node::Error::Timeout)?? {
+                return Ok((Tail { track: mark.track, segment: Some(mark.segment) }, Some(mark.clone())));
+            }
+            tracing::warn!(keyspace = stream.name(), "the keyspace does not continue its backup; starting a new base");
+        }
+        let previous = mark.map(|mark| mark.track.timeline);
+        let timeline = TimelineId::new(stream.context.node.cluster_id(), now_ms(), previous);
+        Ok((Tail { track: Track { keyspace: stream.keyspace, timeline }, segment: None }, None))
+    };
+    (stream, find.await)
+}
+
+/// Returns `None` if a purge came first.
+async fn encode_part(
+    stream: &Stream,
+    home: Home,
+    mut tail: Tail,
+    confirmed_ms: u64,
+) -> Result<Option<(Part, Encoded)>> {
+    record_gap(&stream.context, &mut tail.segment);
+    *stream.tail.lock() = Some(tail);
+    let encoded = stream.context.blocking(move |source| {
+        let position = source.position();
+        if tail.segment.is_some() || source.first_index() < position.next_index || position.next_index == 0 {
+            return encode(source, home, tail.segment, confirmed_ms);
+        }
+        // An idle keyspace may have purged its whole log. An empty part marks the place for its base.
+        let segment = Segment {
+            first: position.next_index - 1,
+            next: position.next_index,
+            time_ms: confirmed_ms,
+            revision: position.revision,
+            previous_hash: 0,
+            last_hash: 0,
+        };
+        Ok(Some(Encoded { segment, bytes: Bytes::new(), is_newest: true }))
+    });
+    Ok(encoded.await?.map(|encoded| {
+        (
+            Part { track: tail.track, segment: encoded.segment, confirmed_ms: 0, bytes: encoded.bytes.len() as u64 },
+            encoded,
+        )
+    }))
+}
+
+/// Records that `part` is in the archive.
+fn commit(replicas: &Replicas<'_>, stream: &Stream, part: Part) {
+    let Part { track, segment, confirmed_ms, bytes } = part;
+    let previous = stream.tail.lock().replace(Tail { track, segment: Some(segment) });
+    let mut ledger = replicas.ledger.lock();
+    match ledger.marks.get_mut(&stream.keyspace).filter(|_| previous.is_some_and(|tail| tail.segment.is_some())) {
+        Some(mark) => {
+            // The time is 0 without a quorum.
+            if mark.segment != segment || confirmed_ms > 0 {
+                mark.confirmed_ms = confirmed_ms;
+            }
+            mark.segment = segment;
+        }
+        None => {
+            let mark = Mark { track, segment, confirmed_ms, run_first: segment.first, base: None };
+            ledger.marks.insert(stream.keyspace, mark);
+            ledger.is_urgent = true;
+        }
+    }
+    let status = &stream.context.status;
+    status.uploaded(bytes as usize);
+    status.archived(segment.next, segment.time_ms.max(confirmed_ms));
+    status.record(Task::Log, None);
+}

@@ -1,0 +1,247 @@
+//! Archives the named keyspaces into the timeline of the default keyspace.
+//!
+//! Their segments and bases are encoded by the same code as the default keyspace's, but the number of requests must not
+//! grow with the number of keyspaces. Each member therefore puts the new segments of all keyspaces that it leads into
+//! one [pack](packs) a second, and records how far each has come in one head, from which the next leader continues. The
+//! leader of the default keyspace also archives the [catalog](catalog), and applies [retention](retention).
+
+pub(super) mod catalog;
+mod encryption;
+mod leader;
+mod packs;
+pub(super) mod retention;
+
+use super::bases::{self, Backoff, BaseKind};
+use super::context::Context;
+use super::status::{StatusReader, Task};
+use crate::error::Result;
+use crate::format::{Home, Mark, Segment, TimelineId, Track};
+use futures::StreamExt;
+use leader::Leader;
+use parking_lot::Mutex;
+use quorate_core::GroupId;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+/// How often to look for new replicas, unarchived writes and bases that are due. None of that needs a request.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The most bases that a member uploads at once. Each buffers one part of its upload.
+const BASES_MAX: usize = 4;
+
+/// The backup of this member's replicas of named keyspaces.
+pub(super) struct KeyspaceArchiver<'a> {
+    replicas: Arc<Replicas<'a>>,
+    leader: Leader<'a>,
+}
+
+/// What the archiver's loops share.
+struct Replicas<'a> {
+    /// The default keyspace's.
+    context: &'a Context,
+    /// By replica ID.
+    streams: Mutex<BTreeMap<u32, Arc<Stream>>>,
+    ledger: Mutex<Ledger>,
+    /// Logs the failures of all keyspaces, which mostly have one cause.
+    log: StatusReader,
+}
+
+/// The content of this member's next head.
+#[derive(Default)]
+struct Ledger {
+    /// `None` until the default keyspace has begun one.
+    timeline: Option<TimelineId>,
+    marks: BTreeMap<GroupId, Mark>,
+    /// Whether the head must not wait for its interval, because another leader could not continue from the last one.
+    is_urgent: bool,
+    /// False while this member lacks the archive's key, or cannot find out whether the archive has one.
+    may_upload: bool,
+}
+
+/// One local replica.
+struct Stream {
+    keyspace: GroupId,
+    context: Context,
+    /// `None` unless this member archives the keyspace.
+    tail: Mutex<Option<Tail>>,
+    base_attempts: Mutex<BaseAttempts>,
+}
+
+#[derive(Clone, Copy)]
+struct Tail {
+    track: Track,
+    /// `None` at the start of a track and after a gap.
+    segment: Option<Segment>,
+}
+
+#[derive(Default)]
+struct BaseAttempts {
+    backoff: Backoff,
+    /// Set after a failure.
+    retry_at: Option<Instant>,
+    /// Since when the newest segments have had no base, and so cannot be restored.
+    needed_since: Option<Instant>,
+}
+
+impl<'a> KeyspaceArchiver<'a> {
+    pub(super) fn new(context: &'a Context) -> Self {
+        let replicas = Arc::new(Replicas {
+            context,
+            streams: Mutex::default(),
+            ledger: Mutex::default(),
+            log: StatusReader::default(),
+        });
+        Self { leader: Leader::new(replicas.clone()), replicas }
+    }
+
+    pub(super) async fn run(&mut self) -> Infallible {
+        let Self { replicas, leader } = self;
+        let upload_log = async {
+            let mut ticks = interval(super::log::UPLOAD_INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                ticks.tick().await;
+                while leader.round(false).await == Ok(false) {}
+            }
+        };
+        let upload_bases = async {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                replicas.upload_bases().await;
+            }
+        };
+        // Runs beside the uploads, so that the lag grows while one hangs.
+        let observe = async {
+            loop {
+                replicas.observe();
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            never = observe => never,
+            never = upload_log => never,
+            never = upload_bases => never,
+        }
+    }
+
+    /// Uploads what is left, including the first base of a keyspace that is only seconds old.
+    pub(super) async fn flush(&mut self) -> std::result::Result<(), String> {
+        self.replicas.observe();
+        while !self.leader.round(true).await? {}
+        if self.replicas.upload_bases().await {
+            self.leader.round(true).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Replicas<'_> {
+    fn streams(&self) -> Vec<Arc<Stream>> {
+        self.streams.lock().values().cloned().collect()
+    }
+
+    /// Follows the replicas that start and stop, and publishes the status of each.
+    fn observe(&self) {
+        let sources = match self.context.source.named_keyspaces() {
+            Ok(sources) => sources,
+            Err(error) => return self.log.log_failure(&error.into()),
+        };
+        let mut streams = self.streams.lock();
+        let mut before = std::mem::take(&mut *streams);
+        for (id, source) in sources {
+            // A replica that has restarted keeps its ID, but may have been recovered meanwhile.
+            let same = before.remove(&id).filter(|stream| stream.context.source.reads_same_replica(&source));
+            let stream = same.unwrap_or_else(|| {
+                Arc::new(Stream {
+                    keyspace: source.keyspace_id(),
+                    context: self.context.for_keyspace(source),
+                    tail: Mutex::default(),
+                    base_attempts: Mutex::default(),
+                })
+            });
+            stream.observe();
+            streams.insert(id, stream);
+        }
+        let statuses =
+            streams.values().map(|it| (it.context.node.keyspace_name().to_owned(), it.context.status.clone()));
+        self.context.status.set_keyspaces(statuses.collect());
+    }
+
+    /// Uploads the bases that are due, and returns whether there were any.
+    async fn upload_bases(&self) -> bool {
+        let mut due: Vec<_> = self.streams().into_iter().filter_map(|stream| self.base_due(stream)).collect();
+        // A keyspace that cannot be restored at all comes first. The periodic bases of the others take turns with it.
+        due.sort_by_key(|(_, _, kind)| *kind == BaseKind::Periodic);
+        let urgent = due.iter().filter(|(_, _, kind)| *kind != BaseKind::Periodic).count();
+        due.truncate(urgent.max(BASES_MAX));
+        let is_any_due = !due.is_empty();
+        let upload = |(stream, home, kind): (Arc<Stream>, Home, BaseKind)| async move {
+            let outcome = self.upload_base(&stream, home, kind).await;
+            let mut attempts = stream.base_attempts.lock();
+            attempts.retry_at = attempts.backoff.after(outcome.is_ok()).map(|delay| Instant::now() + delay);
+            stream.context.status.record(Task::Base, outcome.as_ref().err());
+            outcome.map_err(|error| error.in_keyspace(stream.name())).unwrap_or_else(|it| self.log.log_failure(&it));
+        };
+        futures::stream::iter(due).for_each_concurrent(BASES_MAX, upload).await;
+        is_any_due
+    }
+
+    fn base_due(&self, stream: Arc<Stream>) -> Option<(Arc<Stream>, Home, BaseKind)> {
+        let track = stream.tail()?.track;
+        let ledger = self.ledger.lock();
+        let mark = ledger.marks.get(&stream.keyspace).filter(|mark| mark.track == track && ledger.may_upload)?;
+        stream.context.status.base_taken(mark.base.as_ref().map(|base| base.time_ms));
+        let run_without_base = mark.base.is_none().then_some(mark.run_first);
+        let kind = bases::due(&stream.context, run_without_base, mark.base.as_ref());
+        let mut attempts = stream.base_attempts.lock();
+        attempts.needed_since = run_without_base.map(|_| attempts.needed_since.unwrap_or_else(Instant::now));
+        let is_waiting = attempts.retry_at.is_some_and(|at| at > Instant::now());
+        drop(attempts);
+        Some((stream, Home::Shared(ledger.timeline?, track), kind.filter(|_| !is_waiting)?))
+    }
+
+    async fn upload_base(&self, stream: &Stream, home: Home, kind: BaseKind) -> Result<()> {
+        let base = bases::upload(&stream.context, home, kind).await?;
+        stream.base_attempts.lock().needed_since = None;
+        let ledger = &mut *self.ledger.lock();
+        // There may have been a gap or a new timeline during the upload.
+        if let Some(mark) = ledger.marks.get_mut(&stream.keyspace)
+            && ledger.timeline.is_some_and(|timeline| home == Home::Shared(timeline, mark.track))
+            && base.next >= mark.run_first
+        {
+            mark.base = Some(base);
+            ledger.is_urgent = true;
+        }
+        Ok(())
+    }
+}
+
+impl Stream {
+    fn name(&self) -> &str {
+        self.context.node.keyspace_name()
+    }
+
+    fn tail(&self) -> Option<Tail> {
+        *self.tail.lock()
+    }
+
+    fn leads(&self) -> bool {
+        self.context.node.leads() && self.context.node.has_leader()
+    }
+
+    fn observe(&self) {
+        let Context { source, status, .. } = &self.context;
+        if !self.leads() && self.tail().is_none() {
+            self.base_attempts.lock().needed_since = None;
+            return status.end();
+        }
+        status.begin();
+        status.applied(source.next_index());
+        let current = status.get();
+        let without_base = self.base_attempts.lock().needed_since.map(|since| since.elapsed()).unwrap_or_default();
+        source.report(current.lag.max(without_base), current.last_gap, current.error);
+    }
+}

@@ -1,0 +1,198 @@
+//! Deletes the expired objects of all named keyspaces. Runs on the default keyspace's leader.
+//!
+//! Each keyspace keeps its last base before the cutoff and everything after it. A deleted keyspace keeps that until its
+//! deletion has expired too. A pack goes once none of its parts is needed, which the log indexes decide.
+
+use super::super::bases::{Backoff, check_interval};
+use super::super::context::Context;
+use super::super::status::Task;
+use crate::catalog::list;
+use crate::error::Result;
+use crate::format::{Base, Mark, Name, Part, SharedBase, TimelineId, Track};
+use crate::shared::{self, Packs};
+use quorate_core::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// Runs periodically, and whenever `timelines` announces one.
+pub(in crate::archiver) async fn run(
+    context: &Context,
+    mut timelines: watch::Receiver<Option<TimelineId>>,
+) -> Infallible {
+    let mut backoff = Backoff::default();
+    loop {
+        let timeline = *timelines.borrow_and_update();
+        let outcome = match timeline.filter(|_| context.is_cluster() && !context.options.retention.is_zero()) {
+            Some(timeline) => apply(context, timeline, context.cutoff_ms()).await,
+            None => Ok(()),
+        };
+        let delay = backoff.after(outcome.is_ok()).unwrap_or_else(|| check_interval(context));
+        context.status.report(Task::Retention, outcome);
+        // The sender outlives this future, so an early return is always an announcement.
+        let _ = timeout(delay, timelines.changed()).await;
+    }
+}
+
+async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Result<()> {
+    let location = &context.location;
+    let (versions, _) = shared::catalog_versions(location, timeline).await?;
+    // Without every version, it is not known which keyspaces a restore may need.
+    if let Some(problem) = versions.problems.into_iter().next() {
+        return Err(crate::BackupError::Missing(format!("{problem}; delete it, so that retention can continue")));
+    }
+    if versions.found.is_empty() {
+        return Ok(());
+    }
+    let heads = shared::heads(location, timeline).await?.found;
+    let bases: Vec<SharedBase> = list(location, timeline, None).await?.into_iter().map(|(base, _)| base).collect();
+    let all_packs = Packs::list(location, timeline).await?;
+
+    // After the listings, so that it has every keyspace that they mention and that still exists.
+    context.node.keyspace().catch_up().await?;
+    let current = context.source.catalog()?.into_iter().filter(|entry| entry.is_covered).map(|entry| entry.id);
+    let old_versions = versions.found.iter().take_while(|(version, _)| version.time_ms <= cutoff_ms).count();
+    let (expired_versions, kept_versions) = versions.found.split_at(old_versions.saturating_sub(1));
+    let listed = kept_versions.iter().flat_map(|(_, table)| table).filter(|it| it.is_covered).map(|it| it.id);
+    let marks: Vec<_> = heads.iter().flat_map(|(_, marks)| marks).collect();
+    let policy = Policy::new(listed.chain(current).collect(), &bases, &marks, cutoff_ms);
+
+    // Bases go first, so that an interruption never leaves one without its segments or its name.
+    location.delete(bases.iter().filter(|it| !policy.needs_base(it)).map(|it| it.path(timeline)).collect()).await?;
+    location.delete(expired_versions.iter().map(|(version, _)| version.path(timeline)).collect()).await?;
+
+    let old_packs = all_packs.packs.iter().filter(|(pack, _)| pack.time_ms <= cutoff_ms).copied().collect();
+    let old_packs = Packs { packs: old_packs, indexes: all_packs.indexes.clone() };
+    let tables = old_packs.tables(location, timeline).await?.found.into_iter();
+    let expired: BTreeSet<_> =
+        tables.filter(|(_, parts)| !parts.iter().any(|part| policy.needs_part(part))).map(|(pack, _)| pack).collect();
+    location.delete(expired.iter().map(|pack| pack.path(timeline)).collect()).await?;
+    let indexes = all_packs.indexes.iter().map(|(index, _)| *index);
+    let empty = indexes.filter(|index| all_packs.in_index(*index).iter().all(|(pack, _)| expired.contains(pack)));
+    location.delete(empty.map(|index| index.path(timeline)).collect()).await?;
+
+    // The head of a member that has left, or leads nothing, goes once newer ones have taken over its keyspaces.
+    let (old_heads, new_heads): (Vec<_>, Vec<_>) = heads.iter().partition(|(head, _)| head.time_ms <= cutoff_ms);
+    let newest = shared::newest_marks(new_heads.into_iter().flat_map(|(_, marks)| marks));
+    let is_replaced = |mark: &Mark| {
+        let keyspace = mark.track.keyspace;
+        !policy.keyspaces.contains(&keyspace)
+            || newest.get(&keyspace).is_some_and(|it| it.progress() >= mark.progress())
+    };
+    let replaced = old_heads.into_iter().filter(|(_, marks)| marks.iter().all(is_replaced));
+    location.delete(replaced.map(|(head, _)| head.path(timeline)).collect()).await
+}
+
+/// Which bases and segments some point at or after the cutoff needs.
+struct Policy<'a> {
+    /// The keyspaces that were covered at the cutoff or later.
+    keyspaces: BTreeSet<GroupId>,
+    /// The last base before the cutoff, for each track that has one.
+    first_kept: BTreeMap<Track, &'a Base>,
+    /// The tracks that another one had replaced by the cutoff.
+    replaced: BTreeSet<Track>,
+    /// The tracks that have a base, or were written to after the cutoff.
+    in_use: BTreeSet<Track>,
+    cutoff_ms: u64,
+}
+
+impl<'a> Policy<'a> {
+    /// `bases` are sorted.
+    fn new(keyspaces: BTreeSet<GroupId>, bases: &'a [SharedBase], marks: &[&Mark], cutoff_ms: u64) -> Self {
+        let mut first_kept = BTreeMap::new();
+        let mut replaced = BTreeSet::new();
+        let recent: BTreeSet<_> =
+            marks.iter().filter(|mark| mark.part().head().time_ms > cutoff_ms).map(|mark| mark.track).collect();
+        for keyspace in bases.chunk_by(|a, b| a.0.keyspace == b.0.keyspace) {
+            let tracks = || keyspace.chunk_by(|a, b| a.0 == b.0);
+            let last_old = |bases: &'a [SharedBase]| bases.iter().take_while(|it| it.1.time_ms <= cutoff_ms).last();
+            first_kept.extend(tracks().filter_map(last_old).map(|SharedBase(track, base)| (*track, base)));
+            // Revisions order the tracks, because a recovery raises them whatever the clock says.
+            let reached = tracks().filter_map(last_old).map(|it| it.1.revision).max();
+            let newest = tracks().filter_map(<[_]>::last);
+            let behind = newest.filter(|it| Some(it.1.revision) < reached && it.1.time_ms <= cutoff_ms);
+            replaced.extend(behind.map(|it| it.0).filter(|track| !recent.contains(track)));
+        }
+        let in_use = bases.iter().map(|base| base.0).chain(recent).collect();
+        Self { keyspaces, first_kept, replaced, in_use, cutoff_ms }
+    }
+
+    fn needs_track(&self, track: Track) -> bool {
+        self.keyspaces.contains(&track.keyspace) && !self.replaced.contains(&track)
+    }
+
+    fn needs_base(&self, SharedBase(track, base): &SharedBase) -> bool {
+        if !self.needs_track(*track) {
+            return base.time_ms > self.cutoff_ms;
+        }
+        self.first_kept.get(track).is_none_or(|kept| base >= *kept)
+    }
+
+    fn needs_part(&self, part: &Part) -> bool {
+        let track = part.track;
+        match self.first_kept.get(&track) {
+            _ if !self.needs_track(track) => false,
+            Some(kept) => part.segment.next > kept.next,
+            // Its bases are recent or still to come, unless it is an older track whose bases have expired.
+            None => {
+                let later = self.first_kept.range(track..).next().filter(|(it, _)| it.keyspace == track.keyspace);
+                later.is_none() || self.in_use.contains(&track)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::Segment;
+    use quorate_core::{ClusterId, Revision};
+
+    fn base(track: Track, next: u64, time_ms: u64, revision: i64) -> SharedBase {
+        SharedBase(track, Base { next, time_ms, revision: Revision::new(revision), last_hash: 0, key: "plain".into() })
+    }
+
+    fn part(track: Track, next: u64) -> Part {
+        let segment =
+            Segment { first: next - 1, next, time_ms: 0, revision: Revision::ZERO, previous_hash: 1, last_hash: 1 };
+        Part { track, segment, confirmed_ms: 0, bytes: 1 }
+    }
+
+    #[test]
+    fn only_what_no_later_point_needs_expires() {
+        let [busy, idle, deleted, lost, recovered, expired, new] =
+            [(1, 1), (2, 1), (3, 1), (4, 2), (4, 3), (4, 1), (5, 1)].map(|(id, time_ms)| Track {
+                keyspace: GroupId::new(id),
+                timeline: TimelineId::new(ClusterId::new(1), time_ms, None),
+            });
+        let bases = [
+            (base(busy, 0, 10, 1), false),
+            (base(busy, 5, 20, 5), true),
+            (base(busy, 9, 200, 9), true),
+            // A clock that was behind does not make this the last base before the cutoff.
+            (base(busy, 12, 30, 12), true),
+            (base(idle, 3, 10, 3), true),
+            (base(deleted, 3, 10, 3), false),
+            (base(lost, 8, 10, 8), false),
+            (base(recovered, 6, 20, 1000), true),
+        ];
+        let names: Vec<_> = bases.iter().map(|(base, _)| base.clone()).collect();
+        let policy = Policy::new([1, 2, 4, 5].map(GroupId::new).into(), &names, &[], 100);
+        for (base, is_needed) in &bases {
+            assert_eq!(policy.needs_base(base), *is_needed, "{base}");
+        }
+        for (track, next, is_needed) in [
+            (busy, 5, false),
+            (busy, 6, true),
+            (idle, 3, false),
+            (deleted, 4, false),
+            (lost, 9, false),
+            (expired, 9, false),
+            (recovered, 7, true),
+            (new, 1, true),
+        ] {
+            assert_eq!(policy.needs_part(&part(track, next)), is_needed, "{track} {next}");
+        }
+    }
+}
