@@ -81,6 +81,16 @@ pub(crate) async fn catalog_versions(
     Ok((read_tables(location, timeline, tables).await?, objects.into_iter().collect()))
 }
 
+/// The last version of the catalog, unless there is none or its table is corrupt.
+pub(crate) async fn newest_catalog_version(
+    location: &Location,
+    timeline: TimelineId,
+) -> Result<Option<(CatalogVersion, Vec<Listed>)>> {
+    let newest = list::<CatalogVersion>(location, timeline, None).await?.pop();
+    let table = newest.map(|(version, bytes)| (version, version.table_bytes.min(bytes)));
+    Ok(read_tables(location, timeline, table.into_iter().collect()).await?.found.pop())
+}
+
 /// The packs and indexes of a timeline.
 pub(crate) struct Packs {
     /// Each list is sorted.

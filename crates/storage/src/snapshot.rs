@@ -119,6 +119,11 @@ impl SnapshotMeta {
         self.tables.versions = ClusterVersions::default();
     }
 
+    /// The catalog of keyspaces.
+    pub fn catalog(&self) -> Arc<crate::CatalogRows> {
+        self.tables.catalog.clone()
+    }
+
     /// Users and roles.
     pub fn auth(&self) -> &AuthState {
         &self.tables.auth

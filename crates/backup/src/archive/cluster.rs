@@ -9,7 +9,7 @@ use crate::error::{BackupError, Result};
 use bytes::Bytes;
 use quorate_core::Revision;
 use quorate_crypto::Keyring;
-use quorate_node::archive::{BaseInstall, ClusterReplay, decode_settings};
+use quorate_node::archive::{BaseInstall, ClusterReplay, decode_settings, keyspaces_in_base};
 use quorate_node::env::Env;
 use quorate_node::{Config, Restored};
 use std::collections::BTreeMap;
@@ -77,7 +77,11 @@ impl Plan {
         mut progress: impl FnMut(u64, u64) + Send,
     ) -> Result<RestoredCluster> {
         let mut done = self.replayer.bytes();
-        let begin = |header: &[u8]| BaseInstall::new(config, keyring, env.clone(), header);
+        let mut names_in_base = Vec::new();
+        let begin = |header: &[u8]| {
+            names_in_base = keyspaces_in_base(header)?;
+            BaseInstall::new(config, keyring, env.clone(), header)
+        };
         let (default, stopped_ms) = self.replayer.run(begin, keyring, &mut |bytes| progress(bytes, done)).await?;
         let target = match self.replayer.target() {
             Target::Revision(_) => stopped_ms.map_or(self.end, |at| Target::Time(system_time(at.saturating_sub(1)))),
@@ -90,6 +94,16 @@ impl Plan {
             let outcome = replay.run(&mut cluster, keyring, &mut |bytes| progress(done + bytes, total)).await;
             keyspaces.insert(replay.name.clone(), outcome.map_err(|error| error.in_keyspace(&replay.name))?);
             done += replay.replayer.bytes();
+        }
+        // Format 1 has no catalog, so the base is the only sign that there were named keyspaces.
+        if self.keyspaces.as_ref().is_none_or(|keyspaces| keyspaces.version_at(target).is_none()) {
+            for name in names_in_base {
+                if matches!(keyspaces.get(&name), None | Some(KeyspaceOutcome::Absent(_))) {
+                    let reason = "the archive has only the default keyspace at this point; restore it from a backup \
+                                  of its own with `quorate keyspace restore`";
+                    keyspaces.insert(name, KeyspaceOutcome::LeftOut(reason.into()));
+                }
+            }
         }
         let problems = self.keyspaces.iter().flat_map(|keyspaces| keyspaces.problems.clone()).collect();
         Ok(RestoredCluster { member: cluster.finish(&self.timeline()).await?, keyspaces, problems })
@@ -126,7 +140,11 @@ impl Plan {
                 }
                 Choice::Damaged(missing) => return Err(BackupError::Missing(missing).in_keyspace(&name)),
                 Choice::Absent(reason) => KeyspaceOutcome::Absent(reason),
-                Choice::NotArchived => KeyspaceOutcome::LeftOut("its backup had not begun at this point".into()),
+                Choice::NotArchived => KeyspaceOutcome::LeftOut(format!(
+                    "this timeline has no base of it yet; once the cluster runs, `quorate keyspace restore {name} {}` \
+                     searches the earlier timelines too",
+                    location.url()
+                )),
                 Choice::NotCovered => KeyspaceOutcome::LeftOut(not_covered(&name, &settings)),
             };
             outcomes.insert(name, outcome);

@@ -1,5 +1,6 @@
 //! The named keyspaces of one timeline: the versions of the catalog, and each keyspace's bases and segments.
 
+use super::Target;
 use super::summary::{KeyspaceBackup, Timeline, system_time};
 use crate::Location;
 use crate::catalog::{Catalog, list};
@@ -7,7 +8,7 @@ use crate::error::{BackupError, Result};
 use crate::format::{CatalogVersion, Home, Listed, Name, SharedBase, TimelineId, Track, unseal};
 use crate::shared::{self, Packs};
 use bytes::Bytes;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, Revision};
 use quorate_crypto::Keyring;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,6 +66,12 @@ impl Keyspaces {
             }
         }
         Ok(Self { timeline, versions: versions.found, version_bytes, known, problems })
+    }
+
+    /// The position of the version that was current at `target`. It is the last one that is not later, so a version from
+    /// a clock that was ahead does not hide those after it.
+    pub(super) fn version_at(&self, target: Target) -> Option<usize> {
+        self.versions.iter().rposition(|(version, _)| !target.precedes(version.time_ms, Revision::ZERO))
     }
 
     /// When the catalog dropped the keyspace.

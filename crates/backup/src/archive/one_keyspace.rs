@@ -3,7 +3,7 @@
 use super::keyspaces::{Keyspaces, Known};
 use super::plan::choose;
 use super::selection::{Choice, choose_span, select};
-use super::summary::Point;
+use super::summary::{Point, Window};
 use super::{Archive, Plan, Target};
 use crate::catalog::{Catalog, Span};
 use crate::error::{BackupError, Result};
@@ -55,6 +55,9 @@ impl Archive {
                     Choice::Damaged(missing) if Some(keyspaces.timeline) == preferred => {
                         return Err(BackupError::Missing(missing));
                     }
+                    Choice::NotCovered if Some(keyspaces.timeline) == preferred => {
+                        return Err(self.no_plan(name, target, "is not in this archive"));
+                    }
                     Choice::Damaged(missing) => damage = Some(BackupError::Missing(missing)),
                     Choice::Absent(_) | Choice::NotCovered | Choice::NotArchived => {}
                 }
@@ -65,7 +68,9 @@ impl Archive {
             candidates.retain(is_preferred);
         }
         match candidates.pop() {
-            Some(Candidate { track, span, ends_early, .. }) if candidates.is_empty() => {
+            Some(Candidate { keyspaces, track, span, ends_early }) if candidates.is_empty() => {
+                let is_superseded = target == Target::Latest && preferred.is_some_and(|it| it != keyspaces.timeline);
+                let ends_early = ends_early.or(is_superseded.then(|| Window::new(&span).end));
                 Ok(Plan::of_keyspace(&self.location, track, span, target, ends_early))
             }
             Some(_) => Err(self.no_plan(name, target, "is ambiguous; choose with --timeline or --to-time")),
@@ -91,7 +96,10 @@ fn choices<'a>(keyspaces: &'a Keyspaces, name: &str, target: Target) -> Vec<Choi
     let mut named = keyspaces.known.values().filter(|known| known.listed.name == name);
     let choose = |known: &'a Known| choose_span(known, target);
     match target {
-        Target::Latest => named.next_back().filter(|known| known.listed.is_covered).map(choose).into_iter().collect(),
+        Target::Latest => {
+            let latest = |known: &'a Known| if known.listed.is_covered { choose(known) } else { Choice::NotCovered };
+            named.next_back().map(latest).into_iter().collect()
+        }
         Target::Time(_) => select(keyspaces, target).remove(name).map(|it| it.choice).into_iter().collect(),
         Target::Revision(_) => named.map(choose).collect(),
     }

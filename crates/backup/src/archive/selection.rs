@@ -6,7 +6,6 @@ use super::Target;
 use super::keyspaces::{Keyspaces, Known};
 use super::summary::{Point, Window, rfc3339, system_time};
 use crate::catalog::{Catalog, Span};
-use quorate_core::Revision;
 use std::collections::BTreeMap;
 
 /// What a restore can do about one keyspace.
@@ -37,7 +36,7 @@ pub(super) struct Selected<'a> {
 /// One choice for each name. A name that was used again stands for the keyspace that had it at the target.
 pub(super) fn select(keyspaces: &Keyspaces, target: Target) -> BTreeMap<&str, Selected<'_>> {
     let versions = &keyspaces.versions;
-    let current = versions.iter().rposition(|(version, _)| !target.precedes(version.time_ms, Revision::ZERO));
+    let current = keyspaces.version_at(target);
     let listed: BTreeMap<_, _> = current.iter().flat_map(|at| &versions[*at].1).map(|it| (it.id, it)).collect();
     let mut selected = BTreeMap::new();
     for (id, known) in &keyspaces.known {

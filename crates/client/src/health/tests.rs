@@ -1,6 +1,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_proto::quorate_v1::{BackupReport, CertificateExpiry, DiskUsage, KeyspaceStatus, MemberReportResponse};
+use quorate_proto::quorate_v1::{
+    BackupReport, CertificateExpiry, DiskUsage, KeyspaceStatus, MemberReportResponse, ReplicaStatus,
+};
 
 use super::*;
 
@@ -191,5 +193,33 @@ fn named_keyspaces_are_summarized_by_state() {
     assert_eq!(
         findings,
         ["CRITICAL keyspace d is unavailable: cause", "WARNING 2 keyspaces are degraded, such as b: cause"]
+    );
+}
+
+#[test]
+fn a_cluster_with_a_backup_reports_keyspaces_that_lack_one_or_are_behind() {
+    let keyspaces = [("a", Some(0)), ("b", None), ("c", Some(901_000))].map(|(name, lag_millis)| {
+        let mut leader = ReplicaStatus::default();
+        leader.role = "leader".into();
+        let mut keyspace = KeyspaceStatus::default();
+        keyspace.name = name.into();
+        keyspace.replicas = vec![leader];
+        keyspace.backups.extend(lag_millis.map(|lag_millis| {
+            let mut report = BackupReport::default();
+            report.lag_millis = lag_millis;
+            report
+        }));
+        keyspace
+    });
+    let mut observation = Observation { keyspaces: Ok(keyspaces.into()), ..healthy() };
+    assert_eq!(evaluate(&observation, &Thresholds::default()).severity, Severity::Ok);
+    backup(&mut observation);
+    let findings = evaluate(&observation, &Thresholds::default()).findings;
+    assert_eq!(
+        findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect::<Vec<_>>(),
+        [
+            "CRITICAL keyspace c has a backup that lacks the writes of the last 901s",
+            "WARNING keyspace b has no backup, because the leader has no --backup-url or runs an earlier version"
+        ]
     );
 }

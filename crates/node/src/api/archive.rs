@@ -1,6 +1,7 @@
 //! What a continuous backup needs from a node: its committed log, copies of its state, and a way to replay both into a
 //! new data directory. The `quorate-backup` crate is built on this module.
 
+use crate::cluster::catalog::Catalog;
 use crate::fleet::is_in_cluster_backup;
 use crate::keyspace::{Backup, Group};
 use crate::{Error, Node, raft};
@@ -37,6 +38,16 @@ pub struct CatalogEntry {
     pub is_covered: bool,
     /// The input of [`decode_settings`] and [`ClusterReplay::begin_keyspace`].
     pub settings: Bytes,
+}
+
+/// The names of the keyspaces that existed when a base of the default keyspace was taken, from its
+/// [header](BaseExport::header).
+///
+/// # Errors
+/// [`Error::Fatal`] if the header is invalid.
+pub fn keyspaces_in_base(header: &[u8]) -> Result<Vec<String>, Error> {
+    let catalog = Catalog::decode(SnapshotMeta::decode(header)?.catalog())?;
+    Ok(catalog.keyspaces().map(|record| record.name.clone()).collect())
 }
 
 /// Decodes [`CatalogEntry::settings`].

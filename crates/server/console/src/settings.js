@@ -48,7 +48,7 @@ export function settingsForm(current) {
     field("Rate limit", rate, "Calls per second for each replica. Empty for no limit."),
     field("Retention in seconds", seconds, "How long history is kept."),
     field("Retention in revisions", revisions, "If both are empty, each member's own retention applies."),
-    field("Backup URL", backup, "Empty for no continuous backup."),
+    field("Backup URL", backup, "In addition to the cluster's backup, which leaves out a keyspace with zones."),
   );
   return { element, changes };
 }

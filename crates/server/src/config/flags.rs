@@ -479,7 +479,13 @@ pub const FLAGS: &[Flag] = &[
         Storage,
         "Amount of log to retain for slow followers; those further behind receive a snapshot",
     ),
-    used("backup-url", "", Text, Backup, "Continuously archive all writes to this s3://, gs://, az:// or file:// URL"),
+    used(
+        "backup-url",
+        "",
+        Text,
+        Backup,
+        "Continuously archive all keyspaces to this s3://, gs://, az:// or file:// URL",
+    ),
     used("backup-retention", "168h", Duration, Backup, "How far back a restore can go; 0 keeps everything"),
     used("backup-base-interval", "24h", Duration, Backup, "Time between base snapshots in the archive"),
     used(

@@ -217,6 +217,11 @@ async fn a_forced_new_cluster_starts_a_timeline_with_every_keyspace() {
     cluster.terminate(0).await;
     archive.run("verify", &[]).unwrap();
     assert!(archive.restore_report(&[]).contains("keyspace a to revision 3\n"));
+
+    // What remains is an archive in format 1, whose base still names the keyspace.
+    let newest = archive.path().join(archive.timelines()[1]["id"].as_str().unwrap());
+    std::fs::remove_dir_all(newest.join("keyspaces")).unwrap();
+    assert!(archive.restore_report(&[]).contains("keyspace a is NOT restored: the archive has only the default"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,8 @@ use super::encryption;
 use crate::catalog::list;
 use crate::error::Result;
 use crate::format::{CatalogVersion, Listed, Name, TimelineId, encode_rows, seal};
+use crate::shared;
+use quorate_core::GroupId;
 use quorate_node::archive::CatalogEntry;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -53,23 +55,40 @@ impl<'a> CatalogWriter<'a> {
             return Ok(());
         }
         let entries = context.source.catalog()?;
-        let time_ms = now_ms();
         let is_archived = match &self.archived {
             Some(archived) => *archived == entries,
             None => entries.is_empty() && list::<CatalogVersion>(&context.location, timeline, None).await?.is_empty(),
         };
         if !is_archived {
-            encryption::check_timeline(context, timeline).await?;
-            let listed = |it: &CatalogEntry| Listed { id: it.id, name: it.name.clone(), is_covered: it.is_covered };
-            let table = encode_rows(entries.iter().map(listed));
-            let table_bytes = seal("", None, [&table])?.len() as u64;
-            let name = CatalogVersion { next, time_ms, table_bytes }.path(timeline);
-            let settings = entries.iter().map(|entry| listed(entry).settings_frame(&entry.settings));
-            let object = [seal(&name, None, [&table])?, seal(&name, context.source.keyring(), settings)?].concat();
-            context.location.put(&name, object.into()).await?;
+            put(context, timeline, next, &entries).await?;
         }
         self.archived = Some(entries);
         self.checked_index = Some(next);
         Ok(())
     }
+}
+
+/// Uploads this member's copy of the catalog unless the newest version is as recent, or lists all of `keyspaces`. The
+/// default keyspace may have no leader, or one that runs an earlier version and archives no catalog.
+pub(super) async fn ensure_listed(context: &Context, timeline: TimelineId, keyspaces: &[GroupId]) -> Result<()> {
+    let next = context.source.next_index();
+    let entries = context.source.catalog()?;
+    if let Some((version, table)) = shared::newest_catalog_version(&context.location, timeline).await?
+        && (version.next >= next || keyspaces.iter().all(|id| table.iter().any(|listed| listed.id == *id)))
+    {
+        return Ok(());
+    }
+    put(context, timeline, next, &entries).await
+}
+
+async fn put(context: &Context, timeline: TimelineId, next: u64, entries: &[CatalogEntry]) -> Result<()> {
+    let time_ms = now_ms();
+    encryption::check_timeline(context, timeline).await?;
+    let listed = |it: &CatalogEntry| Listed { id: it.id, name: it.name.clone(), is_covered: it.is_covered };
+    let table = encode_rows(entries.iter().map(listed));
+    let table_bytes = seal("", None, [&table])?.len() as u64;
+    let name = CatalogVersion { next, time_ms, table_bytes }.path(timeline);
+    let settings = entries.iter().map(|entry| listed(entry).settings_frame(&entry.settings));
+    let object = [seal(&name, None, [&table])?, seal(&name, context.source.keyring(), settings)?].concat();
+    context.location.put(&name, object.into()).await
 }

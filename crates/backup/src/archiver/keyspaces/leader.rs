@@ -9,7 +9,7 @@ use super::super::log::{Encoded, QUIET_MS, UPLOAD_INTERVAL, confirmed_time_ms, e
 use super::super::resume::{continues, own_timeline, record_gap, was_recovered};
 use super::super::status::Task;
 use super::packs::PackWriter;
-use super::{Ledger, Replicas, Stream, Tail, encryption};
+use super::{Ledger, Replicas, Stream, Tail, catalog, encryption};
 use crate::catalog::timelines;
 use crate::error::{BackupError, Result};
 use crate::format::{Home, Mark, MemberHead, Name, Part, Segment, TimelineId, Track, encode_rows, seal};
@@ -54,6 +54,8 @@ struct Session {
     last_segment: Option<Instant>,
     /// Since when each new leader has waited for its predecessor's last head.
     handovers: BTreeMap<GroupId, Instant>,
+    /// The keyspaces with a new track, until the archived catalog is known to list them.
+    unlisted: Vec<GroupId>,
 }
 
 fn has_passed(interval: Duration, since: Option<Instant>) -> bool {
@@ -95,6 +97,10 @@ impl<'a> Leader<'a> {
         replicas.ledger.lock().may_upload = checked.is_ok();
         checked?;
         session.resume(replicas, &new_leaders).await;
+        if !session.unlisted.is_empty() {
+            catalog::ensure_listed(replicas.context, session.timeline, &session.unlisted).await?;
+            session.unlisted.clear();
+        }
 
         let led: Vec<_> = streams.iter().filter(|stream| stream.tail().is_some()).collect();
         let deposed: Vec<_> = led.iter().filter(|stream| !stream.leads()).collect();
@@ -154,6 +160,7 @@ impl Session {
             head_written: None,
             last_segment: None,
             handovers: BTreeMap::new(),
+            unlisted: Vec::new(),
         }
     }
 
@@ -208,6 +215,9 @@ impl Session {
         for (stream, outcome) in join_all(ready).await {
             match outcome {
                 Ok((tail, mark)) => {
+                    if mark.is_none() && !self.unlisted.contains(&stream.keyspace) {
+                        self.unlisted.push(stream.keyspace);
+                    }
                     *stream.tail.lock() = Some(tail);
                     replicas.ledger.lock().marks.extend(mark.map(|mark| (stream.keyspace, mark)));
                 }
