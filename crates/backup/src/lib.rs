@@ -26,6 +26,7 @@ mod archiver;
 mod catalog;
 mod error;
 mod format;
+mod history;
 mod shared;
 mod store;
 

@@ -63,8 +63,8 @@ impl Plan {
         Ok(())
     }
 
-    /// As [`Plan::restore`], and says what became of each named keyspace. With [`Target::Revision`], which is a revision
-    /// of the default keyspace, they return to the last moment at which it had that revision.
+    /// As [`Plan::restore`], and says what became of each named keyspace. With [`Target::Revision`], which is a
+    /// revision of the default keyspace, they return to the last moment at which it had that revision.
     ///
     /// # Errors
     /// As [`Plan::restore`]. [`BackupError::Keyspace`] names a keyspace whose backup cannot be read.
@@ -160,7 +160,8 @@ fn not_covered(name: &str, settings: &[u8]) -> String {
     match settings.backup_url() {
         "" => format!("{reason}, and it had no backup of its own"),
         url => format!(
-            "{reason}; once the cluster runs, use `quorate keyspace restore {name} {url} --zones {zones} --backup-url {url}`"
+            "{reason}; once the cluster runs, use `quorate keyspace restore {name} {url} --zones {zones} \
+             --backup-url {url}`"
         ),
     }
 }

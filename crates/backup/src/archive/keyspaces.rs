@@ -68,8 +68,8 @@ impl Keyspaces {
         Ok(Self { timeline, versions: versions.found, version_bytes, known, problems })
     }
 
-    /// The position of the version that was current at `target`. It is the last one that is not later, so a version from
-    /// a clock that was ahead does not hide those after it.
+    /// The position of the version that was current at `target`. It is the last one that is not later, so a version
+    /// from a clock that was ahead does not hide those after it.
     pub(super) fn version_at(&self, target: Target) -> Option<usize> {
         self.versions.iter().rposition(|(version, _)| !target.precedes(version.time_ms, Revision::ZERO))
     }

@@ -81,8 +81,9 @@ impl Archive {
         Plan::new(&self.location, &self.catalogs, &self.keyspaces, target)
     }
 
-    /// Replays every window of every keyspace in a temporary directory, which needs as much space as the largest. Checks
-    /// every hash, and compares the replayed state with each later base. Calls `progress` with the completed and total bytes.
+    /// Replays every window of every keyspace in a temporary directory, which needs as much space as the largest.
+    /// Checks every hash, and compares the replayed state with each later base. Calls `progress` with the completed and
+    /// total bytes.
     ///
     /// # Errors
     /// An object is missing or corrupt, a key is missing, or the store or the disk fails.

@@ -117,8 +117,8 @@ impl Plan {
         }
     }
 
-    /// Where the backup of a [named keyspace](super::Archive::plan_keyspace) ends, if that is before the target. The plan
-    /// restores this point instead, and any later write is missing.
+    /// Where the backup of a [named keyspace](super::Archive::plan_keyspace) ends, if that is before the target. The
+    /// plan restores this point instead, and any later write is missing.
     pub fn ends_early(&self) -> Option<Point> {
         self.ends_early
     }
@@ -150,8 +150,8 @@ impl Plan {
     }
 }
 
-/// Chooses the timeline to restore. Several clusters can share a URL, so if more than one timeline covers the target and
-/// they do not continue each other, this fails. It also fails if the latest write is wanted and cannot be restored.
+/// Chooses the timeline to restore. Several clusters can share a URL, so if more than one timeline covers the target
+/// and they do not continue each other, this fails. It also fails if the latest write is wanted and cannot be restored.
 pub(super) fn choose(catalogs: &[Catalog], target: Target) -> std::result::Result<(&Catalog, Span), &'static str> {
     let mut candidates: Vec<(&Catalog, Span)> = Vec::new();
     for catalog in catalogs {

@@ -59,8 +59,9 @@ impl Replayer {
         objects
     }
 
-    /// Reads with `keyring`, into the store that `begin` creates from the base's header. Calls `progress` with the bytes
-    /// read so far. If the target is before the span's end, also returns the time of the entry at which it stopped.
+    /// Reads with `keyring`, into the store that `begin` creates from the base's header. Calls `progress` with the
+    /// bytes read so far. If the target is before the span's end, also returns the time of the entry at which it
+    /// stopped.
     pub(super) async fn run(
         &self,
         begin: impl FnOnce(&[u8]) -> std::result::Result<BaseInstall, quorate_node::Error>,

@@ -6,6 +6,7 @@ use super::Target;
 use super::keyspaces::{Keyspaces, Known};
 use super::summary::{Point, Window, rfc3339, system_time};
 use crate::catalog::{Catalog, Span};
+use crate::history::rank;
 use std::collections::BTreeMap;
 
 /// What a restore can do about one keyspace.
@@ -63,12 +64,13 @@ pub(super) fn select(keyspaces: &Keyspaces, target: Target) -> BTreeMap<&str, Se
     selected
 }
 
-/// Chooses the span that holds the target, or else the last one before it. Tracks are ordered by revision and not by
-/// time, because a recovery always raises the revision.
+/// Chooses the span that holds the target, or else the last one before it.
 pub(super) fn choose_span(known: &Known, target: Target) -> Choice<'_> {
     let spans = known.tracks.iter().flat_map(|track| track.spans().into_iter().map(move |span| (track, span)));
     let begun = spans.filter(|(_, span)| !target.precedes(span.bases[0].0.time_ms, span.bases[0].0.revision));
-    let best = begun.max_by_key(|(_, span)| (target.is_in(Window::new(span)), span.end_revision, span.end_index));
+    let best = begun.max_by_key(|(_, span)| {
+        (target.is_in(Window::new(span)), rank(span.end_index, span.end_revision), span.end_index)
+    });
     let is_complete = best.as_ref().is_some_and(|(track, span)| match target {
         Target::Latest => {
             span.end_index >= track.end_index() && known.tracks.last().is_some_and(|last| !last.bases.is_empty())

@@ -21,7 +21,8 @@ pub struct PointSnapshot {
 }
 
 impl Plan {
-    /// Replays the point of one keyspace in a temporary directory, which needs as much space as the data. Its files are encrypted with
+    /// Replays the point of one keyspace in a temporary directory, which needs as much space as the data. Its files are
+    /// encrypted with
     /// a key that is never saved. Calls `progress` with the completed and total bytes, and blocks on disk I/O.
     ///
     /// # Errors

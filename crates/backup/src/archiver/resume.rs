@@ -7,11 +7,9 @@ use super::context::{Context, now_ms};
 use crate::catalog::{list, timelines};
 use crate::error::Result;
 use crate::format::{Head, Member, Segment, TimelineId};
+use crate::history;
 use quorate_node::archive::ArchiveSource;
 use std::collections::BTreeSet;
-
-/// More revisions than the commands of one log entry make.
-const REVISIONS_PER_ENTRY: u64 = 1 << 16;
 
 /// The end of a timeline, from which a leader continues.
 pub(super) struct Tail {
@@ -64,8 +62,8 @@ pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
 
 /// Whether the keyspace's log is the one that `segment`, the newest in the archive, was taken from.
 ///
-/// A recovery from a lost quorum uses log indexes again, for other entries. It also resets the log, so there may be no
-/// entry left to compare. What gives it away then is that it compacts all earlier revisions. A compaction during a gap
+/// A recovery from a lost quorum resets the log, so there may be no entry left to compare. A large jump of the index or
+/// the revision gives it away then, and so does the compaction that comes with a small one. A compaction during a gap
 /// looks the same and also starts a new history, which costs nothing, because a gap needs a new base anyway.
 pub(super) async fn continues(context: &Context, segment: &Segment) -> Result<bool> {
     let source = &context.source;
@@ -77,18 +75,20 @@ pub(super) async fn continues(context: &Context, segment: &Segment) -> Result<bo
     if let Some(hash) = context.hash_before(segment.next).await?.filter(|_| segment.last_hash != 0) {
         return Ok(hash == segment.last_hash);
     }
+    if was_recovered(source, segment) {
+        return Ok(false);
+    }
     let is_compacted = *source.revisions().start() > segment.revision;
-    if is_compacted && segment.next < source.first_index() && !was_recovered(source, segment) {
+    if is_compacted {
         record_gap(context, &mut Some(*segment));
     }
     Ok(!is_compacted)
 }
 
-/// Whether the revision has advanced further since `segment` than the log entries since then can explain.
 pub(super) fn was_recovered(source: &ArchiveSource, segment: &Segment) -> bool {
-    let entries = source.next_index().saturating_sub(segment.next);
-    let explained = segment.revision.get().saturating_add_unsigned(entries.saturating_mul(REVISIONS_PER_ENTRY));
-    source.revisions().end().get() > explained
+    // The revision is read first, so that the index accounts for all of it.
+    let revision = *source.revisions().end();
+    history::was_recovered(segment, source.next_index(), revision)
 }
 
 /// Gives up on the tail if the entries after it have been purged.

@@ -166,7 +166,8 @@ impl fmt::Display for MemberHead {
     }
 }
 
-/// The catalog after the default keyspace's entries before `next`: a table of [`Listed`] keyspaces, then their settings.
+/// The catalog after the default keyspace's entries before `next`: a table of [`Listed`] keyspaces, then their
+/// settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CatalogVersion {
     pub next: u64,

@@ -138,7 +138,8 @@ impl ArchiveSource {
         Ok(sources.filter(|(_, it)| catalog.get(it.keyspace_id().get()).is_some_and(|it| is_covered(it))).collect())
     }
 
-    /// Sets what the keyspace's [status](crate::KeyspaceStatus::backups) says about this backup while this member leads.
+    /// Sets what the keyspace's [status](crate::KeyspaceStatus::backups) says about this backup while this member
+    /// leads.
     pub fn report(&self, lag: Duration, last_gap: Option<SystemTime>, error: Option<String>) {
         let mut report = BackupReport::default();
         report.lag_millis = lag.as_millis() as u64;

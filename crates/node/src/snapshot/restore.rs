@@ -312,8 +312,8 @@ async fn hash_store(store: &Store, revision: Revision) -> Result<HashKv, Error> 
     }
 }
 
-/// Creates empty logs that start after [`RESTORED_LOG_ID`], for the default keyspace and for `replicas`. Saves a vote in
-/// that term, so that the first leader uses a new one. They have no entries, and so nothing to encrypt.
+/// Creates empty logs that start after [`RESTORED_LOG_ID`], for the default keyspace and for `replicas`. Saves a vote
+/// in that term, so that the first leader uses a new one. They have no entries, and so nothing to encrypt.
 async fn create_logs(
     config: &Config,
     identity: &identity::DataIdentity,

@@ -32,8 +32,8 @@ pub enum BackupCommand {
 
     /// Replay the archive and check its hashes
     #[command(
-        after_help = "Needs as much space in TMPDIR as the largest keyspace takes.\n\nExample:\n  quorate backup verify \
-                            s3://backups/prod"
+        after_help = "Needs as much space in TMPDIR as the largest keyspace takes.\n\nExample:\n  quorate backup \
+                      verify s3://backups/prod"
     )]
     Verify {
         #[command(flatten)]
@@ -47,8 +47,8 @@ pub enum BackupCommand {
     #[command(
         after_help = "Restores every keyspace, to its latest write unless a time or revision is given. A revision \
                             is the default keyspace's, and the others return to the same moment. Restore the same \
-                            point on every member, as with `quorate snapshot restore`.\n\nExample:\n  quorate backup restore \
-                            s3://backups/prod --to-time 2026-03-01T14:29:59Z --data-dir /var/lib/quorate"
+                            point on every member, as with `quorate snapshot restore`.\n\nExample:\n  quorate backup \
+                            restore s3://backups/prod --to-time 2026-03-01T14:29:59Z --data-dir /var/lib/quorate"
     )]
     Restore(Box<RestoreArgs>),
 }

@@ -67,7 +67,8 @@ impl<'a> Leader<'a> {
         Self { replicas, session: None, timelines: Vec::new(), timeline_checked: None }
     }
 
-    /// Uploads at most one segment for each keyspace. Returns whether that was all, or the error, which it has reported.
+    /// Uploads at most one segment for each keyspace. Returns whether that was all, or the error, which it has
+    /// reported.
     pub(super) async fn round(&mut self, is_last: bool) -> std::result::Result<bool, String> {
         let streams = self.replicas.streams();
         if streams.is_empty() && self.replicas.ledger.lock().marks.is_empty() {

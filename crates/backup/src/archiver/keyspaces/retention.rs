@@ -9,6 +9,7 @@ use super::super::status::Task;
 use crate::catalog::list;
 use crate::error::Result;
 use crate::format::{Base, Mark, Name, Part, SharedBase, TimelineId, Track};
+use crate::history::rank;
 use crate::shared::{self, Packs};
 use quorate_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,10 +109,10 @@ impl<'a> Policy<'a> {
             let tracks = || keyspace.chunk_by(|a, b| a.0 == b.0);
             let last_old = |bases: &'a [SharedBase]| bases.iter().take_while(|it| it.1.time_ms <= cutoff_ms).last();
             first_kept.extend(tracks().filter_map(last_old).map(|SharedBase(track, base)| (*track, base)));
-            // Revisions order the tracks, because a recovery raises them whatever the clock says.
-            let reached = tracks().filter_map(last_old).map(|it| it.1.revision).max();
+            let reached = tracks().filter_map(last_old).map(|it| rank(it.1.next, it.1.revision)).max();
             let newest = tracks().filter_map(<[_]>::last);
-            let behind = newest.filter(|it| Some(it.1.revision) < reached && it.1.time_ms <= cutoff_ms);
+            let behind =
+                newest.filter(|it| Some(rank(it.1.next, it.1.revision)) < reached && it.1.time_ms <= cutoff_ms);
             replaced.extend(behind.map(|it| it.0).filter(|track| !recent.contains(track)));
         }
         let in_use = bases.iter().map(|base| base.0).chain(recent).collect();
