@@ -69,7 +69,7 @@ pub(super) async fn run<H: ApplyHooks>(
                 request = requests.recv(), if inflight.len() < INFLIGHT_MAX => {
                     let Some((id, mut append)) = request else { return };
                     let commit_index = append.leader_commit.map_or(0, |commit| commit.index);
-                    let checked = check_not_fenced(&store, commit_index).and_then(|()| gate.check(&mut append));
+                    let checked = check_not_fenced(&store, highest_index(&append)).and_then(|()| gate.check(&mut append));
                     match checked.and_then(|needed| Ok((needed, codec::append_from_pb(append)?))) {
                         Ok((Some(index), _)) => {
                             reply(id, Ok(append_reply(pb::append_reply::Result::NeedsSnapshot(index))));
@@ -98,6 +98,12 @@ pub(super) async fn run<H: ApplyHooks>(
             return;
         }
     }
+}
+
+/// How far the sender's log reaches at least. A new leader sends no commit index until it has committed an entry.
+fn highest_index(append: &pb::Append) -> u64 {
+    let log_ids = append.prev.iter().chain(&append.leader_commit).map(|id| id.index);
+    log_ids.chain(append.entries.last().map(|entry| entry.index)).max().unwrap_or(0)
 }
 
 fn append_reply(result: pb::append_reply::Result) -> pb::AppendReply {

@@ -288,6 +288,11 @@ fn a_recovery_keeps_the_most_advanced_survivor_and_fences_the_others() {
     for (machine, files) in lost.into_iter().zip(old_files) {
         assert!(replica_files(&fleet.cluster.machines[machine]).is_disjoint(&files));
     }
+
+    // The fence must not keep out a later leader of the new group.
+    kill(&mut fleet, &[ahead]);
+    wait_for_leader_of(&mut fleet, "t");
+    put(&mut fleet, "t", "new leader");
 }
 
 #[test]
