@@ -84,7 +84,7 @@ impl ClusterReplay {
             is_ready: true,
             ..KeyspaceRecord::default()
         };
-        // Zones are unknown until the members start. The controller then spreads the replicas over them.
+        // Zones are unknown until the members start. The reconciler then spreads the replicas over them.
         let first = self.catalog.keyspaces().map(|record| record.replicas.len()).sum::<usize>() % self.members.len();
         let holders: Vec<u64> = self.members.iter().copied().cycle().skip(first).take(count).collect();
         self.edit(|edit| {
