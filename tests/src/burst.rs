@@ -36,7 +36,15 @@ impl BurstClient {
     /// # Errors
     /// When the member is unreachable.
     pub async fn connect(endpoint: &str) -> Result<BurstClient> {
-        let socket = crate::pki::connect(&endpoint.parse()?).await?;
+        BurstClient::connect_as_root_of(endpoint, None).await
+    }
+
+    /// Like [`connect`](Self::connect), for the port of a named keyspace.
+    ///
+    /// # Errors
+    /// When the member is unreachable.
+    pub async fn connect_as_root_of(endpoint: &str, keyspace: Option<&str>) -> Result<BurstClient> {
+        let socket = crate::pki::connect(&endpoint.parse()?, keyspace).await?;
         let (connection, driver) = h2::client::Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)

@@ -76,8 +76,7 @@ impl Target {
     /// # Panics
     /// When the keyspace's name is not ASCII.
     pub fn client(&self, member: usize, deadline: Duration) -> Client {
-        let selection = Selection(self.keyspace.as_ref().map(|name| name.parse().expect("an ASCII name")));
-        Client { selection, ..Client::new(&self.endpoints[member], deadline) }
+        Client::of_keyspace(&self.endpoints[member], self.keyspace.clone(), deadline)
     }
 
     /// A client of each member.
@@ -116,15 +115,23 @@ impl Client {
     /// # Panics
     /// When the endpoint is not a URL.
     pub fn new(endpoint: &str, deadline: Duration) -> Client {
+        Client::of_keyspace(endpoint, None, deadline)
+    }
+
+    fn of_keyspace(endpoint: &str, keyspace: Option<String>, deadline: Duration) -> Client {
+        let selection = Selection(keyspace.as_ref().map(|name| name.parse().expect("an ASCII name")));
         let url: Uri = endpoint.parse().expect("an endpoint is a URL");
-        let connector = tower::service_fn(async |url: Uri| pki::connect(&url).await.map(TokioIo::new));
+        let connector = tower::service_fn(move |url: Uri| {
+            let keyspace = keyspace.clone();
+            async move { pki::connect(&url, keyspace.as_deref()).await.map(TokioIo::new) }
+        });
         // Without keepalives, a connection to a partitioned member would hang until TCP times out.
         let channel = Endpoint::from(url)
             .connect_timeout(deadline.min(Duration::from_secs(1)))
             .http2_keep_alive_interval(Duration::from_secs(6))
             .keep_alive_timeout(Duration::from_secs(4))
             .connect_with_connector_lazy(connector);
-        Client { channel, selection: Selection(None), deadline }
+        Client { channel, selection, deadline }
     }
 
     fn connection(&self) -> Connection {

@@ -1,13 +1,14 @@
 //! One CA for the whole test process, so that a client needs only a URL to reach a [cluster](crate::cluster) with TLS.
 //!
-//! Clients present a certificate for `root`, which authenticates them in every keyspace.
+//! Clients present the certificate of their keyspace's `root`. `None` stands for the default keyspace.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use http::Uri;
-use quorate_tls::testing::{Ca, Identity, IdentityFiles};
+use quorate_tls::testing::{Ca, IdentityFiles};
 use quorate_tls::{ClientOptions, KeyPair, Trust};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -16,27 +17,23 @@ use crate::tools::scratch_dir;
 
 const MEMBER_NAME: &str = "member";
 
-struct Pki {
-    ca: Ca,
-    root: Identity,
-    client: quorate_tls::Client,
-}
+static CA: LazyLock<Ca> = LazyLock::new(|| Ca::new("test authority"));
 
-static PKI: LazyLock<Pki> = LazyLock::new(|| {
-    let ca = Ca::new("test authority");
-    let root = ca.issue("root", &[]);
-    // The connector watches these files for as long as the process lives.
-    let dir = scratch_dir().expect("a directory").keep();
-    let IdentityFiles { cert, key } = root.write(&dir, "root");
-    let options = ClientOptions {
-        key_pair: Some(KeyPair { cert, key }),
-        trust: Trust::File(ca.write(&dir, "ca")),
-        protocols: &["h2"],
-        ..ClientOptions::default()
+/// A connector for each keyspace.
+static CONNECTORS: Mutex<BTreeMap<Option<String>, quorate_tls::Client>> = Mutex::new(BTreeMap::new());
+
+fn connector(keyspace: Option<&str>) -> quorate_tls::Client {
+    let create = || {
+        // The connector watches these files for as long as the process lives.
+        let [ca, cert, key] = client_files(&scratch_dir().expect("a directory").keep(), keyspace);
+        let key_pair = Some(KeyPair { cert, key });
+        let options =
+            ClientOptions { key_pair, trust: Trust::File(ca), protocols: &["h2"], ..ClientOptions::default() };
+        quorate_tls::Client::new("member", options).expect("valid certificates")
     };
-    let client = quorate_tls::Client::new("member", options).expect("valid certificates");
-    Pki { ca, root, client }
-});
+    let mut connectors = CONNECTORS.lock().unwrap_or_else(PoisonError::into_inner);
+    connectors.entry(keyspace.map(str::to_owned)).or_insert_with(create).clone()
+}
 
 /// A connection with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -47,26 +44,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 ///
 /// # Errors
 /// When the member is unreachable or the handshake fails.
-pub async fn connect(url: &Uri) -> io::Result<Box<dyn Stream>> {
+pub async fn connect(url: &Uri, keyspace: Option<&str>) -> io::Result<Box<dyn Stream>> {
     let authority = url.authority().ok_or_else(|| io::Error::other(format!("{url} has no host")))?;
     let socket = TcpStream::connect(authority.as_str()).await?;
     socket.set_nodelay(true)?;
     if url.scheme_str() == Some("https") {
-        return Ok(Box::new(PKI.client.connect(socket, authority.host()).await?));
+        return Ok(Box::new(connector(keyspace).connect(socket, authority.host()).await?));
     }
     Ok(Box::new(socket))
 }
 
 /// Writes the CA's certificate, and root's certificate and key, into `dir`. Returns their paths in that order.
-pub fn client_files(dir: &Path) -> [PathBuf; 3] {
-    let IdentityFiles { cert, key } = PKI.root.write(dir, "root");
-    [PKI.ca.write(dir, "ca"), cert, key]
+pub fn client_files(dir: &Path, keyspace: Option<&str>) -> [PathBuf; 3] {
+    let user = keyspace.map_or("root".to_owned(), |name| format!("root@{name}"));
+    let IdentityFiles { cert, key } = CA.issue(&user, &[]).write(dir, &user);
+    [CA.write(dir, "ca"), cert, key]
 }
 
 /// Writes a certificate for the member `name` at `host` into `dir`, and returns the flags for mutual TLS on all ports.
 pub fn member_flags(dir: &Path, name: &str, host: &str) -> Vec<String> {
-    let ca = PKI.ca.write(dir, &format!("{name}-ca"));
-    let IdentityFiles { cert, key } = PKI.ca.issue(MEMBER_NAME, &[host]).write(dir, name);
+    let ca = CA.write(dir, &format!("{name}-ca"));
+    let IdentityFiles { cert, key } = CA.issue(MEMBER_NAME, &[host]).write(dir, name);
     // Through a relay, a peer's connection does not come from the address in its certificate.
     let mut flags =
         vec![format!("--peer-cert-allowed-cn={MEMBER_NAME}"), "--peer-skip-client-san-verification".to_owned()];

@@ -14,8 +14,8 @@ const WATCHES: i64 = 3000;
 const CANCELLED_CALLS: usize = 500;
 
 /// Sends bursts to one member for `length`. Fails if a response is missing or wrong, or the connection closes.
-pub(super) async fn run(endpoint: &str, length: Duration) -> Result<()> {
-    let client = BurstClient::connect(endpoint).await?;
+pub(super) async fn run(endpoint: &str, keyspace: Option<&str>, length: Duration) -> Result<()> {
+    let client = BurstClient::connect_as_root_of(endpoint, keyspace).await?;
     let renewals = client.grant(LEASES, TTL_SECONDS).await?.repeat(RENEWALS_PER_LEASE);
     let mut stream = client.keep_alive().await?;
     let start = Instant::now();

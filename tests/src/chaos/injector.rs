@@ -192,7 +192,7 @@ impl FaultInjector {
             Fault::Burst => {
                 self.cluster.set_peer_delay(Duration::from_millis([0, 10, 20][step.variant % 3]));
                 let endpoint = dedicated_endpoint(&self.cluster, self.target(step), victim);
-                if let Err(error) = bursts::run(&endpoint, step.hold).await {
+                if let Err(error) = bursts::run(&endpoint, self.target(step).keyspace.as_deref(), step.hold).await {
                     self.timeline.violation(format!("a burst at m{victim} failed: {error:#}"));
                 }
                 self.cluster.set_peer_delay(Duration::ZERO);

@@ -79,7 +79,9 @@ pub(super) async fn check(cluster: &Cluster, archived: &[Target], timeline: &Tim
 
 fn check_health(quorate: &Quorate, cluster: &Cluster) -> Result<()> {
     let mut command = quorate.command();
-    command.envs(["QUORATE_CACERT", "QUORATE_CERT", "QUORATE_KEY"].into_iter().zip(pki::client_files(cluster.dir())));
+    command.envs(
+        ["QUORATE_CACERT", "QUORATE_CERT", "QUORATE_KEY"].into_iter().zip(pki::client_files(cluster.dir(), None)),
+    );
     let output = command.args(["check", "health", "--endpoints", &cluster.endpoint(0)]).output()?;
     // Status 1 is a warning, which the keyspaces without a backup cause.
     ensure!(matches!(output.status.code(), Some(0 | 1)), "{}", String::from_utf8_lossy(&output.stdout));

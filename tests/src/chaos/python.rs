@@ -8,6 +8,7 @@ use quorate_checker::history::{Entry, Op, Outcome, Seen};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 
+use crate::client::Target;
 use crate::load::LoadSpec;
 use crate::pki;
 use crate::programs::Program;
@@ -34,7 +35,7 @@ impl PythonClient {
     /// When the certificates for `https` endpoints cannot be written.
     pub fn start(
         spec: &LoadSpec,
-        value_prefix: &str,
+        target: &Target,
         endpoints: &[String],
         epoch: Instant,
         file: &Path,
@@ -44,12 +45,16 @@ impl PythonClient {
         let numbers = [FIRST_NUMBER, CLIENTS].map(|number| number.to_string());
         let keys = [spec.keys.to_string(), spec.seed.to_string()];
         command.arg(file).args(numbers).arg(spec.prefix).args(keys);
-        command.arg(value_prefix).arg(spec.pause.as_secs_f64().to_string());
+        command.arg(target.value_prefix()).arg(spec.pause.as_secs_f64().to_string());
         command.args(endpoints.iter().filter_map(|endpoint| Some(endpoint.split_once("://")?.1)));
         if endpoints.iter().any(|endpoint| endpoint.starts_with("https://")) {
             let dir = file.with_extension("certs");
             std::fs::create_dir_all(&dir).expect("a directory");
-            command.envs(["CA_CERT", "CERT_CERT", "CERT_KEY"].into_iter().zip(pki::client_files(&dir)));
+            command.envs(
+                ["CA_CERT", "CERT_CERT", "CERT_KEY"]
+                    .into_iter()
+                    .zip(pki::client_files(&dir, target.keyspace.as_deref())),
+            );
         }
         let epoch_ns = monotonic_ns() - epoch.elapsed().as_nanos() as i128;
         let mut program = Program::start(command);

@@ -97,7 +97,7 @@ impl Workload {
         let watchers = Watchers::start(&format!("{PREFIX}/"), target);
         Workload {
             load: Load::start_at(spec.clone(), target, timeline.epoch()),
-            python: PythonClient::start(&spec, &target.value_prefix(), &ports, timeline.epoch(), &file("python.jsonl")),
+            python: PythonClient::start(&spec, target, &ports, timeline.epoch(), &file("python.jsonl")),
             leases: Leases::start(seed, lease_holders, target, &timeline),
             compactor: Compactor::start(watchers.position(), target),
             watchers,
