@@ -2,7 +2,7 @@
 
 use super::catalog_only::Gate;
 use super::codec;
-use super::fence::check_not_fenced;
+use super::fence::{check_append_not_fenced, contradicts_applied};
 use super::leader_contact::LeaderContact;
 use super::state_machine::{ApplyHooks, StateMachine};
 use super::types::Types;
@@ -18,6 +18,9 @@ use tokio::sync::mpsc;
 /// Maximum appends per stream that Raft has received but not yet responded to.
 pub(super) const INFLIGHT_MAX: usize = 16;
 
+const LOST_ENTRIES: &str = "the leader lacks entries that this replica has applied, so another member's disk must have been \
+                            restored from an old copy; this replica keeps its data and does not follow that leader";
+
 /// Feeds appends to Raft and delivers its replies in order. openraft ends its stream after a rejection, so later
 /// requests start a new one.
 pub(super) async fn run<H: ApplyHooks>(
@@ -29,6 +32,7 @@ pub(super) async fn run<H: ApplyHooks>(
     reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
 ) {
     let metrics = raft.server_metrics();
+    let mut has_logged_lost_entries = false;
     loop {
         let (input, input_rx) = mpsc::channel(INFLIGHT_MAX);
         let stream = futures::stream::unfold(input_rx, |mut rx: mpsc::Receiver<_>| async move {
@@ -69,7 +73,16 @@ pub(super) async fn run<H: ApplyHooks>(
                 request = requests.recv(), if inflight.len() < INFLIGHT_MAX => {
                     let Some((id, mut append)) = request else { return };
                     let commit_index = append.leader_commit.map_or(0, |commit| commit.index);
-                    let checked = check_not_fenced(&store, highest_index(&append)).and_then(|()| gate.check(&mut append));
+                    // An earlier leader may have entries that were never committed.
+                    let is_stale = append.vote.is_none_or(|it| it.term < metrics.borrow_watched().vote.leader_id().term);
+                    if !is_stale && contradicts_applied(&store, &append) {
+                        if !std::mem::replace(&mut has_logged_lost_entries, true) {
+                            tracing::error!("{LOST_ENTRIES}");
+                        }
+                        reply(id, Err(LOST_ENTRIES.into()));
+                        continue;
+                    }
+                    let checked = check_append_not_fenced(&store, &append).and_then(|()| gate.check(&mut append));
                     match checked.and_then(|needed| Ok((needed, codec::append_from_pb(append)?))) {
                         Ok((Some(index), _)) => {
                             reply(id, Ok(append_reply(pb::append_reply::Result::NeedsSnapshot(index))));
@@ -98,12 +111,6 @@ pub(super) async fn run<H: ApplyHooks>(
             return;
         }
     }
-}
-
-/// How far the sender's log reaches at least. A new leader sends no commit index until it has committed an entry.
-fn highest_index(append: &pb::Append) -> u64 {
-    let log_ids = append.prev.iter().chain(&append.leader_commit).map(|id| id.index);
-    log_ids.chain(append.entries.last().map(|entry| entry.index)).max().unwrap_or(0)
 }
 
 fn append_reply(result: pb::append_reply::Result) -> pb::AppendReply {

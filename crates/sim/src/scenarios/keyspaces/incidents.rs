@@ -177,7 +177,8 @@ fn a_removed_member_keeps_its_data_while_a_keyspace_counts_on_it() {
     fleet.wait_formed(3);
     fleet.create_keyspace("t", settings(1, "t"));
     put(&mut fleet, "t", "kept");
-    let (id, leader) = (member_id(&fleet, 3), fleet.wait_leader());
+    let id = member_id(&fleet, 3);
+    let leader = fleet.wait_leader();
     kill(&mut fleet, &[3]);
     fleet.cluster.call(leader, move |node| async move { node.member_remove(id).await }).unwrap();
     fleet.boot(&[3]);
@@ -239,6 +240,33 @@ fn a_majority_with_old_disks_elects_no_leader_and_is_recovered_from_the_third_me
 }
 
 #[test]
+fn a_rollback_that_no_peer_saw_leaves_the_last_good_replica_alone() {
+    let mut fleet = three_members();
+    let old_disk = fleet.cluster.machines[1].disk.copy();
+    kill(&mut fleet, &[2]);
+    for keyspace in [DEFAULT_KEYSPACE, "t"] {
+        wait_for_leader_of(&mut fleet, keyspace);
+        (0..5).for_each(|_| put(&mut fleet, keyspace, "acknowledged"));
+    }
+    fleet.run_for(Duration::from_secs(2));
+    kill(&mut fleet, &[0, 1]);
+    fleet.cluster.machines[1].disk = old_disk;
+    fleet.boot(&[1, 2]);
+    for keyspace in [DEFAULT_KEYSPACE, "t"] {
+        wait_for_leader_of(&mut fleet, keyspace);
+    }
+    fleet.run_for(Duration::from_secs(2));
+
+    fleet.boot(&[0]);
+    fleet.run_for(Duration::from_secs(20));
+    assert_eq!(fleet.cluster.failures()[0], None);
+    for keyspace in [DEFAULT_KEYSPACE, "t"] {
+        let status = status(&mut fleet, 1, keyspace);
+        assert_eq!(status.state, "degraded", "{status:?}");
+    }
+}
+
+#[test]
 fn the_only_replica_serves_an_old_disk_only_after_a_recovery() {
     let mut fleet = with_tenant("abct");
     let old_disk = fleet.cluster.machines[3].disk.copy();
@@ -262,7 +290,8 @@ fn a_recovery_keeps_the_most_advanced_survivor_and_fences_the_others() {
     fleet.wait_healthy();
     assert!(recover(&mut fleet).unwrap_err().to_string().contains("has a quorum"));
     let [voters, _] = fleet.membership().unwrap().map(|machines| machines.into_iter().flatten().collect::<Vec<_>>());
-    let (behind, ahead) = (voters[0], voters[1]);
+    let behind = voters[0];
+    let ahead = voters[1];
     let lost: Vec<usize> = (0..5).filter(|machine| ![behind, ahead].contains(machine)).collect();
     kill(&mut fleet, &[behind]);
     wait_for_leader_of(&mut fleet, "t");
