@@ -161,7 +161,8 @@ fn not_covered(name: &str, settings: &[u8]) -> String {
         "" => format!("{reason}, and it had no backup of its own"),
         url => format!(
             "{reason}; once the cluster runs, use `quorate keyspace restore {name} {url} --zones {zones} \
-             --backup-url {url}`"
+             --replicas {} --backup-url {url}`",
+            settings.replicas()
         ),
     }
 }

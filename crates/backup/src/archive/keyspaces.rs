@@ -79,11 +79,14 @@ impl Keyspaces {
         self.versions.get(known.last_version + 1).map(|(version, _)| version.time_ms)
     }
 
-    /// Fails if an object of the keyspace is missing, or if it still exists and its newest track has no base.
+    /// Fails if an object of the keyspace is missing.
+    pub(super) fn check_objects(known: &Known) -> Result<()> {
+        known.tracks.iter().flat_map(Catalog::missing).next().map_or(Ok(()), |it| Err(BackupError::Missing(it)))
+    }
+
+    /// Also fails if the keyspace still exists and its newest track has no base.
     pub(super) fn check_complete(&self, known: &Known) -> Result<()> {
-        if let Some(missing) = known.tracks.iter().flat_map(Catalog::missing).next() {
-            return Err(BackupError::Missing(missing));
-        }
+        Self::check_objects(known)?;
         let needs_base = known.listed.is_covered && self.deleted_ms(known).is_none();
         if needs_base && known.tracks.last().is_none_or(|track| track.bases.is_empty()) {
             return Err(BackupError::Missing("the base is missing, or is still uploading".into()));

@@ -89,6 +89,8 @@ impl Archive {
     /// An object is missing or corrupt, a key is missing, or the store or the disk fails.
     pub async fn verify(&self, keyring: Option<&Keyring>, mut progress: impl FnMut(u64, u64) + Send) -> Result<()> {
         let mut histories = Vec::new();
+        let end = |catalog: &Catalog| Timeline::new(catalog).windows.last().map(|window| window.end.time);
+        let latest_end = self.catalogs.iter().filter_map(end).max();
         for (catalog, keyspaces) in self.catalogs.iter().zip(&self.keyspaces) {
             check_complete(catalog)?;
             histories.push((None, catalog));
@@ -100,7 +102,10 @@ impl Archive {
             }
             for known in keyspaces.known.values() {
                 let name = known.listed.name.as_str();
-                keyspaces.check_complete(known).map_err(|error| error.in_keyspace(name))?;
+                // A keyspace that had no leader when its timeline ended will never get a base there.
+                let has_ended = end(catalog) < latest_end;
+                let checked = if has_ended { Keyspaces::check_objects(known) } else { keyspaces.check_complete(known) };
+                checked.map_err(|error| error.in_keyspace(name))?;
                 histories.extend(known.tracks.iter().map(|track| (Some(name), track)));
             }
         }

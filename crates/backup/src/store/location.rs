@@ -96,7 +96,8 @@ impl Location {
     /// The object does not exist, or the store or the file fails.
     pub async fn download(&self, file: &mut impl Write, mut progress: impl FnMut(u64, u64)) -> Result<()> {
         let size = self.request().head(&self.url.path).await.map_err(|error| self.error("", &error))?.size;
-        let (mut downloads, mut done) = (Downloads::new(self, vec![(String::new(), 0..size)]), 0);
+        let mut downloads = Downloads::new(self, vec![(String::new(), 0..size)]);
+        let mut done = 0;
         while let Some(chunk) = downloads.next().await? {
             let failed = |error| BackupError::Io { path: format!("the local copy of {}", self.url), error };
             file.write_all(&chunk.bytes).map_err(failed)?;

@@ -256,7 +256,7 @@ impl Evaluator<'_> {
             (
                 format!("no quorum: {up} of {total} voters up, {} needed", total / 2 + 1),
                 "Start the stopped members or repair the network. \
-                 If a majority is permanently lost, restore a snapshot",
+                 If a majority is permanently lost, start a surviving voter with --force-new-cluster",
             )
         };
         self.add(Severity::Critical, Check::Quorum, message, remedy);

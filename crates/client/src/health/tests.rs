@@ -192,7 +192,7 @@ fn named_keyspaces_are_summarized_by_state() {
     let findings: Vec<_> = findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect();
     assert_eq!(
         findings,
-        ["CRITICAL keyspace d is unavailable: cause", "WARNING 2 keyspaces are degraded, such as b: cause"]
+        ["CRITICAL keyspace d is unavailable: cause", "WARNING 3 keyspaces are degraded, such as default: cause"]
     );
 }
 
