@@ -63,7 +63,9 @@ impl World {
         let copy = self.machines[machine].disk.copy();
         let age = self.random.millis(1000, 6000);
         self.run_for(age);
-        self.log(format!("m{machine} restarts with its disk of {age:?} ago"));
+        // Its probes write to every keyspace, so the copy is behind in all of them.
+        self.check_service();
+        self.log(format!("m{machine} restarts with its disk of at least {age:?} ago"));
         self.machines[machine].kill();
         self.machines[machine].disk = copy;
         let state = &mut self.states[machine];
