@@ -15,7 +15,7 @@ struct Production {
 }
 
 impl Production {
-    /// Starts `voters` members in zone `v`, and `learners` in zone `t`.
+    /// Members 1 to 3 have a zone each, so autopilot leaves them their votes. Members 4 and 5 are in zone `t`.
     fn start(network: u8, voters: &[usize], learners: &[usize]) -> Option<Self> {
         let site = Site::new(network)?;
         let dir = site.machine(1).display().to_string();
@@ -40,7 +40,10 @@ impl Production {
              QUORATE_KEY={dir}/certs/client.key QUORATE_ENCRYPTION_KEY_FILE={dir}/master.key QUORATE_COMMAND_TIMEOUT=20s"
         );
         let mut cluster = Self { site, server, client };
-        voters.iter().chain(learners).for_each(|number| cluster.start_member(*number));
+        voters.iter().for_each(|number| cluster.start_member(*number));
+        // Otherwise autopilot would choose the first voters from all zones.
+        cluster.eventually(1, "quorate endpoint health");
+        learners.iter().for_each(|number| cluster.start_member(*number));
         let members = voters.len() + learners.len();
         cluster.eventually(1, &format!("test $(quorate member list | grep -c ', started,') = {members}"));
         cluster.eventually(1, "quorate user get root || quorate user add root --no-password");
@@ -56,7 +59,7 @@ impl Production {
     }
 
     fn start_with(&mut self, number: usize, commands: &str) {
-        let zone = if number <= 3 { "v" } else { "t" };
+        let zone = ["a", "b", "c", "t", "t"][number - 1];
         self.site
             .start(number, &format!("{} QUORATE_ZONE={zone}\n{}", self.server, commands.replace("http:", "https:")));
     }
@@ -71,8 +74,8 @@ impl Production {
     }
 
     /// Creates a keyspace with the key `greeting`, and waits until all its replicas have that.
-    fn create(&self, name: &str, zone: &str, members: &[usize]) {
-        let options = format!("--zones {zone} --replicas {} --root-password-file password", members.len());
+    fn create(&self, name: &str, zones: &str, members: &[usize]) {
+        let options = format!("--zones {zones} --replicas {} --root-password-file password", members.len());
         self.eventually(1, &format!("quorate keyspace status {name} || quorate keyspace create {name} {options}"));
         self.eventually(1, &format!("quorate --keyspace {name} --user root:secret put greeting hello"));
         members.iter().for_each(|number| self.assert_serves(*number, name));
@@ -91,7 +94,7 @@ mod slow {
     #[test]
     fn two_of_three_voters_are_lost() {
         let Some(mut cluster) = Production::start(8, &[1, 2, 3], &[4, 5]) else { return };
-        cluster.create("team-a", "v", &[1, 2, 3]);
+        cluster.create("team-a", "a,b,c", &[1, 2, 3]);
         cluster.create("team-b", "t", &[4, 5]);
         cluster.eventually(1, "quorate put greeting hello");
         [2, 3].into_iter().for_each(|number| cluster.site.stop(number, Signal::KILL));
@@ -126,7 +129,7 @@ mod slow {
     #[test]
     fn the_only_voter_is_lost() {
         let Some(mut cluster) = Production::start(9, &[1], &[4]) else { return };
-        cluster.create("team-b", "v", &[1]);
+        cluster.create("team-b", "a", &[1]);
         cluster.create("team-a", "t", &[4]);
         cluster.site.stop(1, Signal::KILL);
         cluster.site.stop(4, Signal::TERM);

@@ -261,8 +261,7 @@ impl Agent {
         if membership::find(&group, id).is_ok_and(|member| member.node.peer_urls != urls)
             && let Err(error) = self.admit(&group, id, &urls, false).await
         {
-            let (member, error) = (format!("{id:x}"), error.to_string());
-            tracing::info!(member, error, "autopilot: cannot update a member's peer URLs yet");
+            tracing::info!(member = format!("{id:x}"), %error, "autopilot: cannot update a member's peer URLs yet");
         }
     }
 
@@ -283,7 +282,8 @@ impl Agent {
             return;
         }
         let leader_urls = member.leader_urls.clone();
-        let (id, urls) = (response.member_id, response.peer_urls.clone());
+        let id = response.member_id;
+        let urls = response.peer_urls.clone();
         self.descriptions.lock().insert(id, (response, Instant::now()));
         self.group.upgrade().iter().for_each(|group| group.peers().set_reported_urls(id, &urls));
         self.record_move(id, urls).await;

@@ -67,7 +67,8 @@ impl RecoverArgs {
         }
         for keyspace in recoveries.iter().filter_map(|recovery| recovery.response.keyspace.as_ref()) {
             if keyspace.state == "unavailable" {
-                let (name, problems) = (&keyspace.name, keyspace.problems.join("; "));
+                let name = &keyspace.name;
+                let problems = keyspace.problems.join("; ");
                 failures.push(format!("keyspace {name} does not serve yet, and its recovery continues: {problems}"));
             } else if output != Output::Json {
                 print_line(format_args!(

@@ -63,7 +63,8 @@ async fn lock(config: &Config) -> Result<impl Sized + use<>, Error> {
 }
 
 fn move_segments(wal_dir: &Path) -> Result<(), Error> {
-    let (pending, removed) = (wal_dir.join("removed-wal.tmp"), wal_dir.join(REMOVED_WAL));
+    let pending = wal_dir.join("removed-wal.tmp");
+    let removed = wal_dir.join(REMOVED_WAL);
     for name in files::names(wal_dir)?.iter().filter(|name| name.ends_with(".wal")) {
         files::move_entry(name, wal_dir, &pending)?;
     }

@@ -165,7 +165,7 @@ fn a_demoted_voter_ends_its_watches_and_drops_the_data_until_it_is_promoted() {
         |node: Node| async move { matches!(node.keyspace().watch("k", None).await.unwrap().next().await, Some(Ok(_))) };
     let mut watches = [0, 1].map(|machine| fleet.cluster.spawn(machine, watch));
     fleet.boot(&[3]);
-    fleet.wait("the vote to move", |voters, _| voters.contains(&Some(3)));
+    fleet.wait("the vote to move", |voters, learners| voters.contains(&Some(3)) && !learners.is_empty());
     let demoted = fleet.membership().unwrap()[1][0].unwrap();
     wait_catalog_only(&mut fleet, demoted);
     assert_eq!(watches[demoted].try_recv(), Ok(false));
