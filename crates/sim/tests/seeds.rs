@@ -1,4 +1,4 @@
-//! Runs fixed seeds through the simulator binary, twice each to check determinism. `cargo xtask sim` explores
+//! Runs fixed seeds through the simulator binary, most of them twice to check determinism. `cargo xtask sim` explores
 //! other seeds.
 
 use std::process::Command;
@@ -9,10 +9,16 @@ const SHORT: &[&str] = &["--members=3", "--clients-max=1", "--length-ms=3000"];
 /// Runs seed 1, or seeds 1 to `QUORATE_SIM_SEEDS` if that is set.
 fn run(mode: &str, limits: &[&str]) {
     let count = std::env::var("QUORATE_SIM_SEEDS").unwrap_or_else(|_| "1".to_owned());
-    let arguments = ["--mode", mode, "--seed", "1", "--seeds", &count, "--twice", "--no-shrink"];
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim")).args(arguments).args(limits).output().unwrap();
-    print!("{}", String::from_utf8_lossy(&output.stdout));
+    simulate(&[&["--mode", mode, "--seed", "1", "--seeds", &count, "--twice"], limits].concat());
+}
+
+/// Returns the output.
+fn simulate(arguments: &[&str]) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim")).arg("--no-shrink").args(arguments).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    print!("{text}");
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    text
 }
 
 #[test]
@@ -31,6 +37,35 @@ fn keyspace_simulation_passes_and_is_deterministic() {
 }
 
 mod slow {
+    /// Runs a seed with few clients, and checks that it still draws the features that it was chosen for.
+    fn run_incidents(seed: &str, features: &[&str]) {
+        let text =
+            super::simulate(&["--keyspaces", "--seed", seed, "--clients-max=1", "--length-ms=4000", "--verbose"]);
+        for feature in features {
+            assert!(text.contains(feature), "seed {seed} no longer has {feature}; choose another");
+        }
+    }
+
+    #[test]
+    fn every_incident_in_one_run() {
+        run_incidents("14", &["INCIDENT LoseQuorum", "INCIDENT SwapAddresses", "INCIDENT RollBack"]);
+    }
+
+    #[test]
+    fn incidents_in_an_encrypted_cluster() {
+        run_incidents("5", &["encryption FromStart", "INCIDENT RollBack", "INCIDENT LoseQuorum"]);
+    }
+
+    #[test]
+    fn incidents_while_encryption_is_turned_on() {
+        run_incidents("40", &["encryption AtRestart", "INCIDENT SwapAddresses", "INCIDENT LoseQuorum"]);
+    }
+
+    #[test]
+    fn a_rollback_without_autopilot() {
+        run_incidents("28", &["autopilot None", "INCIDENT RollBack"]);
+    }
+
     #[test]
     fn full_length_keyspace_simulation() {
         super::run("full", &["--keyspaces"]);
