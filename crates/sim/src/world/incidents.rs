@@ -125,6 +125,11 @@ impl World {
     fn force_new_cluster(&mut self, survivors: &[usize]) {
         let applied = |machine: &usize| self.handles[*machine].node().map(|node| node.status().applied_index);
         let Some(machine) = survivors.iter().copied().max_by_key(applied) else { return };
+        // The flag works again only after a start without it.
+        if self.machines[machine].disk.files().iter().any(|file| file.ends_with("FORCED-NEW-CLUSTER")) {
+            self.kill(machine, Duration::ZERO);
+            self.run_for(QUIET);
+        }
         self.log(format!("m{machine} forces a new cluster"));
         self.machines[machine].config_mut().force_new_cluster = true;
         self.kill(machine, Duration::ZERO);
