@@ -43,6 +43,8 @@ def dashboard() -> dict:
 def selectors(expression: str) -> set[str]:
     """The series selectors of a PromQL expression, with their label matchers."""
     bare = re.sub(r"\b(by|on|without) \([^)]*\)|\[\w+\]|\boffset \w+|\b(and|or|unless|group_left)\b", " ", expression)
+    # The string arguments of `label_replace` are not selectors.
+    bare = re.sub(r', "[^"]*"', " ", bare)
     return set(re.findall(r"(?<![\w.])[a-z][\w:]*+(?!\s*\()(?:\{[^}]*\})?", bare))
 
 
