@@ -23,10 +23,12 @@ impl Worker {
             };
             match saved {
                 Ok(bytes) => *latest.lock() = Some(bytes),
-                // Checksum mismatches are expected, since they come from injected disk corruption.
+                // Injected disk corruption shows as a checksum mismatch, or with encryption as a failed authentication.
                 Err(text)
                     if ["damaged", "missing", "is corrupt"].iter().any(|word| text.contains(word))
-                        && !text.contains("the checksum does not match") =>
+                        && !["the checksum does not match", "fails authentication"]
+                            .iter()
+                            .any(|it| text.contains(it)) =>
                 {
                     self.rpc.report_violation(Rule::Backup, format!("m{member} failed to create a snapshot: {text}"));
                 }
