@@ -6,6 +6,7 @@ const FOLDERS: &[&str] = &[
     "lifecycle",
     "reconcile",
     "fleet",
+    "replica",
     "integrity",
     "cluster",
     "snapshot",

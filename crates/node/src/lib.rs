@@ -60,6 +60,7 @@ mod lifecycle;
 mod peer;
 mod raft;
 mod reconcile;
+mod replica;
 mod snapshot;
 
 pub use api::{
@@ -76,9 +77,10 @@ pub use common::version::{API_VERSION, ETCD_SERVER, version_json};
 pub use common::{metrics, stages, urls};
 pub use data_dir::encryption::check_key;
 pub use data_dir::identity::{is_unclaimed, member_id};
+pub use data_dir::replicas::KEYSPACES_DIR;
 #[allow(deprecated)]
 pub use deprecated::Answer;
-pub use fleet::{DEFAULT_KEYSPACE, KEYSPACES_DIR, KeyspaceError, Work, check_keyspace_name};
+pub use fleet::{DEFAULT_KEYSPACE, KeyspaceError, check_keyspace_name};
 pub use integrity::rebuild::SUSPECT_FILE;
 pub use integrity::verify::{DiskFault, Verified, VerifiedReplica, Verify, verify, verify_keyspaces, verify_with};
 pub use keyspace::watch::{WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
@@ -92,6 +94,7 @@ pub use quorate_proto::quorate_v1::{
 };
 pub use quorate_storage::HashKv;
 pub use quorate_storage::engine::is_panic_guarded as is_engine_panic;
+pub use replica::Work;
 pub use snapshot::restore::{
     Defragmented, Restore, Restored, claim, data_dir_id, defragment, defragment_with, import_etcd, import_etcd_with,
     restore, restore_with, snapshot_hash, snapshot_hash_with,

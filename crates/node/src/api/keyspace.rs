@@ -6,10 +6,10 @@ use super::unexpected_reply;
 use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::common::stages::{self, Stage};
-use crate::fleet::Replica;
 use crate::keyspace::watch::{WatchControl, WatchStream};
 use crate::keyspace::{Group, Written, keys_of_copied_values, txn_cost, validate};
 use crate::lifecycle::Running;
+use crate::replica::Replica;
 #[cfg(doc)]
 use crate::{Config, Node};
 use crate::{Error, Header, WithHeader};

@@ -3,8 +3,9 @@
 use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::env::ByteStream;
-use crate::fleet::{self, Fleet, Replica};
+use crate::fleet::{self, Fleet};
 use crate::raft::RaftMember;
+use crate::replica::Replica;
 use crate::{DEFAULT_KEYSPACE, Error, Keyspace, KeyspaceError, KeyspaceSettings, KeyspaceStatus, Node};
 use quorate_core::auth::PasswordHash;
 use quorate_core::{Caller, GroupId, MemberId};

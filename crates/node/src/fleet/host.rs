@@ -4,16 +4,13 @@
 //! forgotten its vote. They are created only from a catalog that a quorum has just confirmed, and deleted only once a
 //! committed catalog has dropped them. The local catalog alone is not enough: a crash or a rebuild can set it back.
 
-use super::maintenance_pool::MaintenancePool;
 use super::recovery::{disqualification, due_recovery};
-use super::replica::{Replica, keyspace_span};
-use super::replica_files::ReplicaFiles;
-use super::restart::{Restart, sync_log};
-use super::{Fleet, restore, settings};
+use super::{Fleet, named_replica, restore, settings};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::data_dir::identity::record_catalog;
 use crate::env::blocking;
+use crate::replica::{MaintenancePool, Replica, ReplicaFiles, Restart, keyspace_span, sync_log};
 use futures::future::join_all;
 use quorate_core::GroupId;
 use quorate_proto::fleet_v1::KeyspaceRecord;
@@ -157,7 +154,7 @@ impl Host {
             if let Some(replica) = fleet.replica(GroupId::new(id)) {
                 if obstacle.is_some() || due_recovery(record, id, &replica.group.state.store).is_some() {
                     self.stop_for_recovery(fleet, &replica).await?;
-                } else if replica.configure(fleet, record) {
+                } else if named_replica::configure(fleet, &replica, record) {
                     fleet.changes.send_replace(());
                 }
             } else if let Some(reason) = obstacle {
@@ -197,7 +194,7 @@ impl Host {
             } else if self.next_start.contains_key(&id) {
                 sync_log(&fleet.wal.group(id)).await?;
             }
-            Replica::start(fleet, record, id, &mut self.pool).await
+            named_replica::start(fleet, record, id, &mut self.pool).await
         };
         match started.instrument(keyspace_span(&record.name)).await {
             Ok(replica) => {

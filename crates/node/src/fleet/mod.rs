@@ -11,21 +11,16 @@ mod error;
 mod founding;
 mod group_change;
 mod host;
-mod maintenance_pool;
 mod monitor;
+mod named_replica;
 pub(crate) mod placement;
-mod rate_limit;
 mod recovery;
-mod replica;
-mod replica_files;
 mod report;
-mod restart;
 mod restore;
 mod rpc;
 mod scale_down;
 pub(crate) mod settings;
 mod shares;
-mod start_check;
 mod startup;
 mod status;
 mod stuck_logs;
@@ -34,10 +29,7 @@ pub(crate) mod survey;
 pub use error::KeyspaceError;
 pub(crate) use host::Host;
 pub(crate) use monitor::Monitor;
-pub use replica::Work;
-pub(crate) use replica::{Launch, Replica, cluster_id, keyspace_span};
-pub use replica_files::KEYSPACES_DIR;
-pub(crate) use replica_files::{has_replicas, stored_replica_ids};
+pub(crate) use named_replica::cluster_id;
 pub use restore::ClusterReplay;
 pub(crate) use restore::Relay;
 pub(crate) use settings::is_in_cluster_backup;
@@ -48,6 +40,7 @@ use crate::cluster::catalog::Catalog;
 use crate::data_dir::encryption::Ciphers;
 use crate::env::Env;
 use crate::keyspace::Group;
+use crate::replica::{Replica, StartChecks};
 use crate::{Config, Error, NodeOptions};
 use parking_lot::{Mutex, RwLock};
 use quorate_core::GroupId;
@@ -56,7 +49,7 @@ use restore::Uploads;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// This member's replicas, and the resources that they share.
@@ -67,7 +60,7 @@ pub(crate) struct Fleet {
     ciphers: Option<Ciphers>,
     /// See [`Generation::first_trusted_id`](crate::data_dir::generation::Generation::first_trusted_id).
     first_trusted_id: u32,
-    start_checks: Arc<Semaphore>,
+    start_checks: StartChecks,
     pub(crate) default: Arc<Replica>,
     /// The running replicas of named keyspaces, each under its own ID and under its keyspace's.
     replicas: RwLock<BTreeMap<u32, Arc<Replica>>>,
@@ -102,13 +95,13 @@ impl Fleet {
     ) -> Arc<Self> {
         Arc::new(Self {
             uploads: Uploads::new(&config, default.group.state.env.as_ref()),
+            start_checks: StartChecks::new(config.clone()),
             config,
             options,
             wal,
             ciphers,
             first_trusted_id,
             slow_disk_at: Mutex::default(),
-            start_checks: Arc::new(Semaphore::new(start_check::CONCURRENT_MAX)),
             default,
             replicas: RwLock::default(),
             start_errors: Mutex::default(),

@@ -2,11 +2,11 @@
 
 use super::Fleet;
 use super::recovery::disqualification;
-use super::replica::Replica;
 use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
 use crate::keyspace::Group;
+use crate::replica::Replica;
 use crate::{Config, raft};
 use quorate_core::{AlarmKind, GroupId};
 use quorate_proto::fleet_v1::{

@@ -1,9 +1,9 @@
 //! Divides a member's memory and timer ticks among the replicas of its named keyspaces.
 
 use super::Fleet;
-use super::replica_files::ReplicaFiles;
 use crate::Config;
 use crate::raft::TickGrid;
+use crate::replica::ReplicaFiles;
 use std::time::Duration;
 
 /// A replica gets at most this fraction of each budget, however few there are.

@@ -10,17 +10,17 @@ use crate::data_dir::generation::Generation;
 use crate::data_dir::identity::{self, DataIdentity};
 use crate::data_dir::lock::{lock_data_dir_with_retry, lock_error, lock_wal_dir_with_retry};
 use crate::data_dir::replicas::{StoredReplica, stored_replicas};
-use crate::data_dir::storage::{open_store_with_retry, wal_dir};
+use crate::data_dir::storage::wal_dir;
 use crate::env::Env;
-use crate::fleet::has_replicas;
 use crate::integrity::corruption::{self, HashRunner};
-use crate::integrity::rebuild::{self, RebuildMarker, SUSPECT_FILE};
+use crate::integrity::rebuild::{self, RebuildMarker};
 use crate::lifecycle::{bootstrap, encryption, force_new_cluster, rollback};
 use crate::peer::{Peers, open_listeners};
 use crate::raft::{LogId, last_of, members_of};
+use crate::replica::{has_replicas, open_engine, suspect_all_engines};
 use crate::{Config, Error, NodeOptions};
 use quorate_core::{GroupId, MemberId};
-use quorate_storage::{StorageError, Store};
+use quorate_storage::Store;
 use quorate_wal::Wal;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,6 +80,7 @@ pub(super) async fn recover(
     {
         encryption::convert_skipped(config, env.as_ref(), ciphers).await?;
     }
+    suspect_all_engines(config, env.as_ref())?;
     // A forced start uses only local data, because the peers may be permanently lost.
     let forced = force_new_cluster::is_due(config, env.as_ref())?;
     let others = if forced { Vec::new() } else { rebuild::others(config, env.as_ref(), &identity) };
@@ -195,7 +196,8 @@ async fn durable_position(
     if is_rebuild_due || !replica.has_engine_dir(env) {
         return Ok(None);
     }
-    let store = open_checked(&replica.config(member), env, replica.engine_ciphers(ciphers, env)?, others).await?;
+    let ciphers = replica.engine_ciphers(ciphers, env)?;
+    let store = open_engine(&replica.config(member), env, ciphers, !others.is_empty()).await?;
     Ok(last_of(store.flush()?))
 }
 
@@ -233,27 +235,6 @@ async fn rebuild_if_due(
     Ok(attempts)
 }
 
-/// Opens the storage engine. If the member has peers, checks all pages of an engine that is small or marked as suspect.
-async fn open_checked(
-    config: &Config,
-    env: &dyn Env,
-    ciphers: Option<&Ciphers>,
-    others: &[String],
-) -> Result<Arc<Store>, StorageError> {
-    if others.is_empty() {
-        // This is the only copy, so one corrupt page must not make the rest inaccessible.
-        return open_store_with_retry(config, env, ciphers, 0).await;
-    }
-    let suspect = config.data_dir.join(SUSPECT_FILE);
-    if env.disk().open_read(&suspect).is_err() {
-        return open_store_with_retry(config, env, ciphers, config.initial_corrupt_check_bytes_max).await;
-    }
-    let store = open_store_with_retry(config, env, ciphers, u64::MAX).await?;
-    // If this fails, the next start only repeats the check.
-    let _ = env.disk().remove(&suspect);
-    Ok(store)
-}
-
 /// Opens the storage engine. Schedules a rebuild if its data is corrupt or lost and the member has peers.
 async fn open_or_rebuild(
     config: &Config,
@@ -262,7 +243,7 @@ async fn open_or_rebuild(
     wal: &Wal,
     others: &[String],
 ) -> Result<Arc<Store>, Error> {
-    let corruption = match open_checked(config, env, ciphers, others).await {
+    let corruption = match open_engine(config, env, ciphers, !others.is_empty()).await {
         Ok(store) => match rebuild::gap_before_log(&wal.group(GroupId::DEFAULT.get()), &store) {
             Some(gap) => format!(
                 "{gap}. A member with peers rebuilds itself (--self-rebuild). Otherwise restore the files, or remove \

@@ -6,8 +6,8 @@
 use super::table::{Kind, ROWS, Reading, Row};
 use crate::cluster::catalog::Catalog;
 use crate::common::metrics::{Family, Scrape};
-use crate::fleet::Replica;
 use crate::lifecycle::Running;
+use crate::replica::Replica;
 use quorate_proto::fleet_v1::{KeyspaceRecord, ReplicaState};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -4,8 +4,8 @@
 //! [`for_every_replica`](Row::for_every_replica).
 
 use crate::common::metrics::Value;
-use crate::fleet::Replica;
 use crate::keyspace::{Group, GroupMetrics};
+use crate::replica::Replica;
 use crate::{QuotaUsage, raft};
 use std::cell::OnceCell;
 

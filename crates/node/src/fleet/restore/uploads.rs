@@ -2,8 +2,9 @@
 
 use super::staging::{Spool, Staged};
 use crate::Config;
+use crate::data_dir::replicas::KEYSPACES_DIR;
 use crate::env::{Env, blocking};
-use crate::fleet::{Fleet, KEYSPACES_DIR, KeyspaceError, settings};
+use crate::fleet::{Fleet, KeyspaceError, settings};
 use parking_lot::Mutex;
 use quorate_proto::fleet_v1::upload::Step;
 use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, UploadBegin, UploadState};

@@ -18,7 +18,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(32);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The next attempt to start a replica.
-pub(super) struct Restart {
+pub(crate) struct Restart {
     due: Instant,
     backoff: Duration,
     /// The store that failed.
@@ -51,7 +51,7 @@ impl Restart {
 
 /// Waits for the writes that a stopped replica left in the WAL's queue. Raft takes all that it finds at its start as
 /// durable.
-pub(super) async fn sync_log(log: &GroupLog) -> Result<(), Error> {
+pub(crate) async fn sync_log(log: &GroupLog) -> Result<(), Error> {
     let Some(vote) = log.state().vote else { return Ok(()) };
     let (completion, durable) = wal_completion();
     log.save_vote(vote, completion)?;

@@ -3,7 +3,7 @@
 //! `keyspaces/N.replica` exists from before either is written. Renaming it to `N.deleted` commits to their deletion.
 
 use crate::common::error::Context;
-use crate::data_dir::replicas::{LIVE, UNENCRYPTED, ids_with_marker};
+use crate::data_dir::replicas::{KEYSPACES_DIR, LIVE, UNENCRYPTED, ids_with_marker};
 use crate::data_dir::text_file::{remove_file, write_text};
 use crate::env::Env;
 use crate::{Config, Error};
@@ -11,14 +11,12 @@ use quorate_wal::Wal;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-pub use crate::data_dir::replicas::KEYSPACES_DIR;
-
 const DELETED: &str = "deleted";
 /// What [`write_text`] leaves if it is interrupted.
 const INCOMPLETE: &str = "new";
 
 /// Every method blocks on the disk.
-pub(super) struct ReplicaFiles<'a> {
+pub(crate) struct ReplicaFiles<'a> {
     dir: PathBuf,
     env: &'a dyn Env,
 }
@@ -64,7 +62,8 @@ impl<'a> ReplicaFiles<'a> {
 
     /// Deletes a replica that has stopped.
     pub fn delete(&self, id: u32, wal: &Wal) -> Result<(), Error> {
-        let (disk, marker) = (self.env.disk(), self.marker(id, LIVE));
+        let disk = self.env.disk();
+        let marker = self.marker(id, LIVE);
         let renamed = disk.rename(&marker, &self.marker(id, DELETED)).and_then(|()| disk.sync_dir(&self.dir));
         renamed.context(marker.display())?;
         self.finish_deletion(id, wal)

@@ -19,7 +19,7 @@ pub(crate) struct RateLimit {
 }
 
 impl RateLimit {
-    pub(super) fn set(&self, per_second: u32) {
+    pub(crate) fn set(&self, per_second: u32) {
         self.per_second.store(per_second, Relaxed);
     }
 

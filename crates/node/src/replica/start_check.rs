@@ -2,8 +2,7 @@
 //!
 //! A replica that has diverged must not lead: its snapshots would turn the correct replicas into the minority.
 
-use super::Fleet;
-use super::replica::Replica;
+use super::Replica;
 use crate::Config;
 use crate::integrity::corruption::check_at_start;
 use std::sync::{Arc, Weak};
@@ -11,27 +10,30 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Each check takes one of the few permits for full scans, here and on the peers.
-pub(super) const CONCURRENT_MAX: usize = 2;
+const CONCURRENT_MAX: usize = 2;
 
 /// A replica that has waited this long starts unchecked, which leaves it to the leader's periodic check.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const DIVERGED: &str = "its data differs from that of the other replicas";
 
-pub(super) struct StartCheck {
+/// Runs the checks of one member's replicas. Clones share the permits.
+#[derive(Clone)]
+pub(crate) struct StartChecks {
     config: Arc<Config>,
     permits: Arc<Semaphore>,
 }
 
-impl StartCheck {
-    pub fn new(fleet: &Fleet) -> Self {
-        Self { config: fleet.config.clone(), permits: fleet.start_checks.clone() }
+impl StartChecks {
+    pub fn new(config: Arc<Config>) -> Self {
+        Self { config, permits: Arc::new(Semaphore::new(CONCURRENT_MAX)) }
     }
 
     /// Returns false, and quarantines the replica, if a majority has other data.
     pub async fn passes(self, replica: &Weak<Replica>) -> bool {
         let Some(replica) = replica.upgrade() else { return false };
-        let (group, state) = (&replica.group, &replica.group.state);
+        let group = &replica.group;
+        let state = &group.state;
         let checked = tokio::time::timeout(TIMEOUT, async {
             let _permit = self.permits.acquire().await;
             check_at_start(&self.config, state.group, state.member, &replica.hashing, group.peers()).await

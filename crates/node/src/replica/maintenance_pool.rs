@@ -8,7 +8,7 @@ const THREADS_MAX: usize = 4;
 
 /// Threads start with their first task. They end once the pool is dropped and their tasks have finished.
 #[derive(Default)]
-pub(super) struct MaintenancePool {
+pub(crate) struct MaintenancePool {
     /// Each queue holds at most one task per replica.
     threads: Vec<mpsc::UnboundedSender<BoxFuture<()>>>,
     next: usize,
