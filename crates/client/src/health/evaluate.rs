@@ -291,7 +291,12 @@ impl Evaluator<'_> {
         match &member.liveness {
             Liveness::Unknown => {}
             Liveness::Down(reason) => {
-                let remedy = "Start it or repair its network. If its data is lost, run `quorate member replace`";
+                // A member cannot be replaced without a quorum, and one with an old disk waits for that to return.
+                let remedy = if self.observation.quorum_error.is_some() {
+                    "Start it or repair its network. If it is running, its log says what it waits for"
+                } else {
+                    "Start it or repair its network. If its data is lost, run `quorate member replace`"
+                };
                 self.flag(Severity::Warning, Check::Member, member.label(), format!("is down: {reason}"), remedy);
             }
             Liveness::Up => {

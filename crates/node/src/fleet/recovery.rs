@@ -45,7 +45,12 @@ impl Fleet {
             let name = survey.name(survivor.member_id);
             return invalid(format!("the most advanced survivor is now on member {name}; review the recovery again"));
         }
-        let description = describe(&surveyed, survivor, &survey);
+        let mut description = describe(&surveyed, survivor, &survey);
+        let has_own_backup = surveyed.settings.as_ref().is_some_and(|settings| settings.backup_url.is_some());
+        if has_own_backup || self.options.archive_log_bytes > 0 && super::is_in_cluster_backup(&surveyed) {
+            let warning = "the continuous backup may have later writes; compare the revision in `quorate backup list`";
+            description.warnings.push(warning.into());
+        }
         if request.dry_run {
             return Ok((0, description));
         }

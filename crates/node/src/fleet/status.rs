@@ -25,7 +25,8 @@ pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<Ke
     records.sort_by_key(|record| &record.name);
     let survey = fleet.survey(only).await?;
     let default = only.is_none_or(|id| id == 0).then(|| default_record(fleet, &survey)).transpose()?;
-    let default = default.map(|record| describe(&record, fleet.default.cluster_id, &survey, Vec::new()));
+    let default =
+        default.map(|record| describe(&record, fleet.default.cluster_id, &survey, voter_problems(fleet, &record)));
     let named = records.into_iter().map(|record| {
         describe(record, cluster_id(fleet, record), &survey, placement_problems(record, &catalog, &survey))
     });
@@ -63,6 +64,16 @@ fn default_record(fleet: &Fleet, survey: &Survey) -> Result<KeyspaceRecord, Erro
         is_ready: true,
         ..KeyspaceRecord::default()
     })
+}
+
+/// Autopilot removes a dead voter even if it has no replacement, and a forced cluster starts with one voter.
+fn voter_problems(fleet: &Fleet, default: &KeyspaceRecord) -> Vec<String> {
+    let wanted = fleet.options.autopilot.as_ref().map_or(0, |autopilot| autopilot.cluster_size);
+    let members = default.replicas.len();
+    if members >= wanted {
+        return Vec::new();
+    }
+    vec![format!("only {members} of the {wanted} voters that --cluster-size asks for exist; start more, or lower it")]
 }
 
 fn placement_problems(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Vec<String> {

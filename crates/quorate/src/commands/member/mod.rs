@@ -115,19 +115,23 @@ async fn resolve_id(member: Option<&str>, context: &Context) -> Result<u64, CliE
     match parse_uint(member, 16) {
         Ok(id) => Ok(id),
         Err(error) => {
-            let text = format!("bad member ID arg ({error}), expecting ID in Hex");
+            let text = format!("bad member ID arg ({error}), expecting ID in Hex or a name from `quorate member list`");
             find_by_name(member, context).await?.ok_or_else(|| CliError::usage(text))
         }
     }
 }
 
-/// The ID of the member with this name, if there is exactly one.
+/// The ID of the member with this name. Fails if there are several, as while a wiped member replaces its old self.
 pub async fn find_by_name(name: &str, context: &Context) -> Result<Option<u64>, CliError> {
     // Serializable, because there may be no quorum. The server rejects a stale ID later.
     let request = MemberListRequest { linearizable: false };
     let list = context.client().await?.cluster().member_list(request).await?;
-    let mut matching = list.members.iter().filter(|member| member.name == name);
-    Ok(matching.next().filter(|_| matching.next().is_none()).map(|member| member.id))
+    let ids: Vec<u64> = list.members.iter().filter(|member| member.name == name).map(|member| member.id).collect();
+    if ids.len() > 1 {
+        let ids: Vec<String> = ids.iter().map(|id| format!("{id:x}")).collect();
+        return Err(CliError::usage(format!("several members are named {name:?}; use an ID: {}", ids.join(", "))));
+    }
+    Ok(ids.first().copied())
 }
 
 /// Splits a comma-separated list of peer URLs.

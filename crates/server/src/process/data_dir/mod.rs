@@ -39,8 +39,8 @@ pub(crate) async fn prepare(config: &mut Config, keyring: Option<&Keyring>) -> R
     if DirId::of(&config.data_dir).is_ok() {
         quorate_node::check_key(&config.data_dir, keyring, &OsEnv::new())?;
     }
-    if keyring.is_some() {
-        warn_about_retained_data(Layout(&config.data_dir));
+    if let Some(keyring) = keyring {
+        warn_about_retained_data(Layout(&config.data_dir), keyring);
     }
     config.wal_dir = config.wal_dir.take().map(effective_wal_dir);
     Ok(())
@@ -54,10 +54,13 @@ pub(crate) fn offline_wal_dir(data_dir: &Path, wal_dir: PathBuf) -> PathBuf {
 }
 
 /// Data that was set aside is the operator's to delete, and encrypting the member does not cover it.
-fn warn_about_retained_data(layout: Layout<'_>) {
+fn warn_about_retained_data(layout: Layout<'_>, keyring: &Keyring) {
     let names = files::names(layout.0).unwrap_or_default();
     let aside = names.iter().filter(|name| name.starts_with("replaced-") || *name == reset::REMOVED);
-    for path in aside.map(|name| layout.0.join(name)).chain([layout.etcd_db()]).filter(|path| path.exists()) {
+    let opens_with = |path: &Path, keyring| quorate_node::check_key(path, keyring, &OsEnv::new()).is_ok();
+    let is_encrypted = |path: &Path| opens_with(path, Some(keyring)) && !opens_with(path, None);
+    let plain = aside.map(|name| layout.0.join(name)).filter(|path| !is_encrypted(path));
+    for path in plain.chain([layout.etcd_db()]).filter(|path| path.exists()) {
         tracing::warn!(path = %path.display(), "this earlier data may be unencrypted; delete it when no longer needed");
     }
 }

@@ -33,6 +33,10 @@ pub async fn remove(
     let mut remaining: Vec<&Candidate> = members.iter().collect();
     let mut reported = ScaleDownResponse::default();
     let mut stall = Stall::new(Instant::now());
+    if !members.is_empty() {
+        let names: Vec<String> = members.iter().map(|member| member.name.escape_debug().to_string()).collect();
+        eprintln!("Removing {}. The cluster continues if this command exits", names.join(", "));
+    }
     loop {
         // Without members, this cancels an earlier scale-down to a smaller size.
         let progress = match request(client, members).await {
