@@ -6,10 +6,10 @@
 
 use crate::Location;
 use crate::error::Result;
-use crate::format::{Base, Head, Home, Name, Pack, Segment, TimelineId};
+use crate::format::{Base, Head, Home, Member, Name, Pack, Segment, TimelineId};
 use quorate_core::Revision;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A name and the object's size.
@@ -25,6 +25,8 @@ pub(crate) struct Catalog {
     pub places: Places,
     /// The newest base that a member's head mentions, if the home is shared.
     pub announced_base: Option<Base>,
+    /// The data directories that the timeline lists. Only a reader of the whole archive loads them.
+    pub members: BTreeSet<u64>,
 }
 
 /// The pack that holds each segment, and the segment's offset in it.
@@ -61,6 +63,11 @@ pub(crate) async fn timelines(location: &Location) -> Result<Vec<TimelineId>> {
     Ok(ids)
 }
 
+/// The IDs of the data directories that have belonged to the timeline's cluster.
+pub(crate) async fn members(location: &Location, timeline: TimelineId) -> Result<BTreeSet<u64>> {
+    Ok(list(location, timeline, None).await?.into_iter().map(|(Member(id), _)| id).collect())
+}
+
 /// Lists the objects of one kind, in order.
 pub(crate) async fn list<T: Name>(
     location: &Location,
@@ -81,6 +88,7 @@ impl Catalog {
             heads: Vec::new(),
             places: Places::default(),
             announced_base: None,
+            members: BTreeSet::new(),
         }
     }
 
@@ -97,6 +105,13 @@ impl Catalog {
             segments.sort();
         }
         Ok(Self { bases, segments, heads, ..Self::empty(Home::Own(timeline)) })
+    }
+
+    /// Whether the cluster that wrote `other` began this timeline later, after a recovery or a gap. Needs no clock.
+    pub(crate) fn succeeds(&self, other: &Self) -> bool {
+        let own_id = self.home.timeline();
+        let other_id = other.home.timeline();
+        own_id.cluster == other_id.cluster && own_id > other_id && !self.members.is_disjoint(&other.members)
     }
 
     /// Oldest first.
@@ -193,12 +208,12 @@ impl Catalog {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use quorate_core::ClusterId;
 
     /// `2-5` is a segment, `!2-5` one after a gap, `b5` a base and `h5` a head. Times and revisions equal the index.
-    fn catalog(objects: &str) -> Catalog {
+    pub(crate) fn catalog(objects: &str) -> Catalog {
         let timeline = TimelineId::new(ClusterId::new(1), 0, None);
         let mut catalog = Catalog::empty(Home::Own(timeline));
         for object in objects.split_whitespace() {

@@ -2,7 +2,7 @@
 
 use super::plan::trim;
 use super::replay::Replayer;
-use super::selection::{Choice, Selected, select};
+use super::selection::{Choice, Selected, choose_from_earlier, select};
 use super::summary::{Point, system_time};
 use super::{Plan, Target};
 use crate::error::{BackupError, Result};
@@ -132,6 +132,10 @@ impl Plan {
                 entry.insert(keyspaces.settings(location, keyring, version).await?);
             }
             let settings = versions.get(&version).and_then(|it| it.get(&known.listed.id)).cloned().unwrap_or_default();
+            let choice = match choice {
+                Choice::NotArchived => choose_from_earlier(&self.earlier, known, target),
+                choice => choice,
+            };
             let outcome = match choice {
                 Choice::Restore { track, span, ends_early } => {
                     let replayer = Replayer::new(location, track, trim(span, target), target);
@@ -140,11 +144,7 @@ impl Plan {
                 }
                 Choice::Damaged(missing) => return Err(BackupError::Missing(missing).in_keyspace(&name)),
                 Choice::Absent(reason) => KeyspaceOutcome::Absent(reason),
-                Choice::NotArchived => KeyspaceOutcome::LeftOut(format!(
-                    "this timeline has no base of it yet; once the cluster runs, `quorate keyspace restore {name} {}` \
-                     searches the earlier timelines too",
-                    location.url()
-                )),
+                Choice::NotArchived => KeyspaceOutcome::LeftOut("the archive has no base of it at this point".into()),
                 Choice::NotCovered => KeyspaceOutcome::LeftOut(not_covered(&name, &settings)),
             };
             outcomes.insert(name, outcome);

@@ -98,7 +98,9 @@ impl Keyspaces {
     pub(super) fn summaries(&self) -> Vec<KeyspaceBackup> {
         let summarize = |known: &Known| {
             let tracks: Vec<_> = known.tracks.iter().map(Timeline::new).collect();
-            let mut problems: Vec<_> = tracks.iter().flat_map(|track| track.problems.clone()).collect();
+            // Where an older track lacks a base, a gap follows, and no upload will come.
+            let mut problems: Vec<_> = known.tracks.iter().rev().skip(1).flat_map(Catalog::missing).collect();
+            problems.extend(tracks.last().into_iter().flat_map(|newest| newest.problems.clone()));
             if problems.is_empty() {
                 problems.extend(self.check_complete(known).err().map(|error| error.to_string()));
             }

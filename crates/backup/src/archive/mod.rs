@@ -30,7 +30,7 @@ use std::sync::Arc;
 /// The listing of an archive at one moment.
 pub struct Archive {
     location: Location,
-    /// Never empty.
+    /// Oldest first, and never empty.
     catalogs: Vec<Catalog>,
     /// The named keyspaces of each of those timelines.
     keyspaces: Vec<Arc<Keyspaces>>,
@@ -42,14 +42,22 @@ impl Archive {
     /// # Errors
     /// The store fails, or holds no such timeline.
     pub async fn open(url: &BackupUrl, timeline: Option<&str>) -> Result<Self> {
-        let location = Location::open(url)?;
+        Self::open_at(Location::open(url)?, timeline).await
+    }
+
+    /// As [`Archive::open`], with a store that is already open.
+    #[doc(hidden)]
+    pub async fn open_at(location: Location, timeline: Option<&str>) -> Result<Self> {
+        let url = location.url().clone();
         let mut catalogs = Vec::new();
         for id in catalog::timelines(&location).await? {
             if id.to_string().starts_with(timeline.unwrap_or_default()) {
-                catalogs.push(Catalog::load(&location, id).await?);
+                let members = catalog::members(&location, id).await?;
+                catalogs.push(Catalog { members, ..Catalog::load(&location, id).await? });
             }
         }
         catalogs.retain(|catalog| catalog.end_index() > 0 || !catalog.bases.is_empty());
+        catalogs.sort_by_key(|catalog| catalog.home.timeline().created_ms());
         let mut keyspaces = Vec::new();
         for catalog in &catalogs {
             keyspaces.push(Arc::new(Keyspaces::load(&location, catalog.home.timeline()).await?));
@@ -61,7 +69,7 @@ impl Archive {
         }
     }
 
-    /// The timelines and their restorable windows, according to the objects' names and tables.
+    /// The timelines, oldest first, and their restorable windows, according to the objects' names and tables.
     pub fn timelines(&self) -> Vec<Timeline> {
         let summarize = |(catalog, keyspaces): (&Catalog, &Arc<Keyspaces>)| {
             let mut timeline = Timeline::new(catalog);

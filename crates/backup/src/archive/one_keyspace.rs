@@ -9,7 +9,8 @@ use crate::catalog::{Catalog, Span};
 use crate::error::{BackupError, Result};
 
 struct Candidate<'a> {
-    keyspaces: &'a Keyspaces,
+    /// The default keyspace's objects in the same timeline.
+    timeline: &'a Catalog,
     track: &'a Catalog,
     span: Span,
     ends_early: Option<Point>,
@@ -44,12 +45,12 @@ impl Archive {
         let preferred = choose(&self.catalogs, moment).ok().map(|(catalog, _)| catalog.home.timeline());
         let mut candidates = Vec::new();
         let mut damage = None;
-        for keyspaces in &self.keyspaces {
+        for (timeline, keyspaces) in self.catalogs.iter().zip(&self.keyspaces) {
             for choice in choices(keyspaces, name, target) {
                 match choice {
                     Choice::Restore { ends_early: Some(_), .. } if matches!(target, Target::Revision(_)) => {}
                     Choice::Restore { track, span, ends_early } => {
-                        candidates.push(Candidate { keyspaces, track, span, ends_early });
+                        candidates.push(Candidate { timeline, track, span, ends_early });
                     }
                     // An older timeline must not stand in for the damaged one.
                     Choice::Damaged(missing) if Some(keyspaces.timeline) == preferred => {
@@ -63,13 +64,17 @@ impl Archive {
                 }
             }
         }
-        let is_preferred = |candidate: &Candidate| Some(candidate.keyspaces.timeline) == preferred;
+        let is_preferred = |candidate: &Candidate| Some(candidate.timeline.home.timeline()) == preferred;
         if moment == target && candidates.iter().any(is_preferred) {
             candidates.retain(is_preferred);
+        } else if moment == target {
+            let timelines: Vec<_> = candidates.iter().map(|candidate| candidate.timeline).collect();
+            candidates.retain(|candidate| !timelines.iter().any(|other| other.succeeds(candidate.timeline)));
         }
         match candidates.pop() {
-            Some(Candidate { keyspaces, track, span, ends_early }) if candidates.is_empty() => {
-                let is_superseded = target == Target::Latest && preferred.is_some_and(|it| it != keyspaces.timeline);
+            Some(Candidate { timeline, track, span, ends_early }) if candidates.is_empty() => {
+                let is_superseded =
+                    target == Target::Latest && preferred.is_some_and(|it| it != timeline.home.timeline());
                 let ends_early = ends_early.or(is_superseded.then(|| Window::new(&span).end));
                 Ok(Plan::of_keyspace(&self.location, track, span, target, ends_early))
             }

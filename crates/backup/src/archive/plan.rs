@@ -74,6 +74,8 @@ pub struct Plan {
     pub(super) replayer: Replayer,
     /// The named keyspaces of the timeline. `None` in the plan for one of them.
     pub(super) keyspaces: Option<Arc<Keyspaces>>,
+    /// Those of the same cluster's earlier timelines, newest first.
+    pub(super) earlier: Vec<Arc<Keyspaces>>,
     pub(super) skipped: Vec<String>,
     /// The end of the chosen window.
     pub(super) end: Target,
@@ -96,8 +98,10 @@ impl Plan {
         })?;
         let is_last = span.end_index >= catalog.end_index();
         let end = if is_last { Target::Latest } else { Target::Time(Window::new(&span).end.time) };
+        let earlier = catalogs.iter().zip(keyspaces).rev().filter(|(other, _)| catalog.succeeds(other));
+        let earlier = earlier.map(|(_, keyspaces)| keyspaces.clone()).collect();
         let keyspaces = keyspaces.iter().find(|it| it.timeline == catalog.home.timeline()).cloned();
-        Ok(Self { keyspaces, end, ..Self::of_keyspace(location, catalog, span, target, None) })
+        Ok(Self { keyspaces, earlier, end, ..Self::of_keyspace(location, catalog, span, target, None) })
     }
 
     pub(super) fn of_keyspace(
@@ -111,6 +115,7 @@ impl Plan {
             timeline: catalog.home.timeline(),
             replayer: Replayer::new(location, catalog, trim(span, target), target),
             keyspaces: None,
+            earlier: Vec::new(),
             skipped: Vec::new(),
             end: Target::Latest,
             ends_early,
@@ -126,6 +131,12 @@ impl Plan {
     /// The id of the chosen timeline.
     pub fn timeline(&self) -> String {
         self.timeline.to_string()
+    }
+
+    /// The id of the timeline that the same cluster wrote before it was recovered, or before a gap. `None` in the plan
+    /// for a named keyspace.
+    pub fn previous_timeline(&self) -> Option<String> {
+        self.earlier.first().map(|keyspaces| keyspaces.timeline.to_string())
     }
 
     /// Creates a member of a new cluster in a data directory that the caller has [claimed](quorate_node::claim). With a
@@ -158,13 +169,23 @@ pub(super) fn choose(catalogs: &[Catalog], target: Target) -> std::result::Resul
         let span = catalog.spans().into_iter().rfind(|span| target.is_in(Window::new(span)));
         candidates.extend(span.map(|span| (catalog, span)));
     }
-    candidates.sort_by_key(|(_, span)| span.end_time_ms);
-    let (catalog, span) = candidates.pop().ok_or("is outside the restorable window")?;
+    let has_successor = |catalog: &Catalog| candidates.iter().any(|(other, _)| other.succeeds(catalog));
+    let newest = candidates.iter().filter(|(catalog, _)| !has_successor(catalog)).max_by_key(|(_, it)| it.end_time_ms);
+    let (catalog, span) = newest.cloned().ok_or("is outside the restorable window")?;
+
     // A cluster that was restored or recovered takes over from its predecessors, in time and in revisions.
     let start = &catalog.bases[0].0;
-    let precedes = |other: &Span| other.end_time_ms <= start.time_ms && other.end_revision <= start.revision;
-    let has_unknown_rival = target == Target::Latest && catalogs.iter().any(|catalog| catalog.bases.is_empty());
-    if has_unknown_rival || !candidates.iter().all(|(_, other)| precedes(other)) {
+    let is_rival = |(other, other_span): &(&Catalog, Span)| {
+        // The same cluster may have archived its old entries again, so only a revision can be ambiguous.
+        let is_overtaken = catalog.succeeds(other)
+            && !matches!(target, Target::Revision(_))
+            && other_span.end_revision <= span.end_revision;
+        let has_ended = other_span.end_time_ms <= start.time_ms && other_span.end_revision <= start.revision;
+        other.home != catalog.home && !is_overtaken && !has_ended
+    };
+    // Without a base, nothing shows how far a timeline has come.
+    let may_be_newer = |other: &Catalog| other.bases.is_empty() && !catalog.succeeds(other);
+    if candidates.iter().any(is_rival) || target == Target::Latest && catalogs.iter().any(may_be_newer) {
         return Err("could be in more than one timeline; choose one with --timeline");
     }
     if target == Target::Latest && span.end_index < catalog.end_index() {
@@ -181,4 +202,33 @@ pub(super) fn trim(mut span: Span, target: Target) -> Span {
     let last = span.segments.iter().position(|(segment, _)| target.precedes(segment.time_ms, segment.revision));
     span.segments.truncate(last.map_or(usize::MAX, |last| last + 1));
     Span { bases: vec![base], ..span }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::catalog;
+    use crate::format::Home;
+    use quorate_core::ClusterId;
+
+    #[test]
+    fn a_later_timeline_of_the_same_members_is_chosen_once_it_has_overtaken_the_earlier() {
+        let timeline = |created_ms, member, objects| Catalog {
+            home: Home::Own(TimelineId::new(ClusterId::new(1), created_ms, None)),
+            members: [member].into(),
+            ..catalog(objects)
+        };
+        for (member, objects, target, is_chosen) in [
+            (7, "b0 !0-9", Target::Latest, true),
+            (7, "b0 !0-3", Target::Latest, false),
+            (7, "b0 !0-9", Target::Revision(Revision::new(4)), false),
+            // Another cluster with the same configuration.
+            (8, "b0 !0-9", Target::Latest, false),
+            (8, "b6 !5-9", Target::Latest, true),
+        ] {
+            let catalogs = [timeline(1, 7, "b0 !0-5"), timeline(2, member, objects)];
+            let chosen = choose(&catalogs, target).ok().map(|(chosen, _)| chosen.home == catalogs[1].home);
+            assert_eq!(chosen, is_chosen.then_some(true), "{member} {objects} {target}");
+        }
+    }
 }

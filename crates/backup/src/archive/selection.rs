@@ -8,6 +8,7 @@ use super::summary::{Point, Window, rfc3339, system_time};
 use crate::catalog::{Catalog, Span};
 use crate::history::rank;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// What a restore can do about one keyspace.
 pub(super) enum Choice<'a> {
@@ -62,6 +63,23 @@ pub(super) fn select(keyspaces: &Keyspaces, target: Target) -> BTreeMap<&str, Se
         }
     }
     selected
+}
+
+/// Chooses for a keyspace that has no base in the target's timeline, as when it has had no leader since that began.
+/// `earlier` are the same cluster's timelines before it, newest first.
+pub(super) fn choose_from_earlier<'a>(earlier: &'a [Arc<Keyspaces>], keyspace: &Known, target: Target) -> Choice<'a> {
+    // A forced cluster may have lost the end of its catalog, and then gives out an ID again.
+    let same = earlier.iter().filter_map(|keyspaces| keyspaces.known.get(&keyspace.listed.id));
+    for known in same.filter(|known| known.listed.name == keyspace.listed.name) {
+        match choose_span(known, target) {
+            Choice::Restore { track, span, .. } => {
+                return Choice::Restore { track, ends_early: Some(Window::new(&span).end), span };
+            }
+            damaged @ Choice::Damaged(_) => return damaged,
+            Choice::Absent(_) | Choice::NotCovered | Choice::NotArchived => {}
+        }
+    }
+    Choice::NotArchived
 }
 
 /// Chooses the span that holds the target, or else the last one before it.

@@ -47,6 +47,11 @@ impl Context {
         &self,
         work: impl FnOnce(&ArchiveSource) -> Result<T> + Send + 'static,
     ) -> Result<T> {
+        // A second thread would make a simulation nondeterministic.
+        #[cfg(feature = "testing")]
+        if self.location.is_simulated() {
+            return work(&self.source);
+        }
         let source = self.source.clone();
         tokio::task::spawn_blocking(move || work(&source)).await.map_err(|_| Error::Stopped)?
     }

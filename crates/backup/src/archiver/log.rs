@@ -80,21 +80,20 @@ impl<'a> LogWriter<'a> {
             context.location.put(&Member(id).path(tail.timeline), Bytes::new()).await?;
             tail.members.insert(id);
         }
-        let (time_ms, is_idle) = (confirmed_time_ms(context).await, is_archived(context, tail));
+        let time_ms = confirmed_time_ms(context).await;
+        let is_idle = is_archived(context, tail);
         let mut is_complete = is_idle;
         while !is_complete {
-            record_gap(context, &mut tail.segment);
-            let (timeline, previous) = (tail.timeline, tail.segment);
-            let encoded =
-                context.blocking(move |source| encode(source, Home::Own(timeline), previous, time_ms)).await?;
+            let timeline = tail.timeline;
+            let encoded = next_segment(context, Home::Own(timeline), &mut tail.segment, time_ms).await?;
             let Some(Encoded { segment, bytes, is_newest }) = encoded else { return Ok(()) };
             let length = bytes.len();
             context.location.put(&segment.path(timeline), bytes).await?;
             context.status.uploaded(length);
             context.status.archived(segment.next, segment.time_ms);
             context.source.release_before(segment.next - 1);
-            (tail.segment, is_complete) = (Some(segment), is_newest);
-            if previous.is_none() {
+            is_complete = is_newest;
+            if tail.segment.replace(segment).is_none() {
                 self.started.send_replace(Some(timeline));
             }
             // Followers release their logs only when the head advances.
@@ -141,14 +140,26 @@ async fn write_head(context: &Context, tail: &mut Tail, confirmed_ms: u64) -> Re
     Ok(())
 }
 
-/// Encodes the entries after `previous`. Without one, starts at the cluster's first entry if the log still has it,
-/// which makes the whole history restorable, and otherwise at the newest. Returns `None` if a purge came first.
-pub(super) fn encode(
-    source: &ArchiveSource,
+/// Encodes the segment after `tail`, which is cleared if a gap follows it. Returns `None` if a purge came first.
+pub(super) async fn next_segment(
+    context: &Context,
     home: Home,
-    previous: Option<Segment>,
+    tail: &mut Option<Segment>,
     confirmed_ms: u64,
 ) -> Result<Option<Encoded>> {
+    record_gap(context, tail);
+    let source = &context.source;
+    // A base needs a segment to belong to, and an idle keyspace may have purged its whole log.
+    if tail.is_none() && source.first_index() >= source.next_index() && context.node.leads() {
+        timeout(UPLOAD_INTERVAL, source.write_no_op()).await.map_err(|_| quorate_node::Error::Timeout)??;
+    }
+    let previous = *tail;
+    context.blocking(move |source| encode(source, home, previous, confirmed_ms)).await
+}
+
+/// Encodes the entries after `previous`. Without one, starts at the cluster's first entry if the log still has it,
+/// which makes the whole history restorable, and otherwise at the newest.
+fn encode(source: &ArchiveSource, home: Home, previous: Option<Segment>, confirmed_ms: u64) -> Result<Option<Encoded>> {
     let position = source.position();
     let first = match previous {
         Some(previous) => previous.next,

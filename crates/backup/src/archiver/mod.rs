@@ -89,7 +89,12 @@ impl Archiver {
     /// # Errors
     /// As [`BackupOptions::check`], or the node's handle lacks the root role.
     pub fn start(node: &Node, options: BackupOptions) -> Result<Self> {
-        let location = options.open()?;
+        Self::start_at(node, options.open()?, options)
+    }
+
+    /// As [`Archiver::start`], with a store that is already open.
+    #[doc(hidden)]
+    pub fn start_at(node: &Node, location: Location, options: BackupOptions) -> Result<Self> {
         let context = Context::new(node.archive_source()?, location, options);
         let status = context.status.clone();
         let stop = CancellationToken::new();

@@ -4,9 +4,9 @@
 //! timeline belongs to this cluster only if it lists the data directory of a current member.
 
 use super::context::{Context, now_ms};
-use crate::catalog::{list, timelines};
+use crate::catalog::{list, members, timelines};
 use crate::error::Result;
-use crate::format::{Head, Member, Segment, TimelineId};
+use crate::format::{Head, Segment, TimelineId};
 use crate::history;
 use quorate_node::archive::ArchiveSource;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ pub(super) struct Tail {
 pub(super) async fn own_timeline(context: &Context) -> Result<Option<Tail>> {
     let (location, own) = (&context.location, context.source.data_dir_ids());
     for timeline in timelines(location).await?.into_iter().rev().filter(|id| id.cluster == context.node.cluster_id()) {
-        let members = list(location, timeline, None).await?.into_iter().map(|(Member(id), _)| id).collect();
+        let members = members(location, timeline).await?;
         if !own.is_disjoint(&members) {
             let head = list(location, timeline, None).await?.pop().map(|(head, _)| head);
             return Ok(Some(Tail { timeline, members, segment: None, head }));
@@ -72,7 +72,7 @@ pub(super) async fn continues(context: &Context, segment: &Segment) -> Result<bo
     if segment.next > source.next_index() {
         return Ok(false);
     }
-    if let Some(hash) = context.hash_before(segment.next).await?.filter(|_| segment.last_hash != 0) {
+    if let Some(hash) = context.hash_before(segment.next).await? {
         return Ok(hash == segment.last_hash);
     }
     if was_recovered(source, segment) {

@@ -16,8 +16,12 @@ impl TimelineId {
 
     /// A new id, which sorts after `previous` even if the clock has gone back.
     pub(crate) fn new(cluster: ClusterId, now_ms: u64, previous: Option<Self>) -> Self {
-        let time_ms = now_ms.max(previous.map_or(0, |previous| (previous.stamp >> Self::RANDOM_BITS) + 1));
+        let time_ms = now_ms.max(previous.map_or(0, |previous| previous.created_ms() + 1));
         Self { cluster, stamp: time_ms << Self::RANDOM_BITS | rand::random_range(0..1 << Self::RANDOM_BITS) }
+    }
+
+    pub(crate) fn created_ms(self) -> u64 {
+        self.stamp >> Self::RANDOM_BITS
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {

@@ -56,6 +56,8 @@ impl Location {
                 MicrosoftAzureBuilder::from_env().with_container_name(name).with_retry(retries()).build().map(shared)
             }
             Service::File(_) => Ok(shared(LocalFileSystem::new().with_fsync(true))),
+            #[cfg(feature = "testing")]
+            Service::Simulated => return Err(BackupError::Config(format!("{url} has no store"))),
         };
         let store = store.map_err(|error| {
             let message = describe(&error);
@@ -63,6 +65,18 @@ impl Location {
             BackupError::Config(format!("{url}: {message}{fix}"))
         })?;
         Ok(Self { url: Arc::new(url.clone()), store, requests: Arc::default() })
+    }
+
+    /// The root of a simulated store.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub fn simulated(store: Arc<dyn ObjectStore>) -> Self {
+        Self { url: Arc::new(BackupUrl::simulated()), store, requests: Arc::default() }
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.url.service == Service::Simulated
     }
 
     /// The store, for one request.

@@ -22,6 +22,9 @@ pub(super) enum Service {
     Gcs(String),
     Azure(String),
     File(PathBuf),
+    /// A store that the simulation supplies. No text parses to it.
+    #[cfg(feature = "testing")]
+    Simulated,
 }
 
 impl BackupUrl {
@@ -30,6 +33,11 @@ impl BackupUrl {
         text.split_once("://").is_some_and(|(scheme, _)| {
             !scheme.is_empty() && scheme.chars().all(|character| character.is_ascii_alphanumeric())
         })
+    }
+
+    #[cfg(feature = "testing")]
+    pub(super) fn simulated() -> Self {
+        Self { text: "simulated://archive".into(), service: Service::Simulated, path: Path::default() }
     }
 
     /// The path of a `file://` URL.

@@ -195,6 +195,14 @@ impl ArchiveSource {
         Ok(entries.collect())
     }
 
+    /// Commits and applies an entry that changes nothing.
+    ///
+    /// # Errors
+    /// There is no quorum, or the node has stopped.
+    pub async fn write_no_op(&self) -> Result<(), Error> {
+        self.group().write_no_op().await.map(drop)
+    }
+
     /// Lets the node purge the entries before `index`.
     pub fn release_before(&self, index: u64) {
         self.group().archive_hold.release_before(self.backup, index);

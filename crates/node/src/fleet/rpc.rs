@@ -7,7 +7,7 @@ use crate::peer::fleet_call::{decode, encode};
 use bytes::Bytes;
 use pb::request::Kind;
 use prost::Message;
-use quorate_core::{Command, GroupId};
+use quorate_core::GroupId;
 use quorate_proto::fleet_v1 as pb;
 use std::time::Duration;
 
@@ -37,8 +37,7 @@ impl Fleet {
                 });
             }
             Kind::Barrier(_) => {
-                let written = self.cluster().write(Command::LeaseCheckpoint { remaining: Vec::new() }).await?;
-                return Ok(pb::Response { index: written.index, ..Default::default() });
+                return Ok(pb::Response { index: self.cluster().write_no_op().await?, ..Default::default() });
             }
             Kind::ClusterState(_) => {
                 return Ok(pb::Response { cluster_state: Some(self.cluster_state()), ..Default::default() });

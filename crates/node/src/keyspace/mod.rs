@@ -221,6 +221,11 @@ impl Group {
         self.write_as(&Caller::System, command).await
     }
 
+    /// Commits an entry that changes nothing, and returns its index.
+    pub(crate) async fn write_no_op(&self) -> Result<u64, Error> {
+        Ok(self.write(Command::LeaseCheckpoint { remaining: Vec::new() }).await?.index)
+    }
+
     /// Executes a command and waits until it is committed and applied locally. A state machine rejection is an error.
     pub(crate) async fn write_as(&self, caller: &Caller, command: Command) -> Result<Written, Error> {
         if *caller == Caller::Anonymous || self.state.store.auth().enabled() {

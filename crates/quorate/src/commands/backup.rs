@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use indicatif::DecimalBytes;
 use quorate_backup::{
-    Archive, BackupError, BackupUrl, KeyspaceBackup, KeyspaceOutcome, Point, Target, Timeline, Window,
+    Archive, BackupError, BackupUrl, KeyspaceBackup, KeyspaceOutcome, Plan, Point, Target, Timeline, Window,
 };
 use quorate_server::offline;
 use serde_json::json;
@@ -161,6 +161,7 @@ impl RestoreArgs {
         let (restored, data_dir) = restored.map_err(CliError::failed)?;
         let reached = restored.member.revision.get().saturating_sub_unsigned(revision_bump);
         print_line(format_args!("Replayed timeline {} to revision {reached}", plan.timeline()))?;
+        note_previous_timeline(&plan)?;
         restored.keyspaces.iter().try_for_each(|(name, outcome)| print_outcome(name, outcome))?;
         restored
             .problems
@@ -187,6 +188,17 @@ fn print_outcome(name: &str, outcome: &KeyspaceOutcome) -> Result<(), CliError> 
         KeyspaceOutcome::LeftOut(reason) => warn(format_args!("keyspace {name} is NOT restored: {reason}")),
         other => warn(format_args!("keyspace {name}: {other:?}")),
     }
+}
+
+/// A recovery may have left the default keyspace with fewer keys, or with none.
+pub(super) fn note_previous_timeline(plan: &Plan) -> Result<(), CliError> {
+    let Some(previous) = plan.previous_timeline() else { return Ok(()) };
+    let note = format!(
+        "note: timeline {} began with a recovery or a gap; for the default keyspace as it was before, use --timeline \
+         {previous}\n",
+        plan.timeline()
+    );
+    write(note.as_bytes(), std::io::stderr())
 }
 
 pub(super) fn warn_ends_early(keyspace: &str, end: &Point) -> Result<(), CliError> {

@@ -77,6 +77,16 @@ async fn names(cluster: &Cluster) -> Vec<String> {
     connect(cluster, "default").await.keyspace_list().await.unwrap().into_iter().map(|it| it.name).collect()
 }
 
+/// Moves all that a timeline holds of named keyspaces, except for the catalog.
+fn move_keyspace_data(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to.join("keyspaces")).unwrap();
+    for entry in std::fs::read_dir(from.join("keyspaces")).unwrap().map(Result::unwrap) {
+        if entry.file_name() != "catalog" {
+            std::fs::rename(entry.path(), to.join("keyspaces").join(entry.file_name())).unwrap();
+        }
+    }
+}
+
 /// What a command prints on both streams, whatever its exit code.
 fn printed(cli: &Cli, line: &str) -> String {
     let args: Vec<_> =
@@ -218,8 +228,23 @@ async fn a_forced_new_cluster_starts_a_timeline_with_every_keyspace() {
     archive.run("verify", &[]).unwrap();
     assert!(archive.restore_report(&[]).contains("keyspace a to revision 3\n"));
 
+    let [earlier, newest] = [0, 1].map(|index| archive.timelines()[index]["id"].as_str().unwrap().to_owned());
+    assert!(archive.restore_report(&[]).contains(&format!("as it was before, use --timeline {earlier}\n")));
+    let [earlier, newest] = [earlier, newest].map(|id| archive.path().join(id));
+
+    // A keyspace without a leader uploads nothing. It is then restored from the timeline before, and says so.
+    let hidden = archive.dir.path().join("hidden");
+    move_keyspace_data(&newest, &hidden);
+    let report = archive.restore_report(&[]);
+    assert!(report.contains("keyspace a to revision 2\n") && report.contains("keyspace a ends at"), "{report}");
+    assert!(archive.run("verify", &[]).unwrap_err().to_string().contains("the base is missing"));
+    move_keyspace_data(&hidden, &newest);
+
+    // In a timeline that has ended, that is not damage.
+    move_keyspace_data(&earlier, &hidden);
+    archive.run("verify", &[]).unwrap();
+
     // What remains is an archive in format 1, whose base still names the keyspace.
-    let newest = archive.path().join(archive.timelines()[1]["id"].as_str().unwrap());
     std::fs::remove_dir_all(newest.join("keyspaces")).unwrap();
     assert!(archive.restore_report(&[]).contains("keyspace a is NOT restored: the archive has only the default"));
 }

@@ -5,14 +5,14 @@
 //! not from the last pack's.
 
 use super::super::context::{Context, now_ms};
-use super::super::log::{Encoded, QUIET_MS, UPLOAD_INTERVAL, confirmed_time_ms, encode};
-use super::super::resume::{continues, own_timeline, record_gap, was_recovered};
+use super::super::log::{Encoded, QUIET_MS, UPLOAD_INTERVAL, confirmed_time_ms, next_segment};
+use super::super::resume::{continues, own_timeline, was_recovered};
 use super::super::status::Task;
 use super::packs::PackWriter;
 use super::{Ledger, Replicas, Stream, Tail, catalog, encryption};
 use crate::catalog::timelines;
 use crate::error::{BackupError, Result};
-use crate::format::{Home, Mark, MemberHead, Name, Part, Segment, TimelineId, Track, encode_rows, seal};
+use crate::format::{Home, Mark, MemberHead, Name, Part, TimelineId, Track, encode_rows, seal};
 use crate::shared;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -362,29 +362,11 @@ async fn encode_part(
     mut tail: Tail,
     confirmed_ms: u64,
 ) -> Result<Option<(Part, Encoded)>> {
-    record_gap(&stream.context, &mut tail.segment);
+    let encoded = next_segment(&stream.context, home, &mut tail.segment, confirmed_ms).await;
     *stream.tail.lock() = Some(tail);
-    let encoded = stream.context.blocking(move |source| {
-        let position = source.position();
-        if tail.segment.is_some() || source.first_index() < position.next_index || position.next_index == 0 {
-            return encode(source, home, tail.segment, confirmed_ms);
-        }
-        // An idle keyspace may have purged its whole log. An empty part marks the place for its base.
-        let segment = Segment {
-            first: position.next_index - 1,
-            next: position.next_index,
-            time_ms: confirmed_ms,
-            revision: position.revision,
-            previous_hash: 0,
-            last_hash: 0,
-        };
-        Ok(Some(Encoded { segment, bytes: Bytes::new(), is_newest: true }))
-    });
-    Ok(encoded.await?.map(|encoded| {
-        (
-            Part { track: tail.track, segment: encoded.segment, confirmed_ms: 0, bytes: encoded.bytes.len() as u64 },
-            encoded,
-        )
+    Ok(encoded?.map(|encoded| {
+        let bytes = encoded.bytes.len() as u64;
+        (Part { track: tail.track, segment: encoded.segment, confirmed_ms: 0, bytes }, encoded)
     }))
 }
 

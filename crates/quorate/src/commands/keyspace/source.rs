@@ -8,7 +8,7 @@ use quorate_backup::{Archive, BackupError, BackupUrl, PointSnapshot, Target};
 use quorate_crypto::{Decryptor, Keyring, is_encrypted};
 use quorate_server::offline::SNAPSHOT_CONTEXT;
 
-use crate::commands::backup::warn_ends_early;
+use crate::commands::backup::{note_previous_timeline, warn_ends_early};
 use crate::commands::snapshot_url::LocalSnapshot;
 use crate::error::CliError;
 use crate::go_compat::os_error;
@@ -67,6 +67,7 @@ impl Source {
         let keyspace = keyspace.as_deref().unwrap_or(implied);
         let plan = archive.plan_keyspace(keyspace, target.unwrap_or(Target::Latest))?;
         plan.ends_early().iter().try_for_each(|end| warn_ends_early(keyspace, end))?;
+        note_previous_timeline(&plan)?;
         let progress = Progress::new("replaying", Unit::Bytes);
         Ok(Self::Point(Box::new(plan.snapshot(keyring, |done, total| progress.update(done, total)).await?)))
     }
