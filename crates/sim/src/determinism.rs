@@ -5,7 +5,7 @@
 //! runs in its own process. [`TraceHash`] checks that two runs were identical.
 #![allow(unsafe_code)]
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// Generator state. While it is 0, no seed is set and the overrides forward to the kernel.
 static STATE: AtomicU64 = AtomicU64::new(0);
@@ -22,6 +22,14 @@ static CLOCK: AtomicU64 = AtomicU64::new(0);
 /// Sets the time that `clock_gettime` reports.
 pub fn set_clock(now: std::time::Duration) {
     CLOCK.store(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX), Ordering::SeqCst);
+}
+
+/// How far the wall clock of the machine that is running has been stepped, in nanoseconds.
+static WALL_OFFSET: AtomicI64 = AtomicI64::new(0);
+
+/// Sets what `clock_gettime` adds to the wall clock.
+pub fn set_wall_offset_ms(offset_ms: i64) {
+    WALL_OFFSET.store(offset_ms * 1_000_000, Ordering::SeqCst);
 }
 
 /// SplitMix64's output function.
@@ -53,8 +61,10 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -
 }
 
 /// Initial readings of the wall clock and of all other clocks, in seconds.
-const WALL_START_SECONDS: i64 = 1_700_000_000;
-const UPTIME_START_SECONDS: i64 = 1_000_000;
+pub const WALL_START_SECONDS: u64 = 1_700_000_000;
+const UPTIME_START_SECONDS: u64 = 1_000_000;
+
+const SECOND_NANOS: u64 = 1_000_000_000;
 
 /// Overrides libc's `clock_gettime` for the whole process.
 ///
@@ -68,8 +78,13 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, out: *mut libc::t
     }
     let now = CLOCK.load(Ordering::SeqCst);
     let is_wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
-    let start = if is_wall { WALL_START_SECONDS } else { UPTIME_START_SECONDS };
-    let now = libc::timespec { tv_sec: start + (now / 1_000_000_000) as i64, tv_nsec: (now % 1_000_000_000) as i64 };
+    let start = if is_wall {
+        (WALL_START_SECONDS * SECOND_NANOS).saturating_add_signed(WALL_OFFSET.load(Ordering::SeqCst))
+    } else {
+        UPTIME_START_SECONDS * SECOND_NANOS
+    };
+    let now = start + now;
+    let now = libc::timespec { tv_sec: (now / SECOND_NANOS) as i64, tv_nsec: (now % SECOND_NANOS) as i64 };
     // SAFETY: `out` is writable.
     unsafe { out.write(now) };
     0

@@ -8,6 +8,7 @@
 //! clients observed. Each seed needs its own process; see [`determinism`].
 #![deny(unsafe_code)]
 
+mod bucket;
 mod client;
 mod clock;
 pub mod determinism;

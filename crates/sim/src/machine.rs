@@ -3,12 +3,14 @@
 //! Killing the process drops the runtime, which cancels every task at its current await point.
 
 use crate::clock::MachineClock;
+use crate::determinism::{self, WALL_START_SECONDS};
 use crate::grpc::CLIENT_PORT;
 use crate::network::Network;
 use crate::plan::PageCheck;
 use crate::random::Random;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_backup::{Archiver, BackupOptions, Location, RestoredCluster};
 use quorate_core::{GroupId, KeyRange, View};
 use quorate_node::env::{Accepted, BoxFuture, ByteStream, Env, Listener};
 use quorate_node::urls::{self, Address};
@@ -122,6 +124,8 @@ pub struct Machine {
     pub disk: FaultDisk,
     pub pages: PageCheck,
     pub options: NodeOptions,
+    /// The continuous backup that the process runs.
+    pub backup: Option<(Location, BackupOptions)>,
     sync_times: Arc<SyncTimes>,
     network: Network,
     handles: MachineHandles,
@@ -157,6 +161,7 @@ impl Machine {
             disk: sync_times.new_disk(),
             pages: PageCheck::Checked,
             options: NodeOptions::default(),
+            backup: None,
             sync_times,
             network,
             handles,
@@ -217,7 +222,8 @@ impl Machine {
         let handle = self.handle();
         *handle.inner.lock() = HandleState { jobs: Some(jobs), clock: Some(clock.clone()), ..HandleState::default() };
         let env = self.env(clock.clone());
-        runtime.spawn(run_process(self.config.clone(), self.options.clone(), self.process_kind, env, handle, queue));
+        let start = Process::start(self.config.clone(), self.options.clone(), self.process_kind, env);
+        runtime.spawn(run_process(start, self.backup.clone(), handle, queue));
         self.boot = Some(Boot { runtime, clock });
         self.paused = None;
     }
@@ -250,6 +256,13 @@ impl Machine {
         let env: Arc<dyn Env> = self.env(Arc::new(MachineClock::new(Duration::ZERO, 1.0)));
         let restored = paused_runtime().block_on(quorate_node::restore(&restore, &env, |_, _| {}));
         restored.map_err(|error| error.to_string())
+    }
+
+    /// Restores the data directory from a continuous backup. The machine must be off.
+    pub fn restore_cluster(&self, plan: &quorate_backup::Plan) -> Result<RestoredCluster, String> {
+        let env: Arc<dyn Env> = self.env(Arc::new(MachineClock::new(Duration::ZERO, 1.0)));
+        let restore = plan.restore_cluster(&self.config, self.options.encryption.as_ref(), 0, &env, |_, _| {});
+        paused_runtime().block_on(restore).map_err(|error| error.to_string())
     }
 
     /// Changes the value of one live key and keeps all checksums valid, so that this replica silently diverges. The
@@ -294,6 +307,10 @@ impl Machine {
     /// Steps the wall clock forward or backward.
     pub fn step_wall_clock(&self, by_ms: i64) {
         self.wall_clock_offset_ms.fetch_add(by_ms, Ordering::SeqCst);
+    }
+
+    pub fn has_true_wall_clock(&self) -> bool {
+        self.wall_clock_offset_ms.load(Ordering::SeqCst) == 0
     }
 
     /// Kills the process. Unsynced writes remain in the page cache.
@@ -349,6 +366,7 @@ impl Machine {
             missed = now - since;
             self.paused = None;
         }
+        determinism::set_wall_offset_ms(self.wall_clock_offset_ms.load(Ordering::SeqCst));
         boot.runtime.block_on(async {
             let end = boot.clock.begin_tick(now, tick, missed);
             if !missed.is_zero() {
@@ -357,6 +375,7 @@ impl Machine {
             }
             tokio::time::sleep_until(end).await;
         });
+        determinism::set_wall_offset_ms(0);
     }
 }
 
@@ -446,15 +465,17 @@ fn server_config(node: Config, request_bytes_max: usize) -> Result<ServerConfig,
 
 /// The simulated process: starts the node or server, then runs client jobs until it stops.
 async fn run_process(
-    config: Config,
-    options: NodeOptions,
-    process_kind: ProcessKind,
-    env: Arc<SimEnv>,
+    start: impl Future<Output = Result<Process, String>>,
+    backup: Option<(Location, BackupOptions)>,
     handle: Arc<MachineHandle>,
     mut jobs: mpsc::UnboundedReceiver<Job>,
 ) {
-    let process = match Process::start(config, options, process_kind, env).await {
-        Ok(process) => process,
+    let started = start.await.and_then(|process| {
+        let archiver = backup.map(|(location, options)| Archiver::start_at(process.node(), location, options));
+        Ok((process, archiver.transpose().map_err(|error| error.to_string())?))
+    });
+    let (process, _archiver) = match started {
+        Ok(started) => started,
         Err(error) => {
             handle.inner.lock().failure = Some(error);
             return;
@@ -508,12 +529,12 @@ struct SimEnv {
 
 impl Env for SimEnv {
     fn wall_clock_ms(&self) -> u64 {
-        let now = 1_700_000_000_000 + self.clock.world_now().as_millis() as u64;
+        let now = WALL_START_SECONDS * 1000 + self.clock.world_now().as_millis() as u64;
         now.saturating_add_signed(self.wall_clock_offset_ms.load(Ordering::SeqCst))
     }
 
     fn random_u64(&self) -> u64 {
-        crate::determinism::mix(self.random_state.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::SeqCst))
+        determinism::mix(self.random_state.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::SeqCst))
     }
 
     fn monotonic(&self) -> Duration {

@@ -53,7 +53,7 @@ struct Arguments {
     #[arg(long, value_enum)]
     mode: Option<ModeName>,
     /// Run the clients in named keyspaces, which are created, moved and deleted under the faults. Seeds also draw
-    /// autopilot, encryption and incidents.
+    /// autopilot, encryption, a continuous backup and incidents.
     #[arg(long)]
     keyspaces: bool,
     /// First seed to run.
@@ -169,9 +169,9 @@ fn print_plan(plan: &Plan, reduction: &Reduction) {
     for (index, (at, fault)) in plan.faults.iter().enumerate().filter(|(index, _)| !reduction.without.contains(index)) {
         println!("fault {index} at {:.3} s: {fault:?}", at.as_secs_f64());
     }
-    let Plan { members, learners, length, load, autopilot, encryption, incidents, .. } =
+    let Plan { members, learners, length, load, autopilot, encryption, backup, incidents, .. } =
         plan.clone().reduced(reduction);
-    println!("autopilot {autopilot:?}, encryption {encryption:?}, incidents {incidents:?}");
+    println!("autopilot {autopilot:?}, encryption {encryption:?}, backup {backup:?}, incidents {incidents:?}");
     println!("{members} members, {learners} learners, for {:.1} s\n{load:?}", length.as_secs_f64());
 }
 

@@ -216,6 +216,37 @@ pub enum Fault {
         /// Random value that selects the page and its destination.
         selector: u64,
     },
+    /// The backup's store fails.
+    StoreOutage {
+        /// The only machine that is affected, or `None` for all.
+        machine: Option<usize>,
+        /// How it fails.
+        kind: StoreOutage,
+        /// Duration of the fault.
+        length: Duration,
+    },
+}
+
+/// A way in which an object store fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreOutage {
+    /// No request reaches it.
+    Refused,
+    /// Requests take effect, but half of them return an error.
+    ResponsesLost,
+    /// Uploads time out, and take effect when the outage ends.
+    UploadsDelayed,
+}
+
+/// The settings of a continuous backup.
+#[derive(Clone, Copy, Debug)]
+pub struct Backup {
+    /// The time between base snapshots.
+    pub base_interval: Duration,
+    /// How far back a restore can go. Zero keeps everything.
+    pub retention: Duration,
+    /// How much log a member keeps for the backup before it accepts a gap.
+    pub log_bytes: u64,
 }
 
 /// A type of disk corruption.
@@ -347,6 +378,8 @@ pub struct Plan {
     pub autopilot: Option<Duration>,
     /// When the members get an encryption key.
     pub encryption: Encryption,
+    /// Set if the members run a continuous backup.
+    pub backup: Option<Backup>,
     /// What happens after the faults, while the clients still run.
     pub incidents: Vec<Incident>,
 }
@@ -421,8 +454,26 @@ impl Plan {
         let kept = *random.pick(&[200, 500, 1000]);
         plan.faults.retain(|_| random.chance(kept));
         plan.faults.extend(draw_replica_faults(&mut random, plan.members, plan.length));
+        plan.add_backup(&mut Random::new(seed).fork("backup"));
         plan.faults.sort_by_key(|(at, _)| *at);
         plan.in_mode(mode)
+    }
+
+    fn add_backup(&mut self, random: &mut Random) {
+        if !random.chance(600) {
+            return;
+        }
+        self.backup = Some(Backup {
+            base_interval: Duration::from_secs(*random.pick(&[6, 15, 3600])),
+            retention: Duration::from_secs(*random.pick(&[0, 0, 10])),
+            log_bytes: *random.pick(&[64 << 10, 64 << 20]),
+        });
+        let family = FaultFamily { kinds: 3, chance: 500, max: 2 };
+        self.faults.extend(draw_family(random, family, self.members, self.length, |random, kind, machine| {
+            let kind = [StoreOutage::Refused, StoreOutage::ResponsesLost, StoreOutage::UploadsDelayed][kind as usize];
+            let machine = random.chance(400).then_some(machine);
+            Some(Fault::StoreOutage { machine, kind, length: random.millis(500, 8000) })
+        }));
     }
 
     fn in_mode(self, mode: Mode) -> Plan {
@@ -529,6 +580,7 @@ impl Plan {
             server: ServerSettings { request_bytes_max: 1_572_864, split_writes: 0 },
             autopilot: None,
             encryption: Encryption::Never,
+            backup: None,
             incidents: Vec::new(),
         }
     }

@@ -123,10 +123,12 @@ impl Fault {
                     return None;
                 }
             }
+            Fault::StoreOutage { machine: Some(machine), .. } => *machine = remap(*machine)?,
             Fault::Promote => return None,
             Fault::KillAll { .. }
             | Fault::PowerCutAll { .. }
             | Fault::MoveLeader
+            | Fault::StoreOutage { machine: None, .. }
             | Fault::IsolateLeader { .. }
             | Fault::StallLeader { .. } => {}
         }

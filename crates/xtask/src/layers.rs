@@ -76,6 +76,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-proto",
             "quorate-sabotage",
             "quorate-checker",
+            "quorate-backup",
             "quorate-endpoint",
             "quorate-server",
             "quorate-client",

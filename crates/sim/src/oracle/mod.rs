@@ -126,7 +126,7 @@ pub enum Rule {
     Replicas,
     /// Permissions are enforced.
     Auth,
-    /// A restored snapshot matches the data at its revision.
+    /// A snapshot or a continuous backup restores the data of its point.
     Backup,
     /// Each term has at most one leader, and terms never decrease.
     Leadership,

@@ -3,6 +3,7 @@
 //! A seed's history changes with the code. Each script builds the failing state directly instead.
 
 mod autopilot;
+mod backup;
 mod cluster;
 mod encryption;
 mod fleet;

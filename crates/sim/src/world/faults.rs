@@ -106,6 +106,7 @@ impl World {
             Fault::CrashInCompaction { machine } => {
                 self.states[machine].crash_at = Some(CompactionStep::BeforeCheckpoint)
             }
+            Fault::StoreOutage { machine, kind, length } => self.begin_store_outage(machine, kind, length),
             Fault::CrashAfterPurge { machine } => self.states[machine].crash_at = Some(CompactionStep::LogPurged),
         }
     }

@@ -5,10 +5,14 @@ use super::{Deferred, RECOVERY, World};
 use crate::oracle::Rule;
 use crate::plan::Incident;
 use quorate_node::{KeyspaceRecoverRequest, Node};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Longer than a call or an entry stays in flight on a network without faults.
 const QUIET: Duration = Duration::from_secs(3);
+
+/// Longer than two syncs of a disk without faults. A follower may apply an entry before its log has it.
+const SYNC_MAX: Duration = Duration::from_millis(150);
 
 /// How long the operator may need to recover all keyspaces.
 const REPAIR_MAX: Duration = Duration::from_secs(90);
@@ -39,6 +43,13 @@ impl World {
     /// The voters of every keyspace, starting with the default.
     fn voter_sets(&self) -> Vec<Vec<usize>> {
         self.keyspace_names().iter().map(|name| self.voters_of(name)).collect()
+    }
+
+    fn have_voters_applied_the_same(&self) -> bool {
+        self.keyspace_names().iter().all(|name| {
+            let replicas = self.voters_of(name).into_iter().filter_map(|machine| self.handles[machine].replica(name));
+            replicas.map(|replica| replica.status().applied_index).collect::<BTreeSet<_>>().len() == 1
+        })
     }
 
     fn shuffled_machines(&mut self) -> Vec<usize> {
@@ -96,12 +107,19 @@ impl World {
     }
 
     /// Wipes as many machines as leave every keyspace one voter. The clients are cut off shortly before, so that this
-    /// survivor has every acknowledged write.
+    /// survivor has every acknowledged write. In half of the runs the survivors crash too, so that only their logs
+    /// have the last writes.
     fn lose_quorum(&mut self) {
         let clients = self.machines.len();
         let cut: Vec<_> = (0..clients).flat_map(|machine| [(machine, clients), (clients, machine)]).collect();
         cut.iter().for_each(|(from, to)| self.network.set_link(*from, *to, |link| link.blocked = true));
-        self.run_for(QUIET);
+        let do_survivors_crash = self.random.chance(500);
+        if do_survivors_crash {
+            self.wait_until(QUIET, |world| world.have_voters_applied_the_same());
+            self.run_for(SYNC_MAX);
+        } else {
+            self.run_for(QUIET);
+        }
         let sets = self.voter_sets();
         let mut lost = Vec::new();
         for machine in self.shuffled_machines() {
@@ -113,6 +131,9 @@ impl World {
         for &machine in &lost {
             let down = self.random.millis(0, 8000);
             self.replace_disk(machine, down);
+        }
+        for machine in (0..clients).filter(|machine| do_survivors_crash && !lost.contains(machine)) {
+            self.kill(machine, Duration::ZERO);
         }
         self.run_for(QUIET);
         let survivors: Vec<usize> = sets[DEFAULT].iter().copied().filter(|it| !lost.contains(it)).collect();

@@ -1,6 +1,7 @@
 //! Runs one seed from start to finish: machines, clients, faults and final verification.
 
 mod autopilot;
+mod backup;
 mod compaction;
 mod corruption;
 mod divergence;
@@ -20,6 +21,7 @@ use self::keyspaces::Keyspaces;
 use self::monitor::Terms;
 use self::operator::AdminOp;
 use self::tenant::{DEFAULT, Tenant};
+use crate::bucket::Bucket;
 use crate::client::Rpc;
 use crate::clock::MachineClock;
 use crate::determinism;
@@ -88,6 +90,10 @@ pub struct World {
     tenants: Vec<Tenant>,
     /// `None` in a run without named keyspaces.
     keyspaces: Option<Keyspaces>,
+    /// `None` in a run without a continuous backup.
+    bucket: Option<Arc<Bucket>>,
+    /// When the bucket is checked next.
+    next_listing: Duration,
     stop: Stop,
     /// Number of workers started so far.
     workers: usize,
@@ -162,6 +168,7 @@ enum Deferred {
     Unblock(Vec<(usize, usize)>),
     RestoreLink(usize, usize),
     RestoreDisk(usize),
+    RestoreStore,
     PowerCut(usize, Duration, u64),
     Kill(usize),
     /// Machine, page selector, an engine file and its earlier contents.
@@ -202,6 +209,8 @@ impl World {
             client_clock: Arc::new(MachineClock::new(Duration::ZERO, 1.0)),
             tenants: vec![Tenant::new(DEFAULT_KEYSPACE, plan.load.clone())],
             keyspaces: None,
+            bucket: None,
+            next_listing: Duration::ZERO,
             stop: Stop::default(),
             workers: 0,
             deferred: Vec::new(),
@@ -222,6 +231,7 @@ impl World {
     /// Runs the plan and verifies the result.
     pub fn run(mut self) -> Report {
         self.enable_autopilot();
+        self.enable_backup();
         self.hand_out_keys(Encryption::FromStart);
         (0..self.plan.members).for_each(|index| self.machines[index].start(Duration::ZERO));
         if !self.wait_until(Duration::from_secs(20), World::all_ready) {
@@ -253,6 +263,7 @@ impl World {
         self.wind_down();
         self.check_unexpected_rebuilds();
         self.wait_for_placement(recovered);
+        self.restore_backup();
         self.diverge_one_member();
         self.check_placement();
         self.check_encryption();
@@ -403,6 +414,7 @@ impl World {
                 self.network.set_link(other, one, |link| link.delay_ms = delay_ms);
             }
             Deferred::RestoreDisk(index) => self.machines[index].set_sync_ms(self.plan.sync_ms),
+            Deferred::RestoreStore => self.bucket.iter().for_each(|bucket| bucket.end_outages()),
             Deferred::PowerCut(index, down, seed) => {
                 self.log(format!("m{index} loses power"));
                 self.power_cut(index, down, seed);

@@ -20,6 +20,7 @@ impl World {
     pub(super) fn monitor(&mut self) {
         self.advance_replacement();
         self.monitor_replicas();
+        self.monitor_backup();
         for index in 0..self.machines.len() {
             if !self.machines[index].is_up() {
                 self.states[index].sync_failed_at = None;

@@ -1,5 +1,6 @@
 //! [`Tenant`]: a keyspace with its own clients, whose history the oracle checks.
 
+use super::restore::RestoredState;
 use crate::history::{SharedHistory, Span, WatchLog};
 use crate::plan::Load;
 use crate::workers::Backup;
@@ -17,6 +18,8 @@ pub(super) struct Tenant {
     pub history: SharedHistory,
     pub recorder: Arc<Mutex<WatchLog>>,
     pub backup: Backup,
+    /// What the restores of the continuous backup have returned.
+    pub restored: Vec<RestoredState>,
     /// Since this time, its replicas have been serving under one leader.
     pub settled: Duration,
     /// When each lease was last listed.
@@ -32,6 +35,7 @@ impl Tenant {
             history: SharedHistory::default(),
             recorder: Arc::new(Mutex::new(recorder)),
             backup: Backup::default(),
+            restored: Vec::new(),
             settled: Duration::ZERO,
             last_seen: BTreeMap::new(),
         }

@@ -1,5 +1,6 @@
 //! Final verification: reads every member's data, compares the replicas and runs the oracle.
 
+use super::restore::restore_snapshot;
 use super::tenant::DEFAULT;
 use super::{Report, World};
 use crate::client::{event, key_state};
@@ -48,8 +49,12 @@ impl World {
         // If the ledger could not be read, that violation is already recorded and the oracle cannot run.
         if ledger.newest > 0 {
             let snapshot = self.tenants[index].backup.lock().take();
-            if let Some(Err(text)) = snapshot.map(|snapshot| super::restore::check(&snapshot, &self.plan, &ledger)) {
-                self.violation(Rule::Backup, text);
+            let from_snapshot = snapshot.map(|snapshot| restore_snapshot(&snapshot, &self.plan));
+            let from_archive = std::mem::take(&mut self.tenants[index].restored).into_iter().map(Ok);
+            for restored in from_snapshot.into_iter().chain(from_archive) {
+                if let Err(text) = restored.and_then(|restored| restored.check(&ledger)) {
+                    self.violation(Rule::Backup, text);
+                }
             }
             let tenant = &mut self.tenants[index];
             let leases = LeaseTimes {

@@ -4,6 +4,7 @@ use crate::oracle::Rule;
 use crate::plan::Encryption;
 use crate::world::{World, probe_value};
 use quorate_node::{Keyring, MasterKey};
+use std::time::Duration;
 
 impl World {
     /// Does nothing unless the plan has the members get their keys at this `moment`.
@@ -13,10 +14,26 @@ impl World {
         }
     }
 
+    fn is_encrypted(&self, machine: usize) -> bool {
+        let machine = &self.machines[machine];
+        let identity = machine.data_dir().join("IDENTITY");
+        machine.disk.files().contains(&identity)
+            && String::from_utf8_lossy(&machine.disk.content(&identity)).contains("\ndata_key ")
+    }
+
+    /// Completes the switch to encryption. A member without the key uploads nothing into an encrypted archive.
+    pub(in crate::world) fn restart_members_without_key(&mut self) {
+        for machine in 0..self.machines.len() {
+            if !self.is_encrypted(machine) {
+                self.kill(machine, Duration::ZERO);
+            }
+        }
+        self.wait_for_placement(self.now);
+    }
+
     pub(in crate::world) fn check_encryption(&mut self) {
         for machine in 0..self.machines.len() {
-            let identity = self.machines[machine].data_dir().join("IDENTITY");
-            let is_encrypted = self.find_text(machine, "\ndata_key ").is_some_and(|file| file == identity);
+            let is_encrypted = self.is_encrypted(machine);
             if self.plan.encryption == Encryption::FromStart && !is_encrypted {
                 self.violation(Rule::Process, format!("m{machine} has a key, but is not encrypted"));
             }

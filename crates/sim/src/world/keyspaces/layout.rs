@@ -21,12 +21,15 @@ pub fn zone(machine: usize) -> &'static str {
 pub struct Layout {
     pub machines: usize,
     replicas_min: usize,
+    /// Per-mille probability that settings name no zones. The cluster's backup covers only such a keyspace.
+    unrestricted_per_mille: u64,
 }
 
 impl Layout {
     pub fn new(plan: &Plan, random: &mut Random) -> Layout {
         let replicas_min = if plan.members >= 3 && random.chance(700) { 3 } else { 1 };
-        Layout { machines: plan.members + plan.learners, replicas_min }
+        let unrestricted_per_mille = if plan.backup.is_some() { 850 } else { 200 };
+        Layout { machines: plan.members + plan.learners, replicas_min, unrestricted_per_mille }
     }
 
     pub fn is_redundant(&self) -> bool {
@@ -48,11 +51,13 @@ impl Layout {
         let allowed = self.allowed_zones(keyspace);
         let zones: Vec<_> = allowed.iter().copied().filter(|_| random.chance(700)).collect();
         let zones = if self.machines_in(&zones) >= self.replicas_min { &zones } else { allowed };
-        let replicas_max = self.machines_in(zones);
+        let is_unrestricted = allowed == ZONES && random.chance(self.unrestricted_per_mille);
+        let replicas_max = if is_unrestricted { self.machines } else { self.machines_in(zones) };
         // Most keyspaces leave a machine to move to.
         let replicas_max = if random.chance(750) { replicas_max.min(3) } else { replicas_max };
-        let (mut settings, mut list) = (KeyspaceSettings::default(), ZoneList::default());
-        list.names = zones.iter().map(|zone| (*zone).to_owned()).collect();
+        let mut list = ZoneList::default();
+        list.names = zones.iter().filter(|_| !is_unrestricted).map(|zone| (*zone).to_owned()).collect();
+        let mut settings = KeyspaceSettings::default();
         settings.replicas = Some(random.between(self.replicas_min as u64, replicas_max as u64) as u32);
         settings.zones = Some(list);
         settings

@@ -57,7 +57,7 @@ impl World {
         let (settings, name) = (status.settings.clone().unwrap_or_default(), &status.name);
         let zones = settings.zones.clone().unwrap_or_default().names;
         let serving: Vec<_> = (0..self.machines.len()).filter(|it| self.handles[*it].replica(name).is_some()).collect();
-        let is_allowed = |machine: &usize| zones.iter().any(|allowed| allowed == zone(*machine));
+        let is_allowed = |machine: &usize| zones.is_empty() || zones.iter().any(|allowed| allowed == zone(*machine));
         (serving.len() != settings.replicas() as usize || !serving.iter().all(is_allowed)).then(|| {
             format!("{name} is served by {serving:?}, but needs {} replicas in {zones:?}", settings.replicas())
         })
