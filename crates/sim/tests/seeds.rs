@@ -37,6 +37,8 @@ fn keyspace_simulation_passes_and_is_deterministic() {
 }
 
 mod slow {
+    const RESTORE: &str = "restoring the latest write";
+
     /// Runs a seed with few clients, and checks that it still draws the features that it was chosen for.
     fn run_incidents(seed: &str, features: &[&str]) {
         let text =
@@ -48,12 +50,12 @@ mod slow {
 
     #[test]
     fn every_incident_in_one_run() {
-        run_incidents("14", &["INCIDENT LoseQuorum", "INCIDENT SwapAddresses", "INCIDENT RollBack"]);
+        run_incidents("16", &["INCIDENT LoseQuorum", "INCIDENT SwapAddresses", "INCIDENT RollBack", RESTORE]);
     }
 
     #[test]
     fn incidents_in_an_encrypted_cluster() {
-        run_incidents("5", &["encryption FromStart", "INCIDENT RollBack", "INCIDENT LoseQuorum"]);
+        run_incidents("4", &["encryption FromStart", "INCIDENT SwapAddresses", "INCIDENT LoseQuorum", RESTORE]);
     }
 
     #[test]

@@ -191,6 +191,17 @@ fn a_removed_member_keeps_its_data_while_a_keyspace_counts_on_it() {
 }
 
 #[test]
+fn a_forced_cluster_is_degraded_while_it_lacks_voters() {
+    let mut fleet = start("abc", 3, |_| {});
+    kill(&mut fleet, &[1, 2]);
+    force_new_cluster(&mut fleet, 0);
+    fleet.wait_leader();
+    let status = status(&mut fleet, 0, DEFAULT_KEYSPACE);
+    assert_eq!(status.state, "degraded", "{status:?}");
+    assert!(status.problems[0].starts_with("only 1 of the 3 voters"), "{status:?}");
+}
+
+#[test]
 fn members_with_old_disks_catch_up_and_lose_no_write() {
     let mut fleet = three_members();
     let ids = [0, 1, 2].map(|machine| member_id(&fleet, machine));
