@@ -99,8 +99,8 @@ fn generator(directory: &str) -> Result<tonic_prost_build::Builder, Box<dyn Erro
     Ok(tonic_prost_build::configure().out_dir(directory).build_transport(false).bytes(".").emit_rerun_if_changed(false))
 }
 
-/// Later fields must come last in their message, and later messages in the file, because comments are matched to them by
-/// position.
+/// Later fields must come last in their message, and later messages in the file, because comments are matched to them
+/// by position.
 fn without_later_peer_fields(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
     let files = descriptors.file.iter_mut().filter(|file| file.package() == "quorate.peer.v1");
     let mut kept = 0;

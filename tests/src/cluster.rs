@@ -220,7 +220,8 @@ impl Cluster {
         Some(cluster.launch().await)
     }
 
-    /// Like [`start`](Self::start), but first lets `configure` adjust the spec to the cluster's directory and peer URLs.
+    /// Like [`start`](Self::start), but first lets `configure` adjust the spec to the cluster's directory and peer
+    /// URLs.
     ///
     /// # Panics
     /// When the cluster fails to start.

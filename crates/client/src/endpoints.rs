@@ -221,8 +221,8 @@ impl Endpoints {
     }
 
     /// The endpoints not in `tried`, best first: healthy replicas, other healthy endpoints, replicas that have not
-    /// responded since a failure, then the rest by the end of their ejection. Within each of the first two groups, local
-    /// ones come first and the order is round-robin.
+    /// responded since a failure, then the rest by the end of their ejection. Within each of the first two groups,
+    /// local ones come first and the order is round-robin.
     pub(crate) fn candidates(&self, tried: &[Arc<Backend>]) -> Vec<Arc<Backend>> {
         self.candidates_from(self.next_index.fetch_add(1, Ordering::Relaxed), tried)
     }

@@ -210,8 +210,8 @@ impl Method {
     }
 
     /// Whether a call can change anything. Such a call must not be sent to a second member while the first may still
-    /// execute it. That includes those that are safe to repeat: if a frozen member executes an `Unlock` late, it releases
-    /// the lock that the client has acquired since.
+    /// execute it. That includes those that are safe to repeat: if a frozen member executes an `Unlock` late, it
+    /// releases the lock that the client has acquired since.
     pub const fn can_write(self) -> bool {
         self.is_unsafe_to_repeat()
             || matches!(self, Self::Lock | Self::Unlock | Self::Campaign | Self::Proclaim | Self::Resign)

@@ -34,7 +34,8 @@ struct Args {
     /// Add N named keyspaces (1 to 8) on five members in three zones, and move their replicas during the faults.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8), conflicts_with = "members")]
     keyspaces: Option<u8>,
-    /// Turn on TLS, authentication, autopilot, encryption and backup, with two named keyspaces unless --keyspaces is set.
+    /// Turn on TLS, authentication, autopilot, encryption and backup, with two named keyspaces unless --keyspaces is
+    /// set.
     #[arg(long, conflicts_with_all = ["members", "count_kills", "count_power_cuts"])]
     production: bool,
     /// Run only N process kills, and verify every acknowledged write after each.

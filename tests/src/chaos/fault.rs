@@ -45,7 +45,8 @@ pub enum Fault {
     PowerCut,
     /// A learner is added, promoted, and removed again.
     Learner,
-    /// A member is removed and rejoins with a new ID. With autopilot, it only loses its disk, and the cluster does the rest.
+    /// A member is removed and rejoins with a new ID. With autopilot, it only loses its disk, and the cluster does the
+    /// rest.
     Replace,
     /// Members are restarted gracefully, one at a time.
     RollingRestart,

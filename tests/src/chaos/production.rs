@@ -1,4 +1,5 @@
-//! The production profile: mutual TLS, authentication, autopilot, encryption and continuous backup, with named keyspaces.
+//! The production profile: mutual TLS, authentication, autopilot, encryption and continuous backup, with named
+//! keyspaces.
 //!
 //! Besides all other checks, an episode passes only if `quorate check health` ends without a critical finding, no
 //! value is readable on any disk or in the archive, and a cluster restored from the archive has every keyspace's last
@@ -59,7 +60,8 @@ async fn enable_auth(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Runs the profile's final checks, once the workloads have stopped. `archived` are the keyspaces that the archive covers.
+/// Runs the profile's final checks, once the workloads have stopped. `archived` are the keyspaces that the archive
+/// covers.
 pub(super) async fn check(cluster: &Cluster, archived: &[Target], timeline: &Timeline) -> Result<()> {
     let quorate = Quorate::find().context("the production profile needs Quorate as the server")?;
     wait_for("`check health` to pass", async || check_health(&quorate, cluster)).await?;

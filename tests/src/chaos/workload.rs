@@ -129,7 +129,8 @@ impl Workload {
         compactor.finish().await;
 
         let context = || format!("keyspace {}", target.name());
-        let (key, value) = (END_KEY.to_owned(), format!("{}end", target.value_prefix()));
+        let key = END_KEY.to_owned();
+        let value = format!("{}end", target.value_prefix());
         let end = target.client(0, Duration::from_secs(5)).put(&key, &value).await.with_context(context)?;
         let (op, at) = (Op::Put { key, value }, timeline.now());
         history.push(Entry { start: at, end: at, op, outcome: Outcome::Wrote { revision: end } });

@@ -1,4 +1,5 @@
-//! Follows `docs/DISASTER-RECOVERY.md` on a cluster with TLS, authentication, autopilot, keyspaces, encryption and backup.
+//! Follows `docs/DISASTER-RECOVERY.md` on a cluster with TLS, authentication, autopilot, keyspaces, encryption and
+//! backup.
 
 use quorate_testkit::Signal;
 use quorate_tests::manual::recipe;

@@ -4,8 +4,8 @@ use super::evaluate::Evaluator;
 use super::{Check, Severity};
 
 const REMEDY: &str = "Run `quorate keyspace list` for all problems";
-const OUTAGE_REMEDY: &str = "Run `quorate keyspace list` for all problems. Start the stopped members, or if they are lost \
-                             for good, run `quorate keyspace recover`";
+const OUTAGE_REMEDY: &str = "Run `quorate keyspace list` for all problems. Start the stopped members, or if they are \
+                             lost for good, run `quorate keyspace recover`";
 
 impl Evaluator<'_> {
     pub(super) fn keyspaces(&mut self) {

@@ -22,8 +22,8 @@ impl Node {
     /// **Writes that the survivor had not received are lost.** A `dry_run` only describes the recovery.
     ///
     /// # Errors
-    /// [`KeyspaceError::NotFound`]; [`KeyspaceError::Invalid`] if the keyspace has a quorum or no survivor; no leader of
-    /// the default keyspace in time.
+    /// [`KeyspaceError::NotFound`]; [`KeyspaceError::Invalid`] if the keyspace has a quorum or no survivor; no leader
+    /// of the default keyspace in time.
     pub async fn recover_keyspace(
         &self,
         request: KeyspaceRecoverRequest,

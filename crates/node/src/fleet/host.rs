@@ -178,8 +178,8 @@ impl Host {
             if !catalog.lists(id) && self.unknown.insert(id) {
                 tracing::warn!(
                     replica = id,
-                    "keeping a replica that the catalog has not known since --force-new-cluster; `quorate snapshot save \
-                     --data-dir` can save its data"
+                    "keeping a replica that the catalog has not known since --force-new-cluster; `quorate snapshot \
+                     save --data-dir` can save its data"
                 );
             }
         }

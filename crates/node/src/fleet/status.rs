@@ -66,7 +66,7 @@ fn default_record(fleet: &Fleet, survey: &Survey) -> Result<KeyspaceRecord, Erro
     })
 }
 
-/// Autopilot removes a dead voter even if it has no replacement, and a forced cluster starts with one voter.
+/// A forced cluster starts with one voter, and an operator may remove too many.
 fn voter_problems(fleet: &Fleet, default: &KeyspaceRecord) -> Vec<String> {
     let wanted = fleet.options.autopilot.as_ref().map_or(0, |autopilot| autopilot.cluster_size);
     let members = default.replicas.len();

@@ -1,4 +1,5 @@
-//! `--force-new-cluster`: makes a survivor of a cluster that has lost its quorum the only voter, keeping all of its data.
+//! `--force-new-cluster`: makes a survivor of a cluster that has lost its quorum the only voter, keeping all of its
+//! data.
 //!
 //! Without named keyspaces, the old members are forgotten as soon as this member leads, so they are rejected if they
 //! return with their old data. With named keyspaces, they may hold the only copies of those. They then stay members, as

@@ -18,8 +18,9 @@ use tokio::sync::mpsc;
 /// Maximum appends per stream that Raft has received but not yet responded to.
 pub(super) const INFLIGHT_MAX: usize = 16;
 
-const LOST_ENTRIES: &str = "the leader lacks entries that this replica has applied, so another member's disk must have been \
-                            restored from an old copy; this replica keeps its data and does not follow that leader";
+const LOST_ENTRIES: &str = "the leader lacks entries that this replica has applied, so another member's disk must \
+                            have been restored from an old copy; this replica keeps its data and does not follow \
+                            that leader";
 
 /// Feeds appends to Raft and delivers its replies in order. openraft ends its stream after a rejection, so later
 /// requests start a new one.
@@ -74,7 +75,8 @@ pub(super) async fn run<H: ApplyHooks>(
                     let Some((id, mut append)) = request else { return };
                     let commit_index = append.leader_commit.map_or(0, |commit| commit.index);
                     // An earlier leader may have entries that were never committed.
-                    let is_stale = append.vote.is_none_or(|it| it.term < metrics.borrow_watched().vote.leader_id().term);
+                    let term = metrics.borrow_watched().vote.leader_id().term;
+                    let is_stale = append.vote.is_none_or(|vote| vote.term < term);
                     if !is_stale && contradicts_applied(&store, &append) {
                         if !std::mem::replace(&mut has_logged_lost_entries, true) {
                             tracing::error!("{LOST_ENTRIES}");

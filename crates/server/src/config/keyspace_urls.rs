@@ -22,7 +22,8 @@ pub(super) fn read(
     for pair in settings.list(FLAG) {
         let invalid = |why: &str| StartError::config(format!("--{FLAG}: {pair:?}: {why}"));
         let (name, url) = pair.split_once('=').ok_or_else(|| invalid("expected NAME=URL"))?;
-        let (name, url) = (name.trim(), url.trim());
+        let name = name.trim();
+        let url = url.trim();
         let is_wildcard = name == WILDCARD;
         if url.matches(WILDCARD).count() != usize::from(is_wildcard) {
             return Err(invalid("use * both as the name and as the first label of the host, or not at all"));

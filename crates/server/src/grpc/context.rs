@@ -131,8 +131,8 @@ impl RequestContext {
         }
     }
 
-    /// Whether the connection is bound to a named keyspace. Its client is then a tenant, who must learn nothing about the
-    /// other keyspaces or where backups are stored.
+    /// Whether the connection is bound to a named keyspace. Its client is then a tenant, who must learn nothing about
+    /// the other keyspaces or where backups are stored.
     pub fn is_tenant(&self) -> bool {
         self.client_urls.is_some()
     }

@@ -36,8 +36,8 @@ struct Client<'a> {
 impl Client<'_> {
     /// Replaces the members' client URLs with those that they have `published`. `local` is this member.
     fn assign(&self, members: &mut [Member], mut published: BTreeMap<MemberId, Vec<String>>, local: MemberId) {
-        // Members may share the URL of a load balancer. It goes to this member if possible, which is known to be up, and
-        // otherwise to a voter, because clients ignore the URLs of learners.
+        // Members may share the URL of a load balancer. It goes to this member if possible, which is known to be up,
+        // and otherwise to a voter, because clients ignore the URLs of learners.
         let mut members: Vec<&mut Member> = members.iter_mut().collect();
         members.sort_by_key(|member| (member.is_learner, member.id != local));
         let mut listed = BTreeSet::new();
@@ -53,7 +53,8 @@ impl Client<'_> {
         }
     }
 
-    /// The URLs that select the keyspace in the client's way, by port or by server name. The others may be closed to it.
+    /// The URLs that select the keyspace in the client's way, by port or by server name. The others may be closed to
+    /// it.
     fn usable(&self, mut urls: Vec<String>) -> Vec<String> {
         let Some(dialed) = self.dialed else { return urls };
         urls.retain(|url| self.has_server_name(url) == self.has_server_name(dialed));

@@ -19,8 +19,8 @@ pub(super) struct UrlPublisher {
 }
 
 impl UrlPublisher {
-    /// Runs until `stop` is cancelled. Each replica has at most one write in flight, so a keyspace without a quorum does
-    /// not delay the others.
+    /// Runs until `stop` is cancelled. Each replica has at most one write in flight, so a keyspace without a quorum
+    /// does not delay the others.
     pub async fn run(self, stop: CancellationToken) {
         let mut changes = self.node.watch_local_replicas();
         let mut writes = FuturesUnordered::new();

@@ -1,7 +1,8 @@
 //! Runs the continuous backup of the whole cluster, and restores it once the clients have stopped.
 //!
-//! The latest point must have every write of every keyspace that the backup covers. An earlier time must have the writes
-//! that were acknowledged by then and none that was sent later, unless the restore says that a keyspace ends early.
+//! The latest point must have every write of every keyspace that the backup covers. An earlier time must have the
+//! writes that were acknowledged by then and none that was sent later, unless the restore says that a keyspace ends
+//! early.
 
 use super::restore::LoneMachine;
 use super::{Deferred, World, probe_value};

@@ -162,7 +162,8 @@ impl World {
         self.machines[machine].config_mut().force_new_cluster = false;
     }
 
-    /// Recovers every keyspace that stays unavailable, as `keyspace recover --all` does. Only a lost quorum may need that.
+    /// Recovers every keyspace that stays unavailable, as `keyspace recover --all` does. Only a lost quorum may need
+    /// that.
     fn repair_keyspaces(&mut self) {
         let began = self.now;
         while !self.are_keyspaces_available_since(began) {

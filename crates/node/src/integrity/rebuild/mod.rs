@@ -37,9 +37,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// If a file of this name is in the data directory, a member that has peers checks every page of its engines at the next
-/// start, whatever their size. Meant to be created by a panic hook: an engine that panics again while unwinding aborts
-/// the process before the corruption is recorded, and would do so after every restart.
+/// If a file of this name is in the data directory, a member that has peers checks every page of its engines at the
+/// next start, whatever their size. Meant to be created by a panic hook: an engine that panics again while unwinding
+/// aborts the process before the corruption is recorded, and would do so after every restart.
 pub const SUSPECT_FILE: &str = "SUSPECT";
 
 /// Limit on consecutive rebuilds. Rewriting the data does not help if the disk keeps corrupting it.

@@ -1,9 +1,9 @@
 //! The HTTP/2 connections on which calls are forwarded. They go to the peer port, so they need no client credentials,
 //! and are as trusted as replication is.
 //!
-//! A member that is frozen or cut off leaves its sockets open, and a write that was sent to it cannot be sent elsewhere.
-//! Calls therefore use a tunnel only while its member responds to heartbeats. A background task sends those and does the
-//! dialing, so no call is spent on finding out whether a member is back.
+//! A member that is frozen or cut off leaves its sockets open, and a write that was sent to it cannot be sent
+//! elsewhere. Calls therefore use a tunnel only while its member responds to heartbeats. A background task sends those
+//! and does the dialing, so no call is spent on finding out whether a member is back.
 
 use crate::grpc::SharedState;
 use bytes::Bytes;

@@ -1,8 +1,8 @@
 //! The standard gRPC health service. As in etcd, the only service name is "".
 //!
-//! In the default keyspace it is serving as long as the process runs, also as in etcd. A named keyspace is serving while
-//! the replica that executes its calls has a leader and no CORRUPT alarm. The check never waits for a quorum, because the
-//! Rust client makes it on every new connection.
+//! In the default keyspace it is serving as long as the process runs, also as in etcd. A named keyspace is serving
+//! while the replica that executes its calls has a leader and no CORRUPT alarm. The check never waits for a quorum,
+//! because the Rust client makes it on every new connection.
 //!
 //! tonic-health is not used because its `Watch` fails for an unknown service, where the protocol and etcd report
 //! `SERVICE_UNKNOWN`.
