@@ -315,9 +315,9 @@ impl Group {
     pub(crate) async fn propose_as_leader(&self, term: Term, commands: &[Command]) -> bool {
         let first_seq = self.state.waiters.reserve(commands.len());
         let mut encoder = quorate_core::codec::BatchEncoder::new(self.state.member, first_seq);
-        let caller = self.caller_in_log(&Caller::System);
+        // Always with the caller, because nothing retries a command that is rejected as auth is being enabled.
         for command in commands {
-            encoder.push(&caller, command);
+            encoder.push(&Caller::System, command);
         }
         let entry = quorate_core::codec::encode_entry(self.state.env.wall_clock_ms(), &[encoder.finish()]);
         let (done, result) = oneshot::channel();

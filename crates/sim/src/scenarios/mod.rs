@@ -10,6 +10,7 @@ mod fleet;
 mod keyspaces;
 
 use self::cluster::Cluster;
+use quorate_core::{AuthCommand, LeaseId};
 use quorate_node::Config;
 use quorate_wal::Disk;
 use std::time::Duration;
@@ -71,6 +72,27 @@ fn startup_resumes_when_the_log_disk_has_space_again() {
     cluster.machines[0].disk.set_capacity(None);
     cluster.wait_ready(0);
     assert_eq!(cluster.revision(0), 9);
+}
+
+#[test]
+fn a_lease_expires_on_time_while_authentication_is_being_enabled() {
+    let mut cluster = Cluster::start(1, config());
+    cluster.run_for(SETTLE);
+    cluster.call(0, |node| async move {
+        for command in [
+            AuthCommand::UserAdd { user: "root".into(), password: None },
+            AuthCommand::UserGrantRole { user: "root".into(), role: "root".into() },
+        ] {
+            node.auth_change(command).await.unwrap();
+        }
+        node.lease_grant(LeaseId::new(1), 2).await.unwrap();
+    });
+    // The revocation is proposed while the change before it waits for the disk.
+    cluster.machines[0].set_sync_ms((300, 300));
+    cluster.run_for(Duration::from_millis(1850));
+    cluster.call(0, |node| async move { node.auth_change(AuthCommand::Enable).await }).unwrap();
+    cluster.run_for(Duration::from_secs(1));
+    assert_eq!(cluster.handles[0].node().unwrap().lease_count(), 0);
 }
 
 #[test]
