@@ -104,6 +104,7 @@ pub(super) async fn recover(
     env.disk().sync_dir(&config.data_dir).map_err(|error| lock_error(&config.data_dir, &error))?;
     align_log(&wal, &store).await?;
     if let Some(keyring) = convert_with {
+        rollback::check_before_conversion(config, env.as_ref(), &identity, &wal, &others).await?;
         wal.close();
         // An error means that the writer is gone.
         let _ = ended.wait_for(|ended| *ended).await;

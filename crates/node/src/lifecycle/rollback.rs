@@ -9,14 +9,16 @@
 use crate::cluster::catalog::Catalog;
 use crate::common::stop_signal::stop;
 use crate::data_dir::generation::Generation;
+use crate::data_dir::identity::DataIdentity;
 use crate::env::{Env, blocking};
 use crate::integrity::rebuild;
-use crate::peer::{Peers, Witness};
+use crate::peer::{Identity, Peers, Witness};
 use crate::raft::members_of;
 use crate::{Config, Error};
 use futures::future::join_all;
 use quorate_proto::peer::DiskMark;
 use quorate_storage::Store;
+use quorate_wal::Wal;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -47,6 +49,26 @@ pub(super) async fn greet_peers(peers: &Peers, store: &Store, me: u64) -> Result
     let others = members_of(&store.membership())?.into_iter().filter(|member| member.id != me);
     join_all(others.map(async |member| peers.greet(&member.node.peer_urls).await)).await;
     Ok(())
+}
+
+/// Asks the peers at `urls` before the WAL is encrypted. That advances its position, so after a crash that follows, no
+/// peer could tell that the disk was rolled back.
+pub(super) async fn check_before_conversion(
+    config: &Config,
+    env: &dyn Env,
+    identity: &DataIdentity,
+    wal: &Wal,
+    urls: &[String],
+) -> Result<(), Error> {
+    let generation = Generation::read(&config.data_dir, env)?.number;
+    let wal_end = wal.durable_end();
+    let witness = Witness::new(identity.data_dir_id, env.random_u64(), generation, wal_end.position(), wal_end);
+    let me = Identity { witness: Some(witness.clone()), ..Identity::from(identity) };
+    let timeout = config.election_timeout;
+    // A peer that is down knows nothing.
+    drop(join_all(urls.chunks(1).map(|url| Peers::connect_once(env, &me, url, timeout, timeout))).await);
+    let known = *witness.watch_rollback().borrow();
+    known.map_or(Ok(()), |known| Err(record(config, env, known)))
 }
 
 /// Records the rollback that `known` shows, and returns the error with which the node stops.

@@ -78,17 +78,21 @@ async fn start_once(
     log: &mut Option<OpenWal>,
 ) -> Result<Arc<Running>, Error> {
     let rpc = Rpc::new(&config, options, &env);
+    // Encrypting the WAL advances its position, which must not hide a rollback.
+    let mut position_before_conversion = None;
     let Recovered { identity, wal, log_ended, log_retries, store, ciphers, rebuilds, forced, lock } = loop {
         if let Some(recovered) = recover(&config, &env, options, rpc.as_deref(), log).await? {
             break recovered;
         }
+        position_before_conversion = log.as_ref().map(|(wal, _)| wal.durable_end().position());
     };
     let log = wal.group(GroupId::DEFAULT.get());
     let has_run = log.state() != LogState::default();
     let stopped = watch::Sender::new(None);
     let expulsion = Expulsion::default();
     let generation = rollback::settle(&config, env.as_ref(), &store, forced)?;
-    let witness = Witness::new(identity.data_dir_id, env.random_u64(), generation.number, wal.durable_end());
+    let position = position_before_conversion.unwrap_or(wal.durable_end().position());
+    let witness = Witness::new(identity.data_dir_id, env.random_u64(), generation.number, position, wal.durable_end());
     let peers = Peers::new(
         env.clone(),
         Identity { witness: Some(witness.clone()), ..Identity::from(&identity) },

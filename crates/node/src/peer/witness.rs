@@ -63,8 +63,8 @@ fn is_rolled_back(earlier: &DiskMark, now: &DiskMark) -> bool {
 }
 
 impl Witness {
-    pub fn new(data_dir_id: u64, run_id: u64, generation: u64, wal_end: DurableEnd) -> Arc<Self> {
-        let position = wal_end.position();
+    /// `position` is that of the WAL as this run found it.
+    pub fn new(data_dir_id: u64, run_id: u64, generation: u64, position: u64, wal_end: DurableEnd) -> Arc<Self> {
         let at_start = DiskMark { data_dir_id, run_id, generation, start_position: position, position };
         Arc::new(Self { at_start, wal_end, seen: Mutex::default(), rollback: watch::Sender::new(None) })
     }

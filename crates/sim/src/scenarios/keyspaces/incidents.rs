@@ -4,7 +4,10 @@ use super::scripted::{assert_value, holders, put, start, wait_for_leader_of};
 use super::{replica_files, settings};
 use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet, address};
 use quorate_core::MemberId;
-use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError, KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceStatus};
+use quorate_node::{
+    DEFAULT_KEYSPACE, Keyring, KeyspaceError, KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceStatus,
+    MasterKey,
+};
 use std::time::Duration;
 
 const BUMP: i64 = 1_000_000_000;
@@ -217,6 +220,27 @@ fn members_with_old_disks_catch_up_and_lose_no_write() {
         fleet.wait_healthy();
     }
     assert_eq!([0, 1, 2].map(|machine| member_id(&fleet, machine)), ids);
+    kill(&mut fleet, &[0]);
+    for keyspace in [DEFAULT_KEYSPACE, "t"] {
+        wait_for_leader_of(&mut fleet, keyspace);
+        assert_value(&mut fleet, keyspace, "acknowledged");
+    }
+}
+
+#[test]
+fn encrypting_an_old_disk_does_not_hide_the_rollback() {
+    let mut fleet = three_members();
+    let old_disk = fleet.cluster.machines[1].disk.copy();
+    for keyspace in [DEFAULT_KEYSPACE, "t"] {
+        put(&mut fleet, keyspace, "acknowledged");
+    }
+    fleet.run_for(Duration::from_secs(1));
+    kill(&mut fleet, &[1]);
+    fleet.cluster.machines[1].disk = old_disk;
+    fleet.cluster.machines[1].options.encryption = Some(Keyring::new(MasterKey::new([7; 32])));
+    fleet.boot(&[1]);
+    fleet.wait_healthy();
+    assert!(fleet.cluster.machines[1].disk.files().iter().any(|file| file.ends_with("GENERATION")));
     kill(&mut fleet, &[0]);
     for keyspace in [DEFAULT_KEYSPACE, "t"] {
         wait_for_leader_of(&mut fleet, keyspace);
