@@ -115,7 +115,7 @@ async fn resolve_id(member: Option<&str>, context: &Context) -> Result<u64, CliE
     match parse_uint(member, 16) {
         Ok(id) => Ok(id),
         Err(error) => {
-            let text = format!("bad member ID arg ({error}), expecting ID in Hex or a name from `quorate member list`");
+            let text = format!("bad member ID arg ({error}), expecting ID in Hex");
             find_by_name(member, context).await?.ok_or_else(|| CliError::usage(text))
         }
     }
