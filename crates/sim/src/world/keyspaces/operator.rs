@@ -169,7 +169,8 @@ impl Operator {
         })
     }
 
-    /// Keeps the survey current. Once the faults have ended, also cancels the drains that prevent a placement.
+    /// Keeps the survey current. Once the faults have ended, also cancels the drains that prevent a placement or a
+    /// promotion.
     pub async fn survey(mut self) {
         loop {
             tokio::time::sleep(SURVEY_INTERVAL).await;
@@ -179,7 +180,8 @@ impl Operator {
                 continue;
             };
             let named = all.split_off(1);
-            let is_blocked = named.iter().flat_map(|it| &it.problems).any(|it| it.starts_with("cannot place"));
+            let is_blocked = named.iter().flat_map(|it| &it.problems).any(|it| it.starts_with("cannot place"))
+                || all[0].problems.iter().any(|it| it.contains("--cluster-size"));
             self.record(started, &all[0], named);
             if is_blocked && self.stop.is_set() {
                 self.cancel_drains().await;
