@@ -129,16 +129,16 @@ impl Wal {
         self.handle.0.durable_end.clone()
     }
 
-    /// Returns the path of a required segment that was deleted or replaced while the log was open. The log keeps
-    /// working without it, but cannot be recovered, so the owner should call this periodically. Blocks on the disk.
+    /// Returns the path of a required segment that was deleted, replaced or emptied while the log was open. The log
+    /// keeps working without it, but cannot be recovered, so the owner should call this periodically. Blocks on the
+    /// disk.
     pub fn lost_segment(&self) -> Option<std::path::PathBuf> {
         let segments = &self.handle.0.segments;
         // Holding the segments themselves would keep their files from being recycled.
-        let files: Vec<_> =
-            segments.lock().values().map(|it| (it.sequence, it.path.clone(), Arc::clone(&it.file))).collect();
-        // A freed segment leaves the map before its file is renamed or removed.
-        let mut gone = files.into_iter().filter(|(_, path, file)| file.is_gone_from(path));
-        gone.find(|(sequence, ..)| segments.lock().contains_key(sequence)).map(|(_, path, _)| path)
+        let copies: Vec<Segment> = segments.lock().values().map(|it| Segment::clone(it)).collect();
+        // A freed segment leaves the map before its file is renamed, reused or removed.
+        let mut lost = copies.into_iter().filter(Segment::is_lost);
+        lost.find(|it| segments.lock().contains_key(&it.sequence)).map(|it| it.path)
     }
 
     /// Retries after a full disk.

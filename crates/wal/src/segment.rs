@@ -57,11 +57,28 @@ impl FileName {
 }
 
 /// An open segment, shared with readers. Its file is recycled only if no reader holds it.
+#[derive(Clone)]
 pub(crate) struct Segment {
     pub path: PathBuf,
     pub file: Arc<dyn DiskFile>,
     pub sequence: u64,
     pub nonce: u64,
+}
+
+impl Segment {
+    /// Whether the path no longer leads to this segment. A read error or a damaged header does not count, because the
+    /// records may be intact.
+    pub fn is_lost(&self) -> bool {
+        if self.file.is_gone_from(&self.path) {
+            return true;
+        }
+        let mut bytes = [0; SEGMENT_HEADER_BYTES as usize];
+        let Ok(length) = self.file.read_at(0, &mut bytes) else { return false };
+        match SegmentHeader::decode(&self.path, &bytes[..length]) {
+            Ok(header) => header.sequence != self.sequence || header.nonce != self.nonce,
+            Err(error) => matches!(error, WalError::Foreign { .. }),
+        }
+    }
 }
 
 /// A file reserved for a future segment. It holds zeros or the stale records of a freed segment.

@@ -92,10 +92,12 @@ async fn a_member_stops_when_its_files_are_deleted_or_replaced() {
         std::fs::copy(&segment, data.join("copy")).unwrap();
         std::fs::rename(data.join("copy"), segment).unwrap();
     };
+    let empty_segment: fn(&Path) = |data| std::fs::write(data.join("wal/0000000000000001.wal"), "").unwrap();
     let delete_engine: fn(&Path) = |data| std::fs::remove_file(data.join("engine.redb")).unwrap();
     for (damage, message) in [
         (delete_segment, "1.wal was deleted or replaced"),
         (replace_segment, "1.wal was deleted or replaced"),
+        (empty_segment, "1.wal was deleted or replaced"),
         (delete_engine, "the file was deleted while it was in use"),
     ] {
         let dir = tempfile::tempdir().unwrap();
