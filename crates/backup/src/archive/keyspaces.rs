@@ -47,30 +47,11 @@ impl Keyspaces {
             let directory = CatalogVersion::directory(timeline);
             problems.push(format!("{directory}: the cluster had named keyspaces, but their catalog is missing"));
         }
-        let mut known: BTreeMap<GroupId, Known> = BTreeMap::new();
-        for (position, (_, table)) in versions.found.iter().enumerate() {
-            for listed in table {
-                let first_version = known.get(&listed.id).map_or(position, |known| known.first_version);
-                let entry = Known { listed: listed.clone(), first_version, last_version: position, tracks: Vec::new() };
-                known.insert(listed.id, entry);
-            }
-        }
-        for (track, catalog) in tracks {
-            match known.get_mut(&track.keyspace) {
-                // Without a base, these are the remains of an expired track in packs that others still need.
-                Some(known) if catalog.bases.is_empty() && !known.listed.is_covered => {}
-                None if catalog.bases.is_empty() => {}
-                Some(known) => {
-                    known.tracks.retain(|older| !older.bases.is_empty());
-                    known.tracks.push(catalog);
-                }
-                None => problems.push(format!(
-                    "{}: the version that lists the keyspace with ID {} is missing",
-                    CatalogVersion::directory(timeline),
-                    track.keyspace.get()
-                )),
-            }
-        }
+        let (known, unlisted) = assign_tracks(&versions.found, tracks);
+        problems.extend(unlisted.into_iter().map(|keyspace| {
+            let directory = CatalogVersion::directory(timeline);
+            format!("{directory}: the version that lists the keyspace with ID {} is missing", keyspace.get())
+        }));
         Ok(Self { timeline, versions: versions.found, version_bytes, known, problems })
     }
 
@@ -145,6 +126,44 @@ impl Keyspaces {
     }
 }
 
+/// Sorts the tracks into the keyspaces that `versions` list. Also returns the keyspaces that have a base but no listing.
+fn assign_tracks(
+    versions: &[(CatalogVersion, Vec<Listed>)],
+    tracks: BTreeMap<Track, Catalog>,
+) -> (BTreeMap<GroupId, Known>, Vec<GroupId>) {
+    let mut known: BTreeMap<GroupId, Known> = BTreeMap::new();
+    for (position, (_, table)) in versions.iter().enumerate() {
+        for listed in table {
+            let first_version = known.get(&listed.id).map_or(position, |known| known.first_version);
+            let entry = Known { listed: listed.clone(), first_version, last_version: position, tracks: Vec::new() };
+            known.insert(listed.id, entry);
+        }
+    }
+    let mut unlisted = Vec::new();
+    for (track, catalog) in tracks {
+        match known.get_mut(&track.keyspace) {
+            // Without a base, these are the remains of an expired track in packs that others still need.
+            Some(known) if catalog.bases.is_empty() && !known.listed.is_covered => {}
+            None if catalog.bases.is_empty() => {}
+            Some(known) => {
+                known.tracks.retain(|older| !older.bases.is_empty());
+                known.tracks.push(catalog);
+            }
+            None => unlisted.push(track.keyspace),
+        }
+    }
+    // Retention removes all bases of a deleted keyspace before the versions that list it, and before the heads that
+    // announce those bases.
+    for deleted in known.values_mut().filter(|known| known.last_version + 1 < versions.len()) {
+        if let [only] = &mut deleted.tracks[..]
+            && only.bases.is_empty()
+        {
+            only.announced_base = None;
+        }
+    }
+    (known, unlisted)
+}
+
 /// Gives each track the listing that it would have in a directory of its own. Also returns the corrupt tables.
 async fn load_tracks(location: &Location, timeline: TimelineId) -> Result<(BTreeMap<Track, Catalog>, Vec<String>)> {
     // A base is uploaded after its segments and deleted before them. Only one that is in both listings is therefore
@@ -185,4 +204,26 @@ async fn load_tracks(location: &Location, timeline: TimelineId) -> Result<(BTree
         catalog.heads.sort();
     }
     Ok((tracks, [heads.problems, packs.problems].concat()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::catalog;
+
+    #[test]
+    fn an_announced_base_is_missing_only_while_its_keyspace_exists() {
+        let id = GroupId::new(7);
+        let version = |next| CatalogVersion { next, time_ms: next, table_bytes: 0 };
+        let listed = Listed { id, name: "scratch".into(), is_covered: true };
+        let versions = [(version(1), vec![listed]), (version(2), Vec::new())];
+        for (versions, is_missing) in [(&versions[..1], true), (&versions[..], false)] {
+            let mut remains = catalog("b0 !0-3");
+            remains.announced_base = remains.bases.pop().map(|(base, _)| base);
+            let track = Track { keyspace: id, timeline: remains.home.timeline() };
+            let (known, unlisted) = assign_tracks(versions, [(track, remains)].into());
+            assert_eq!(Keyspaces::check_objects(&known[&id]).is_err(), is_missing);
+            assert!(unlisted.is_empty());
+        }
+    }
 }
