@@ -59,6 +59,13 @@ def work() -> Iterator[Path]:
 
 
 @pytest.fixture
+def helm_home(work: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keeps Helm and kubectl away from the user's configuration."""
+    monkeypatch.setenv("HOME", str(work))
+    monkeypatch.setenv("KUBECONFIG", str(work / "kubeconfig"))
+
+
+@pytest.fixture
 def daemons(work: Path) -> Iterator[Daemons]:
     started = Daemons(work)
     yield started

@@ -26,14 +26,8 @@ IMAGE_VALUES = ("--set=image.repository=localhost/quorate", "--set=image.tag=lat
 CERT_MANAGER = ("--set=tls.source=cert-manager", "--set=tls.issuerRef.name=private-ca")
 TIMEOUTS = ("--dial-timeout=30s", "--command-timeout=60s")
 
-pytestmark = pytest.mark.tools(conda=["kubernetes-helm=4.2.0"])
+pytestmark = [pytest.mark.tools(conda=["kubernetes-helm=4.2.0"]), pytest.mark.usefixtures("helm_home")]
 on_kubernetes = pytest.mark.tools(apt=[*kubernetes.APT, "curl"], conda=kubernetes.CONDA)
-
-
-@pytest.fixture(autouse=True)
-def _helm_home(work: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("HOME", str(work))
-    monkeypatch.setenv("KUBECONFIG", str(work / "kubeconfig"))
 
 
 def render(*args: Arg) -> dict[str, Any]:
@@ -245,12 +239,6 @@ class Release:
 
     def lose_volume(self, pod: int) -> None:
         self.cluster.kubectl("delete", f"pvc/data-quorate-{pod}", f"pod/quorate-{pod}")
-
-    def archived(self, url: str) -> dict[str, int]:
-        """The last archived revision of each keyspace."""
-        timeline = json.loads(self.cli("backup", "list", url, "-w=json"))["timelines"][-1]
-        keyspaces = [{**timeline, "name": "default"}, *timeline["keyspaces"]]
-        return {it["name"]: window["end"]["revision"] for it in keyspaces for window in it["windows"]}
 
     def has_logged(self, pod: str, *texts: str) -> bool:
         """Whether one line of the pod's log contains all of `texts`."""
@@ -471,7 +459,7 @@ def test_upgrade_roll_back_and_restore_with_every_feature(protection: Protection
     revisions = {
         it["name"]: it["revision"] for it in json.loads(release.cli("keyspace", "list", "-w=json"))["keyspaces"]
     }
-    wait_for("the archive", lambda: revisions.items() <= release.archived(protection.url).items())
+    wait_for("the archive", lambda: revisions.items() <= cluster.archived("quorate-0", protection.url).items())
     restore = f"--set=restore.url={protection.url}"
     with pytest.raises(AssertionError, match="only to a new release"):
         release.deploy(protected, restore)

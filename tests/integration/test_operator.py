@@ -1,6 +1,5 @@
 """Lints the operator's chart, and runs its resources on a real Kubernetes node."""
 
-import json
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -34,14 +33,8 @@ ORDERS = {
     "users": [{"name": "app", "roles": ["writer"], "secretName": "orders-app"}],
 }
 
-pytestmark = pytest.mark.tools(conda=["kubernetes-helm=4.2.0"])
+pytestmark = [pytest.mark.tools(conda=["kubernetes-helm=4.2.0"]), pytest.mark.usefixtures("helm_home")]
 on_kubernetes = pytest.mark.tools(apt=kubernetes.APT, conda=[*kubernetes.CONDA, MINIO])
-
-
-@pytest.fixture(autouse=True)
-def _helm_home(work: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("HOME", str(work))
-    monkeypatch.setenv("KUBECONFIG", str(work / "kubeconfig"))
 
 
 def render(*args: Arg) -> list[Any]:
@@ -76,13 +69,6 @@ def operator(work: Path, network: Network, daemons: Daemons) -> Iterator[Operato
 
 def voters(admin: Client) -> dict[str, int]:
     return {it["name"]: it["ID"] for it in admin.json("member", "list")["members"] if not it.get("isLearner")}
-
-
-def archived(operator: Operator, url: str) -> dict[str, int]:
-    """The last archived revision of each named keyspace."""
-    listed = operator.cluster.kubectl("exec", "db-0", "--", "quorate", "backup", "list", url, "--write-out=json")
-    keyspaces = json.loads(listed)["timelines"][-1]["keyspaces"]
-    return {it["name"]: window["end"]["revision"] for it in keyspaces for window in it["windows"]}
 
 
 class Tenant:
@@ -184,8 +170,10 @@ def test_a_year_in_the_life_of_a_cluster(protection: Protection, operator: Opera
     print(f"{len(writer.acknowledged)} writes were acknowledged and {writer.failures} failed")
 
     revisions = {it["name"]: it["revision"] for it in admin.json("keyspace", "list")["keyspaces"][1:]}
-    wait_for("the archive", lambda: all(archived(operator, protection.url)[it] >= revisions[it] for it in revisions))
-    last_archived = archived(operator, protection.url)["orders"]
+    wait_for(
+        "the archive", lambda: all(cluster.archived("db-0", protection.url)[it] >= revisions[it] for it in revisions)
+    )
+    last_archived = cluster.archived("db-0", protection.url)["orders"]
     operator.patch(CLUSTER, {"deletionPolicy": "Delete"})
     operator.wait_settled(CLUSTER)
     cluster.kubectl("delete", "quorate", "--all")
@@ -262,7 +250,7 @@ def test_keyspaces_certificates_and_deletion(protection: Protection, operator: O
     app, admin = operator.client("orders-app"), operator.client("db-admin")
     first = {f"{Writer.PREFIX}a": app.json("put", f"{Writer.PREFIX}a", "1")["header"]["revision"]}
     second = app.json("put", f"{Writer.PREFIX}b", "2")["header"]["revision"]
-    wait_for("the archive", lambda: archived(operator, protection.url).get("orders", 0) >= second, timeout=180)
+    wait_for("the archive", lambda: cluster.archived("db-0", protection.url).get("orders", 0) >= second, timeout=180)
 
     point = {"keyspace": "orders", "toRevision": second - 1}
     operator.apply("Keyspace", "copy", {"cluster": "db", "restore": point, "deletionPolicy": "Delete"})

@@ -130,6 +130,13 @@ class Kubernetes:
         self.kubectl("create", "secret", "generic", "store", *credentials)
         self.kubectl("create", "secret", "generic", "master", f"--from-file=key={protection.key_file}")
 
+    def archived(self, pod: str, url: str) -> dict[str, int]:
+        """The last archived revision of each keyspace, as the member in `pod` lists it."""
+        listed = self.kubectl("exec", pod, "--", "quorate", "backup", "list", url, "--write-out=json")
+        timeline = json.loads(listed)["timelines"][-1]
+        keyspaces = [{**timeline, "name": "default"}, *timeline["keyspaces"]]
+        return {it["name"]: window["end"]["revision"] for it in keyspaces for window in it["windows"]}
+
     def tag_image(self, name: str) -> None:
         """Gives Quorate's image another name on the node."""
         self.machine.run("ctr", "--namespace=k8s.io", "images", "tag", IMAGE, name)
