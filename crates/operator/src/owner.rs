@@ -72,11 +72,6 @@ impl Owner {
     /// Creates or updates an object that Kubernetes deletes together with the resource.
     pub async fn apply<K: Kind>(&self, name: &str, labels: &Labels, mut body: Value) -> Result<K, Error> {
         body["metadata"]["ownerReferences"] = json!([self.reference]);
-        self.apply_retained(name, labels, body).await
-    }
-
-    /// Creates or updates an object that outlives the resource.
-    pub async fn apply_retained<K: Kind>(&self, name: &str, labels: &Labels, mut body: Value) -> Result<K, Error> {
         self.get_own::<K>(name, labels).await?;
         identify::<K>(&mut body, name, labels);
         Ok(self.api().patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(body)).await?)
