@@ -27,11 +27,9 @@ impl Quorum {
             } else {
                 replica.role == "learner"
             };
-            let stall = format!("the replica on {} has stalled", replica.member_name);
-            let has_stalled = keyspace.problems.iter().any(|problem| problem.starts_with(&stall));
             let group = if is_learner {
                 &mut quorum.learners
-            } else if is_running(replica) && !has_stalled {
+            } else if is_running(replica) && !replica.is_stalled {
                 &mut quorum.voters_up
             } else {
                 &mut quorum.voters_down

@@ -293,7 +293,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             ClusterOverviewRequest ClusterOverviewResponse MemberOverview ActiveAlarm HealthFinding
             KeyspaceSettings ZoneList KeyspaceCreateRequest KeyspaceCreateResponse KeyspaceUpdateRequest
             KeyspaceUpdateResponse KeyspaceDeleteRequest KeyspaceDeleteResponse KeyspaceListRequest KeyspaceListResponse
-            KeyspaceStatus ReplicaStatus MemberDrainRequest MemberDrainResponse
+            KeyspaceStatus KeyspaceAlarm ReplicaStatus MemberDrainRequest MemberDrainResponse
             KeyspaceRestoreRequest KeyspaceRestoreStart KeyspaceRestoreResponse
             KeyspaceRecoverRequest KeyspaceRecoverResponse ScaleDownRequest ScaleDownResponse
         }

@@ -39,8 +39,8 @@ pub fn for_error(message: &str, context: &Context) -> Option<String> {
         match source {
             EndpointSource::Context(_) => "check the context's certificates with `quorate context show`",
             EndpointSource::Default | EndpointSource::Given => {
-                "a cluster with mutual TLS needs --cacert, --cert and --key. To take them from a saved context, add \
-                 --context NAME"
+                "a cluster with mutual TLS needs --cacert, --cert and --key. If you have saved them with `quorate \
+                 context`, add --context NAME"
             }
         }
     } else if has("is not signed by a CA that it trusts") {

@@ -122,8 +122,11 @@ async fn offline_commands_take_the_key_and_write_no_plaintext(engines: Engines) 
     put(&cluster, 0..40).await;
     let [plain, sealed] = ["plain", "sealed"].map(|name| cluster.dir().join(name).display().to_string());
     let save = ["--endpoints", &cluster.endpoint(0), "snapshot", "save"];
-    quorate.run(&[&save[..], &[&plain]].concat()).expect("a snapshot");
-    quorate.run(&[&save[..], &[&sealed, KEY_A]].concat()).expect("an encrypted snapshot");
+    for (args, is_plain) in [(&[plain.as_str()][..], true), (&[&sealed, KEY_A], false)] {
+        let output = quorate.output(&[&save[..], args].concat());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && stderr.contains("this snapshot is plaintext") == is_plain, "{stderr}");
+    }
     assert!(cluster.terminate(0).await.success());
     let content = fs::read(&sealed).expect("the snapshot");
     assert!(is_plaintext(&fs::read(&plain).expect("the snapshot")) && !is_plaintext(&content));

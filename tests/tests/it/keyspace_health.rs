@@ -32,13 +32,14 @@ async fn the_check_covers_a_keyspaces_quota_backup_and_quorum() {
     eventually("the failing backup", WAIT_TIMEOUT * 3, has_backup_error).await;
     assert_eq!(overview("small").await.matches(r#""quota_bytes":"1048576""#).count(), 3);
     let output = run("check health --cluster");
-    assert!(output.starts_with("QUORATE") && !output.contains("backup"), "{output}");
+    assert!(output.contains("keyspace small has a failing backup") && !output.contains("no backup"), "{output}");
 
     for command in ["user add root:pw", "user add monitor:pw", "auth enable"] {
         run(command);
     }
     let output = run("--user monitor:pw check health");
-    assert!(output.contains("keyspaces were not checked") && !output.contains("WARNING: keyspaces"), "{output}");
+    assert!(output.contains("has a failing backup"), "{output}");
+    assert!(!output.contains("small") && !output.contains("/archive"), "{output}");
     run("--user root:pw auth disable");
 
     cluster.kill9(2);

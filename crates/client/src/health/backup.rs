@@ -76,15 +76,13 @@ impl Evaluator<'_> {
     fn keyspace_backups(&mut self, has_member_backup: bool) {
         let Ok(keyspaces) = &self.observation.keyspaces else { return };
         let (default, named): (Vec<_>, Vec<_>) = keyspaces.iter().partition(|it| it.name == "default");
-        if !has_member_backup && default.iter().all(|default| default.backups.is_empty()) {
-            return;
-        }
+        let has_cluster_backup = has_member_backup || default.iter().any(|default| !default.backups.is_empty());
         // Only a leader reports on the backup, and the keyspace check covers those that have none.
         let has_leader = |it: &&KeyspaceStatus| it.replicas.iter().any(|replica| replica.role == "leader");
         let led: Vec<_> = named.into_iter().filter(has_leader).collect();
         let is_limited = |it: &KeyspaceStatus| it.settings.as_ref().is_some_and(|it| it.zones.is_some());
         let (limited, others): (Vec<_>, Vec<_>) =
-            led.iter().copied().filter(|it| it.backups.is_empty()).partition(|it| is_limited(it));
+            led.iter().copied().filter(|it| has_cluster_backup && it.backups.is_empty()).partition(|it| is_limited(it));
         let problem = "no backup, because the cluster's leaves out keyspaces that are limited to some zones";
         let remedy = "Run `quorate keyspace update NAME --backup-url URL` with a store in those zones";
         self.flag_keyspaces(Severity::Warning, Check::Backup, &limited, problem, remedy);

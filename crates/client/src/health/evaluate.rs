@@ -269,7 +269,10 @@ impl Evaluator<'_> {
             let member = members.iter().find(|member| member.id == *id);
             let label = member.map_or_else(|| format!("{id:x}"), MemberObservation::label);
             let remedy = match alarm.as_str() {
-                "NOSPACE" => "Delete keys and run `quorate compaction`, or enlarge the disk or --quota-backend-bytes",
+                "NOSPACE" => {
+                    "If the disk is full, free or enlarge it. Otherwise delete keys and run `quorate compaction`, or \
+                     raise --quota-backend-bytes"
+                }
                 "CORRUPT" => {
                     "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`"
                 }
@@ -353,7 +356,8 @@ impl Evaluator<'_> {
             };
             self.measurements.disk_percent = Some(used.max(self.measurements.disk_percent.unwrap_or(0.0)));
             let problem = format!("has used {used}% of its {} disk", disk.directory);
-            let remedy = "Enlarge the disk, or run `quorate compaction` and then `quorate defrag`";
+            let remedy =
+                "Enlarge the disk, remove other files from it, or run `quorate compaction` and `quorate defrag`";
             self.flag(levels.severity(|limit| used > *limit), Check::Disk, member.label(), problem, remedy);
         }
         if let Some(used) = percent(report.quota_used_bytes, report.quota_bytes) {

@@ -51,16 +51,16 @@ impl Evaluator<'_> {
     fn keyspace_alarms(&mut self, keyspaces: &[KeyspaceStatus]) {
         let mut by_kind: BTreeMap<&str, Vec<&KeyspaceStatus>> = BTreeMap::new();
         for keyspace in keyspaces.iter().filter(|it| it.name != "default") {
-            for kind in keyspace.problems.iter().filter_map(|problem| alarm_kind(problem)) {
+            for alarm in &keyspace.alarms {
                 self.measurements.alarms += 1;
-                by_kind.entry(kind).or_default().push(keyspace);
+                by_kind.entry(&alarm.kind).or_default().push(keyspace);
             }
         }
         for (kind, mut affected) in by_kind {
             affected.dedup_by(|a, b| a.name == b.name);
             let remedy = if kind == "NOSPACE" {
-                "Delete keys and run `quorate --keyspace NAME compaction`, or enlarge the disk or the quota with \
-                 `quorate keyspace update`"
+                "If the disk is full, free or enlarge it. Otherwise delete keys and run `quorate --keyspace NAME \
+                 compaction`, or raise the quota with `quorate keyspace update`"
             } else {
                 "Run `quorate keyspace status NAME`, and check the log of the member that it names"
             };
@@ -89,11 +89,6 @@ impl Evaluator<'_> {
     }
 }
 
-/// Parses a problem such as `alarm NOSPACE on db1`.
-fn alarm_kind(problem: &str) -> Option<&str> {
-    problem.strip_prefix("alarm ")?.split(' ').next()
-}
-
 fn has_only_alarms(keyspace: &KeyspaceStatus) -> bool {
-    !keyspace.problems.is_empty() && keyspace.problems.iter().all(|problem| alarm_kind(problem).is_some())
+    !keyspace.alarms.is_empty() && keyspace.problems.len() == keyspace.alarms.len()
 }

@@ -20,7 +20,8 @@ pub struct Observation {
     pub failed_endpoints: Vec<(String, String)>,
     /// Active alarms: the member's id, and `NOSPACE` or `CORRUPT`.
     pub alarms: Vec<(u64, String)>,
-    /// The keyspaces, or why they could not be listed. Empty if there is no named one, or the client has selected one.
+    /// The keyspaces, or why they could not be listed. Empty if the client has selected a named one. A user
+    /// without the root role gets redacted statuses.
     pub keyspaces: Result<Vec<KeyspaceStatus>, Error>,
 }
 

@@ -4,7 +4,9 @@ use std::time::SystemTime;
 
 use futures::future::join_all;
 use quorate_proto::etcdserverpb::{Member, MemberListRequest, RangeRequest, StatusRequest, StatusResponse};
-use quorate_proto::quorate_v1::{ClusterHealthRequest, MemberHealth, MemberReportRequest};
+use quorate_proto::quorate_v1::{
+    ClusterHealthRequest, ClusterOverviewRequest, KeyspaceStatus, MemberHealth, MemberReportRequest,
+};
 
 use super::{Liveness, MemberObservation, Observation, Report};
 use crate::{Client, Error};
@@ -41,12 +43,30 @@ impl Probe {
     fn is_leader(&self) -> bool {
         self.status.leader != 0 && self.status.leader == self.member_id()
     }
+
+    async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, Error> {
+        let Report::Received(report) = &self.report else { return Ok(Vec::new()) };
+        // If the default keyspace is the only one and has no quorum, its status would add nothing.
+        if !report.has_named_keyspaces && (!report.is_default_keyspace || self.read_error.is_some()) {
+            return Ok(Vec::new());
+        }
+        match self.client.keyspace_list().await {
+            Err(denied) if denied.is_permission_denied() => {
+                let mut request = ClusterOverviewRequest::default();
+                request.with_keyspaces = true;
+                let redacted = self.client.overview().cluster_overview(request).await?.keyspaces;
+                // Version 0.1.0 sends none.
+                if redacted.is_empty() { Err(denied) } else { Ok(redacted) }
+            }
+            listed => listed,
+        }
+    }
 }
 
 impl Client {
     /// Collects the facts that [`evaluate`](super::evaluate) needs. An unreachable cluster is an observation, not an
-    /// error. Takes at most twice the client's timeout, or three times with [`Scope::Cluster`], and one more if there
-    /// are named keyspaces.
+    /// error. Takes at most twice the client's timeout, or three times with [`Scope::Cluster`], and one more for the
+    /// keyspaces.
     ///
     /// # Errors
     /// [`Error::Rejected`] if no endpoint responds and one rejects the check, for example for missing credentials.
@@ -102,10 +122,7 @@ impl Client {
             members,
             failed_endpoints: failures.into_iter().map(|(url, error)| (url, error.to_string())).collect(),
             alarms: best.status.errors.iter().filter_map(|error| parse_alarm(error)).collect(),
-            keyspaces: match &best.report {
-                Report::Received(report) if report.has_named_keyspaces => best.client.keyspace_list().await,
-                Report::Received(_) | Report::NotRequested | Report::Unsupported | Report::Failed(_) => Ok(Vec::new()),
-            },
+            keyspaces: best.keyspaces().await,
         })
     }
 

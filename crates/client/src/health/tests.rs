@@ -212,7 +212,9 @@ fn a_cluster_with_a_backup_reports_keyspaces_that_lack_one_or_are_behind() {
         keyspace
     });
     let mut observation = Observation { keyspaces: Ok(keyspaces.into()), ..healthy() };
-    assert_eq!(evaluate(&observation, &Thresholds::default()).severity, Severity::Ok);
+    // Without a backup of the cluster, only the keyspaces' own backups count.
+    let summary = evaluate(&observation, &Thresholds::default()).summary;
+    assert_eq!(summary, "keyspace c has a backup that lacks the writes of the last 901s");
     backup(&mut observation);
     let findings = evaluate(&observation, &Thresholds::default()).findings;
     assert_eq!(

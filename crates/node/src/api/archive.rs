@@ -78,6 +78,11 @@ pub struct CommittedEntry {
 }
 
 impl Node {
+    /// Whether this member encrypts its data at rest.
+    pub fn is_encrypted(&self) -> bool {
+        self.running().keyring.is_some()
+    }
+
     /// Returns the handle that a continuous backup reads from. See [`NodeOptions::archive_log_bytes`].
     ///
     /// # Errors

@@ -133,6 +133,19 @@ impl Node {
         fleet::statuses(self.fleet(), None).await
     }
 
+    /// As [`Node::keyspaces`], but a caller without the root role gets redacted statuses, which describe only health.
+    ///
+    /// # Errors
+    /// This is the handle of a named keyspace, whose users must not learn of the others.
+    pub async fn keyspace_health(&self) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
+        if !self.default.replica.is_default() || self.check_cluster_admin().is_ok() {
+            return self.keyspaces().await;
+        }
+        self.default.check_running()?;
+        self.refresh_catalog().await;
+        Ok(fleet::statuses(self.fleet(), None).await?.into_iter().map(fleet::redact).collect())
+    }
+
     /// As [`Node::keyspaces`], for one.
     ///
     /// # Errors

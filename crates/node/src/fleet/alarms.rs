@@ -7,9 +7,9 @@ use crate::cluster::membership;
 use crate::keyspace::Group;
 use futures::future::join_all;
 use quorate_core::{AlarmKind, Command};
-
-/// In a replica's report, separates the kind of another member's alarm from that member's ID.
-const OF_MEMBER: &str = " of member ";
+use quorate_proto::fleet_v1::ReplicaReport;
+use quorate_proto::quorate_v1::KeyspaceAlarm;
+use std::collections::BTreeSet;
 
 /// The most alarms of other members in one report. A client can raise alarms for invented member IDs.
 const OTHERS_MAX: usize = 16;
@@ -34,25 +34,37 @@ pub(super) async fn clear_orphaned(group: &Group) -> Result<(), Error> {
     Ok(())
 }
 
-/// The alarms for a replica's report. The leader adds those of the other members, because an alarm still blocks the
-/// keyspace when its member is down.
-pub(super) fn for_report(group: &Group, is_leader: bool) -> Vec<String> {
-    let name = |kind| match kind {
-        AlarmKind::NoSpace => "NOSPACE",
-        AlarmKind::Corrupt => "CORRUPT",
-    };
-    let (own, others): (Vec<_>, Vec<_>) =
-        group.state.store.alarms().into_iter().partition(|alarm| alarm.member == group.state.member);
-    let mut reported: Vec<String> = own.iter().map(|alarm| name(alarm.kind).to_owned()).collect();
-    if is_leader {
-        let others = others.iter().take(OTHERS_MAX);
-        reported.extend(others.map(|alarm| format!("{}{OF_MEMBER}{:x}", name(alarm.kind), alarm.member.get())));
-    }
-    reported
+/// The kinds of this member's alarms.
+pub(super) fn own(group: &Group) -> Vec<String> {
+    let own = group.state.store.alarms().into_iter().filter(|alarm| alarm.member == group.state.member);
+    own.map(|alarm| name(alarm.kind).to_owned()).collect()
 }
 
-/// The member ID and the kind of an alarm in the report of the member `reporter`.
-pub(super) fn from_report(alarm: &str, reporter: u64) -> (u64, &str) {
-    let of_other = alarm.split_once(OF_MEMBER).and_then(|(kind, id)| Some((u64::from_str_radix(id, 16).ok()?, kind)));
-    of_other.unwrap_or((reporter, alarm))
+pub(super) fn of_others(group: &Group) -> Vec<KeyspaceAlarm> {
+    let others = group.state.store.alarms().into_iter().filter(|alarm| alarm.member != group.state.member);
+    others.take(OTHERS_MAX).map(|alarm| describe(alarm.member.get(), name(alarm.kind))).collect()
+}
+
+/// The alarms in the reports of these members, without duplicates.
+pub(super) fn from_reports<'a>(reports: impl Iterator<Item = (u64, &'a ReplicaReport)>) -> Vec<KeyspaceAlarm> {
+    let mut raised = BTreeSet::new();
+    for (reporter, report) in reports {
+        raised.extend(report.alarms.iter().map(|kind| (reporter, kind)));
+        raised.extend(report.alarms_of_others.iter().map(|alarm| (alarm.member_id, &alarm.kind)));
+    }
+    raised.into_iter().map(|(member_id, kind)| describe(member_id, kind)).collect()
+}
+
+fn name(kind: AlarmKind) -> &'static str {
+    match kind {
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    }
+}
+
+fn describe(member_id: u64, kind: &str) -> KeyspaceAlarm {
+    let mut alarm = KeyspaceAlarm::default();
+    alarm.member_id = member_id;
+    kind.clone_into(&mut alarm.kind);
+    alarm
 }

@@ -34,7 +34,7 @@ pub use restore::ClusterReplay;
 pub(crate) use restore::Relay;
 pub(crate) use settings::is_in_cluster_backup;
 pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
-pub(crate) use status::{drain_progress, statuses};
+pub(crate) use status::{drain_progress, redact, statuses};
 
 use crate::cluster::catalog::Catalog;
 use crate::data_dir::encryption::Ciphers;

@@ -84,7 +84,8 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         revision: metrics.revision.get(),
         keys: metrics.keys,
         size_bytes: group.space.engine_bytes() + metrics.tail_bytes,
-        alarms: alarms::for_report(group, role.is_leader),
+        alarms: alarms::own(group),
+        alarms_of_others: if role.is_leader { alarms::of_others(group) } else { Vec::new() },
         backups: if role.is_leader { group.archive_hold.reports() } else { Vec::new() },
         leadership: (role.is_leader && group.has_leader()).then(|| leadership(group, config)).transpose()?,
     })

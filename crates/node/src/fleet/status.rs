@@ -7,9 +7,8 @@ use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
 use quorate_core::ClusterId;
-use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, Replica, ReplicaReport, ReplicaState};
-use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
-use std::collections::BTreeSet;
+use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, Replica, ReplicaState};
+use quorate_proto::quorate_v1::{KeyspaceAlarm, KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
 
 /// The status of the keyspace with this name, or of all, starting with the default.
 pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
@@ -109,9 +108,15 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
         problems.insert(0, "no replica leads with a quorum".into());
     }
     problems.extend(record.replicas.iter().filter_map(|replica| replica_problem(replica, leadership, survey)));
-    problems.extend(alarm_problems(record, survey));
     let mut status = KeyspaceStatus::default();
-    status.replicas = record.replicas.iter().map(|it| describe_replica(it, Some(it) == leader, survey)).collect();
+    status.alarms =
+        alarms::from_reports(record.replicas.iter().filter_map(|it| Some((it.member_id, survey.report(it)?))));
+    problems.extend(status.alarms.iter().map(|alarm| alarm_problem(alarm, survey)));
+    for replica in &record.replicas {
+        let mut described = describe_replica(replica, Some(replica) == leader, survey);
+        described.is_stalled = stall(replica, leadership, survey).is_some();
+        status.replicas.push(described);
+    }
     status.replicas.sort_by(|a, b| a.member_name.cmp(&b.member_name));
     let is_joining = |it: &ReplicaStatus| record.id != 0 && ["starting", "learner"].contains(&it.role.as_str());
     let is_moving = record.replicas.len() != settings::replicas_wanted(record)
@@ -128,41 +133,65 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
     .into();
     let reports = record.replicas.iter().filter_map(|replica| survey.report(replica));
     if let Some(report) = leader.and_then(|it| survey.report(it)).or_else(|| reports.max_by_key(|it| it.revision)) {
-        (status.revision, status.keys, status.size_bytes) = (report.revision, report.keys, report.size_bytes);
+        status.revision = report.revision;
+        status.keys = report.keys;
+        status.size_bytes = report.size_bytes;
         status.backups.clone_from(&report.backups);
     }
-    (status.name, status.cluster_id) = (record.name.clone(), id.get());
-    (status.settings, status.problems) = (record.settings.clone(), problems);
+    status.name.clone_from(&record.name);
+    status.cluster_id = id.get();
+    status.settings.clone_from(&record.settings);
+    status.problems = problems;
     status
+}
+
+/// Keeps only what a health check needs, for a caller who may not list the keyspaces.
+pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
+    const HIDDEN: &str = "a user with the root role can see the cause";
+    let mut redacted = KeyspaceStatus::default();
+    redacted.is_redacted = true;
+    redacted.name = status.name;
+    redacted.state = status.state;
+    redacted.problems = status.problems;
+    redacted.alarms = status.alarms;
+    redacted.backups = status.backups;
+    redacted.replicas = status.replicas;
+    redacted.replicas.iter_mut().for_each(|replica| replica.revision = 0);
+    // The zones decide whether the cluster's backup covers the keyspace.
+    redacted.settings.get_or_insert_default().zones = status.settings.and_then(|settings| settings.zones);
+    if redacted.name != DEFAULT_KEYSPACE {
+        redacted.name = format!("#{:x}", status.cluster_id);
+        // The alarms come last. The other problems and a backup's error can name the keyspace or its URL.
+        let others = redacted.problems.len() - redacted.alarms.len();
+        redacted.problems.splice(..others, (others > 0).then(|| HIDDEN.to_owned()));
+        for backup in redacted.backups.iter_mut().filter(|backup| !backup.error.is_empty()) {
+            HIDDEN.clone_into(&mut backup.error);
+        }
+    }
+    redacted
 }
 
 fn replica_problem(replica: &Replica, leadership: Option<&Leadership>, survey: &Survey) -> Option<String> {
     let (name, report) = (survey.name(replica.member_id), survey.report(replica));
     match (survey.condition(replica), report) {
-        (Condition::Running, Some(report)) => {
-            stall(replica, report, leadership).map(|stall| format!("the replica on {name} has stalled: {stall}"))
+        (Condition::Running, _) => {
+            stall(replica, leadership, survey).map(|stall| format!("the replica on {name} has stalled: {stall}"))
         }
-        (Condition::Running | Condition::Starting, _) => None,
+        (Condition::Starting, _) => None,
         (Condition::Unreachable, _) => Some(format!("member {name} does not respond")),
         (Condition::Lost, None) => Some(format!("member {name} has left the cluster")),
         (Condition::Lost, Some(report)) => Some(format!("the replica on {name} has failed: {}", report.failure)),
     }
 }
 
-/// The client's health check recognizes these by their form, `alarm KIND on MEMBER`.
-fn alarm_problems(record: &KeyspaceRecord, survey: &Survey) -> Vec<String> {
-    let mut raised = BTreeSet::new();
-    for replica in &record.replicas {
-        let reported = survey.report(replica).into_iter().flat_map(|report| &report.alarms);
-        raised.extend(reported.map(|alarm| alarms::from_report(alarm, replica.member_id)));
-    }
-    // An alarm names member 0 if the replicas differ and none has a majority.
-    let name = |member| if member == 0 { "an unknown member".to_owned() } else { survey.name(member) };
-    raised.into_iter().map(|(member, kind)| format!("alarm {kind} on {}", name(member))).collect()
+fn alarm_problem(alarm: &KeyspaceAlarm, survey: &Survey) -> String {
+    let member = if alarm.member_id == 0 { "an unknown member".to_owned() } else { survey.name(alarm.member_id) };
+    format!("alarm {} on {member}", alarm.kind)
 }
 
 /// Why a replica that responds makes no progress, according to itself or to its leader.
-fn stall<'a>(replica: &Replica, report: &'a ReplicaReport, leadership: Option<&Leadership>) -> Option<&'a str> {
+fn stall<'a>(replica: &Replica, leadership: Option<&Leadership>, survey: &'a Survey) -> Option<&'a str> {
+    let report = survey.report(replica).filter(|_| survey.condition(replica) == Condition::Running)?;
     // Without a leader that is the keyspace's problem, and a retired replica is expected to lose its leader.
     let leadership = leadership.filter(|_| replica.state() != ReplicaState::Retired)?;
     if !report.stall.is_empty() {

@@ -33,8 +33,8 @@ use crate::output::progress::{Progress, Unit};
 use crate::output::{Reply, SnapshotStatus, print_line};
 use crate::signals::Signals;
 
-/// How long a save that has succeeded waits for the names of the keyspaces that it left out.
-const KEYSPACES_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a save that has succeeded waits for the facts behind its warnings.
+const WARNINGS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A complete snapshot is a whole number of sectors followed by a SHA-256 hash.
 const SECTOR_BYTES: u64 = 512;
@@ -217,23 +217,31 @@ async fn save(path: PathBuf, keyring: Option<&Keyring>, context: &Context) -> Re
     if !version.is_empty() {
         print_line(format_args!("Server version {version}"))?;
     }
-    if context.named_keyspace().is_none()
-        && let Ok(Some(keyspaces)) = tokio::time::timeout(KEYSPACES_TIMEOUT, named_keyspaces(&client)).await
+    // The snapshot is saved, so a member that has stopped responding costs only the warnings.
+    let _ = tokio::time::timeout(WARNINGS_TIMEOUT, print_warnings(&client, keyring.is_some())).await;
+    Ok(())
+}
+
+/// Says how the saved file differs from what the cluster holds. etcd has no report, and needs no warning.
+async fn print_warnings(client: &Client, is_file_encrypted: bool) {
+    let Ok(report) = client.diagnostics().member_report(MemberReportRequest::default()).await else { return };
+    if report.is_encrypted && !is_file_encrypted {
+        eprintln!(
+            "warning: the cluster encrypts its data, but this snapshot is plaintext; to encrypt it, save it with \
+             --encryption-key-file"
+        );
+    }
+    if report.has_named_keyspaces
+        && let Some(keyspaces) = named_keyspaces(client).await
     {
         eprintln!(
             "warning: this snapshot holds only the default keyspace and leaves out {keyspaces}; save each with \
              --keyspace NAME, or back up the whole cluster with the server's --backup-url"
         );
     }
-    Ok(())
 }
 
-/// Names the cluster's named keyspaces. `None` if it has none, as with etcd, or has stopped responding.
 async fn named_keyspaces(client: &Client) -> Option<String> {
-    let report = client.diagnostics().member_report(MemberReportRequest::default()).await.ok()?;
-    if !report.has_named_keyspaces {
-        return None;
-    }
     let Ok(keyspaces) = client.keyspace_list().await else { return Some("all named keyspaces".into()) };
     let names: Vec<_> = keyspaces.iter().map(|it| it.name.as_str()).filter(|name| *name != "default").collect();
     (!names.is_empty()).then(|| names.join(", "))

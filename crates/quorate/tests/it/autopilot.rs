@@ -133,6 +133,18 @@ fn a_member_with_an_empty_disk_rejoins_under_a_new_identity() {
 }
 
 #[test]
+fn the_health_check_warns_of_too_few_voters() {
+    let mut cluster = Cluster::form(3, &[]);
+    let id = cluster.id(2);
+    cluster.kill(2);
+    cluster.wait_for("the removal", || cluster.cli(0, &["member", "remove", &id]).status.success());
+    cluster.wait_for("the warning", || {
+        let output = cluster.cli(0, &["check", "health"]);
+        String::from_utf8_lossy(&output.stdout).contains("only 2 of the 3 voters that --cluster-size asks for")
+    });
+}
+
+#[test]
 fn joining_needs_the_token_and_an_operators_removal_is_final() {
     let mut cluster = Cluster::form(1, &["--join-token=right"]);
     cluster.start(1, &["--join-token=wrong"]);

@@ -56,7 +56,9 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
     report.quota_used_bytes = quota.used_bytes;
     report.quota_bytes = quota.limit_bytes;
     report.fsync_latency_micros = u64::try_from(fsync_latency.as_micros()).unwrap_or(u64::MAX);
-    if node.keyspace_name() == DEFAULT_KEYSPACE {
+    report.is_encrypted = node.is_encrypted();
+    report.is_default_keyspace = node.keyspace_name() == DEFAULT_KEYSPACE;
+    if report.is_default_keyspace {
         let of_member = |method: &Method| shared.metrics.method(*method).requests.iter().flatten();
         report.reads = latency(Traffic::READS.iter().flat_map(of_member));
         report.writes = latency(Traffic::WRITES.iter().flat_map(of_member));

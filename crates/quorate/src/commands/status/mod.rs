@@ -84,7 +84,7 @@ impl Status {
     async fn gather(context: &Context) -> Result<Self, CliError> {
         let endpoints = context.endpoints().await?;
         let mut status = match Client::connect(&endpoints, context.connect_options(&endpoints)?).await {
-            Ok(client) => Self::observe(&client, context.named_keyspace().is_some()).await?,
+            Ok(client) => Self::observe(&client).await?,
             Err(error @ (Error::InvalidArgument(_) | Error::Rejected { .. })) => {
                 return Err(CliError::connection(&error));
             }
@@ -103,22 +103,18 @@ impl Status {
             context: None,
             keyspace: None,
             assessment: evaluate(&observation, &Thresholds::default()),
-            keyspaces: observation.keyspaces.clone().unwrap_or_default(),
+            keyspaces: observation.keyspaces.iter().flatten().filter(|it| !it.is_redacted).cloned().collect(),
             is_auth_enabled: None,
             observation,
         }
     }
 
-    async fn observe(client: &Client, is_named_keyspace: bool) -> Result<Self, Error> {
-        let mut observation = client.observe_health(Scope::Cluster).await?;
+    async fn observe(client: &Client) -> Result<Self, Error> {
+        let observation = client.observe_health(Scope::Cluster).await?;
         if observation.quorum_error.is_some() {
             return Ok(Self::new(observation));
         }
-        // A health check does not list the default keyspace if it is the only one. These two requests add details, so
-        // a user or a server that cannot make them still gets the rest.
-        if observation.keyspaces.as_ref().is_ok_and(Vec::is_empty) && !is_named_keyspace {
-            observation.keyspaces = Ok(client.keyspace_list().await.unwrap_or_default());
-        }
+        // This is a detail, so a user or a server that cannot provide it still gets the rest.
         let is_auth_enabled = client.auth().auth_status(AuthStatusRequest {}).await.ok().map(|reply| reply.enabled);
         Ok(Self { is_auth_enabled, ..Self::new(observation) })
     }

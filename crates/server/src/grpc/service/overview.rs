@@ -19,12 +19,12 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[tonic::async_trait]
 impl Overview for RequestContext {
-    async fn cluster_overview(&self, _: Request<pb::ClusterOverviewRequest>) -> Rpc<pb::ClusterOverviewResponse> {
+    async fn cluster_overview(&self, request: Request<pb::ClusterOverviewRequest>) -> Rpc<pb::ClusterOverviewResponse> {
         let (peers, own_report, quorum, keyspaces) = tokio::join!(
             self.node.cluster_reports(),
             timeout(TIMEOUT, report::collect(self)),
             check_quorum(&self.node),
-            visible_keyspaces(&self.node)
+            self.node.keyspace_health()
         );
         let mut peers = peers.map_err(status)?;
         peers.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
@@ -38,6 +38,11 @@ impl Overview for RequestContext {
         response.has_quorum = quorum.is_ok();
         let mut observation = Observation::unavailable("");
         observation.quorum_error = quorum.err().map(|error| error.to_string());
+        // A named keyspace's overview leaves out the others, and a member that is out of service reports that itself.
+        let keyspaces = keyspaces.unwrap_or_default();
+        if request.into_inner().with_keyspaces {
+            response.keyspaces.clone_from(&keyspaces);
+        }
         observation.keyspaces = Ok(keyspaces);
         for (health, encoded) in peers {
             let report = match encoded {
@@ -76,11 +81,6 @@ impl Overview for RequestContext {
         response.findings = assessment.findings.into_iter().map(finding).collect();
         Ok(Response::new(response))
     }
-}
-
-/// Empty unless the caller may list the keyspaces.
-async fn visible_keyspaces(node: &Node) -> Vec<pb::KeyspaceStatus> {
-    if node.has_named_keyspaces() { node.keyspaces().await.unwrap_or_default() } else { Vec::new() }
 }
 
 /// Confirms a read with a majority.
