@@ -180,6 +180,19 @@ impl Catalog {
         segments.chain(self.heads.iter().map(|head| head.next)).max().unwrap_or(0)
     }
 
+    /// Whether a restore from here reaches the newest entry of `other`, which is a track of the same keyspace.
+    pub(crate) fn restores_all_of(&self, other: &Self) -> bool {
+        let Some((last, _)) = other.segments.iter().max_by_key(|(segment, _)| segment.next) else { return false };
+        self.spans().iter().any(|span| {
+            // A recovery can reuse the indexes. It then bumps the revision, which not every segment records.
+            let is_later = match last.revision {
+                Revision::ZERO => span.end_time_ms > last.time_ms,
+                revision => span.end_revision >= revision,
+            };
+            is_later && span.end_index >= other.end_index()
+        })
+    }
+
     /// The first index of the newest consecutive segments, if no base makes them restorable.
     pub(crate) fn run_without_base(&self) -> Option<u64> {
         let first = self.runs().last()?.first().first;

@@ -152,6 +152,15 @@ fn assign_tracks(
             None => unlisted.push(track.keyspace),
         }
     }
+    // A leader that misses its predecessor's head starts a track, and the next leader may continue the older one.
+    for known in known.values_mut() {
+        if let [older @ .., newest] = &known.tracks[..]
+            && newest.bases.is_empty()
+            && older.iter().any(|track| track.restores_all_of(newest))
+        {
+            known.tracks.pop();
+        }
+    }
     // Retention removes all bases of a deleted keyspace before the versions that list it, and before the heads that
     // announce those bases.
     for deleted in known.values_mut().filter(|known| known.last_version + 1 < versions.len()) {
@@ -210,19 +219,46 @@ async fn load_tracks(location: &Location, timeline: TimelineId) -> Result<(BTree
 mod tests {
     use super::*;
     use crate::catalog::tests::catalog;
+    use quorate_core::ClusterId;
+
+    const ID: GroupId = GroupId::new(7);
+
+    /// The first version lists the keyspace, and the second does not.
+    fn versions() -> [(CatalogVersion, Vec<Listed>); 2] {
+        let version = |next| CatalogVersion { next, time_ms: next, table_bytes: 0 };
+        let listed = Listed { id: ID, name: "scratch".into(), is_covered: true };
+        [(version(1), vec![listed]), (version(2), Vec::new())]
+    }
+
+    fn track(created_ms: u64) -> Track {
+        Track { keyspace: ID, timeline: TimelineId::new(ClusterId::new(1), created_ms, None) }
+    }
+
+    #[test]
+    fn a_newer_track_needs_no_base_once_an_older_one_has_overtaken_it() {
+        for (older, newer, revision, is_abandoned) in [
+            ("b0 !0-3 3-9", "!2-5", 5, true),
+            ("b0 !0-3 3-5", "!2-5", 5, true),
+            ("b0 !0-3", "!2-5", 5, false),
+            ("b0 !0-3 5-9", "!2-5", 5, false),
+            // A recovery has reused the indexes and bumped the revision.
+            ("b0 !0-3 3-9", "!2-5", 1_000_000_005, false),
+        ] {
+            let mut newer = catalog(newer);
+            newer.segments[0].0.revision = Revision::new(revision);
+            let (known, _) = assign_tracks(&versions()[..1], [(track(1), catalog(older)), (track(2), newer)].into());
+            assert_eq!(known[&ID].tracks.len() == 1, is_abandoned, "{older}, revision {revision}");
+        }
+    }
 
     #[test]
     fn an_announced_base_is_missing_only_while_its_keyspace_exists() {
-        let id = GroupId::new(7);
-        let version = |next| CatalogVersion { next, time_ms: next, table_bytes: 0 };
-        let listed = Listed { id, name: "scratch".into(), is_covered: true };
-        let versions = [(version(1), vec![listed]), (version(2), Vec::new())];
+        let versions = versions();
         for (versions, is_missing) in [(&versions[..1], true), (&versions[..], false)] {
             let mut remains = catalog("b0 !0-3");
             remains.announced_base = remains.bases.pop().map(|(base, _)| base);
-            let track = Track { keyspace: id, timeline: remains.home.timeline() };
-            let (known, unlisted) = assign_tracks(versions, [(track, remains)].into());
-            assert_eq!(Keyspaces::check_objects(&known[&id]).is_err(), is_missing);
+            let (known, unlisted) = assign_tracks(versions, [(track(1), remains)].into());
+            assert_eq!(Keyspaces::check_objects(&known[&ID]).is_err(), is_missing);
             assert!(unlisted.is_empty());
         }
     }
