@@ -46,7 +46,8 @@ pub struct Settings {
 
 impl Settings {
     /// Reads the arguments (without the program name) and the environment. Flags take precedence over `QUORATE_*`
-    /// variables, and those over `ETCD_*` variables. As in etcd, a configuration file replaces all three.
+    /// variables, and those over `ETCD_*` variables. As in etcd, a configuration file replaces all three. Only the
+    /// `--force-new-cluster` flags apply beside it, because they are meant for one start.
     pub fn read(
         args: impl IntoIterator<Item = OsString>,
         env: impl IntoIterator<Item = (String, String)>,
@@ -64,6 +65,9 @@ impl Settings {
         env.sort();
         if let Some(path) = config_file(&given, &env) {
             let mut settings = Self::read_file(&path)?;
+            let (recovery, given): (Vec<_>, Vec<_>) =
+                given.into_iter().partition(|(name, _)| name.starts_with("force-new-cluster"));
+            settings.read_flags(recovery)?;
             let others = ignored(&given, &env);
             if !others.is_empty() {
                 let names = others.join(", ");
@@ -75,12 +79,17 @@ impl Settings {
         }
         let mut settings = Self::default();
         settings.read_env(env)?;
+        settings.read_flags(given)?;
+        Ok(settings)
+    }
+
+    fn read_flags(&mut self, given: Vec<(&str, String)>) -> Result<(), StartError> {
         for (name, value) in given {
             if let Some(flag) = flags::find(name) {
-                settings.set(flag, value, Source::Flag)?;
+                self.set(flag, value, Source::Flag)?;
             }
         }
-        Ok(settings)
+        Ok(())
     }
 
     /// Reads the settings from a configuration file alone.
@@ -438,6 +447,16 @@ mod tests {
                 )]
             );
         }
+    }
+
+    #[test]
+    fn the_recovery_flags_apply_beside_a_configuration_file() {
+        let (_dir, path) = write("name: f\nforce-new-cluster: false\n");
+        let args = ["--config-file", &path, "--force-new-cluster", "--force-new-cluster-bump-amount=7"];
+        let settings = read(&args, &[]).unwrap();
+        let values = ["name", "force-new-cluster", "force-new-cluster-bump-amount"].map(|name| settings.text(name));
+        assert_eq!(values, ["f", "true", "7"]);
+        assert!(settings.warnings.is_empty(), "{:?}", settings.warnings);
     }
 
     #[test]
