@@ -271,7 +271,8 @@ impl Evaluator<'_> {
             let remedy = match alarm.as_str() {
                 "NOSPACE" => {
                     "If the disk is full, free or enlarge it. Otherwise delete keys and run `quorate compaction`, or \
-                     raise --quota-backend-bytes"
+                     raise --quota-backend-bytes. In a named keyspace, add --keyspace, or raise its quota with \
+                     `quorate keyspace update`"
                 }
                 "CORRUPT" => {
                     "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`"

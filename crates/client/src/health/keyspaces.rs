@@ -60,7 +60,7 @@ impl Evaluator<'_> {
             affected.dedup_by(|a, b| a.name == b.name);
             let remedy = if kind == "NOSPACE" {
                 "If the disk is full, free or enlarge it. Otherwise delete keys and run `quorate --keyspace NAME \
-                 compaction`, or raise the quota with `quorate keyspace update`"
+                 compaction REVISION`, or raise the quota with `quorate keyspace update`"
             } else {
                 "Run `quorate keyspace status NAME`, and check the log of the member that it names"
             };

@@ -138,7 +138,11 @@ impl HealthArgs {
             Ok(observation) => Ok((observation, thresholds)),
             Err(error @ Error::InvalidArgument(_)) => Err(error.to_string()),
             Err(error @ Error::Rejected { .. }) => {
-                Err(format!("the cluster rejected the check: {error}. Check --user, or --cert and --key"))
+                let advice = match context.named_keyspace() {
+                    Some(_) => "Check --keyspace, and that --user or --cert is for one of its users (USER@KEYSPACE)",
+                    None => "Check --user, or --cert and --key",
+                };
+                Err(format!("the cluster rejected the check: {error}. {advice}"))
             }
             // A login needs a quorum.
             Err(error) => Ok((Observation::unavailable(format!("cannot log in: {error}")), thresholds)),
