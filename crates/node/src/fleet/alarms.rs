@@ -6,7 +6,7 @@ use crate::Error;
 use crate::cluster::membership;
 use crate::keyspace::Group;
 use futures::future::join_all;
-use quorate_core::{AlarmKind, Command};
+use quorate_core::Command;
 use quorate_proto::fleet_v1::ReplicaReport;
 use quorate_proto::quorate_v1::KeyspaceAlarm;
 use std::collections::BTreeSet;
@@ -37,12 +37,12 @@ pub(super) async fn clear_orphaned(group: &Group) -> Result<(), Error> {
 /// The kinds of this member's alarms.
 pub(super) fn own(group: &Group) -> Vec<String> {
     let own = group.state.store.alarms().into_iter().filter(|alarm| alarm.member == group.state.member);
-    own.map(|alarm| name(alarm.kind).to_owned()).collect()
+    own.map(|alarm| alarm.kind.name().to_owned()).collect()
 }
 
 pub(super) fn of_others(group: &Group) -> Vec<KeyspaceAlarm> {
     let others = group.state.store.alarms().into_iter().filter(|alarm| alarm.member != group.state.member);
-    others.take(OTHERS_MAX).map(|alarm| describe(alarm.member.get(), name(alarm.kind))).collect()
+    others.take(OTHERS_MAX).map(|alarm| describe(alarm.member.get(), alarm.kind.name())).collect()
 }
 
 /// The alarms in the reports of these members, without duplicates.
@@ -53,13 +53,6 @@ pub(super) fn from_reports<'a>(reports: impl Iterator<Item = (u64, &'a ReplicaRe
         raised.extend(report.alarms_of_others.iter().map(|alarm| (alarm.member_id, &alarm.kind)));
     }
     raised.into_iter().map(|(member_id, kind)| describe(member_id, kind)).collect()
-}
-
-fn name(kind: AlarmKind) -> &'static str {
-    match kind {
-        AlarmKind::NoSpace => "NOSPACE",
-        AlarmKind::Corrupt => "CORRUPT",
-    }
 }
 
 fn describe(member_id: u64, kind: &str) -> KeyspaceAlarm {

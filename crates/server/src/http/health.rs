@@ -6,7 +6,6 @@
 use super::middleware::{get_only, get_or_head};
 use super::response::{Failure, HEALTHY};
 use crate::connection::{Connection, Scope};
-use crate::grpc::convert::alarm_name;
 use crate::grpc::{self, Probed, SharedState};
 use crate::telemetry::health_checks::{CHECKS, Check, CheckKind};
 use axum::Router;
@@ -157,7 +156,7 @@ async fn unhealthy_reason(node: &Node, query: &Query) -> Option<String> {
         return Some(reason);
     }
     for alarm in node.alarms() {
-        let name = alarm_name(alarm.kind);
+        let name = alarm.kind.name();
         if !query.exclude.contains(name) {
             return Some(format!("ALARM {name}"));
         }
@@ -283,7 +282,7 @@ async fn run_check(node: &Node, kind: CheckKind) -> Result<(), String> {
                 return Err(reason);
             }
             if node.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
-                return Err(format!("alarm activated: {}", alarm_name(AlarmKind::Corrupt)));
+                return Err(format!("alarm activated: {}", AlarmKind::Corrupt.name()));
             }
             Ok(())
         }

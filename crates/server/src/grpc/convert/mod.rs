@@ -375,13 +375,5 @@ pub fn alarm(alarm: Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id: alarm.member.get(), alarm: kind as i32 }
 }
 
-/// The name of an alarm, as etcd's clients and health endpoints show it.
-pub const fn alarm_name(kind: AlarmKind) -> &'static str {
-    match kind {
-        AlarmKind::NoSpace => "NOSPACE",
-        AlarmKind::Corrupt => "CORRUPT",
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -27,10 +27,7 @@ impl Maintenance for RequestContext {
         }
         // The trailing space is etcd's.
         errors.extend(
-            status
-                .alarms
-                .iter()
-                .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, convert::alarm_name(alarm.kind))),
+            status.alarms.iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm.kind.name())),
         );
         Ok(Response::new(pb::StatusResponse {
             header: Some(convert::header(header)),

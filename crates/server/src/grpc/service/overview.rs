@@ -7,7 +7,6 @@ use crate::grpc::report;
 use crate::status::status;
 use prost::Message;
 use quorate_client::health::{self, Finding, Liveness, MemberObservation, Observation, Report, Thresholds};
-use quorate_core::AlarmKind;
 use quorate_node::{Error, MemberHealth, Node};
 use quorate_proto::quorate_v1 as pb;
 use std::time::Duration;
@@ -68,10 +67,7 @@ impl Overview for RequestContext {
         for alarm in self.node.alarms() {
             let mut active = pb::ActiveAlarm::default();
             active.member_id = alarm.member.get();
-            active.alarm = match alarm.kind {
-                AlarmKind::NoSpace => "NOSPACE".into(),
-                AlarmKind::Corrupt => "CORRUPT".into(),
-            };
+            active.alarm = alarm.kind.name().into();
             observation.alarms.push((active.member_id, active.alarm.clone()));
             response.alarms.push(active);
         }
