@@ -138,12 +138,9 @@ impl Node {
     /// # Errors
     /// This is the handle of a named keyspace, whose users must not learn of the others.
     pub async fn keyspace_health(&self) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
-        if !self.default.replica.is_default() || self.check_cluster_admin().is_ok() {
-            return self.keyspaces().await;
-        }
-        self.default.check_running()?;
-        self.refresh_catalog().await;
-        Ok(fleet::statuses(self.fleet(), None).await?.into_iter().map(fleet::redact).collect())
+        let statuses = self.on_behalf_of(Caller::System).keyspaces().await?;
+        let is_admin = self.check_cluster_admin().is_ok();
+        Ok(if is_admin { statuses } else { statuses.into_iter().map(fleet::redact).collect() })
     }
 
     /// As [`Node::keyspaces`], for one.
