@@ -31,6 +31,10 @@ async fn the_check_covers_a_keyspaces_quota_backup_and_quorum() {
     let has_backup_error = async || run("--keyspace small check health --cluster").contains("cannot write the backup");
     eventually("the failing backup", WAIT_TIMEOUT * 3, has_backup_error).await;
     assert_eq!(overview("small").await.matches(r#""quota_bytes":"1048576""#).count(), 3);
+    // The keyspace's status takes the error from the backup periodically.
+    let is_in_status =
+        async || admin.keyspace_status("small").await.unwrap().backups.iter().any(|it| !it.error.is_empty());
+    eventually("the error in the keyspace's status", WAIT_TIMEOUT, is_in_status).await;
     let output = run("check health --cluster");
     assert!(output.contains("keyspace small has a failing backup") && !output.contains("no backup"), "{output}");
 
