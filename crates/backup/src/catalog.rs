@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How much later than its last segment and head a span can end, because of a base or of the previous leader's clock.
+/// How much later than its last segment and head a span can end, because of the previous leader's clock.
 const END_SLACK_MS: u64 = 60_000;
 
 /// A name and the object's size.
@@ -159,11 +159,13 @@ impl Catalog {
             let run = run_of(first).map_or(&[][..], |run| &runs[run].0);
             let segments = run[run.partition_point(|(segment, _)| segment.next < first.next)..].to_vec();
             let end_index = segments.last().map_or(last.next, |(segment, _)| segment.next);
-            let heads = self.heads.iter().filter(|head| head.next == end_index).map(|head| head.time_ms);
+            // The time of a head or a segment is 0 if its leader had no quorum, and only Raft's own entries to archive.
+            let heads = self.heads.iter().filter(|it| it.next == end_index && it.time_ms > 0).map(|it| it.time_ms);
             let times = segments.iter().map(|(segment, _)| segment.time_ms).filter(|time_ms| *time_ms > 0);
             // The last reading of the clock overrules earlier ones that were ahead of it.
             let last_ms = times.clone().next_back().into_iter().chain(heads).max().unwrap_or(last.time_ms);
-            let plausible = times.clone().chain([last.time_ms]).filter(|time_ms| *time_ms <= last_ms + END_SLACK_MS);
+            // A base does not extend the span, because later writes may have been acknowledged during its export.
+            let plausible = times.clone().filter(|time_ms| *time_ms <= last_ms + END_SLACK_MS);
             let end_time_ms = plausible.fold(last_ms, u64::max);
             let start_time_ms =
                 [first.time_ms].into_iter().chain(times).find(|time_ms| *time_ms <= end_time_ms).unwrap_or(end_time_ms);
@@ -284,6 +286,23 @@ pub(crate) mod tests {
                 catalog.spans().into_iter().map(|span| format!("{}..{}", span.bases[0].0.next, span.end_time_ms));
             assert_eq!(spans.collect::<Vec<_>>().join(" "), times, "{objects}");
             assert_eq!((catalog.missing().len(), catalog.run_without_base()), (missing, without_base), "{objects}");
+        }
+    }
+
+    #[test]
+    fn a_span_covers_only_the_times_that_its_log_confirms() {
+        for (base_ms, segment_ms, expected_ms) in [
+            // A deposed leader took the base long after its last write.
+            (900_000, 895_000, 895_000),
+            // Neither the segment nor the head has a time.
+            (900_000, 0, 900_000),
+        ] {
+            let mut catalog = catalog("!4-5 b5 h5");
+            catalog.bases[0].0.time_ms = base_ms;
+            catalog.segments[0].0.time_ms = segment_ms;
+            catalog.heads[0].time_ms = segment_ms;
+            let span = catalog.spans().remove(0);
+            assert_eq!([span.start_time_ms, span.end_time_ms], [expected_ms; 2]);
         }
     }
 
