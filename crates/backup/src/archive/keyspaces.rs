@@ -145,6 +145,8 @@ fn assign_tracks(
             // Without a base, these are the remains of an expired track in packs that others still need.
             Some(known) if catalog.bases.is_empty() && !known.listed.is_covered => {}
             None if catalog.bases.is_empty() => {}
+            // The keyspace was gone by the oldest version that retention has kept, and its last base arrived late.
+            None if versions.first().is_some_and(|(oldest, _)| track.timeline.created_ms() < oldest.time_ms) => {}
             Some(known) => {
                 known.tracks.retain(|older| !older.bases.is_empty());
                 known.tracks.push(catalog);
@@ -260,6 +262,14 @@ mod tests {
             let (known, unlisted) = assign_tracks(versions, [(track(1), remains)].into());
             assert_eq!(Keyspaces::check_objects(&known[&ID]).is_err(), is_missing);
             assert!(unlisted.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_base_needs_a_listing_unless_its_keyspace_was_gone_by_the_oldest_version() {
+        for (created_ms, is_unlisted) in [(1, false), (3, true)] {
+            let (_, unlisted) = assign_tracks(&versions()[1..], [(track(created_ms), catalog("b5"))].into());
+            assert_eq!(unlisted == [ID], is_unlisted);
         }
     }
 }
