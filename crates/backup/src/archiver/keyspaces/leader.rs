@@ -184,8 +184,11 @@ impl Session {
             ledger.marks = shared::newest_marks(own.iter().flat_map(|(_, marks)| marks));
         }
         let led: BTreeSet<_> = streams.iter().filter(|it| it.tail().is_some()).map(|it| it.keyspace).collect();
+        // Once retention has deleted this member's head, it no longer keeps the bases that the head mentioned.
+        let has_expired = own.is_empty() && !self.own_heads.is_empty();
         ledger.marks.retain(|keyspace, mark| {
-            led.contains(keyspace) || others.get(keyspace).is_none_or(|other| other.progress() < mark.progress())
+            let is_newest = others.get(keyspace).is_none_or(|other| other.progress() < mark.progress());
+            led.contains(keyspace) || is_newest && !has_expired
         });
         self.own_heads = own.iter().map(|(head, _)| *head).collect();
         self.known = shared::newest_marks(others.values().chain(own.iter().flat_map(|(_, marks)| marks)));

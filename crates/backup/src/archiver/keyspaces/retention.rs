@@ -53,12 +53,15 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
 
     // After the listings, so that it has every keyspace that they mention and that still exists.
     context.node.keyspace().catch_up().await?;
-    let current = context.source.catalog()?.into_iter().filter(|entry| entry.is_covered).map(|entry| entry.id);
+    let catalog = context.source.catalog()?;
+    let current = catalog.iter().filter(|entry| entry.is_covered).map(|entry| entry.id);
     let first_kept = times::current_at(versions.found.iter().map(|(version, _)| version.time_ms), cutoff_ms, now_ms());
     let (expired_versions, kept_versions) = versions.found.split_at(first_kept.unwrap_or(0));
     let listed = kept_versions.iter().flat_map(|(_, table)| table).filter(|it| it.is_covered).map(|it| it.id);
     let marks: Vec<_> = heads.iter().flat_map(|(_, marks)| marks).collect();
-    let policy = Policy::new(listed.chain(current).collect(), &bases, &marks, cutoff_ms, now_ms());
+    let covered: BTreeSet<_> = listed.chain(current).collect();
+    let needed = with_resumable(&covered, &catalog.iter().map(|entry| entry.id).collect(), &marks);
+    let policy = Policy::new(needed, &bases, &marks, cutoff_ms, now_ms());
 
     // Bases go first, so that an interruption never leaves one without its segments or its name.
     location.delete(bases.iter().filter(|it| !policy.needs_base(it)).map(|it| it.path(timeline)).collect()).await?;
@@ -79,16 +82,22 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
     let newest = shared::newest_marks(new_heads.into_iter().flat_map(|(_, marks)| marks));
     let is_replaced = |mark: &Mark| {
         let keyspace = mark.track.keyspace;
-        !policy.keyspaces.contains(&keyspace)
-            || newest.get(&keyspace).is_some_and(|it| it.progress() >= mark.progress())
+        !covered.contains(&keyspace) || newest.get(&keyspace).is_some_and(|it| it.progress() >= mark.progress())
     };
     let replaced = old_heads.into_iter().filter(|(_, marks)| marks.iter().all(is_replaced));
     location.delete(replaced.map(|(head, _)| head.path(timeline)).collect()).await
 }
 
+/// Adds the keyspaces that exist and still have a mark. If the backup covers one again, its leader continues from that
+/// mark, so its objects must outlive the head that has it.
+fn with_resumable(covered: &BTreeSet<GroupId>, existing: &BTreeSet<GroupId>, marks: &[&Mark]) -> BTreeSet<GroupId> {
+    let marked = marks.iter().map(|mark| mark.track.keyspace).filter(|keyspace| existing.contains(keyspace));
+    marked.chain(covered.iter().copied()).collect()
+}
+
 /// Which bases and segments some point at or after the cutoff needs.
 struct Policy<'a> {
-    /// The keyspaces that were covered at the cutoff or later.
+    /// The keyspaces that were covered at the cutoff or later, or whose backup could be resumed.
     keyspaces: BTreeSet<GroupId>,
     /// The last base before the cutoff, for each track that has one.
     first_kept: BTreeMap<Track, &'a Base>,
@@ -204,6 +213,19 @@ mod tests {
             (new, 1, true),
         ] {
             assert_eq!(policy.needs_part(&part(track, next)), is_needed, "{track} {next}");
+        }
+    }
+
+    #[test]
+    fn a_keyspace_that_left_the_backup_keeps_its_base_while_a_head_mentions_it() {
+        let track = Track { keyspace: GroupId::new(1), timeline: TimelineId::new(ClusterId::new(1), 1, None) };
+        let bases = [base(track, 3, 10, 3)];
+        let segment = part(track, 3).segment;
+        let mark = Mark { track, segment, confirmed_ms: 10, run_first: 0, base: Some(bases[0].1.clone()) };
+        for (exists, marks, is_needed) in [(true, &[&mark][..], true), (true, &[], false), (false, &[&mark], false)] {
+            let keyspaces =
+                with_resumable(&BTreeSet::new(), &exists.then_some(track.keyspace).into_iter().collect(), marks);
+            assert_eq!(Policy::new(keyspaces, &bases, marks, 100, 300).needs_base(&bases[0]), is_needed);
         }
     }
 }
