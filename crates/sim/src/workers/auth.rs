@@ -160,7 +160,7 @@ impl Worker {
     /// A caller that authenticated before an auth change must not be able to access keys.
     async fn check_stale_credentials(&mut self, counter: u64) {
         let Some(user) = self.authenticate(USER).await else { return };
-        let role = format!("another{}", self.random.below(1_000_000));
+        let role = format!("another{}", self.random.number());
         if self.change(AuthCommand::RoleAdd { role }).await {
             let value = format!("forbidden {}", self.unique_value(counter));
             self.expect_rejected(USER, user, Op::Put { key: "u/1".to_owned(), value, lease: 0 }).await;

@@ -111,6 +111,10 @@ impl World {
         state.rebuilds = rebuilds;
         state.corrupted_live = live;
         state.was_corrupted |= rebuilds;
+        if !rebuilds {
+            // The machine's replicas go with it.
+            self.record_loss();
+        }
     }
 
     /// Whether a member other than `machine` is intact and at least as up to date as every corrupt member, so that they
