@@ -2,6 +2,7 @@
 
 use super::context::{Context, now_ms};
 use super::encryption;
+use super::log::confirmed_time_ms;
 use super::status::Task;
 use super::until;
 use crate::Upload;
@@ -82,7 +83,7 @@ async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
     expect_base(newest.map(|base| base.next));
     context.status.base_taken(newest.map(|base| base.time_ms));
     if let Some(kind) = due(context, catalog.run_without_base(), newest) {
-        expect_base(Some(upload(context, Home::Own(timeline), kind).await?.next));
+        expect_base(upload(context, Home::Own(timeline), kind, || false).await?.map(|base| base.next));
     }
     // Bases go first, so that an interruption never leaves one without its segments.
     for names in catalog.expired(context.cutoff_ms(), now_ms()) {
@@ -119,10 +120,25 @@ async fn export(context: &Context, kind: BaseKind) -> Result<(BaseExport, u64)> 
             return Ok((BaseExport::empty(), time_ms));
         }
     }
-    Ok((context.blocking(|source| Ok(source.export()?)).await?, now_ms()))
+    let has_quorum = confirmed_time_ms(context).await > 0;
+    let export = context.blocking(|source| Ok(source.export()?)).await?;
+    if has_quorum {
+        return Ok((export, now_ms()));
+    }
+    // Another leader may have taken writes since, so this state is only known to have been current at its last entry.
+    let next = export.position().next_index;
+    let last = context.blocking(move |source| Ok(source.read(next.saturating_sub(1)..next, 0)?)).await?;
+    let time_ms = last.first().and_then(|entry| entry_time_ms(&entry.commands));
+    Ok((export, time_ms.ok_or(quorate_node::Error::NoLeader)?))
 }
 
-pub(super) async fn upload(context: &Context, home: Home, kind: BaseKind) -> Result<Base> {
+/// Gives up, and returns `None`, as soon as `is_obsolete` returns true.
+pub(super) async fn upload(
+    context: &Context,
+    home: Home,
+    kind: BaseKind,
+    is_obsolete: impl Fn() -> bool,
+) -> Result<Option<Base>> {
     let (export, time_ms) = export(context, kind).await?;
     let position = export.position();
     let last_hash = context.hash_before(position.next_index).await?.unwrap_or(0);
@@ -130,14 +146,19 @@ pub(super) async fn upload(context: &Context, home: Home, kind: BaseKind) -> Res
     let base = Base { next: position.next_index, time_ms, revision: position.revision, last_hash, key };
     let name = home.path(&base);
     let mut upload = Upload::new(context.location.clone(), name.clone());
-    if let Err(error) = stream(context, &name, export, &mut upload).await {
+    let is_complete = tokio::select! {
+        biased;
+        () = until(is_obsolete) => Ok(false),
+        outcome = stream(context, &name, export, &mut upload) => outcome.map(|()| true),
+    };
+    if !matches!(is_complete, Ok(true)) {
         upload.abort().await;
-        return Err(error);
+        return is_complete.map(|_| None);
     }
     let keyspace = context.node.keyspace_name();
     tracing::info!(keyspace, object = name, revision = position.revision.get(), "archived a base snapshot");
     context.status.base_taken(Some(time_ms));
-    Ok(base)
+    Ok(Some(base))
 }
 
 async fn stream(context: &Context, name: &str, mut export: BaseExport, upload: &mut Upload) -> Result<()> {

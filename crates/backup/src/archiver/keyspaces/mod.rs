@@ -22,6 +22,7 @@ use quorate_core::GroupId;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -67,6 +68,8 @@ struct Stream {
     /// `None` unless this member archives the keyspace.
     tail: Mutex<Option<Tail>>,
     base_attempts: Mutex<BaseAttempts>,
+    /// Whether the replica has stopped, or the backup no longer covers it.
+    has_ended: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
@@ -152,18 +155,20 @@ impl Replicas<'_> {
         let mut before = std::mem::take(&mut *streams);
         for (id, source) in sources {
             // A replica that has restarted keeps its ID, but may have been recovered meanwhile.
-            let same = before.remove(&id).filter(|stream| stream.context.source.reads_same_replica(&source));
-            let stream = same.unwrap_or_else(|| {
+            let same = before.extract_if(id..=id, |_, stream| stream.context.source.reads_same_replica(&source)).next();
+            let stream = same.map(|(_, stream)| stream).unwrap_or_else(|| {
                 Arc::new(Stream {
                     keyspace: source.keyspace_id(),
                     context: self.context.for_keyspace(source),
                     tail: Mutex::default(),
                     base_attempts: Mutex::default(),
+                    has_ended: AtomicBool::new(false),
                 })
             });
             stream.observe();
             streams.insert(id, stream);
         }
+        before.values().for_each(|stream| stream.has_ended.store(true, Ordering::Relaxed));
         let statuses =
             streams.values().map(|it| (it.context.node.keyspace_name().to_owned(), it.context.status.clone()));
         self.context.status.set_keyspaces(statuses.collect());
@@ -203,7 +208,13 @@ impl Replicas<'_> {
     }
 
     async fn upload_base(&self, stream: &Stream, home: Home, kind: BaseKind) -> Result<()> {
-        let base = bases::upload(&stream.context, home, kind).await?;
+        // The upload would wait for a log that this member no longer archives. Meanwhile it would delay the other
+        // keyspaces' bases, and keep a failed replica from opening its engine again.
+        let is_obsolete = || {
+            stream.has_ended.load(Ordering::Relaxed)
+                || stream.tail().is_none_or(|tail| home != Home::Shared(home.timeline(), tail.track))
+        };
+        let Some(base) = bases::upload(&stream.context, home, kind, is_obsolete).await? else { return Ok(()) };
         stream.base_attempts.lock().needed_since = None;
         let ledger = &mut *self.ledger.lock();
         // There may have been a gap or a new timeline during the upload.
