@@ -19,6 +19,20 @@ fn a_partition_of_six_candidates_delays_the_one_cluster() {
 }
 
 #[test]
+fn a_candidate_stops_if_it_cannot_store_what_a_member_announces() {
+    let mut fleet = Fleet::formed("abcd");
+    fleet.set_dns(&[3], &[3]);
+    fleet.boot(&[3]);
+    fleet.run_for(DEAD_MEMBER_TIMEOUT);
+    let disk = &fleet.cluster.machines[3].disk;
+    disk.fail_sync_at(disk.syncs());
+    fleet.set_dns(&[0, 1, 2], &[0, 1, 2, 3]);
+    fleet
+        .cluster
+        .run_until("the candidate stops", |it| it.failures()[3].as_ref().is_some_and(|it| it.contains("CANDIDATE")));
+}
+
+#[test]
 fn empty_members_never_replace_a_cluster_that_lost_quorum() {
     // The survivor is down but still in DNS, or running but no longer in DNS.
     for survivor_runs in [false, true] {

@@ -13,6 +13,7 @@ use quorate_core::ClusterId;
 use quorate_proto::autopilot_v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(300);
@@ -33,12 +34,14 @@ pub(crate) async fn find_cluster(config: &Config, rpc: &Rpc) -> Result<DataIdent
     let listeners = peer::open_listeners(config, env).await?;
     let state = CandidateState::load(&config.data_dir, env)?.unwrap_or_else(|| CandidateState::new(env));
     state.save(&config.data_dir, env)?;
-    let candidate = Candidate { config, rpc, state: Mutex::new(state), known: Mutex::default() };
+    let candidate =
+        Candidate { config, rpc, state: Mutex::new(state), known: Mutex::default(), failure: SetOnce::new() };
     let candidate = &candidate;
     let handle = move |envelope| rpc.serve(envelope, move |request| async move { candidate.handle(request) });
     let serving = select_all(listeners.into_iter().map(|listener| Box::pin(peer::serve_autopilot(listener, handle))));
     tokio::select! {
         identity = candidate.run() => identity,
+        error = candidate.failure.wait() => Err(error.clone()),
         (never, ..) = serving => match never {},
     }
 }
@@ -49,6 +52,8 @@ struct Candidate<'a> {
     /// Always equal to the file.
     state: Mutex<CandidateState>,
     known: Mutex<KnownAddresses>,
+    /// A failed write of the file. It ends the start, even if it was made for another process's request.
+    failure: SetOnce<Error>,
 }
 
 #[derive(Default)]
@@ -151,7 +156,8 @@ impl Candidate<'_> {
         let mut changed = state.clone();
         change(&mut changed);
         if changed != *state {
-            changed.save(&self.config.data_dir, self.rpc.env.as_ref())?;
+            let saved = changed.save(&self.config.data_dir, self.rpc.env.as_ref());
+            saved.inspect_err(|error| drop(self.failure.set(error.clone())))?;
             *state = changed;
         }
         Ok(())
