@@ -216,6 +216,33 @@ async fn writes_are_rejected_at_the_index_memory_limit_until_keys_are_deleted() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lease_stops_growing_while_its_expiry_still_fits_in_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { index_bytes_max: 1_000_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
+    let node = start(&[config]).await.remove(0);
+    let lease = node.lease_grant(LeaseId::new(7), 600).await.unwrap().body.0;
+    // The index stores the common prefix once, but each tombstone would have its own copy.
+    let leased = |number| Put { lease, ..put(&format!("{}{number}", "k".repeat(600)), "v") };
+    for outcome in futures::future::join_all((0..1100).map(|number| node.put(leased(number)))).await {
+        assert!(matches!(outcome, Ok(_) | Err(Error::Rejected(Rejection::NoSpace))), "{outcome:?}");
+    }
+    let rejected_then_accepted = async {
+        while node.put(put("k", "v")).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert_eq!(node.put(leased(0)).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
+        node.lease_revoke(lease).await.unwrap();
+        while node.put(put("k", "v")).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), rejected_then_accepted)
+        .await
+        .expect("the alarm is raised and cleared");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keyspaces_share_the_index_memory_and_the_largest_stops_first() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { index_bytes_max: 1_000_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };

@@ -306,6 +306,12 @@ impl Store {
         self.generation().system.read().tables.leases.len()
     }
 
+    /// The memory that the largest lease takes while it is revoked: its list of keys, and their tombstones. 0 if no
+    /// lease has had a thousand keys.
+    pub fn largest_revocation_bytes(&self) -> u64 {
+        self.generation().system.read().attachments.largest_revocation_bytes() as u64
+    }
+
     /// All leases, sorted by id.
     pub fn leases(&self) -> Vec<Lease> {
         self.generation().system.read().tables.leases.values().copied().collect()

@@ -299,19 +299,32 @@ pub(crate) struct Attachments {
     leases: BTreeMap<LeaseId, KeySet>,
     /// The keys of revoked leases. Freeing very many takes long, so write-back does it.
     revoked: Vec<KeySet>,
+    /// The leases that have had [`LARGE_LEASE_KEYS`] keys.
+    large: BTreeSet<LeaseId>,
 }
 
-type KeySet = BTreeSet<Box<[u8]>>;
+/// The memory of a lease with fewer keys is not worth tracking.
+const LARGE_LEASE_KEYS: usize = 1024;
+
+/// The memory of a key in a [`KeySet`], apart from its bytes.
+const ATTACHMENT_BYTES: usize = 40;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct KeySet {
+    keys: BTreeSet<Box<[u8]>>,
+    key_bytes: usize,
+}
 
 impl Attachments {
     /// Updates the attachments for the records of one commit. `before` has each key's previous lease.
     pub fn update_all(&mut self, records: &[Record], before: &[LeaseId]) {
         let lease = before.first().copied().unwrap_or(LeaseId::NONE);
         // A revocation deletes every key of its lease. Dropping the set is much faster than removing each key.
-        let empties_lease = self.leases.get(&lease).is_some_and(|keys| keys.len() == records.len())
+        let empties_lease = self.leases.get(&lease).is_some_and(|set| set.keys.len() == records.len())
             && records.iter().zip(before).all(|(record, before)| record.meta().is_none() && *before == lease);
         if empties_lease {
             self.revoked.extend(self.leases.remove(&lease));
+            self.large.remove(&lease);
             return;
         }
         for (record, before) in records.iter().zip(before) {
@@ -326,10 +339,11 @@ impl Attachments {
             return;
         }
         if old.is_some()
-            && let Some(keys) = self.leases.get_mut(&old)
+            && let Some(set) = self.leases.get_mut(&old)
         {
-            keys.remove(&record.key[..]);
-            if keys.is_empty() {
+            set.key_bytes -= set.keys.take(&record.key[..]).map_or(0, |key| key.len());
+            if set.keys.is_empty() {
+                self.large.remove(&old);
                 self.leases.remove(&old);
             }
         }
@@ -340,13 +354,24 @@ impl Attachments {
     }
 
     pub fn attach(&mut self, lease: LeaseId, key: Box<[u8]>) {
-        self.leases.entry(lease).or_default().insert(key);
+        let set = self.leases.entry(lease).or_default();
+        set.key_bytes += key.len();
+        set.keys.insert(key);
+        if set.keys.len() == LARGE_LEASE_KEYS {
+            self.large.insert(lease);
+        }
+    }
+
+    /// See [`Store::largest_revocation_bytes`](crate::Store::largest_revocation_bytes).
+    pub fn largest_revocation_bytes(&self) -> usize {
+        let bytes = |set: &KeySet| set.keys.len() * (ATTACHMENT_BYTES + size_of::<Record>()) + 2 * set.key_bytes;
+        self.large.iter().filter_map(|lease| self.leases.get(lease)).map(bytes).max().unwrap_or(0)
     }
 
     /// Copies the keys into shared buffers, in which a revocation reads them much faster than from all over the heap.
     pub fn keys(&self, lease: LeaseId) -> Vec<Bytes> {
         let mut copier = KeyCopier::default();
-        self.leases.get(&lease).map_or_else(Vec::new, |keys| keys.iter().map(|key| copier.copy(key)).collect())
+        self.leases.get(&lease).map_or_else(Vec::new, |set| set.keys.iter().map(|key| copier.copy(key)).collect())
     }
 
     /// Returns the memory that revocations left, to be dropped outside the lock.

@@ -6,6 +6,11 @@ use std::sync::Arc;
 /// A delete whose tombstones take no more than this is never rejected.
 const TOMBSTONE_BYTES_ALWAYS_ALLOWED: u64 = 1 << 20;
 
+/// How far the tombstones of one revision may exceed a limit on index memory.
+pub(super) fn tombstone_allowance(bytes_max: u64) -> u64 {
+    bytes_max / 4
+}
+
 /// The memory that all of a member's key indexes may use.
 pub(crate) struct IndexMemory {
     bytes_max: u64,
@@ -33,7 +38,7 @@ impl IndexMemory {
     /// that limit more. It is never zero, because deleting is how an index that is too large shrinks.
     pub fn tombstone_bytes_max(&self) -> u64 {
         let bytes_max = self.bytes_max;
-        let left = bytes_max.saturating_add(bytes_max / 4).saturating_sub(self.usage.lock().bytes);
+        let left = bytes_max.saturating_add(tombstone_allowance(bytes_max)).saturating_sub(self.usage.lock().bytes);
         left.max(bytes_max / 8).max(TOMBSTONE_BYTES_ALWAYS_ALLOWED)
     }
 

@@ -1,7 +1,7 @@
 //! Monitors this member's disks and index memory, and raises or clears its NOSPACE alarm.
 
 use super::disk_capacity::{Capacity, DiskUsage};
-use super::index_memory::IndexShare;
+use super::index_memory::{IndexShare, tombstone_allowance};
 use crate::keyspace::quota::{HYSTERESIS_PERCENT, SpaceStatus};
 use crate::keyspace::{Group, GroupState};
 use quorate_core::Command;
@@ -164,11 +164,13 @@ impl SpaceMonitor {
         Ok(capacity.accepts_puts(free, is_raised))
     }
 
-    /// Whether the key index is within its memory limit.
+    /// Whether the key index and the largest lease are within their memory limit.
     fn has_memory(&mut self, is_raised: bool) -> bool {
         let bytes = self.store.metrics().index_bytes;
         let max = self.index_memory.update(bytes);
         let margin = if is_raised { max / 100 * HYSTERESIS_PERCENT } else { 0 };
-        bytes < max - margin
+        // An expiry cannot be rejected as a large delete is, so a lease must stop growing while its tombstones fit.
+        let revocation_bytes = self.store.largest_revocation_bytes().saturating_sub(tombstone_allowance(max));
+        bytes + revocation_bytes < max - margin
     }
 }
