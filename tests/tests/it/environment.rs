@@ -132,16 +132,26 @@ async fn every_acknowledged_write_can_be_saved_after_the_wal_is_deleted() {
 
 #[tokio::test]
 async fn the_log_grows_while_connections_hold_every_file_descriptor() {
+    write_without_descriptors(&["--storage-engine=redb", "--wal-segment-bytes=1048576"], 100, 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sled_is_not_reopened_while_connections_hold_every_file_descriptor() {
+    let flags = ["--storage-engine=sled", "--engine-cache-bytes=1048576", "--write-buffer-bytes=1048576"];
+    write_without_descriptors(&flags, 200, 50).await;
+}
+
+async fn write_without_descriptors(flags: &[&str], descriptors: u64, puts: usize) {
     let Some(server) = quorate() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let flags = ["--storage-engine=redb", "--wal-segment-bytes=1048576"];
-    let (member, process, client) = start(&server, dir.path(), &flags).await;
+    let (member, process, client) = start(&server, dir.path(), flags).await;
     // The member has derived its connection limit from the higher limit that it started with.
-    let limit = Rlimit { current: Some(100), maximum: Some(100) };
+    let limit = Rlimit { current: Some(descriptors), maximum: Some(descriptors) };
     prlimit(Pid::from_raw(process.id().cast_signed()), Resource::Nofile, limit).unwrap();
-    let _idle: Vec<_> = (0..100).map(|_| TcpStream::connect(("127.0.0.1", member.client_port)).unwrap()).collect();
+    let _idle: Vec<_> =
+        (0..descriptors).map(|_| TcpStream::connect(("127.0.0.1", member.client_port)).unwrap()).collect();
     process.wait_until("a failed accept", || process.log().contains("Too many open files"));
-    for _ in 0..6 {
+    for _ in 0..puts {
         client.put("key", &"v".repeat(600_000)).await.unwrap();
     }
     process.check_running().unwrap();

@@ -6,7 +6,7 @@
 use redb::backends::FileBackend;
 use redb::{BackendError, Builder, Database, DatabaseError, StorageBackend};
 use std::cell::Cell;
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
@@ -22,7 +22,15 @@ thread_local! {
 
 /// Opens an existing database.
 pub(super) fn open(builder: &Builder, path: &Path) -> Result<Database, DatabaseError> {
-    let file = OpenOptions::new().read(true).write(true).open(path)?;
+    open_in(builder, open_file(path)?)
+}
+
+pub(super) fn open_file(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).open(path)
+}
+
+/// As [`open`], with the result of [`open_file`].
+pub(super) fn open_in(builder: &Builder, file: File) -> Result<Database, DatabaseError> {
     // redb would take a file that has lost its contents for a new database.
     if file.metadata()?.len() == 0 {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the database file is empty").into());

@@ -64,8 +64,8 @@ pub struct RedbEngine {
     copy: Mutex<Option<FileCopy>>,
     /// Serializes compactions.
     compacting: Mutex<()>,
-    /// Whether the file was renamed and its directory still needs an fsync.
-    rename_unsynced: Mutex<bool>,
+    /// The directory, if the file was renamed and that still needs an fsync.
+    rename_unsynced: Mutex<Option<fs::File>>,
     /// `None` if the backend is not a file.
     space: Option<Space>,
 }
@@ -369,9 +369,9 @@ impl Engine for RedbEngine {
         }
         // The data is not durable until the rename is. Hold the lock, or a rename during the fsync could be missed.
         let mut rename_unsynced = self.rename_unsynced.lock();
-        if *rename_unsynced {
-            sync_dir(self.path.parent().unwrap_or(Path::new(".")))?;
-            *rename_unsynced = false;
+        if let Some(dir) = &*rename_unsynced {
+            dir.sync_all().map_err(|source| self.error(source.into()))?;
+            *rename_unsynced = None;
         }
         drop(rename_unsynced);
         self.space.iter().for_each(Space::flushed);
@@ -512,9 +512,11 @@ impl RedbEngine {
             apply(&database, Durability::Immediate, Batch::default().operations())
                 .map_err(|error| self.error(error))?;
         }
+        // A connection could take the descriptor that closing frees. Without a second one, leave the file as it is.
+        let Ok(file) = file::open_file(&self.path) else { return Ok(()) };
         let mut database = self.database_mut();
         drop(database.take());
-        *database = Some(file::open(&builder(self.config), &self.path).map_err(|error| open_error(&self.path, error))?);
+        *database = Some(file::open_in(&builder(self.config), file).map_err(|error| open_error(&self.path, error))?);
         Ok(())
     }
 
@@ -587,8 +589,10 @@ impl RedbEngine {
             copy.append(&rows, Durability::None)?;
         }
         let (path, database) = copy.finish(self.config)?;
+        // Until the rename, running out of file descriptors only fails the defragmentation.
+        let dir = fs::File::open(self.path.with_file_name(".")).map_err(|source| self.error(source.into()))?;
         fs::rename(&path, &self.path).map_err(|source| EngineError::Io { path, source })?;
-        *self.rename_unsynced.lock() = true;
+        *self.rename_unsynced.lock() = Some(dir);
         let old = self.database_mut().replace(database);
         drop(guard);
         // Closing the unlinked file is slow, so do it outside the lock.

@@ -25,7 +25,7 @@ use std::collections::HashMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 pub(super) const DIR_NAME: &str = "engine.sled";
@@ -49,6 +49,10 @@ const COPY_CACHE_BYTES: usize = 64 << 20;
 /// Retries when reopening. Background threads of the closed handle may hold the file lock a little longer.
 const REOPEN_TRIES: u32 = 200;
 const REOPEN_BACKOFF: Duration = Duration::from_millis(10);
+/// With fewer free file descriptors, connections would probably take those that closing the handle frees.
+const SPARE_DESCRIPTORS: usize = 16;
+/// `ENFILE` and `EMFILE`.
+const OUT_OF_DESCRIPTORS: [Option<i32>; 2] = [Some(23), Some(24)];
 /// How often a caller that waits for another flush checks whether the database has failed.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -70,6 +74,8 @@ pub struct SledEngine {
     space: Space,
     /// The total size of all rows. Locked while a batch is written, to keep the [`BYTES_KEY`] row accurate.
     used_bytes: Mutex<u64>,
+    /// The last size of the files that could be measured.
+    file_bytes: AtomicU64,
     /// Set if the files are a temporary copy. Declared after `handle`, which must be dropped first.
     copy: Option<Scratch>,
 }
@@ -144,6 +150,7 @@ impl SledEngine {
             flushing: Mutex::new(()),
             space: Space::new(dir),
             used_bytes: Mutex::new(0),
+            file_bytes: AtomicU64::new(0),
             path,
             copy: None,
         };
@@ -241,12 +248,17 @@ impl SledEngine {
         }
         // Closing flushes on a sled thread that aborts the process on failure, so no write may follow our own flush.
         let _no_writes = self.used_bytes.lock();
-        // Opening writes files. On a full disk, exceeding the memory limit is better than failing every read.
-        if !self.is_recycle_due() || !self.space.can_flush()? {
+        // Opening writes files. Without space or descriptors for them, exceeding the memory limit is better than failing
+        // every read.
+        if !self.is_recycle_due() || !self.space.can_flush()? || !self.has_spare_descriptors() {
             return Ok(());
         }
         self.flush()?;
         self.reopen()
+    }
+
+    fn has_spare_descriptors(&self) -> bool {
+        (0..SPARE_DESCRIPTORS).map(|_| std::fs::File::open(&self.path)).collect::<io::Result<Vec<_>>>().is_ok()
     }
 
     fn is_recycle_due(&self) -> bool {
@@ -410,8 +422,12 @@ impl Engine for SledEngine {
         let used_bytes = *self.used_bytes.lock();
         let guard = self.handle.read();
         let Some(handle) = guard.as_ref() else { return Ok(EngineUsage::default()) };
-        let file_bytes = handle.db.lock().size_on_disk().map_err(|source| error(&self.path, source))?;
-        Ok(EngineUsage { file_bytes, used_bytes })
+        match handle.db.lock().size_on_disk() {
+            Ok(file_bytes) => self.file_bytes.store(file_bytes, Ordering::Relaxed),
+            Err(source) if OUT_OF_DESCRIPTORS.contains(&source.raw_os_error()) => {}
+            Err(source) => return Err(error(&self.path, source)),
+        }
+        Ok(EngineUsage { file_bytes: self.file_bytes.load(Ordering::Relaxed), used_bytes })
     }
 
     fn disk(&self) -> Result<Option<DiskSpace>, EngineError> {
