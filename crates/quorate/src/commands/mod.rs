@@ -35,6 +35,7 @@ pub mod role;
 pub mod server;
 pub mod snapshot;
 mod snapshot_compression;
+mod snapshot_encoding;
 mod snapshot_offline;
 mod snapshot_url;
 pub mod status;

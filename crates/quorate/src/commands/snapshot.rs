@@ -16,12 +16,13 @@ use futures::stream::LocalBoxStream;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use quorate_backup::Upload;
 use quorate_client::Client;
-use quorate_crypto::{Encryptor, Keyring};
+use quorate_crypto::Keyring;
 use quorate_proto::etcdserverpb::*;
 use quorate_proto::quorate_v1::MemberReportRequest;
-use quorate_server::offline::{self, RestoreRequest, Restored, SNAPSHOT_CONTEXT};
+use quorate_server::offline::{self, RestoreRequest, Restored};
 
 use super::revision_bump::BumpArgs;
+use super::snapshot_encoding::Encoder;
 use super::snapshot_offline::{self, DirectoryArgs};
 use super::snapshot_url::{LocalSnapshot, Storage, create_parents};
 use crate::context::Context;
@@ -98,6 +99,10 @@ impl FileArgs {
 pub struct SaveArgs {
     #[command(flatten)]
     file: FileArgs,
+
+    /// Compress the file with zstd
+    #[arg(long)]
+    compress: bool,
 
     #[command(flatten)]
     directory: DirectoryArgs,
@@ -183,12 +188,15 @@ impl SnapshotCommand {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         match self {
-            Self::Save(SaveArgs { file, directory: DirectoryArgs { data_dir, wal_dir }, keys }) => {
+            Self::Save(SaveArgs { file, compress, directory: DirectoryArgs { data_dir, wal_dir }, keys }) => {
                 let path = file.path("snapshot save expects one argument")?;
                 let keyring = keys.keyring()?;
+                let encoder = Encoder::new(compress, keyring.as_ref())?;
                 match data_dir {
-                    Some(data_dir) => snapshot_offline::save(path, data_dir, wal_dir, keyring.as_ref(), context).await,
-                    None => save(path, keyring.as_ref(), context).await,
+                    Some(data_dir) => {
+                        snapshot_offline::save(path, data_dir, wal_dir, keyring.as_ref(), encoder, context).await
+                    }
+                    None => save(path, encoder, context).await,
                 }
             }
             Self::Status(SnapshotArgs { file, keys }) => {
@@ -200,7 +208,7 @@ impl SnapshotCommand {
     }
 }
 
-async fn save(path: PathBuf, keyring: Option<&Keyring>, context: &Context) -> Result<(), CliError> {
+async fn save(path: PathBuf, encoder: Encoder, context: &Context) -> Result<(), CliError> {
     let storage = Storage::parse(path.clone())?;
     let endpoints = context.endpoints().await?;
     if endpoints.len() > 1 && context.has_listed_endpoints() {
@@ -213,12 +221,13 @@ async fn save(path: PathBuf, keyring: Option<&Keyring>, context: &Context) -> Re
         client = member_choice::up_to_date(&client).await.map_err(failed)?;
     }
     let client = context.long_running_client(&client).await.map_err(failed)?;
-    let version = write_snapshot(chunks(&client), &path, storage, keyring, context).await?;
+    let is_encrypted = matches!(encoder, Encoder::Encrypted(_));
+    let version = write_snapshot(chunks(&client), &path, storage, encoder, context).await?;
     if !version.is_empty() {
         print_line(format_args!("Server version {version}"))?;
     }
     // The snapshot is saved, so a member that has stopped responding costs only the warnings.
-    let _ = tokio::time::timeout(WARNINGS_TIMEOUT, print_warnings(&client, keyring.is_some())).await;
+    let _ = tokio::time::timeout(WARNINGS_TIMEOUT, print_warnings(&client, is_encrypted)).await;
     Ok(())
 }
 
@@ -263,16 +272,16 @@ pub(super) async fn write_snapshot(
     chunks: Chunks<'_>,
     path: &Path,
     storage: Storage,
-    keyring: Option<&Keyring>,
+    encoder: Encoder,
     context: &Context,
 ) -> Result<String, CliError> {
     let limit = Limit { timeout: context.long_timeout(), signals: Signals::new()? };
     let saved = match storage {
         Storage::File(file) => match create_parents(path, &file) {
-            Ok(()) => save_file(chunks, keyring, &file, limit).await,
+            Ok(()) => save_file(chunks, encoder, &file, limit).await,
             Err(message) => Err(message),
         },
-        Storage::Object(location) => save_object(chunks, keyring, location.upload(), limit).await,
+        Storage::Object(location) => save_object(chunks, encoder, location.upload(), limit).await,
     };
     let version = saved.map_err(|message| CliError::new(Exit::Interrupted, message))?;
     print_line(format_args!("Snapshot saved at {}", path.display()))?;
@@ -296,24 +305,19 @@ impl Limit {
     }
 }
 
-async fn save_file(chunks: Chunks<'_>, keyring: Option<&Keyring>, path: &Path, limit: Limit) -> Result<String, String> {
+async fn save_file(chunks: Chunks<'_>, encoder: Encoder, path: &Path, limit: Limit) -> Result<String, String> {
     let part = part_of(path);
     // Keep the file open, and therefore locked, until it is renamed.
     let mut file = open_part(&part)?;
-    let saved = limit.run(download_to_file(chunks, keyring, &mut file, &part)).await;
+    let saved = limit.run(download_to_file(chunks, encoder, &mut file, &part)).await;
     // If removal fails, the next save overwrites the partial file.
     saved.and_then(|version| publish(&part, path).map(|()| version)).inspect_err(|_| drop(fs::remove_file(&part)))
 }
 
-async fn save_object(
-    chunks: Chunks<'_>,
-    keyring: Option<&Keyring>,
-    mut upload: Upload,
-    limit: Limit,
-) -> Result<String, String> {
+async fn save_object(chunks: Chunks<'_>, encoder: Encoder, mut upload: Upload, limit: Limit) -> Result<String, String> {
     let save = async {
         let write = async |bytes: &[u8]| upload.write(bytes).await.map_err(|error| error.to_string());
-        let version = download(chunks, keyring, write).await?;
+        let version = download(chunks, encoder, write).await?;
         upload.finish().await.map_err(|error| error.to_string())?;
         Ok(version)
     };
@@ -331,35 +335,26 @@ fn part_of(path: &Path) -> PathBuf {
 /// Streams the snapshot into `file` and syncs it. Returns the snapshot's storage version.
 async fn download_to_file(
     chunks: Chunks<'_>,
-    keyring: Option<&Keyring>,
+    encoder: Encoder,
     file: &mut File,
     path: &Path,
 ) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("could not write {} ({error})", path.display());
-    let version = download(chunks, keyring, async |bytes| file.write_all(bytes).map_err(failed)).await?;
+    let version = download(chunks, encoder, async |bytes| file.write_all(bytes).map_err(failed)).await?;
     file.sync_all().map_err(failed)?;
     Ok(version)
 }
 
-/// Passes the snapshot to `write` piece by piece, encrypted if there is a keyring. Returns its storage version.
+/// Passes the snapshot to `write` piece by piece. Returns its storage version.
 async fn download(
     mut chunks: Chunks<'_>,
-    keyring: Option<&Keyring>,
+    mut encoder: Encoder,
     mut write: impl AsyncFnMut(&[u8]) -> Result<(), String>,
 ) -> Result<String, String> {
-    let encryptor = keyring.map(|keyring| Encryptor::new(keyring, SNAPSHOT_CONTEXT)).transpose();
-    let (mut encryptor, mut sealed) = (encryptor.map_err(|error| error.to_string())?, Vec::new());
     let (mut written, mut remaining, mut version) = (0, 0, String::new());
     let progress = Progress::new("saving", Unit::Bytes);
     while let Some(chunk) = chunks.try_next().await? {
-        match &mut encryptor {
-            Some(encryptor) => {
-                encryptor.update(&chunk.blob, &mut sealed).map_err(|error| error.to_string())?;
-                write(&sealed).await?;
-                sealed.clear();
-            }
-            None => write(&chunk.blob).await?,
-        }
+        write(&encoder.update(&chunk.blob)?).await?;
         written += chunk.blob.len() as u64;
         remaining = chunk.remaining_bytes;
         version = chunk.version;
@@ -372,10 +367,7 @@ async fn download(
     if written % SECTOR_BYTES != HASH_BYTES {
         return Err(format!("sha256 checksum not found [bytes: {written}]"));
     }
-    if let Some(encryptor) = encryptor {
-        encryptor.finish(&mut sealed).map_err(|error| error.to_string())?;
-        write(&sealed).await?;
-    }
+    write(&encoder.finish()?).await?;
     Ok(version)
 }
 

@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::SnapshotResponse;
 use quorate_server::offline::{self, ReplicaSnapshot};
 
 use super::snapshot::{Chunks, write_snapshot};
+use super::snapshot_encoding::Encoder;
 use super::snapshot_url::Storage;
 use crate::context::Context;
 use crate::error::CliError;
@@ -33,6 +34,7 @@ pub(super) async fn save(
     data_dir: PathBuf,
     wal_dir: Option<PathBuf>,
     keyring: Option<&Keyring>,
+    encoder: Encoder,
     context: &Context,
 ) -> Result<(), CliError> {
     let storage = Storage::parse(path.clone())?;
@@ -44,7 +46,7 @@ pub(super) async fn save(
         snapshot.last_term(),
         snapshot.last_index()
     );
-    write_snapshot(chunks(snapshot), &path, storage, keyring, context).await?;
+    write_snapshot(chunks(snapshot), &path, storage, encoder, context).await?;
     print_line(summary)
 }
 

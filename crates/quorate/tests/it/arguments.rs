@@ -50,6 +50,9 @@ fn compressed_snapshots_are_read_like_plain_ones() {
         let error = status("cut").unwrap_err();
         assert!(error.contains(&format!("cut cannot be decompressed as {format}")), "{error}");
     }
+    run(&server, "snapshot save saved --compress").unwrap();
+    assert!(server.dir().join("saved").metadata().unwrap().len() < plain.len() as u64 / 4);
+    assert_eq!(run(&server, "hashkv saved").unwrap(), run(&server, "hashkv plain").unwrap());
     assert_eq!(run(&server, "hashkv gzip").unwrap(), run(&server, "hashkv plain").unwrap());
     run(&server, "snapshot restore zip --data-dir restored").unwrap();
     run(&server, "keyspace restore copy zstd --replicas 1").unwrap();
