@@ -60,10 +60,13 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("HelloReply", "known_mark"),
     ("Request", "wal_position"),
     ("Response", "wal_position"),
+    ("Hello", "compression"),
+    ("HelloReply", "compression"),
+    ("MemberStatus", "compression"),
 ];
 
 /// Messages that only those fields use.
-const LATER_PEER_MESSAGES: &[&str] = &["DiskMark"];
+const LATER_PEER_MESSAGES: &[&str] = &["DiskMark", "Compression"];
 
 /// The number of fields in the peer protocol of 0.1.0.
 const RELEASED_PEER_FIELD_COUNT: usize = 141;

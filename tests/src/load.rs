@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_checker::register::assert_linearizable;
+use rand::distr::{Alphabetic, SampleString};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinHandle;
@@ -189,7 +190,11 @@ impl Worker {
 
     fn next_op(&mut self, key: usize, count: usize) -> Op {
         let name = key_name(&self.spec, key);
-        let value = format!("{}{}-{count}", self.value_prefix, self.number);
+        let mut value = format!("{}{}-{count}", self.value_prefix, self.number);
+        if count.is_multiple_of(4) {
+            // Only a dictionary can compress these letters well, and it must change when they do.
+            value += &Alphabetic.sample_string(&mut SmallRng::seed_from_u64(count as u64 / 1000), 300).repeat(3);
+        }
         match self.random.random_range(0..10) {
             0..3 => Op::Put { key: name, value },
             3..5 => Op::Cas { key: name, expected: self.last_seen[key], value },

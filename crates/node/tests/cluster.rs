@@ -173,9 +173,10 @@ async fn the_engine_file_shrinks_after_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { wal_segment_bytes: 16 << 20, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
     let node = start(&[config]).await.remove(0);
-    let large = "x".repeat(1_000_000);
+    let mut large = vec![0_u8; 1_000_000];
+    rand10::fill(&mut large[..]);
     for number in 0..80 {
-        node.put(put(&format!("old/{number}"), &large)).await.unwrap();
+        node.keyspace().put(format!("old/{number}"), large.clone()).await.unwrap();
     }
     let range = KeyRange::From { start: "old/".into() };
     let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();

@@ -139,6 +139,7 @@ interface Keyspace {
   revision?: string;
   keys?: string;
   size_bytes?: string;
+  disk_bytes?: string;
   backups?: BackupReport[];
 }
 

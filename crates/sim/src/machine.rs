@@ -124,6 +124,8 @@ pub struct Machine {
     pub disk: FaultDisk,
     pub pages: PageCheck,
     pub options: NodeOptions,
+    /// Whether each start reverses the setting for compression, so that records are converted under faults.
+    pub toggles_compression: bool,
     /// The continuous backup that the process runs.
     pub backup: Option<(Location, BackupOptions)>,
     sync_times: Arc<SyncTimes>,
@@ -161,6 +163,7 @@ impl Machine {
             disk: sync_times.new_disk(),
             pages: PageCheck::Checked,
             options: NodeOptions::default(),
+            toggles_compression: false,
             backup: None,
             sync_times,
             network,
@@ -222,6 +225,7 @@ impl Machine {
         let handle = self.handle();
         *handle.inner.lock() = HandleState { jobs: Some(jobs), clock: Some(clock.clone()), ..HandleState::default() };
         let env = self.env(clock.clone());
+        self.options.disable_compression ^= self.toggles_compression;
         let start = Process::start(self.config.clone(), self.options.clone(), self.process_kind, env);
         runtime.spawn(run_process(start, self.backup.clone(), handle, queue));
         self.boot = Some(Boot { runtime, clock });

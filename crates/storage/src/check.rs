@@ -3,9 +3,10 @@
 //! [`check_engine`] fully verifies an offline engine and reports every fault with its location. [`Scrubber`] verifies
 //! the checksums of a live engine incrementally. Both are read-only and hold one chunk of rows in memory at a time.
 
+use crate::compression::Dictionaries;
 use crate::engine::{Engine, plain_name, stored_name};
 use crate::keys::{self, Keys, RowKey, Table};
-use crate::rows::{self, FORMAT_ENCRYPTED, FORMAT_V1, FORMAT_VERSION, GroupState, TableDigest};
+use crate::rows::{self, Format, GroupState, TableDigest};
 use crate::system_tables::{SystemKey, SystemTables};
 use crate::view::GapDetector;
 use crate::{Result, StorageError};
@@ -68,7 +69,7 @@ pub fn check_engine(
 ) -> Result<EngineCheck> {
     let fault = &mut |found: RowFault| fault(found.with_plain_key(engine));
     let (groups, known_groups) = states(engine, fault)?;
-    let mut check = Check { engine, format: FORMAT_VERSION, groups, known_groups, fault, seen: EngineCheck::default() };
+    let mut check = Check { engine, format: Format::Plain, groups, known_groups, fault, seen: EngineCheck::default() };
     let mut chunks = RowChunks::new();
     while let Some(rows) = chunks.next(engine, CHUNK_BYTES)? {
         for (key, row) in rows {
@@ -95,7 +96,15 @@ fn states(engine: &dyn Engine, fault: &mut dyn FnMut(RowFault)) -> Result<(BTree
         known_groups.insert(group.get());
         // The main scan reports corrupt state rows.
         if let Ok(state) = GroupState::decode(&key, &row) {
-            groups.insert(group.get(), GroupCheck::new(state));
+            let mut check = GroupCheck::new(state);
+            let keys = Keys { group, generation: check.state.generation };
+            for id in check.state.compression.dictionary_ids() {
+                match check.dictionaries.load_one(engine, keys, id) {
+                    Err(StorageError::Corrupt { what, .. }) => fault(RowFault::of(&keys.dictionary(id), &what)),
+                    outcome => outcome?,
+                }
+            }
+            groups.insert(group.get(), check);
         }
     }
     // A crash before its first flush leaves an engine without any row, which opens as a new one.
@@ -115,6 +124,7 @@ struct GroupCheck {
     index: TableDigest,
     system: TableDigest,
     tables: SystemTables,
+    dictionaries: Dictionaries,
     gaps: GapDetector,
     gap_free: bool,
     newest_record: Revision,
@@ -127,6 +137,7 @@ impl GroupCheck {
             index: TableDigest::default(),
             system: TableDigest::default(),
             tables: SystemTables::default(),
+            dictionaries: Dictionaries::default(),
             gaps,
             gap_free: true,
             newest_record: Revision::ZERO,
@@ -137,7 +148,7 @@ impl GroupCheck {
 
 struct Check<'a> {
     engine: &'a dyn Engine,
-    format: u32,
+    format: Format,
     groups: BTreeMap<u32, GroupCheck>,
     /// Groups that have a state row, or whose missing state row was already reported.
     known_groups: BTreeSet<u32>,
@@ -168,6 +179,9 @@ impl Check<'_> {
             Table::Record => self.record(key, row_key, &row, is_active),
             Table::Index => self.index(key, row_key, &row, is_active),
             Table::System => self.system(key, row_key, &row, is_active),
+            // Those in use were checked with the state row.
+            Table::Dictionary if is_active => Ok(()),
+            Table::Dictionary => rows::open(key, &row).map(drop),
         };
         match result {
             Err(StorageError::Corrupt { what, .. }) => {
@@ -180,10 +194,10 @@ impl Check<'_> {
 
     fn record(&mut self, key: &[u8], row_key: RowKey, row: &Bytes, is_active: bool) -> Result<()> {
         let rev = Keys::rev_of(key).ok_or_else(|| rows::corrupt(key, "the row key is not a valid record key"))?;
-        let decoded = rows::decode_record(key, rev, row);
         let Some(group) = self.groups.get_mut(&row_key.group.get()).filter(|_| is_active) else {
-            return decoded.map(drop);
+            return rows::open(key, row).map(drop);
         };
+        let decoded = group.dictionaries.decode_record(key, rev, row);
         self.seen.records += 1;
         group.newest_record = rev.main;
         // An undecodable record may or may not end its revision, so resume gap detection at the next revision.
@@ -238,7 +252,7 @@ impl Check<'_> {
                 return Err(rows::corrupt(key, &what));
             };
             // A corrupt record is reported separately.
-            let Ok((record, _)) = rows::decode_record(&name, version.rev(), &row) else { continue };
+            let Ok((record, _)) = group.dictionaries.decode_record(&name, version.rev(), &row) else { continue };
             if user_key.as_deref() != Some(&record.key) || crate::index::Version::of(&record) != *version {
                 let what = format!("the index row does not match the record at revision {}", version.rev().main);
                 return Err(rows::corrupt(key, &what));
@@ -285,12 +299,16 @@ impl Check<'_> {
     }
 }
 
-fn known_format(engine: &dyn Engine, key: &[u8], row: &[u8]) -> Result<u32> {
-    match rows::decode_format(row)? {
-        known @ (FORMAT_V1 | FORMAT_VERSION) => Ok(known),
-        FORMAT_ENCRYPTED if engine.cipher().is_some() => Ok(FORMAT_VERSION),
-        found => {
-            Err(rows::corrupt(key, &format!("format {found} is not supported; the current format is {FORMAT_VERSION}")))
+fn known_format(engine: &dyn Engine, key: &[u8], row: &[u8]) -> Result<Format> {
+    let found = rows::decode_format(row)?;
+    match Format::from_number(found) {
+        Some((_, true)) if engine.cipher().is_none() => {
+            Err(rows::corrupt(key, &format!("format {found} is not supported without an encryption key")))
+        }
+        Some((format, _)) => Ok(format),
+        None => {
+            let newest = Format::NUMBER_MAX;
+            Err(rows::corrupt(key, &format!("format {found} is not supported; the newest format is {newest}")))
         }
     }
 }

@@ -71,6 +71,11 @@ impl<'a> Decoder<'a> {
         self.slice().map(Bytes::copy_from_slice)
     }
 
+    /// The bytes that were not read yet.
+    pub fn rest(&self) -> &'a [u8] {
+        self.0
+    }
+
     /// Returns `Some` if the whole row was consumed.
     pub fn end(self) -> Option<()> {
         self.0.is_empty().then_some(())

@@ -100,6 +100,8 @@ impl Sweep {
         }
         self.phase = if is_last || steps + 1 >= SEARCH_STEPS_MAX || self.garbage.len() >= GARBAGE_MAX {
             self.garbage.sort_unstable();
+            // A record that was subtracted from the ledger twice could free a dictionary that others need.
+            self.garbage.dedup();
             Phase::Deleting { deleted: 0, is_last }
         } else {
             Phase::Searching { steps: steps + 1 }
@@ -176,7 +178,9 @@ impl Store {
         // Even a batch that deletes nothing must get through on a full disk, so that later ones can free space.
         let mut batch = Batch::reclaiming();
         for rev in sweep.garbage[deleted..].iter().take(records_max.saturating_mul(2)) {
-            batch.delete(generation.keys.record(*rev));
+            let key = generation.keys.record(*rev);
+            generation.remove_from_ledger(&key, &mut state.compression)?;
+            batch.delete(key);
         }
         let removed = batch.len();
         let ends_sweep = deleted + removed == sweep.garbage.len();
@@ -191,7 +195,7 @@ impl Store {
         if finished {
             state.compaction.done = target;
         }
-        self.write(persistence, batch, state)?;
+        self.write_and_drop_dictionaries(persistence, generation, batch, state)?;
         if ends_sweep {
             persistence.sweep = None;
             if is_bulk {

@@ -10,14 +10,22 @@ const TAG_STATE: u8 = 1;
 const TAG_RECORD: u8 = 2;
 const TAG_INDEX: u8 = 3;
 const TAG_SYSTEM: u8 = 4;
+const TAG_DICTIONARY: u8 = 5;
 
 /// The tables that have generations.
-pub(crate) const GENERATION_TAGS: [u8; 3] = [TAG_RECORD, TAG_INDEX, TAG_SYSTEM];
+pub(crate) const GENERATION_TAGS: [u8; 4] = [TAG_RECORD, TAG_INDEX, TAG_SYSTEM, TAG_DICTIONARY];
 
 /// The key of the row that holds the format version.
 pub(crate) const FORMAT_KEY: [u8; 1] = [TAG_FORMAT];
 
 const PREFIX_BYTES: usize = 9;
+
+pub(crate) const RECORD_KEY_BYTES: usize = PREFIX_BYTES + 12;
+
+/// Whether `key` is a record's. No other key starts with such a key.
+pub(crate) fn is_record(key: &[u8]) -> bool {
+    key.len() == RECORD_KEY_BYTES && key[0] == TAG_RECORD
+}
 
 fn prefix(tag: u8, group: GroupId, generation: u32, rest_bytes: usize) -> Vec<u8> {
     let mut key = Vec::with_capacity(PREFIX_BYTES + rest_bytes);
@@ -60,6 +68,7 @@ pub(crate) enum Table {
     Record,
     Index,
     System,
+    Dictionary,
 }
 
 impl Table {
@@ -70,12 +79,13 @@ impl Table {
             Self::Record => "record",
             Self::Index => "index",
             Self::System => "system",
+            Self::Dictionary => "dictionary",
         }
     }
 
     pub fn has_generations(self) -> bool {
         match self {
-            Self::Record | Self::Index | Self::System => true,
+            Self::Record | Self::Index | Self::System | Self::Dictionary => true,
             Self::Format | Self::State => false,
         }
     }
@@ -103,6 +113,7 @@ impl<'a> RowKey<'a> {
             TAG_RECORD => Table::Record,
             TAG_INDEX => Table::Index,
             TAG_SYSTEM => Table::System,
+            TAG_DICTIONARY => Table::Dictionary,
             _ => return None,
         };
         let (group, rest) = rest.split_first_chunk::<4>()?;
@@ -166,6 +177,12 @@ impl Keys {
 
     pub fn system_end(self) -> Vec<u8> {
         generation_start(TAG_SYSTEM, self.group, self.generation + 1)
+    }
+
+    pub fn dictionary(self, id: u32) -> Vec<u8> {
+        let mut key = prefix(TAG_DICTIONARY, self.group, self.generation, 4);
+        key.extend_from_slice(&id.to_be_bytes());
+        key
     }
 
     /// The part after the prefix: the user key of an index row, or the name of a system table row.

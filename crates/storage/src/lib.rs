@@ -3,7 +3,7 @@
 //! The crate deals in keys, revisions and records. Its only link to Raft is the applied position, and it uses no tasks,
 //! clocks or threads of its own. The owner drives background maintenance by calling [`Store::write_back`],
 //! [`Store::flush`], [`Store::checkpoint_step`], [`Store::deferred_checkpoint_step`],
-//! [`Store::compaction_step`] and [`Store::cleanup_step`] from threads that may block.
+//! [`Store::compaction_step`], [`Store::compression_step`] and [`Store::cleanup_step`] from threads that may block.
 //!
 //! Guarantees:
 //! - The engine always holds the complete state as of some log entry. Records, system tables, the applied position and
@@ -19,6 +19,7 @@ mod check;
 mod checkpoint;
 mod codec;
 mod compaction;
+mod compression;
 mod deprecated;
 pub mod engine;
 mod error;

@@ -6,9 +6,10 @@
 
 use crate::checkpoint::{Lag, Round};
 use crate::compaction::Sweep;
+use crate::compression::{Ledger, RecordWriter, Trainer};
 use crate::engine::{Batch, stored_name};
 use crate::keys;
-use crate::rows::{self, FORMAT_VERSION, GroupState, TableDigest};
+use crate::rows::{self, Format, GroupState, TableDigest};
 use crate::snapshot::bumped;
 use crate::store::Generation;
 use crate::system_tables;
@@ -18,6 +19,7 @@ use quorate_core::{Change, Revision};
 use quorate_sabotage::rarely;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 /// Bytes of records per write-back during a flush or compaction. The engine needs twice this much free space.
@@ -44,7 +46,7 @@ pub struct WriteBackReport {
     pub entries: usize,
     /// Records written.
     pub records: usize,
-    /// Bytes passed to the engine.
+    /// Bytes passed to the engine, before compression.
     pub bytes: usize,
     /// Whether the write buffer is now empty.
     pub empty: bool,
@@ -55,7 +57,8 @@ pub(crate) struct Persistence {
     /// A copy of the state row.
     pub state: GroupState,
     /// The version in the format row. The first write upgrades it, not startup, which must work on a full disk.
-    format: u32,
+    pub format: Format,
+    pub trainer: Trainer,
     /// The checkpoint round in progress.
     pub round: Option<Round>,
     /// The records that are newer than the checkpoint.
@@ -73,10 +76,20 @@ pub(crate) struct Persistence {
 }
 
 impl Persistence {
-    pub fn new(state: GroupState, format: u32, lag: Lag) -> Self {
-        let (installing, retired) = (BTreeSet::new(), Vec::new());
-        // Not clean until cleanup has checked, because a crash may have interrupted an install.
-        Self { state, format, round: None, lag, deferred_keys: 0, sweep: None, installing, retired, is_clean: false }
+    pub fn new(state: GroupState, format: Format, lag: Lag, trainer: Trainer) -> Self {
+        Self {
+            state,
+            format,
+            trainer,
+            round: None,
+            lag,
+            deferred_keys: 0,
+            sweep: None,
+            installing: BTreeSet::new(),
+            retired: Vec::new(),
+            // Not until cleanup has checked, because a crash may have interrupted an install.
+            is_clean: false,
+        }
     }
 
     /// Schedules the keys that are dirty now for [`Store::deferred_checkpoint_step`].
@@ -98,11 +111,13 @@ impl Store {
         let key = keys::state_key(self.group);
         let row = rows::seal(&key, &state.encode());
         batch.put(key, row);
-        if persistence.format != FORMAT_VERSION {
-            batch.put(keys::FORMAT_KEY.to_vec(), rows::format_row(FORMAT_VERSION));
+        let needed = if state.compression.is_enabled { Format::Compressed } else { Format::Plain };
+        if persistence.format < needed {
+            needed.put(self.engine.as_ref(), &mut batch);
         }
         self.engine.write(&batch)?;
-        persistence.format = FORMAT_VERSION;
+        persistence.format = persistence.format.max(needed);
+        self.saved_bytes.store(state.compression.net_saved_bytes(), Ordering::Relaxed);
         if state.generation != persistence.state.generation {
             (persistence.sweep, persistence.deferred_keys) = (None, 0);
         }
@@ -151,16 +166,10 @@ impl Store {
         // Deletes and compactions cannot free space until they reach the engine, so they may use the last of it.
         let reclaims_space = puts * 2 < records.max(1);
         let mut batch = if reclaims_space { Batch::reclaiming() } else { Batch::default() };
-        let mut tombstone_bytes = 0;
-        for (record, last) in pending.records() {
-            let key = generation.keys.record(record.rev);
-            let row = rows::seal(&key, &rows::encode_record(record, last));
-            if record.change == Change::Delete {
-                tombstone_bytes += key.len() + row.len();
-            }
-            batch.put(key, row);
-        }
         let mut state = persistence.state.clone();
+        let tombstone_bytes =
+            write_records(&pending, generation, &mut state.compression, &mut persistence.trainer, &mut batch);
+        let saved_bytes = (state.compression.saved_bytes - persistence.state.compression.saved_bytes) as usize;
         write_system_changes(&pending, generation, &mut state.system, &mut batch)?;
         state.applied = newest.applied;
         state.revision = newest.revision;
@@ -168,7 +177,7 @@ impl Store {
         if let Some(membership) = pending.entries.iter().rev().find_map(|entry| entry.membership.clone()) {
             state.membership = membership;
         }
-        let bytes = self.write(persistence, batch, state)?;
+        let bytes = self.write(persistence, batch, state)? + saved_bytes;
         pending.records().for_each(|(record, _)| generation.cache.record_write(record));
         let empty = {
             let mut buffer = generation.write_buffer.write();
@@ -294,6 +303,27 @@ impl Generation {
         digest.remove(&row);
         Ok(true)
     }
+}
+
+/// Adds the records to `batch`, and returns the size of the tombstones among them.
+fn write_records(
+    pending: &WriteBackBatch,
+    generation: &Generation,
+    ledger: &mut Ledger,
+    trainer: &mut Trainer,
+    batch: &mut Batch,
+) -> usize {
+    let dictionaries = &generation.dictionaries.read();
+    let mut writer = RecordWriter { keys: generation.keys, dictionaries, ledger, trainer };
+    let mut tombstone_bytes = 0;
+    for (record, last) in pending.records() {
+        let bytes_before = batch.bytes();
+        writer.put(record.rev, &rows::encode_record(record, last), batch);
+        if record.change == Change::Delete {
+            tombstone_bytes += batch.bytes() - bytes_before;
+        }
+    }
+    tombstone_bytes
 }
 
 /// Adds the final value of each changed system table row to `batch`.

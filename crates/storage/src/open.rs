@@ -2,12 +2,13 @@
 
 use crate::cache::RecordCache;
 use crate::checkpoint::Lag;
+use crate::compression::{Dictionaries, Trainer};
 use crate::engine::{Batch, Engine, Visit, plain_name};
 use crate::index::{IndexTree, KeyIndex};
 use crate::keys::{self, Keys};
 use crate::maintenance::Persistence;
-use crate::rows::{self, FORMAT_ENCRYPTED, FORMAT_V1, FORMAT_VERSION, GroupState, TableDigest};
-use crate::store::{Generation, Published, SystemState, WriterState};
+use crate::rows::{self, Format, GroupState, TableDigest};
+use crate::store::{Generation, Measured, Published, SystemState, WriterState};
 use crate::system_tables::{SystemKey, SystemTables};
 use crate::write_buffer::WriteBuffer;
 use crate::{EngineError, Result, StorageError, Store, StoreConfig};
@@ -16,7 +17,7 @@ use quorate_core::GroupId;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 impl Store {
     /// Opens the group's state in `engine`, or creates an empty one. Blocks on disk I/O for about a second per million
@@ -43,6 +44,7 @@ impl Store {
         // This only changes anything for format 1, which computed the digests differently.
         (state.system, state.index) = (system, index);
         let generation = Arc::new(Generation::new(engine.clone(), keys, IndexTree::default(), tables, &state, config));
+        *generation.dictionaries.write() = Dictionaries::load(engine.as_ref(), keys, &state.compression)?;
         let (records, bytes) = generation.replay_since_checkpoint(&state, &mut tree)?;
         let mut lag = Lag::default();
         lag.add(state.revision, records, bytes);
@@ -55,7 +57,9 @@ impl Store {
             membership: state.membership.clone(),
         };
         // The next measurement reports an error.
-        let measured = (engine.usage().unwrap_or_default(), engine.disk().ok().flatten());
+        let saved_bytes = state.compression.net_saved_bytes();
+        let measured =
+            Measured { usage: engine.usage().unwrap_or_default(), saved_bytes, disk: engine.disk().ok().flatten() };
         Ok(Self {
             measured: Mutex::new(measured),
             engine,
@@ -66,34 +70,31 @@ impl Store {
             lag_records: AtomicU64::new(records as u64),
             records_compacted: AtomicU64::default(),
             compaction: Mutex::new(state.compaction),
-            persistence: Mutex::new(Persistence::new(state, format, lag)),
+            is_compressing: AtomicBool::new(state.compression.is_enabled),
+            saved_bytes: AtomicI64::new(saved_bytes),
+            persistence: Mutex::new(Persistence::new(state, format, lag, Trainer::new(config))),
         })
     }
 }
 
 /// Returns the engine's row format version, and writes it if the engine is new. Rejects unknown versions.
-fn load_format(engine: &dyn Engine) -> Result<u32> {
+fn load_format(engine: &dyn Engine) -> Result<Format> {
     let has_cipher = engine.cipher().is_some();
     let Some(row) = engine.get(&keys::FORMAT_KEY)? else {
         require_no_rows(engine, &keys::FORMAT_KEY, &[u8::MAX], &keys::FORMAT_KEY)?;
         let mut batch = Batch::default();
-        batch.put(
-            keys::FORMAT_KEY.to_vec(),
-            rows::format_row(if has_cipher { FORMAT_ENCRYPTED } else { FORMAT_VERSION }),
-        );
+        Format::Plain.put(engine, &mut batch);
         engine.write(&batch)?;
-        return Ok(FORMAT_VERSION);
+        return Ok(Format::Plain);
     };
     // A mismatch must not count as corruption, or the member would discard its data and rebuild.
     let mismatch = |found: &str| EngineError::Format { path: engine.name().into(), found: found.to_owned() }.into();
-    match (rows::decode_format(&row)?, has_cipher) {
-        (known @ (FORMAT_V1 | FORMAT_VERSION), false) => Ok(known),
-        (FORMAT_ENCRYPTED, true) => Ok(FORMAT_VERSION),
-        (FORMAT_V1 | FORMAT_VERSION, true) => Err(mismatch("plaintext rows in an encrypted data directory")),
-        (FORMAT_ENCRYPTED, false) => Err(mismatch("encrypted rows in a data directory without a key")),
-        (found, _) => {
-            Err(StorageError::NewerFormat { place: engine.name().to_owned(), found, known: FORMAT_ENCRYPTED })
-        }
+    let found = rows::decode_format(&row)?;
+    match Format::from_number(found) {
+        Some((format, is_encrypted)) if is_encrypted == has_cipher => Ok(format),
+        Some((_, false)) => Err(mismatch("plaintext rows in an encrypted data directory")),
+        Some((_, true)) => Err(mismatch("encrypted rows in a data directory without a key")),
+        None => Err(StorageError::NewerFormat { place: engine.name().to_owned(), found, known: Format::NUMBER_MAX }),
     }
 }
 
@@ -148,7 +149,8 @@ fn try_scan(engine: &dyn Engine, from: &[u8], until: &[u8], visit: Visit<'_, Res
 }
 
 impl Generation {
-    /// Creates the in-memory state for the rows that `state` describes. The caller must rebuild the lease attachments.
+    /// Creates the in-memory state for the rows that `state` describes. The caller must set the dictionaries and
+    /// rebuild the lease attachments.
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
         keys: Keys,
@@ -171,6 +173,7 @@ impl Generation {
                 pins: BTreeMap::new(),
             }),
             cache: RecordCache::new(config.cache_bytes_max),
+            dictionaries: RwLock::default(),
             corruption: Mutex::new(None),
             compaction_digest: Mutex::new(None),
         }

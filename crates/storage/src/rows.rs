@@ -7,25 +7,92 @@
 //! - format (one per engine): `version u32`
 //! - state (one per group): see [`GroupState`]
 //! - record: `last u8 | record`, encoded by [`quorate_core::codec`]. `last` is 1 for the last record of a revision,
-//!   which makes gaps in the history detectable.
+//!   which makes gaps in the history detectable. It may be [`Compressed`].
+//! - dictionary: a zstd dictionary
 //! - index: versions, oldest first, each `kind u8 | main i64 | sub u32 | create i64 | version i64 | lease i64`
 //! - system: see [`crate::system_tables`]
 
 use crate::codec::{Decoder, Encoder};
+use crate::compression::Ledger;
 use crate::index::{History, Kind, Version};
 use crate::keys::FORMAT_KEY;
-use crate::{Applied, Result, StorageError};
+use crate::{Applied, Batch, Engine, Result, StorageError};
 use bytes::Bytes;
 use quorate_core::{Record, Rev, Revision, codec};
 
-/// Version of the rows described here.
-pub(crate) const FORMAT_VERSION: u32 = 2;
+/// The version of an engine's rows, after decryption.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Format {
+    /// It had a single group, and its [`TableDigest`] hashed row names instead of row checksums.
+    First,
+    /// The rows described here, apart from compression.
+    Plain,
+    /// Records may be [`Compressed`], and the engine may split them.
+    Compressed,
+}
 
-/// The previous version. It had a single group, and its [`TableDigest`] hashed row names instead of row checksums.
-pub(crate) const FORMAT_V1: u32 = 1;
+impl Format {
+    /// The highest number that a format row can have.
+    pub const NUMBER_MAX: u32 = 5;
 
-/// Marks an [encrypted engine](crate::engine::EncryptedEngine), whose decrypted rows are those of [`FORMAT_VERSION`].
-pub(crate) const FORMAT_ENCRYPTED: u32 = 3;
+    /// The number in the format row. An [encrypted engine](crate::engine::EncryptedEngine) has numbers of its own.
+    fn number(self, is_encrypted: bool) -> u32 {
+        match self {
+            Self::First => 1,
+            Self::Plain => 2 + u32::from(is_encrypted),
+            Self::Compressed => 4 + u32::from(is_encrypted),
+        }
+    }
+
+    /// The format with this number, and whether it is encrypted.
+    pub fn from_number(number: u32) -> Option<(Self, bool)> {
+        match number {
+            1 => Some((Self::First, false)),
+            2 | 3 => Some((Self::Plain, number == 3)),
+            4 | 5 => Some((Self::Compressed, number == 5)),
+            _ => None,
+        }
+    }
+
+    /// Adds the format row to `batch`.
+    pub fn put(self, engine: &dyn Engine, batch: &mut Batch) {
+        let number = self.number(engine.cipher().is_some());
+        batch.put(FORMAT_KEY.to_vec(), seal(&FORMAT_KEY, &number.to_le_bytes()));
+        if self == Self::Compressed {
+            batch.allow_split_records();
+        }
+    }
+}
+
+/// In a [`Compressed`] record, in place of a dictionary's ID.
+pub(crate) const NO_DICTIONARY: u32 = 0;
+
+/// The content of a compressed record row: `2 u8 | dictionary u32 | plain_bytes u32 | frame`.
+pub(crate) struct Compressed<'a> {
+    pub dictionary: u32,
+    pub plain_bytes: usize,
+    /// One zstd frame, with the content that the row would otherwise have.
+    pub frame: &'a [u8],
+}
+
+impl<'a> Compressed<'a> {
+    const TAG: u8 = 2;
+
+    /// Everything before the frame.
+    pub fn header(dictionary: u32, plain_bytes: usize) -> Vec<u8> {
+        let mut row = Encoder::default();
+        row.u8(Self::TAG);
+        row.u32(dictionary);
+        row.u32(u32::try_from(plain_bytes).expect("a record is smaller than 4 GiB"));
+        row.0
+    }
+
+    /// Returns `None` for the content of an uncompressed record.
+    pub fn parse(content: &'a [u8]) -> Option<Self> {
+        let mut row = Decoder::new(content.strip_prefix(&[Self::TAG])?);
+        Some(Self { dictionary: row.u32()?, plain_bytes: row.u32()? as usize, frame: row.rest() })
+    }
+}
 
 const KIND_DELETE: u8 = 0;
 const KIND_PUT: u8 = 1;
@@ -65,11 +132,6 @@ pub(crate) fn corrupt(key: &[u8], what: &str) -> StorageError {
     StorageError::Corrupt { place, what: what.to_owned() }
 }
 
-/// The format row, with its checksum.
-pub(crate) fn format_row(version: u32) -> Vec<u8> {
-    seal(&FORMAT_KEY, &version.to_le_bytes())
-}
-
 /// Reads the version from the format row.
 pub(crate) fn decode_format(row: &[u8]) -> Result<u32> {
     let version = open(&FORMAT_KEY, row)?.try_into().map(u32::from_le_bytes);
@@ -84,12 +146,11 @@ pub(crate) fn encode_record(record: &Record, last: bool) -> Vec<u8> {
     row
 }
 
-/// Returns the record and whether it is the last of its revision. The key and value share the row's buffer.
-pub(crate) fn decode_record(key: &[u8], rev: Rev, row: &Bytes) -> Result<(Record, bool)> {
-    let content = open(key, row)?;
+/// Returns the record and whether it is the last of its revision. The key and value share the content's buffer.
+pub(crate) fn decode_record(key: &[u8], rev: Rev, content: &Bytes) -> Result<(Record, bool)> {
     let bad = |what: &str| corrupt(key, &format!("the record cannot be decoded: {what}"));
     let (last, encoded) = content.split_first().ok_or_else(|| bad("it is empty"))?;
-    let record = codec::decode_record(row.slice_ref(encoded)).map_err(|error| bad(&error.to_string()))?;
+    let record = codec::decode_record(content.slice_ref(encoded)).map_err(|error| bad(&error.to_string()))?;
     if record.rev != rev {
         return Err(bad("it belongs to a different revision"));
     }
@@ -160,14 +221,14 @@ impl TableDigest {
     }
 
     /// Compares this digest with the one in the state row. `start` is the table's first key, for the error message.
-    pub fn check(self, expected: Self, format: u32, start: &[u8]) -> Result<()> {
+    pub fn check(self, expected: Self, format: Format, start: &[u8]) -> Result<()> {
         if self.rows != expected.rows {
             return Err(corrupt(
                 start,
                 &format!("the table is incomplete: found {} of {} rows", self.rows, expected.rows),
             ));
         }
-        if self.sum != expected.sum && format != FORMAT_V1 {
+        if self.sum != expected.sum && format != Format::First {
             return Err(corrupt(start, "the table digest does not match: a row is stale or corrupt"));
         }
         Ok(())
@@ -209,6 +270,8 @@ pub(crate) struct GroupState {
     pub system: TableDigest,
     /// The Raft membership, opaque to this crate.
     pub membership: Bytes,
+    /// Encoded only if it is not the default, which it is before [`Format::Compressed`].
+    pub compression: Ledger,
 }
 
 impl GroupState {
@@ -241,6 +304,9 @@ impl GroupState {
             row.u64(digest.sum);
         }
         row.bytes(&self.membership);
+        if self.compression != Ledger::default() {
+            self.compression.encode(&mut row);
+        }
         row.0
     }
 
@@ -265,6 +331,7 @@ impl GroupState {
             index: TableDigest { rows: row.u64()?, sum: row.u64()? },
             system: TableDigest { rows: row.u64()?, sum: row.u64()? },
             membership: row.bytes()?,
+            compression: if row.rest().is_empty() { Ledger::default() } else { Ledger::parse(&mut row)? },
         };
         row.end()?;
         Some(state)
@@ -274,6 +341,7 @@ impl GroupState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::compression::Dictionaries;
     use quorate_core::{Change, LeaseId};
     use std::fmt::Write;
 
@@ -314,10 +382,11 @@ mod tests {
             index: TableDigest { rows: 12, sum: 13 },
             system: TableDigest { rows: 14, sum: 15 },
             membership: "m".into(),
+            compression: Ledger::default(),
         }
     }
 
-    /// Stored rows must stay readable, so changing these bytes requires a new [`FORMAT_VERSION`].
+    /// Stored rows must stay readable, so changing these bytes requires a new [`Format`].
     #[test]
     fn row_encoding_is_stable() {
         assert_eq!(hex(&seal(b"key", b"content")), "d4455d8d636f6e74656e74");
@@ -345,6 +414,7 @@ mod tests {
             assert!(GroupState::decode(b"key", &flipped).is_err());
         }
         let row = Bytes::from(seal(b"key", &encode_record(&record(), true)));
+        let decode_record = |key: &[u8], rev, row| Dictionaries::default().decode_record(key, rev, row);
         assert_eq!(decode_record(b"key", record().rev, &row).expect("it decodes"), (record(), true));
         assert!(decode_record(b"another", record().rev, &row).is_err());
         assert!(decode_record(b"key", Rev::default(), &row).is_err());

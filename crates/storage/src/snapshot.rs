@@ -4,6 +4,7 @@
 //! keep reading the old generation. [`Store::cleanup_step`] deletes its rows once the last view is dropped.
 
 use crate::codec::{Decoder, Encoder};
+use crate::compression::{Dictionaries, Ledger, RecordWriter, Trainer};
 use crate::engine::{Batch, stored_name, stored_order};
 use crate::index::{Entry, IndexTree, NEWEST};
 use crate::keys::Keys;
@@ -324,6 +325,9 @@ impl Store {
             records: 0,
             batch: Batch::default(),
             unflushed_bytes: 0,
+            dictionaries: Dictionaries::default(),
+            ledger: Ledger::default(),
+            trainer: Trainer::new(self.config),
             prepared: None,
         })
     }
@@ -345,6 +349,9 @@ pub struct Installer {
     records: u64,
     batch: Batch,
     unflushed_bytes: usize,
+    dictionaries: Dictionaries,
+    ledger: Ledger,
+    trainer: Trainer,
     prepared: Option<Prepared>,
 }
 
@@ -356,6 +363,7 @@ impl Installer {
                 return Err(rows::corrupt(&self.keys.record(record.rev), "the snapshot's records are out of order"));
             }
             self.put(&before, before.rev.main != record.rev.main);
+            self.train_if_due(before.rev.main)?;
         }
         self.index.load(&record);
         self.records += 1;
@@ -373,9 +381,24 @@ impl Installer {
     }
 
     fn put(&mut self, record: &Record, last: bool) {
-        let key = self.keys.record(record.rev);
-        let row = rows::seal(&key, &rows::encode_record(record, last));
-        self.batch.put(key, row);
+        // A new member learns that it may compress while it receives its first snapshot.
+        self.ledger.set_enabled(self.store.is_compressing(), record.rev.main);
+        let Self { keys, dictionaries, ledger, trainer, batch, .. } = self;
+        let mut writer = RecordWriter { keys: *keys, dictionaries, ledger, trainer };
+        writer.put(record.rev, &rows::encode_record(record, last), batch);
+    }
+
+    /// `revision` is that of the last record written.
+    fn train_if_due(&mut self, revision: Revision) -> Result<()> {
+        let Some(training) = self.trainer.take_due() else { return Ok(()) };
+        // The samples are read from the engine.
+        self.write()?;
+        if let Some(dictionary) = training.run(self.store.engine.as_ref(), self.keys, &self.dictionaries)?
+            && let Some(id) = dictionary.put(self.keys, &mut self.ledger, revision, &mut self.batch)
+        {
+            self.dictionaries.insert(id, dictionary);
+        }
+        Ok(())
     }
 
     fn write(&mut self) -> Result<()> {
@@ -448,6 +471,7 @@ impl Installer {
             index: TableDigest::default(),
             system: TableDigest::default(),
             membership: after.membership.clone(),
+            compression: self.ledger.clone(),
         };
         state.index = self.write_index()?;
         for (name, content) in after.tables.rows() {
@@ -459,6 +483,7 @@ impl Installer {
         self.write()?;
         let (engine, index) = (self.store.engine.clone(), std::mem::take(&mut self.index));
         let generation = Generation::new(engine, self.keys, index, after.tables.clone(), &state, self.store.config);
+        *generation.dictionaries.write() = std::mem::take(&mut self.dictionaries);
         generation.rebuild_attachments();
         Ok(Prepared { generation: Arc::new(generation), state })
     }
@@ -489,7 +514,8 @@ impl Installer {
         let store = self.store.clone();
         let mut persistence = store.persistence.lock();
         let mut newest = store.newest.lock();
-        let state = GroupState { generation_next: persistence.state.generation_next, ..prepared.state.clone() };
+        let mut state = GroupState { generation_next: persistence.state.generation_next, ..prepared.state.clone() };
+        state.compression.set_enabled(persistence.state.compression.is_enabled, state.revision);
         // The old generation is only freed after this write, so waiting for free space here would deadlock.
         if let Err(error) = store.write(&mut persistence, Batch::reclaiming(), state) {
             self.prepared = Some(prepared);

@@ -6,6 +6,7 @@
 //! most one of the short-lived locks in [`Generation`] (`index`, `write_buffer`, `system`, `published`).
 
 use crate::cache::RecordCache;
+use crate::compression::Dictionaries;
 use crate::engine::{DiskSpace, Engine, EngineUsage, ProgressFn};
 use crate::hash::CompactionDigest;
 use crate::index::KeyIndex;
@@ -24,7 +25,7 @@ use quorate_core::{
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// A position in the group's Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -115,6 +116,9 @@ pub(crate) struct Generation {
     pub system: RwLock<SystemState>,
     pub published: Mutex<Published>,
     pub cache: RecordCache,
+    /// Read-locked from before a record is read from the engine until it is decoded, so that its dictionary stays even
+    /// if the record is deleted meanwhile. Write-locked only while holding `persistence`.
+    pub dictionaries: RwLock<Dictionaries>,
     /// The first corruption detected.
     pub corruption: Mutex<Option<String>>,
     /// For the latest compaction applied to this generation. No other lock is taken while this one is held.
@@ -179,8 +183,19 @@ pub struct Store {
     pub(crate) records_compacted: AtomicU64,
     /// The state and progress of compaction, for callers that must not wait for the `persistence` lock.
     pub(crate) compaction: Mutex<CompactionState>,
-    /// The last results of [`Store::engine_usage`] and [`Store::engine_disk`].
-    pub(crate) measured: Mutex<(EngineUsage, Option<DiskSpace>)>,
+    /// Whether the durable state row has compression on.
+    pub(crate) is_compressing: AtomicBool,
+    /// What compression saves, according to the state row.
+    pub(crate) saved_bytes: AtomicI64,
+    pub(crate) measured: Mutex<Measured>,
+}
+
+/// The last results of [`Store::engine_usage`] and [`Store::engine_disk`].
+pub(crate) struct Measured {
+    pub usage: EngineUsage,
+    /// As of `usage`.
+    pub saved_bytes: i64,
+    pub disk: Option<DiskSpace>,
 }
 
 impl Store {
@@ -408,7 +423,7 @@ impl Store {
     /// disk I/O.
     pub fn engine_disk(&self) -> Result<Option<DiskSpace>> {
         let disk = self.engine.disk()?;
-        self.measured.lock().1 = disk;
+        self.measured.lock().disk = disk;
         Ok(disk)
     }
 
@@ -427,18 +442,27 @@ impl Store {
     /// The engine's disk usage, for all groups. May block on disk I/O.
     pub fn engine_usage(&self) -> Result<EngineUsage> {
         let usage = self.engine.usage()?;
-        self.measured.lock().0 = usage;
+        let mut measured = self.measured.lock();
+        measured.usage = usage;
+        measured.saved_bytes = self.saved_bytes.load(Ordering::Relaxed);
         Ok(usage)
     }
 
     /// The last result of [`Store::engine_usage`], which is first called when the store is opened. Never blocks.
     pub fn last_engine_usage(&self) -> EngineUsage {
-        self.measured.lock().0
+        self.measured.lock().usage
+    }
+
+    /// The size that the engine's rows would have without compression, as of the last call to [`Store::engine_usage`].
+    /// Never blocks.
+    pub fn last_uncompressed_bytes(&self) -> u64 {
+        let measured = self.measured.lock();
+        measured.usage.used_bytes.saturating_add_signed(measured.saved_bytes)
     }
 
     /// The last result of [`Store::engine_disk`], which is first called when the store is opened. Never blocks.
     pub fn last_engine_disk(&self) -> Option<DiskSpace> {
-        self.measured.lock().1
+        self.measured.lock().disk
     }
 }
 

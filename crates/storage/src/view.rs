@@ -201,8 +201,9 @@ impl Generation {
             return Ok(Some(record));
         }
         let key = self.keys.record(rev);
+        let dictionaries = self.dictionaries.read();
         let Some(row) = self.track_corruption(self.engine.get(&key).map_err(Into::into))? else { return Ok(None) };
-        let (record, _) = self.track_corruption(rows::decode_record(&key, rev, &row))?;
+        let (record, _) = self.track_corruption(dictionaries.decode_record(&key, rev, &row))?;
         on_miss(&record);
         Ok(Some(record))
     }
@@ -267,19 +268,22 @@ impl Generation {
         let mut bytes = 0;
         let mut failure = None;
         let (start, end) = (self.keys.record(cursor), self.keys.record(Rev::new(to.next(), 0)));
+        let dictionaries = self.dictionaries.read();
         self.engine.scan(&start, &end, &mut |key, row| {
             let Some(rev) = crate::keys::Keys::rev_of(key) else {
                 failure = Some(rows::corrupt(key, "the row key is not a valid record key"));
                 return ControlFlow::Break(());
             };
-            match rows::decode_record(key, rev, &Bytes::copy_from_slice(row)) {
-                Ok((record, last)) => chunk.push(StoredRecord { record, last }),
+            match dictionaries.decode_record(key, rev, &Bytes::copy_from_slice(row)) {
+                Ok((record, last)) => {
+                    bytes += record.payload_bytes();
+                    chunk.push(StoredRecord { record, last });
+                }
                 Err(error) => {
                     failure = Some(error);
                     return ControlFlow::Break(());
                 }
             }
-            bytes += row.len();
             if chunk.len() == CHUNK_RECORDS || bytes >= CHUNK_BYTES {
                 return ControlFlow::Break(());
             }

@@ -69,6 +69,9 @@ pub(super) async fn check(cluster: &Cluster, archived: &[Target], timeline: &Tim
     quorate.run(&["backup", "verify", &archive_url(cluster.dir()), &key_flag(cluster.dir())])?;
     timeline.log("the archive verifies, and a restore has the last write of each of its keyspaces");
 
+    // Compression would hide the values of an object that is not encrypted, but not its header.
+    let compressed = containing(&cluster.dir().join("archive"), "QUORATE-BACKUP\n\x02")?;
+    ensure!(compressed.is_empty(), "{compressed:?} are not encrypted");
     let stores = (0..cluster.len()).map(|member| cluster.data_dir(member)).chain([cluster.dir().join("archive")]);
     for store in stores {
         for target in archived.iter().filter(|target| target.keyspace.is_some()) {

@@ -137,7 +137,12 @@ async fn the_log_grows_while_connections_hold_every_file_descriptor() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sled_is_not_reopened_while_connections_hold_every_file_descriptor() {
-    let flags = ["--storage-engine=sled", "--engine-cache-bytes=1048576", "--write-buffer-bytes=1048576"];
+    let flags = [
+        "--storage-engine=sled",
+        "--engine-cache-bytes=1048576",
+        "--write-buffer-bytes=1048576",
+        "--compression=false",
+    ];
     write_without_descriptors(&flags, 200, 50).await;
 }
 

@@ -248,7 +248,7 @@ async fn a_full_leader_rejects_forwarded_writes(engines: Engines) {
     let client = cluster.client((leader + 1) % 3);
     client.put("before", "1").await.expect("the disk has free space");
     cluster.fill_disk(leader);
-    let value = "v".repeat(1_000_000);
+    let value = crate::compression::incompressible(1_000_000);
     let start_time = Instant::now();
     let mut deadline = start_time + WAIT_TIMEOUT;
     let mut rejected = 0;
@@ -278,7 +278,7 @@ async fn deleting_data_frees_space_on_a_full_disk(engines: Engines) {
     let spec = ClusterSpec::new(1).on(engines).on_disks_of(256).quorate_flag("--wal-keep-bytes=4194304");
     let Some(mut cluster) = start_on(spec).await else { return };
     let client = Client::new(&cluster.endpoint(0), WAIT_TIMEOUT);
-    let value = "v".repeat(1_000_000);
+    let value = crate::compression::incompressible(1_000_000);
     let mut fitted = Vec::new();
     for restarts in [true, false] {
         let mut puts = 0;
@@ -317,7 +317,7 @@ async fn a_member_low_on_space_during_a_snapshot_does_not_block_writes(engines: 
     let leader = cluster.wait_leader().await;
     let lagging = (leader + 1) % 3;
     let client = Client::new(&cluster.endpoint(leader), WAIT_TIMEOUT);
-    let value = "v".repeat(1_000_000);
+    let value = crate::compression::incompressible(1_000_000);
     for number in 0..VALUES {
         if number == VALUES_BEFORE {
             cluster.wait_member_serving(lagging).await;

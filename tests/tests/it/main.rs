@@ -13,6 +13,7 @@ mod chaos;
 mod check_health;
 mod clients;
 mod command_line;
+mod compression;
 mod contexts;
 mod coredns;
 mod corruption;

@@ -17,6 +17,8 @@ use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
 use quorate_tests::quorate::Quorate;
 
+use crate::compression::{self, ENABLED, SMALL_BUFFER, TRAINED, wait_for_log};
+
 /// The directories, by engine. The suffix is a format generation, or the commit that wrote them.
 const FIXTURES: &[(&str, Engines)] = &[
     ("redb-1", Engines::Redb),
@@ -29,6 +31,9 @@ const FIXTURES: &[(&str, Engines)] = &[
     ("sled-3-encrypted", Engines::Sled),
     ("redb-3ad9611-encrypted", Engines::Redb),
     ("redb-subkeys-encrypted", Engines::Redb),
+    ("redb-4", Engines::Redb),
+    ("sled-4", Engines::Sled),
+    ("redb-5-encrypted", Engines::Redb),
 ];
 
 /// Fixtures that include a snapshot file. Its format does not depend on the engine.
@@ -74,8 +79,8 @@ async fn data_directories_of_earlier_builds_open_with_all_content() {
         cluster.wait_serving().await;
         assert_eq!(describe(&cluster).await, expected, "{name}, after a restart");
         if key_flag(name).is_some() {
-            // A directory keeps its version, so that an upgrade can be rolled back.
-            let version = if name.contains("subkeys") { "quorate-data-4\n" } else { "quorate-data-2\n" };
+            // A directory keeps its version, and so its way of deriving keys.
+            let version = if name.contains("-3") { "quorate-data-2\n" } else { "quorate-data-4\n" };
             let identity = std::fs::read_to_string(cluster.data_dir(0).join("IDENTITY")).expect("the identity");
             assert!(identity.starts_with(version), "{name}: {identity}");
         }
@@ -254,8 +259,9 @@ async fn describe_alarms_and_members(client: &Client, out: &mut String) {
 #[ignore = "generates the fixtures in tests/data"]
 async fn make_data_directories() {
     for (name, engines) in FIXTURES.iter().filter(|(name, _)| !file(name, "tar.gz").exists()) {
-        let Some(mut cluster) = Cluster::start(spec(name, *engines)).await else { return };
+        let Some(mut cluster) = Cluster::start(spec(name, *engines).flag(SMALL_BUFFER)).await else { return };
         let client = connect(&cluster, None).await;
+        fill_compressed(&cluster, &client).await;
         // Ciphertext does not compress, so a large value would not fit the archive.
         fill(&client, if key_flag(name).is_some() { 2_000 } else { 120_000 }).await;
         // A clean stop flushes everything to the engine. Later writes may exist only in the WAL.
@@ -276,6 +282,16 @@ async fn make_data_directories() {
             pack(&file(name, "snapshot.tar.gz"), cluster.dir(), "snapshot.db");
         }
     }
+}
+
+/// Adds records that need a dictionary, and one that redb splits.
+async fn fill_compressed(cluster: &Cluster, client: &Client) {
+    wait_for_log(cluster, 0, ENABLED).await;
+    client.put("split", compression::incompressible(10_000), None).await.expect("a put");
+    for number in 0..30 {
+        client.put(format!("similar/{number}"), compression::value(number, 1200), None).await.expect("a put");
+    }
+    wait_for_log(cluster, 0, TRAINED).await;
 }
 
 async fn fill(client: &Client, large_repeats: usize) {

@@ -24,6 +24,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinHandle;
 
+use crate::compression::{self, ENABLED, wait_for_log};
+
 /// A binary that does not support the stored format exits within this time.
 const FORMAT_REJECTION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The named keyspace of the upgrade test.
@@ -92,9 +94,17 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     if has_keyspaces {
         clients.push(Clients::start(&cluster, Some(KEYSPACE)).await);
     }
-    for member in 0..3 {
-        stop_and_start(&mut cluster, &clients, member, Some(&new)).await;
+    // Until the last member is upgraded, no format changes, and so the others can be rolled back.
+    for (member, binary) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
+        assert!((0..3).all(|member| !cluster.log(member).contains(ENABLED)));
+        for clients in &clients {
+            clients.client.put("compressible", compression::value(member, 20_000), None).await.expect("a put");
+        }
+        stop_and_start(&mut cluster, &clients, member, Some(binary)).await;
         cluster.wait_member_ready(member).await;
+    }
+    for member in 0..3 {
+        wait_for_log(&cluster, member, ENABLED).await;
     }
     for member in 0..3 {
         stop_and_start(&mut cluster, &clients, member, Some(&old)).await;

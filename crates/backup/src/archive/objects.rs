@@ -49,8 +49,10 @@ impl<'a> Objects<'a> {
         // The caller's work blocks, so give the downloads and a cancellation their turn.
         tokio::task::yield_now().await;
         loop {
-            if let Some(frame) = self.frames.pop_front() {
-                return Ok(Some(frame));
+            if let Some(reader) = &self.reader
+                && let Some(frame) = self.frames.pop_front()
+            {
+                return reader.content(frame).map(Some);
             }
             if std::mem::take(&mut self.is_ending) {
                 self.reader = None;

@@ -162,7 +162,7 @@ pub(super) async fn upload(
 }
 
 async fn stream(context: &Context, name: &str, mut export: BaseExport, upload: &mut Upload) -> Result<()> {
-    let mut frames = FrameWriter::new(name, context.source.keyring())?;
+    let mut frames = FrameWriter::new(name, context.source.keyring(), context.source.may_compress())?;
     frames.push(&export.header())?;
     let next_index = export.position().next_index;
     let mut has_more = true;

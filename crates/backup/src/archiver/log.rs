@@ -237,7 +237,7 @@ fn encode(source: &ArchiveSource, home: Home, previous: Option<Segment>, confirm
         previous_hash: previous.map_or(0, |previous| previous.last_hash),
         last_hash: entry_hash(*term, *index, commands),
     };
-    let mut frames = FrameWriter::new(&home.path(&segment), source.keyring())?;
+    let mut frames = FrameWriter::new(&home.path(&segment), source.keyring(), source.may_compress())?;
     frames.push(&encode_entries(&entries))?;
     Ok(Some(Encoded { segment, bytes: frames.finish()?.into(), is_newest }))
 }

@@ -9,7 +9,10 @@ use quorate_crypto::{CryptoError, Decryptor, Encryptor, Keyring};
 use sha2::{Digest, Sha256};
 
 const MAGIC: &[u8] = b"QUORATE-BACKUP\n";
-const VERSION: u8 = 1;
+const VERSION_PLAIN: u8 = 1;
+/// The content of each frame but the last is a zstd frame.
+const VERSION_COMPRESSED: u8 = 2;
+const COMPRESSION_LEVEL: i32 = 3;
 /// The length and its complement, so that a corrupt length is detected before its frame is buffered.
 const PREFIX_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
@@ -23,15 +26,16 @@ fn chain(previous: &[u8], content: &[u8]) -> Hash {
 pub(crate) struct FrameWriter {
     hash: Hash,
     encryptor: Option<Encryptor>,
+    is_compressed: bool,
     out: Vec<u8>,
 }
 
 impl FrameWriter {
-    pub(crate) fn new(name: &str, keyring: Option<&Keyring>) -> Result<Self> {
+    pub(crate) fn new(name: &str, keyring: Option<&Keyring>, is_compressed: bool) -> Result<Self> {
         let encryptor = keyring.map(|keyring| Encryptor::new(keyring, name.as_bytes())).transpose()?;
-        let mut writer = Self { hash: chain(MAGIC, name.as_bytes()), encryptor, out: Vec::new() };
+        let mut writer = Self { hash: chain(MAGIC, name.as_bytes()), encryptor, is_compressed, out: Vec::new() };
         writer.write(MAGIC)?;
-        writer.write(&[VERSION])?;
+        writer.write(&[if is_compressed { VERSION_COMPRESSED } else { VERSION_PLAIN }])?;
         Ok(writer)
     }
 
@@ -45,6 +49,14 @@ impl FrameWriter {
 
     /// Adds a frame, which must not be empty.
     pub(crate) fn push(&mut self, content: &[u8]) -> Result<()> {
+        if !self.is_compressed {
+            return self.push_stored(content);
+        }
+        let compressed = zstd::bulk::compress(content, COMPRESSION_LEVEL);
+        self.push_stored(&compressed.map_err(|error| quorate_node::Error::Fatal(format!("cannot compress: {error}")))?)
+    }
+
+    fn push_stored(&mut self, content: &[u8]) -> Result<()> {
         let (length, hash) = (content.len() as u64, chain(&self.hash, content));
         self.hash = hash;
         [&length.to_be_bytes()[..], &(!length).to_be_bytes(), content, &hash]
@@ -59,7 +71,7 @@ impl FrameWriter {
 
     /// Returns the remaining output.
     pub(crate) fn finish(mut self) -> Result<Vec<u8>> {
-        self.push(&[])?;
+        self.push_stored(&[])?;
         if let Some(encryptor) = self.encryptor {
             encryptor.finish(&mut self.out)?;
         }
@@ -73,6 +85,7 @@ pub(crate) struct FrameReader {
     decryptor: Option<Decryptor>,
     buffer: BytesMut,
     has_magic: bool,
+    is_compressed: bool,
     has_end: bool,
 }
 
@@ -81,10 +94,10 @@ impl FrameReader {
     pub(crate) fn new(name: String, keyring: Option<&Keyring>, start: &[u8]) -> Self {
         let decryptor = quorate_crypto::is_encrypted(start).then(|| Decryptor::new(keyring, name.as_bytes()));
         let hash = chain(MAGIC, name.as_bytes());
-        Self { name, hash, decryptor, buffer: BytesMut::new(), has_magic: false, has_end: false }
+        Self { name, hash, decryptor, buffer: BytesMut::new(), has_magic: false, is_compressed: false, has_end: false }
     }
 
-    /// Adds the next chunk, and returns the frames that it completes.
+    /// Adds the next chunk, and returns the frames that it completes, for [`Self::content`].
     pub(crate) fn push(&mut self, chunk: &[u8], ends_object: bool) -> Result<Vec<Bytes>> {
         match self.decrypt(chunk, ends_object) {
             Err(error) if error.is_key_error() => return Err(self.unreadable(error.to_string())),
@@ -100,6 +113,14 @@ impl FrameReader {
             return Err(self.corrupt("it is truncated"));
         }
         Ok(frames)
+    }
+
+    /// Decompresses a frame. One chunk can hold gigabytes of content, so the caller takes one frame at a time.
+    pub(crate) fn content(&self, frame: Bytes) -> Result<Bytes> {
+        if !self.is_compressed {
+            return Ok(frame);
+        }
+        zstd::decode_all(&frame[..]).map(Bytes::from).map_err(|error| self.corrupt(error))
     }
 
     fn decrypt(&mut self, chunk: &[u8], ends_object: bool) -> std::result::Result<(), CryptoError> {
@@ -123,8 +144,11 @@ impl FrameReader {
         if !self.has_magic && self.buffer.len() > MAGIC.len() {
             let header = self.buffer.split_to(MAGIC.len() + 1);
             match header.strip_prefix(MAGIC) {
-                Some([VERSION]) => self.has_magic = true,
-                Some(&[version]) if version > VERSION => {
+                Some(&[version @ (VERSION_PLAIN | VERSION_COMPRESSED)]) => {
+                    self.has_magic = true;
+                    self.is_compressed = version == VERSION_COMPRESSED;
+                }
+                Some(&[version]) if version > VERSION_COMPRESSED => {
                     return Err(self.unreadable(format!("its format version is {version}; use a newer Quorate")));
                 }
                 _ => return Err(self.corrupt("it does not start like a backup object")),
@@ -166,7 +190,7 @@ mod tests {
     }
 
     fn object(keyring: Option<&Keyring>) -> Vec<u8> {
-        let mut writer = FrameWriter::new("name", keyring).unwrap();
+        let mut writer = FrameWriter::new("name", keyring, false).unwrap();
         writer.push(b"first").unwrap();
         let start = writer.take();
         writer.push(b"second").unwrap();
@@ -188,6 +212,16 @@ mod tests {
                 assert_eq!(frames, ["first", "second"]);
             }
         }
+    }
+
+    #[test]
+    fn frames_are_compressed_before_they_are_encrypted() {
+        let keyring = keyring(1);
+        let mut writer = FrameWriter::new("name", Some(&keyring), true).unwrap();
+        writer.push(&[7; 100_000]).unwrap();
+        let object = writer.finish().unwrap();
+        assert!(object.len() < 1000);
+        assert_eq!(crate::format::unseal("name", Some(&keyring), &object).unwrap(), [&[7; 100_000][..]]);
     }
 
     #[test]

@@ -329,12 +329,13 @@ pub(crate) fn seal<T: AsRef<[u8]>>(
     keyring: Option<&Keyring>,
     frames: impl IntoIterator<Item = T>,
 ) -> Result<Vec<u8>> {
-    let mut writer = FrameWriter::new(name, keyring)?;
+    let mut writer = FrameWriter::new(name, keyring, false)?;
     frames.into_iter().filter(|frame| !frame.as_ref().is_empty()).try_for_each(|frame| writer.push(frame.as_ref()))?;
     writer.finish()
 }
 
 /// The frames of a whole container.
 pub(crate) fn unseal(name: &str, keyring: Option<&Keyring>, container: &[u8]) -> Result<Vec<Bytes>> {
-    FrameReader::new(name.to_owned(), keyring, container).push(container, true)
+    let mut reader = FrameReader::new(name.to_owned(), keyring, container);
+    reader.push(container, true)?.into_iter().map(|frame| reader.content(frame)).collect()
 }

@@ -105,6 +105,11 @@ impl ArchiveSource {
         &self.node
     }
 
+    /// Whether this member has compression on, and every member runs a version that can read compressed objects.
+    pub fn may_compress(&self) -> bool {
+        self.group().peers().compression().is_on()
+    }
+
     /// The ID of that keyspace.
     pub fn keyspace_id(&self) -> GroupId {
         self.group().state.group

@@ -109,6 +109,12 @@ impl NodeBuilder {
         self
     }
 
+    /// Turns compression on or off. It is on by default. See [`NodeOptions::disable_compression`].
+    pub fn compression(mut self, is_enabled: bool) -> Self {
+        self.options.disable_compression = !is_enabled;
+        self
+    }
+
     /// Sets the environment, for example an [`OsEnv`] with peer TLS.
     pub fn env(mut self, env: Arc<dyn Env>) -> Self {
         self.env = env;

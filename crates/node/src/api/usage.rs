@@ -9,8 +9,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QuotaUsage {
-    /// Bytes that count against the quota: the data if a quota is set, otherwise the engine's files. Includes the
-    /// write buffer.
+    /// Bytes that count against the quota: the uncompressed data if a quota is set, otherwise the engine's files.
+    /// Includes the write buffer.
     pub used_bytes: u64,
     /// The part of `used_bytes` that defragmentation cannot reclaim.
     pub data_bytes: u64,
@@ -26,8 +26,12 @@ impl QuotaUsage {
         let store = &group.state.store;
         // Read first, so that a concurrent write-back makes data count twice rather than not at all.
         let buffered_bytes = store.write_buffer_bytes() as u64;
-        let engine = store.last_engine_usage();
-        Self::new(group.space.quota_bytes(), engine, buffered_bytes, store.last_engine_disk())
+        let mut engine = store.last_engine_usage();
+        let quota_bytes = group.space.quota_bytes();
+        if quota_bytes.is_some() {
+            engine.used_bytes = store.last_uncompressed_bytes();
+        }
+        Self::new(quota_bytes, engine, buffered_bytes, store.last_engine_disk())
     }
 
     fn new(quota_bytes: Option<u64>, engine: EngineUsage, buffered_bytes: u64, disk: Option<DiskSpace>) -> Self {

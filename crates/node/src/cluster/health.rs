@@ -94,6 +94,7 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         api_major: API_VERSION.major,
         api_minor: API_VERSION.minor,
         report: Bytes::new(),
+        compression: Some(group.peers().compression().describe()),
     }
 }
 

@@ -19,6 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the leader checks until a version is agreed.
 const INITIAL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The longest time between two checks of whether all members support compression.
+const SUPPORT_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
 /// Keeps the cluster version current. Runs until the group is dropped.
 pub(crate) struct VersionMonitor {
     group: Weak<Group>,
@@ -63,19 +66,47 @@ async fn update_version(group: &Group) -> Result<(), Error> {
 
 /// Each member's version. `None` if the member does not respond or its build does not report one.
 async fn member_versions(group: &Group) -> Result<Vec<Option<ClusterVersion>>, Error> {
-    let queries = membership::members(group)?.into_iter().map(|member| async move {
-        if member.id == group.state.member {
-            return Some(API_VERSION);
-        }
+    let version = |status: pb::MemberStatus| {
+        (status.api_major > 0).then_some(ClusterVersion { major: status.api_major, minor: status.api_minor })
+    };
+    let others = statuses_of_others(group).await?.into_iter().map(|status| status.and_then(version));
+    Ok(others.chain([Some(API_VERSION)]).collect())
+}
+
+/// `None` for a member that does not respond.
+async fn statuses_of_others(group: &Group) -> Result<Vec<Option<pb::MemberStatus>>, Error> {
+    let others = membership::members(group)?.into_iter().filter(|member| member.id != group.state.member);
+    let queries = others.map(|member| async move {
         let request = PeerRequest::Status(pb::StatusRequest::default());
         match group.peers().call(member.id.get(), group.state.group, request, TIMEOUT).await {
-            Ok(PeerResponse::Status(status)) if status.api_major > 0 => {
-                Some(ClusterVersion { major: status.api_major, minor: status.api_minor })
-            }
+            Ok(PeerResponse::Status(status)) => Some(status),
             Ok(_) | Err(_) => None,
         }
     });
     Ok(join_all(queries).await)
+}
+
+/// Lets this member compress once all members run a version that can. Each compresses only its own files, so this
+/// needs no log entry.
+pub(crate) async fn wait_for_compression_support(group: Weak<Group>) {
+    let mut delay = INITIAL_INTERVAL;
+    loop {
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(SUPPORT_INTERVAL_MAX);
+        let Some(group) = group.upgrade() else { return };
+        let compression = group.peers().compression();
+        if compression.is_supported_by_all() || all_support_compression(&group).await == Ok(true) {
+            return compression.record_support_by_all();
+        }
+    }
+}
+
+async fn all_support_compression(group: &Group) -> Result<bool, Error> {
+    // Only the leader is sure to know every member. The others learn the result from it.
+    let knows_members = group.role().is_leader && group.state.applied().term == group.role().term;
+    let others: Vec<_> = statuses_of_others(group).await?.into_iter().map(|it| it?.compression).collect();
+    let is_known_to_another = others.iter().flatten().any(|other| other.is_supported_by_all);
+    Ok(is_known_to_another || knows_members && others.iter().all(Option::is_some))
 }
 
 /// What the leader proposes when the members have these versions.

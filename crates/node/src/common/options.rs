@@ -11,7 +11,7 @@ const ZONE_BYTES_MAX: usize = 128;
 /// The most URLs in a list that autopilot accepts.
 pub(crate) const URLS_MAX: usize = 32;
 
-/// Optional features, for [`Node::start_with`](crate::Node::start_with). The default enables none.
+/// Optional features, for [`Node::start_with`](crate::Node::start_with). The default enables only compression.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeOptions {
@@ -28,6 +28,9 @@ pub struct NodeOptions {
     /// Lets [`Config::force_new_cluster`] apply to a [catalog-only](crate::Node::is_catalog_only) member, after all
     /// voters are lost. The named keyspaces are kept, and the default keyspace loses its keys and leases.
     pub force_new_cluster_without_keys: bool,
+    /// Keeps this member from compressing its engines, its backup uploads and its connections to peers. Records that
+    /// are already compressed are converted back in the background.
+    pub disable_compression: bool,
 }
 
 /// Settings for self-managing membership. Give every member the same ones.

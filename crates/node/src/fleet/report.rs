@@ -84,6 +84,7 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         revision: metrics.revision.get(),
         keys: metrics.keys,
         size_bytes: group.space.engine_bytes() + metrics.tail_bytes,
+        disk_bytes: store.last_engine_usage().file_bytes,
         alarms: alarms::own(group),
         alarms_of_others: if role.is_leader { alarms::of_others(group) } else { Vec::new() },
         backups: if role.is_leader { group.archive_hold.reports() } else { Vec::new() },

@@ -136,6 +136,7 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
         status.revision = report.revision;
         status.keys = report.keys;
         status.size_bytes = report.size_bytes;
+        status.disk_bytes = report.disk_bytes;
         status.backups.clone_from(&report.backups);
     }
     status.name.clone_from(&record.name);

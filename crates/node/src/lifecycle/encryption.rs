@@ -230,7 +230,9 @@ async fn copy_store(
         return Ok(());
     }
     let mut export = store.export();
-    let mut installer = create_replacement(config, env, Some(ciphers))?.begin_install().map_err(CopyError::of_copy)?;
+    let copy = create_replacement(config, env, Some(ciphers))?;
+    copy.set_compression(store.is_compressing()).map_err(CopyError::of_copy)?;
+    let mut installer = copy.begin_install().map_err(CopyError::of_copy)?;
     let (mut copied, mut reported) = (0, Instant::now());
     loop {
         let records = export.next(STEP_BYTES).map_err(CopyError::of_original)?;

@@ -12,7 +12,7 @@ use crate::fleet::Fleet;
 use crate::integrity::corruption;
 use crate::integrity::rebuild::{Outgoing, PullServer, RebuildPermit};
 use crate::keyspace::{Group, GroupState};
-use crate::peer::{PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
+use crate::peer::{Compression, PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
 use crate::raft::{self, ProposeError};
 use crate::replica::Replica;
 use crate::snapshot::member_json;
@@ -291,6 +291,10 @@ impl PeerService for Service {
 
     fn witness(&self) -> Option<&Witness> {
         Some(&self.witness)
+    }
+
+    fn compression(&self) -> Option<&Compression> {
+        Some(self.group.peers().compression())
     }
 
     async fn autopilot(&self, request: Envelope) -> Envelope {

@@ -97,7 +97,7 @@ pub(super) async fn recover(
         identity::store_identity(config, env.as_ref(), &identity)?;
     }
     autopilot::remove_candidate_file(&config.data_dir, env.as_ref())?;
-    let rebuilds = if forced { 0 } else { rebuild_if_due(config, env, &identity, ciphers, &wal).await? };
+    let rebuilds = if forced { 0 } else { rebuild_if_due(config, options, env, &identity, ciphers, &wal).await? };
     let store = open_or_rebuild(config, env.as_ref(), ciphers, &wal, &others).await?;
     // Engines do not sync the directory entry of a new file, and an earlier process may have crashed before it did.
     // Without this, a power failure could lose the state after the log has been purged.
@@ -216,6 +216,7 @@ async fn align_log(wal: &Wal, store: &Store) -> Result<(), Error> {
 /// Runs a pending rebuild, if any. Returns the number of consecutive rebuilds.
 async fn rebuild_if_due(
     config: &Config,
+    options: &NodeOptions,
     env: &Arc<dyn Env>,
     identity: &DataIdentity,
     ciphers: Option<&Ciphers>,
@@ -230,7 +231,8 @@ async fn rebuild_if_due(
     }
     if marker.due.is_some() {
         config.start_progress.enter(StartStage::Rebuilding);
-        rebuild::pull(config, env, identity, ciphers, wal, marker, is_rolled_back).await?;
+        rebuild::pull(&rebuild::Puller { config, options, env, identity, ciphers }, wal, marker, is_rolled_back)
+            .await?;
         config.start_progress.enter(StartStage::Opening);
     }
     Ok(attempts)

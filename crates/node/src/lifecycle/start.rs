@@ -18,7 +18,7 @@ use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild::{PullServer, RebuildPermit};
 use crate::keyspace::{Resources, group_options};
 use crate::lifecycle::peer_service::Service;
-use crate::peer::{self, Identity, Peers, Witness, open_listeners};
+use crate::peer::{self, Compression, Identity, Peers, Witness, open_listeners};
 use crate::raft::MemberNode;
 use crate::replica::{Launch, keyspace_span};
 use crate::{Config, Error, NodeOptions};
@@ -93,9 +93,14 @@ async fn start_once(
     let generation = rollback::settle(&config, env.as_ref(), &store, forced)?;
     let position = position_before_conversion.unwrap_or(wal.durable_end().position());
     let witness = Witness::new(identity.data_dir_id, env.random_u64(), generation.number, position, wal.durable_end());
+    let compression = Arc::new(Compression::new(options));
+    let is_sole_founder = !has_run && identity.initial_members.len() == 1;
+    if is_sole_founder || store.has_compressed() {
+        compression.record_support_by_all();
+    }
     let peers = Peers::new(
         env.clone(),
-        Identity { witness: Some(witness.clone()), ..Identity::from(&identity) },
+        Identity { witness: Some(witness.clone()), compression, ..Identity::from(&identity) },
         config.election_timeout,
         on_rejection(identity.member_id, expulsion.clone()),
         known_directory(store.clone()),

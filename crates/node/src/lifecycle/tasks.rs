@@ -9,7 +9,7 @@ use crate::cluster::expulsion::Expulsion;
 use crate::cluster::membership;
 use crate::cluster::peer_links::{close_stray_links, watch_membership};
 use crate::cluster::removal_probe::RemovalProbe;
-use crate::cluster::versions::VersionMonitor;
+use crate::cluster::versions::{VersionMonitor, wait_for_compression_support};
 use crate::common::stop_signal::stop;
 use crate::env::{BoxFuture, Env};
 use crate::fleet::{Fleet, Host, Monitor};
@@ -40,6 +40,7 @@ impl Running {
         fleet.default.spawn(monitor.run());
         let mut tasks = self.tasks.lock();
         tasks.push(tokio::spawn(VersionMonitor::new(weak(), config.version_check_interval).run()));
+        tasks.push(tokio::spawn(wait_for_compression_support(weak())));
         env.spawn_dedicated("quorate-scrub", Box::pin(scrub.run()));
         tasks.push(tokio::spawn(membership::run_promoter(weak())));
         tasks.push(tokio::spawn(publish(weak(), config.clone(), identity.clone())));

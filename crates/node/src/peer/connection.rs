@@ -1,5 +1,6 @@
 //! The peer client: a single [`Connection`], and the [`Link`] that keeps one open to a member.
 
+use super::compression::CompressedFrames;
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
 use super::witness::Positions;
@@ -126,6 +127,7 @@ struct Opened {
     reader: Reader,
     write: Writer,
     positions: Positions,
+    compressed: CompressedFrames,
 }
 
 async fn handshake_any<'a>(
@@ -176,17 +178,28 @@ async fn handshake(
         return Err((PeerError::NotConnected(message), pb::Refusal::None));
     }
     let positions = witness.map(|witness| witness.check_peer(reply.member_id, reply.mark));
-    Ok(Opened { reader, write, positions: positions.transpose().map_err(rolled_back)?.unwrap_or_default() })
+    let positions = positions.transpose().map_err(rolled_back)?.unwrap_or_default();
+    let compressed = dial.identity.compression.negotiate(reply.compression.as_ref());
+    reader.accepts_compressed = compressed != CompressedFrames::None;
+    Ok(Opened { reader, write, positions, compressed })
 }
 
 /// Spawns the tasks of a connection.
-fn start(dial: &Dial<'_>, url: &str, Opened { reader, write, positions }: Opened) -> Connection {
+fn start(dial: &Dial<'_>, url: &str, Opened { reader, write, positions, compressed }: Opened) -> Connection {
     let timeout = dial.timeout;
     let (queue, receiver) = mpsc::channel(WRITE_BATCH * 16);
     let pending = PendingRequests::default();
     let closed = Arc::new(Notify::new());
     let traffic = dial.traffic.clone();
-    tokio::spawn(write_requests(write, receiver, pending.clone(), closed.clone(), traffic.clone(), positions.clone()));
+    tokio::spawn(write_requests(
+        write,
+        receiver,
+        pending.clone(),
+        closed.clone(),
+        traffic.clone(),
+        positions.clone(),
+        compressed,
+    ));
     let from = RemotePeer { member: dial.to, url: url.to_owned(), positions };
     tokio::spawn(read_responses(reader, pending, closed.clone(), timeout, traffic.clone(), from));
     Connection { queue, closed, traffic }
@@ -200,6 +213,7 @@ async fn write_requests(
     closed: Arc<Notify>,
     traffic: Arc<Traffic>,
     positions: Positions,
+    compressed: CompressedFrames,
 ) {
     let mut next_id: u64 = 1;
     let mut batch = Vec::with_capacity(WRITE_BATCH);
@@ -220,9 +234,10 @@ async fn write_requests(
                 continue;
             }
             let wal_position = std::mem::take(&mut wal_position);
+            let may_compress = compressed.includes(matches!(request, PeerRequest::SnapshotChunk(_)));
             let request = pb::Request { id: next_id, group: group.get(), kind: Some(request), wal_position };
             let before = out.len();
-            frame::encode(&request, &mut out);
+            frame::encode_compressed(&request, may_compress, &mut out);
             pending.lock().insert(next_id, PendingRequest { bytes: out.len() - before, responder });
             next_id += 1;
         }
@@ -487,7 +502,15 @@ mod tests {
         let (_read, write) = split(Box::new(tokio::io::BufWriter::new(local)) as Box<dyn ByteStream>);
         let (queue, requests) = mpsc::channel(1);
         let (pending, closed, traffic) = Default::default();
-        tokio::spawn(write_requests(write, requests, pending, closed, traffic, Positions::default()));
+        tokio::spawn(write_requests(
+            write,
+            requests,
+            pending,
+            closed,
+            traffic,
+            Positions::default(),
+            CompressedFrames::None,
+        ));
         let (responder, _outcome) = oneshot::channel();
         let request = PeerRequest::Forward(pb::Forward { batch: vec![7; 100].into(), term: 1 });
         assert!(queue.send(Outgoing { group: GroupId::DEFAULT, request, responder }).await.is_ok());
@@ -502,8 +525,15 @@ mod tests {
         let (queue, requests) = mpsc::channel(1);
         let closed = Arc::new(Notify::new());
         let (pending, traffic) = Default::default();
-        let writing =
-            tokio::spawn(write_requests(write, requests, pending, closed.clone(), traffic, Positions::default()));
+        let writing = tokio::spawn(write_requests(
+            write,
+            requests,
+            pending,
+            closed.clone(),
+            traffic,
+            Positions::default(),
+            CompressedFrames::None,
+        ));
         let (responder, outcome) = oneshot::channel();
         let request = PeerRequest::Forward(pb::Forward { batch: vec![0; 100].into(), term: 1 });
         assert!(queue.send(Outgoing { group: GroupId::DEFAULT, request, responder }).await.is_ok());

@@ -3,8 +3,10 @@
 use crate::env::{ByteStream, large_values};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
+use std::cell::RefCell;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use zstd::zstd_safe::{self, CCtx, DCtx};
 
 /// The first bytes on a connection, in each direction.
 pub(super) const PREFACE: &[u8; 8] = b"QUORATE1";
@@ -16,6 +18,20 @@ pub(super) const AUTOPILOT_PREFACE: &[u8; 8] = b"QUORATEA";
 pub(super) const FRAME_BYTES_MAX: usize = 2 * crate::REQUEST_BYTES_MAX;
 
 const HEADER_BYTES: usize = 8;
+
+/// Set in the length of a frame whose body is compressed.
+const COMPRESSED_FLAG: u32 = 1 << 31;
+
+/// A frame that fits in one packet is not compressed.
+const COMPRESSED_BYTES_MIN: usize = 1400;
+
+const COMPRESSION_LEVEL: i32 = 1;
+
+thread_local! {
+    // Creating a context would cost more than compressing a small frame.
+    static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
+    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
 
 /// Maximum size of a plain HTTP request's headers.
 const HTTP_HEAD_BYTES_MAX: usize = 8 << 10;
@@ -36,6 +52,34 @@ pub(super) fn encode(message: &impl Message, out: &mut BytesMut) {
     out[header_at + 4..body_at].copy_from_slice(&crc.to_le_bytes());
 }
 
+/// As [`encode`]. With `may_compress`, compresses a large body if that saves an eighth of it.
+pub(super) fn encode_compressed(message: &impl Message, may_compress: bool, out: &mut BytesMut) {
+    let header_at = out.len();
+    encode(message, out);
+    let body = &out[header_at + HEADER_BYTES..];
+    if !may_compress || body.len() < COMPRESSED_BYTES_MIN {
+        return;
+    }
+    // zstd fails if its output does not fit.
+    let mut compressed = Vec::with_capacity(body.len() / 8 * 7);
+    let compress = || COMPRESSOR.with_borrow_mut(|context| context.compress(&mut compressed, body, COMPRESSION_LEVEL));
+    if large_values::run(body.len(), compress).is_ok() {
+        out.truncate(header_at);
+        out.put_u32_le(compressed.len() as u32 | COMPRESSED_FLAG);
+        out.put_u32_le(crc32c::crc32c(&compressed));
+        out.put_slice(&compressed);
+    }
+}
+
+fn decompress(body: &[u8], bytes_max: usize) -> io::Result<Bytes> {
+    let length = zstd_safe::get_frame_content_size(body).ok().flatten().filter(|length| *length <= bytes_max as u64);
+    let length = length.ok_or_else(|| invalid("a compressed peer frame is invalid or too large"))? as usize;
+    let mut plain = Vec::with_capacity(length);
+    large_values::run(length, || DECOMPRESSOR.with_borrow_mut(|context| context.decompress(&mut plain, body)))
+        .map_err(|code| invalid(&format!("cannot decompress a peer frame: {}", zstd_safe::get_error_name(code))))?;
+    Ok(plain.into())
+}
+
 /// Writes and flushes frames. Without the flush, TLS could buffer the end of a frame, leaving each side waiting for the
 /// other.
 pub(super) async fn send(stream: &mut (impl AsyncWrite + Unpin), frames: &[u8]) -> io::Result<()> {
@@ -49,11 +93,13 @@ pub(super) struct FrameReader<R> {
     buffer: BytesMut,
     /// Bytes read since the last call to [`take_received`](Self::take_received).
     received: usize,
+    /// Not before the handshake, so that a stranger cannot make a few bytes take up much memory.
+    pub accepts_compressed: bool,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(super) fn new(stream: R) -> Self {
-        Self { stream, buffer: BytesMut::with_capacity(64 << 10), received: 0 }
+        Self { stream, buffer: BytesMut::with_capacity(64 << 10), received: 0, accepts_compressed: false }
     }
 
     /// Ends the framing and joins both directions again. Bytes that were read ahead come first.
@@ -126,7 +172,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     async fn next_body(&mut self, bytes_max: usize) -> io::Result<Bytes> {
         loop {
             if let Some(header) = self.buffer.get(..HEADER_BYTES) {
-                let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
+                let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
+                let is_compressed = self.accepts_compressed && length & COMPRESSED_FLAG != 0;
+                let length = if is_compressed { length & !COMPRESSED_FLAG } else { length } as usize;
                 let crc = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
                 if length > bytes_max {
                     return Err(invalid(&format!("peer frame has {length} bytes; the limit is {bytes_max}")));
@@ -137,7 +185,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     if large_values::run(length, || crc32c::crc32c(&body)) != crc {
                         return Err(invalid("peer frame checksum mismatch"));
                     }
-                    return Ok(body);
+                    return if is_compressed { decompress(&body, bytes_max) } else { Ok(body) };
                 }
                 self.buffer.reserve(HEADER_BYTES + length - self.buffer.len());
             }
@@ -211,6 +259,20 @@ mod tests {
                 reader.next::<pb::Hello>().await
             };
             assert!(result.await.is_err(), "bit {at} was flipped without an error");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_compressed_frame_is_read_only_after_the_handshake_and_within_the_limit() {
+        let message = pb::Forward { batch: vec![7; 100_000].into(), term: 1 };
+        let mut frame = BytesMut::new();
+        encode_compressed(&message, true, &mut frame);
+        assert!(frame.len() < 100);
+        for (accepts_compressed, bytes_max, is_read) in
+            [(true, 200_000, true), (true, 1000, false), (false, 200_000, false)]
+        {
+            let mut reader = FrameReader { accepts_compressed, ..FrameReader::new(frame.as_ref()) };
+            assert_eq!(reader.next_within::<pb::Forward>(bytes_max).await.ok(), is_read.then(|| message.clone()));
         }
     }
 

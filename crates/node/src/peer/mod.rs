@@ -6,6 +6,7 @@
 
 mod autopilot;
 mod bulk;
+mod compression;
 mod connection;
 pub(crate) mod fleet_call;
 mod frame;
@@ -17,6 +18,7 @@ mod traffic;
 mod witness;
 
 pub(crate) use autopilot::{call_autopilot, serve_autopilot};
+pub(crate) use compression::Compression;
 pub(crate) use connection::Connection;
 pub(crate) use listen::open_listeners;
 pub(crate) use record::{decode_record, encode_record};
@@ -91,6 +93,7 @@ pub(crate) struct Identity {
     pub data_dir_id: u64,
     /// `None` for connections that carry no votes or acknowledgements.
     pub witness: Option<Arc<Witness>>,
+    pub compression: Arc<Compression>,
 }
 
 impl From<&DataIdentity> for Identity {
@@ -99,7 +102,7 @@ impl From<&DataIdentity> for Identity {
             cluster_id: stored.cluster_id.get(),
             member_id: stored.member_id,
             data_dir_id: stored.data_dir_id,
-            witness: None,
+            ..Self::default()
         }
     }
 }
@@ -115,6 +118,7 @@ impl Identity {
             tunnel: false,
             mark: self.witness.as_ref().map(|witness| witness.own_mark()),
             known_mark: self.witness.as_ref().and_then(|witness| witness.known_mark(to)),
+            compression: Some(self.compression.describe()),
         }
     }
 }
@@ -329,6 +333,10 @@ impl Peers {
         connection::connect(self.env.as_ref(), &dial, &urls).await.map_err(|error| error.0)
     }
 
+    pub(crate) fn compression(&self) -> &Arc<Compression> {
+        &self.identity.compression
+    }
+
     /// Sends one request on a temporary connection, for use before the links are up.
     pub(crate) async fn call_once(
         &self,
@@ -426,7 +434,7 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 impl Peers {
     /// Creates peers with a fixed identity and no-op callbacks.
     pub(crate) fn for_test(idle_timeout: Duration) -> Arc<Self> {
-        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, witness: None };
+        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, ..Identity::default() };
         let env = Arc::new(crate::env::OsEnv::new());
         Self::new(env, identity, idle_timeout, Arc::new(|_: pb::Refusal, _: &str| {}), Arc::new(|_| None))
     }

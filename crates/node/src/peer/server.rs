@@ -1,5 +1,6 @@
 //! The peer server: performs the handshake, dispatches requests to the node and writes the responses.
 
+use super::compression::{CompressedFrames, Compression};
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
 use super::witness::Positions;
@@ -44,6 +45,11 @@ pub(crate) trait PeerService: Send + Sync + 'static {
 
     /// Checks the marks in handshakes. By default, they are ignored.
     fn witness(&self) -> Option<&Witness> {
+        None
+    }
+
+    /// By default, no frame is compressed.
+    fn compression(&self) -> Option<&Compression> {
         None
     }
 
@@ -251,6 +257,10 @@ async fn serve_connection<S: PeerService>(
     let mut reply = service.hello(&hello);
     let positions = service.witness().map(|witness| exchange_marks(witness, &hello, &mut reply)).unwrap_or_default();
     let rejected = !reply.refusal.is_empty();
+    let compression = service.compression().filter(|_| !rejected && hello.cluster_id != 0);
+    let compressed = compression.map(|own| own.negotiate(hello.compression.as_ref())).unwrap_or_default();
+    reply.compression = compression.map(Compression::describe);
+    reader.accepts_compressed = compressed != CompressedFrames::None;
     let mut out = BytesMut::from(&frame::PREFACE[..]);
     frame::encode(&reply, &mut out);
     frame::send(&mut write, &out).await?;
@@ -268,7 +278,7 @@ async fn serve_connection<S: PeerService>(
     let (responses, receiver) = mpsc::channel(REQUESTS_MAX);
     // A peer that only requests the membership has no member id yet.
     let traffic = if hello.member_id == 0 { Arc::default() } else { service.traffic(hello.member_id) };
-    let writer = tokio::spawn(write_responses(write, receiver, traffic.clone(), positions.clone()));
+    let writer = tokio::spawn(write_responses(write, receiver, traffic.clone(), positions.clone(), compressed));
     let mut session = Session {
         service,
         requests,
@@ -447,13 +457,15 @@ async fn write_responses(
     mut responses: mpsc::Receiver<pb::Response>,
     traffic: Arc<Traffic>,
     positions: Positions,
+    compressed: CompressedFrames,
 ) {
     let mut batch = Vec::with_capacity(64);
     let mut out = BytesMut::new();
     while responses.recv_many(&mut batch, 64).await > 0 {
         batch[0].wal_position = positions.own();
         for response in batch.drain(..) {
-            frame::encode(&response, &mut out);
+            let may_compress = compressed.includes(matches!(response.kind, Some(PeerResponse::PullChunk(_))));
+            frame::encode_compressed(&response, may_compress, &mut out);
         }
         if frame::send(&mut write, &out).await.is_err() {
             return;

@@ -599,7 +599,7 @@ mod tests {
         let (env, url) = (OsEnv::new(), format!("unix://{}", dir.path().join("peer").display()));
         let peer = Arc::new(SlowPeer);
         tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), peer.clone()));
-        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, witness: None };
+        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, ..Identity::default() };
         let timeout = Duration::from_secs(10);
         let connection = Peers::connect_once(&env, &identity, &[url], timeout, timeout).await.unwrap();
         let _answer = connection.send(GroupId::DEFAULT, PeerRequest::Hash(pb::HashRequest::default()));

@@ -187,16 +187,22 @@ pub(crate) struct NewStore {
 }
 
 impl NewStore {
+    fn create(config: &Config, env: &dyn Env, ciphers: Option<Ciphers>) -> Result<Self, Error> {
+        let store = open_store(config, env, ciphers.as_ref())?;
+        // The data may not fit on the disk otherwise. A member that has compression off converts it back.
+        store.set_compression(true)?;
+        Ok(Self { store, ciphers })
+    }
+
     /// Creates the empty store of a named keyspace in the same data directory, whose data key it shares.
     pub(super) fn create_beside(&self, config: &Config, env: &dyn Env) -> Result<Self, Error> {
-        Ok(Self { store: open_store(config, env, self.ciphers.as_ref())?, ciphers: self.ciphers.clone() })
+        Self::create(config, env, self.ciphers.clone())
     }
 }
 
 /// Creates an empty store. With a `keyring`, it is encrypted under a new data key, which only [`finish`] saves.
 pub(crate) fn create_store(config: &Config, env: &dyn Env, keyring: Option<&Keyring>) -> Result<NewStore, Error> {
-    let ciphers = keyring.map(Ciphers::generate);
-    Ok(NewStore { store: open_store(config, env, ciphers.as_ref())?, ciphers })
+    NewStore::create(config, env, keyring.map(Ciphers::generate))
 }
 
 /// Writes the log and the identity once the store, and those of the named keyspaces' `replicas`, are complete.

@@ -445,6 +445,7 @@ pub const FLAGS: &[Flag] = &[
     ),
     used("zone", "", Text, Autopilot, "Failure domain of this member, such as an availability zone or a rack"),
     used("storage-engine", "redb", Text, Storage, "Storage engine: redb, sled or memory (not persistent)"),
+    used("compression", "true", Bool, Storage, "Compress stored values, the backup and traffic between members"),
     used(
         "encryption-key-file",
         "",

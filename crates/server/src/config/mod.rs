@@ -210,6 +210,9 @@ impl ServerConfig {
         if !options.keyspace_listeners.is_empty() || options.keyspace_domain.is_some() {
             return Err(StartError::config("--listen-keyspace-urls and --keyspace-domain need ServerOptions::parse"));
         }
+        if options.node.disable_compression {
+            return Err(StartError::config("--compression=false needs ServerOptions::parse"));
+        }
         if options.enable_auth {
             return Err(StartError::config("--enable-auth needs ServerOptions::parse"));
         }

@@ -52,6 +52,7 @@ impl ServerOptions {
         special_values::resolve(settings)?;
         let mut node = NodeOptions::default();
         node.zone = Some(settings.text("zone").trim().to_owned()).filter(|zone| !zone.is_empty());
+        node.disable_compression = !settings.boolean("compression")?;
         node.autopilot = autopilot::read(settings)?;
         node.force_new_cluster_without_keys = settings.boolean("force-new-cluster-without-keys")?;
         let keyspace_listeners = keyspaces::listeners(settings)?;

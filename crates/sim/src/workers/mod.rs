@@ -188,6 +188,9 @@ impl Worker {
     fn value(&mut self, counter: u64, suffix: &str) -> String {
         let mut value = format!("c{}.{counter}{suffix}", self.number);
         if self.load.large_value_bytes > 0 && self.random.chance(100) {
+            // Only a dictionary can compress these letters well, and it must change when they do.
+            let mut letters = Random::new(counter / 100);
+            value.extend((0..400).map(|_| char::from(b'A' + letters.below(26) as u8)));
             value.push_str(&".".repeat(self.load.large_value_bytes));
         }
         value

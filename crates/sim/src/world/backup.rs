@@ -23,6 +23,9 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(90);
 
 const LISTING_INTERVAL: Duration = Duration::from_secs(3);
 
+/// How a compressed object starts unless it is encrypted. Compression alone would hide its values from a search.
+const COMPRESSED_OBJECT: &str = "QUORATE-BACKUP\n\x02";
+
 /// Machines read their clocks up to a tick apart.
 const CLOCK_SKEW: Duration = Duration::from_millis(10);
 
@@ -72,7 +75,8 @@ impl World {
         if let Err(text) = self.restore_from(&bucket) {
             self.violation(Rule::Backup, text);
         }
-        let mut values = self.tenants.iter().map(|tenant| probe_value(tenant.keyspace));
+        let mut values =
+            self.tenants.iter().map(|tenant| probe_value(tenant.keyspace)).chain([COMPRESSED_OBJECT.to_owned()]);
         if self.plan.encryption == Encryption::FromStart
             && let Some(object) = values.find_map(|value| bucket.find_text(&value))
         {

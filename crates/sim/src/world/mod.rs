@@ -195,6 +195,7 @@ impl World {
                 seed.number(),
             );
             machine.pages = plan.pages;
+            machine.toggles_compression = seed.chance(400);
             machine.set_sync_ms(plan.sync_ms);
             machine
         };

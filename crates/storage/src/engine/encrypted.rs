@@ -68,8 +68,7 @@ impl Engine for EncryptedEngine {
     }
 
     fn write(&self, batch: &Batch) -> Result<(), EngineError> {
-        let mut sealed = Batch { reclaims_space: batch.reclaims_space, ..Batch::default() };
-        sealed.operations.reserve(batch.len());
+        let mut sealed = Batch { operations: Vec::with_capacity(batch.len()), bytes: 0, deletes: 0, ..*batch };
         for (key, value) in batch.operations() {
             match value {
                 Some(value) if key == FORMAT_KEY => sealed.put(key.to_vec(), value.to_vec()),

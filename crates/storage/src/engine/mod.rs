@@ -1,7 +1,7 @@
 //! The interface to an embedded storage engine: an ordered byte map with atomic batches and an explicit flush.
 //!
-//! Engines know nothing of groups, user keys or revisions. They need no snapshot isolation, because records are
-//! immutable.
+//! Engines know nothing of groups, user keys or revisions. They need no snapshot isolation, because a record
+//! never changes its meaning.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "engines manage their own files")]
 
@@ -137,6 +137,8 @@ pub struct Batch {
     deletes: usize,
     /// Whether writing this batch allows space to be freed later.
     reclaims_space: bool,
+    /// See [`Batch::allow_split_records`].
+    allows_split_records: bool,
 }
 
 impl Batch {
@@ -144,6 +146,12 @@ impl Batch {
     /// space.
     pub(crate) fn reclaiming() -> Self {
         Self { reclaims_space: true, ..Self::default() }
+    }
+
+    /// From this batch on, lets the engine store a record in parts. The batch must also write a format version that
+    /// keeps out the releases which cannot join them.
+    pub(crate) fn allow_split_records(&mut self) {
+        self.allows_split_records = true;
     }
 
     /// Sets `key` to `value`.
@@ -190,7 +198,7 @@ pub enum EngineKind {
     /// `redb`: bounded memory, stable format.
     #[default]
     Redb,
-    /// `sled`: compresses, so it uses less disk.
+    /// `sled`: verifies everything that it reads.
     Sled,
     /// In memory, for tests.
     Memory,

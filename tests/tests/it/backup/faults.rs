@@ -69,7 +69,7 @@ async fn a_restore_survives_a_damaged_base_and_retention() {
     let mut cluster = Cluster::start(archive.spec(1).flag("--backup-base-interval=1s")).await.unwrap();
     // Several frames, so that the damage shows only after records were installed.
     for key in 0..10 {
-        put(&cluster, &key.to_string(), &"x".repeat(1 << 20)).await;
+        put(&cluster, &key.to_string(), &crate::compression::incompressible(1_250_000)).await;
     }
     let is_whole = |base: &PathBuf| base.metadata().unwrap().len() > 10 << 20;
     wait("a base of everything", async || archive.objects("base").pop().filter(is_whole)).await;

@@ -153,18 +153,34 @@ async fn snapshots_take_urls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn format_1_is_still_restored() {
     let Some(archive) = Archive::new() else { return };
-    std::fs::create_dir(archive.path()).unwrap();
-    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/data/backup-1.tar.gz");
-    let unpacked = std::process::Command::new("tar").args(["-xzf", fixture, "-C"]).arg(archive.path()).status();
-    assert!(unpacked.unwrap().success());
-    let key = archive.dir.path().join("key");
-    std::fs::write(&key, "11".repeat(32)).unwrap();
-    let key = format!("--encryption-key-file={}", key.display());
-    archive.run("verify", &[&key]).unwrap();
+    let key = unpack_and_verify(&archive, "backup-1");
     let before_the_key = ["--to-time=2026-12-26T05:12:50.279Z"];
     for (flags, expected) in [(&before_the_key, "a\nplain\n"), (&[key.as_str()], "a\nplain\nb\nencrypted\n")] {
         let restored = archive.restore(ClusterSpec::new(1).flag(&key), flags).await;
         assert_eq!(cli(&archive, &restored, "get --from-key a"), expected);
         assert_eq!(cli(&archive, &restored, "user list"), "ann\n");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compressed_objects_are_still_restored() {
+    let Some(archive) = Archive::new() else { return };
+    let key = unpack_and_verify(&archive, "backup-3");
+    let restored = archive.restore(ClusterSpec::new(1).flag(&key), &[&key]).await;
+    for command in ["get plain", "get encrypted", "--keyspace tenant get encrypted"] {
+        assert_eq!(cli(&archive, &restored, &format!("{command} --print-value-only")).trim(), "0".repeat(50_000));
+    }
+}
+
+/// Returns the flag for the fixture's key.
+fn unpack_and_verify(archive: &Archive, name: &str) -> String {
+    std::fs::create_dir(archive.path()).unwrap();
+    let fixture = crate::old_data::file(name, "tar.gz");
+    let unpacked = std::process::Command::new("tar").arg("-xzf").arg(fixture).arg("-C").arg(archive.path()).status();
+    assert!(unpacked.unwrap().success());
+    let key = archive.dir.path().join("key");
+    std::fs::write(&key, "11".repeat(32)).unwrap();
+    let key = format!("--encryption-key-file={}", key.display());
+    archive.run("verify", &[&key]).unwrap();
+    key
 }

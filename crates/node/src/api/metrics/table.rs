@@ -65,8 +65,11 @@ pub(super) const ROWS: &[Row] = &[
     counter("throttled_total", "Client calls over the rate limit.", |it| it.replica.rate_limit.rejected.to_f64())
         .for_every_replica(),
     // Space
-    gauge("size_bytes", "Bytes of data in the storage engine.", |it| it.group.space.engine_bytes().to_f64())
-        .for_every_replica(),
+    gauge("size_bytes", "Bytes of data in the storage engine, before compression.", |it| {
+        it.group.space.engine_bytes().to_f64()
+    })
+    .unlabelled("quorate_db_uncompressed_bytes")
+    .for_every_replica(),
     gauge("quota_bytes", "The quota, or 0 without one.", |it| it.group.space.quota_bytes().unwrap_or(0).to_f64())
         .for_every_replica(),
     gauge("alarms", "Active alarms.", |it| it.group.state.store.alarms().len().to_f64()).for_every_replica(),

@@ -153,7 +153,8 @@ impl Spool {
                 None => KeyspaceError::Upload(format!("cannot load the backup: {text}")),
             }
         })?;
-        self.limits.check(store.engine_usage().map_err(disk_error)?.used_bytes)?;
+        store.engine_usage().map_err(disk_error)?;
+        self.limits.check(store.last_uncompressed_bytes())?;
         self.file.set_len(0).map_err(disk_error)?;
         Ok(Staged { store, files: self.files })
     }
@@ -168,6 +169,7 @@ impl Spool {
         }
         let mut file = opened.checked()?;
         let store = open_store(&self.config, env, self.ciphers.as_ref())?;
+        store.set_compression(self.limits.neighbour.is_compressing()).map_err(Error::from)?;
         let mut installer = store.begin_install().map_err(Error::from)?;
         let (mut loaded_bytes, mut checked_bytes) = (0, 0);
         while let records = file.next_records()?

@@ -42,7 +42,7 @@ pub(crate) async fn check_at_start(
     peers: &Peers,
 ) -> Result<Option<HashMismatch>, Error> {
     let store = hashing.store();
-    let used = store.last_engine_usage().used_bytes;
+    let used = store.last_uncompressed_bytes();
     let mut members = members_of(&store.membership())?;
     let is_catalog_only = members.iter().any(|member| member.id == me.get() && member.node.catalog_only);
     members.retain(|member| !member.node.catalog_only);

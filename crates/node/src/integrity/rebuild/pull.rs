@@ -7,9 +7,9 @@ use crate::data_dir::storage::{create_replacement, replacement_error, wal_comple
 use crate::env::Env;
 use crate::integrity::rebuild::RebuildMarker;
 use crate::keyspace::Group;
-use crate::peer::{self, Connection, Identity, PeerError, Peers, fleet_call};
+use crate::peer::{self, Compression, Connection, Identity, PeerError, Peers, fleet_call};
 use crate::raft::{self, LogId};
-use crate::{Config, Error};
+use crate::{Config, Error, NodeOptions};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Alarm, AlarmKind, GroupId, Term};
@@ -106,6 +106,15 @@ impl PullServer {
     }
 }
 
+/// The member that is rebuilding.
+pub(crate) struct Puller<'a> {
+    pub config: &'a Config,
+    pub options: &'a NodeOptions,
+    pub env: &'a Arc<dyn Env>,
+    pub identity: &'a DataIdentity,
+    pub ciphers: Option<&'a Ciphers>,
+}
+
 /// Replaces this member's storage engine with a copy of a peer's state and aligns the log with it. Retries forever, so
 /// the member stays out of the cluster until a peer can send its state.
 ///
@@ -114,19 +123,17 @@ impl PullServer {
 /// # Errors
 /// The local disk fails, or [`Error::Removed`] if the member has been removed meanwhile.
 pub(crate) async fn pull(
-    config: &Config,
-    env: &Arc<dyn Env>,
-    identity: &DataIdentity,
-    ciphers: Option<&Ciphers>,
+    puller: &Puller<'_>,
     wal: &Wal,
     marker: RebuildMarker,
     is_rolled_back: bool,
 ) -> Result<(), Error> {
+    let Puller { config, env, .. } = *puller;
     tracing::warn!(why = marker.due, attempt = marker.attempts, "rebuilding this member before it rejoins the cluster");
     let log = wal.group(GroupId::DEFAULT.get());
     let purged = log.state().purged.map_or(0, |(_, index)| index);
     let applied = loop {
-        match attempt(config, env, identity, ciphers, &marker, purged, is_rolled_back).await {
+        match attempt(puller, &marker, purged, is_rolled_back).await {
             Ok(applied) => break applied,
             Err(removed @ Error::Removed(_)) => return Err(removed),
             Err(error) => tracing::warn!(%error, "cannot rebuild from peers yet"),
@@ -147,18 +154,16 @@ pub(crate) async fn pull(
 
 /// Tries to pull the state from each known peer in turn.
 async fn attempt(
-    config: &Config,
-    env: &Arc<dyn Env>,
-    identity: &DataIdentity,
-    ciphers: Option<&Ciphers>,
+    puller: &Puller<'_>,
     marker: &RebuildMarker,
     purged: u64,
     is_rolled_back: bool,
 ) -> Result<Applied, Error> {
+    let Puller { config, options, env, identity, .. } = *puller;
     let own: BTreeSet<&String> = config.initial_advertise_peer_urls.iter().chain(&config.listen_peer_urls).collect();
     let known = marker.peer_urls.iter().chain(identity.initial_members.values().flatten());
     let urls: BTreeSet<&String> = known.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
-    let me = Identity::from(identity);
+    let me = Identity { compression: Arc::new(Compression::new(options)), ..Identity::from(identity) };
     let mut failures = Vec::new();
     for url in urls.difference(&own).map(|url| (*url).clone()) {
         let url = std::slice::from_ref(&url);
@@ -170,7 +175,7 @@ async fn attempt(
             })?;
             let barrier = if is_rolled_back { commit_barrier(&connection).await? } else { 0 };
             let begin = pb::PullBegin { purged_index: purged.max(barrier), member_id: identity.member_id };
-            receive(config, env, ciphers, &connection, begin).await
+            receive(puller, &me.compression, &connection, begin).await
         };
         match outcome.await {
             Ok(applied) => return Ok(applied),
@@ -189,9 +194,8 @@ async fn commit_barrier(peer: &Connection) -> Result<u64, Error> {
 
 /// Receives one peer's state into a new engine next to the old one.
 async fn receive(
-    config: &Config,
-    env: &Arc<dyn Env>,
-    ciphers: Option<&Ciphers>,
+    puller: &Puller<'_>,
+    compression: &Compression,
     from: &Connection,
     begin: pb::PullBegin,
 ) -> Result<Applied, Error> {
@@ -204,7 +208,8 @@ async fn receive(
     if raft::last_of(meta.applied).is_none_or(|last| last.index < begin.purged_index) {
         return Err(Error::Fatal("the peer's state is older than the start of this member's log".into()));
     }
-    let store = create_replacement(config, env.as_ref(), ciphers)?;
+    let store = create_replacement(puller.config, puller.env.as_ref(), puller.ciphers)?;
+    store.set_compression(compression.is_on())?;
     let mut installer = store.begin_install()?;
     loop {
         let PeerResponse::PullChunk(chunk) = call(PeerRequest::PullNext(pb::PullNext {})).await? else {

@@ -1,6 +1,7 @@
 //! Removes compacted history and replaced state from the engine and then shrinks its files, in steps short enough not
 //! to delay write-back.
 
+use super::compressor::Compressor;
 use super::defragmenter::Defragmenter;
 use super::space_monitor::SpaceMonitor;
 use super::write_back::WriteBack;
@@ -45,7 +46,12 @@ impl Compactor {
         Instant::now() >= self.next_step || self.store.compacted() > self.compacted
     }
 
-    pub(super) fn run(&mut self, space: &mut SpaceMonitor, write_back: &mut WriteBack) -> Result<(), StorageError> {
+    pub(super) fn run(
+        &mut self,
+        space: &mut SpaceMonitor,
+        write_back: &mut WriteBack,
+        compressor: &Compressor,
+    ) -> Result<(), StorageError> {
         self.compacted = self.store.compacted();
         space.record_peak_usage()?;
         let began = Instant::now();
@@ -54,7 +60,9 @@ impl Compactor {
         let mut late = began.saturating_duration_since(self.next_step);
         loop {
             let step_began = Instant::now();
-            let busy = self.step()?;
+            // Converting records needs space before it frees any.
+            let is_converting = !space.is_low() && compressor.step()?;
+            let busy = self.step(is_converting)?;
             if busy {
                 write_back.record_background_work(step_began.elapsed());
             }
@@ -67,7 +75,7 @@ impl Compactor {
     }
 
     /// Returns whether there was any work.
-    fn step(&mut self) -> Result<bool, StorageError> {
+    fn step(&mut self, is_converting: bool) -> Result<bool, StorageError> {
         // First, so that a defragmentation releases its copy even if the other steps fail on a full disk.
         let is_defragmenting = self.defragmenter.step();
         let cleaning = self.store.cleanup_step(self.batch_size)?;
@@ -75,7 +83,8 @@ impl Compactor {
         let compacting = self.store.compaction_step(self.batch_size)?;
         let is_deleting = cleaning == Progress::Working
             || compacting == Progress::Working
-            || self.store.deferred_checkpoint_step(CHECKPOINT_KEYS)? == Progress::Working;
+            || self.store.deferred_checkpoint_step(CHECKPOINT_KEYS)? == Progress::Working
+            || is_converting;
         // The last step of a compaction reports `Idle`.
         if is_deleting || !was_compacted && compacting == Progress::Idle {
             self.defragmenter.request_check();

@@ -1,9 +1,10 @@
-//! Background maintenance of one group: write-back, flushing, log purging, compaction, defragmentation and space
-//! monitoring.
+//! Background maintenance of one group: write-back, flushing, log purging, compaction, compression, defragmentation and
+//! space monitoring.
 //!
 //! All of it runs in one loop, on a thread that may block. The log is purged only up to what is durable in the engine.
 
 mod compactor;
+mod compressor;
 mod defragmenter;
 mod disk_capacity;
 mod index_memory;
@@ -17,6 +18,7 @@ use crate::common::DISK_FULL_BACKOFF;
 use crate::common::config::FsyncObserver;
 use crate::keyspace::{Group, GroupState};
 use compactor::Compactor;
+use compressor::Compressor;
 use quorate_storage::StorageError;
 use quorate_wal::Wal;
 use space_monitor::SpaceMonitor;
@@ -54,6 +56,7 @@ pub(crate) struct Maintenance {
     state: Arc<GroupState>,
     write_back: WriteBack,
     compactor: Compactor,
+    compressor: Compressor,
     space: SpaceMonitor,
     wal_keep_bytes: u64,
     /// The last log index that is known to be durable in the engine.
@@ -77,6 +80,7 @@ impl Maintenance {
             state: group.state.clone(),
             space: SpaceMonitor::new(group, wal, index_memory.share()),
             compactor: Compactor::new(group.state.store.clone(), &options, now),
+            compressor: Compressor::new(group),
             wal_keep_bytes: options.wal_keep_bytes,
             write_back: WriteBack::new(group.state.clone(), options, now),
             durable_index: 0,
@@ -131,6 +135,7 @@ impl Maintenance {
     }
 
     async fn step(&mut self) -> Result<(), StorageError> {
+        self.compressor.apply_setting()?;
         if let Some(durable_index) = self.write_back.step(&self.space)? {
             if let Some(time) = self.state.env.disk().sync_time() {
                 time.await;
@@ -151,7 +156,7 @@ impl Maintenance {
     }
 
     fn compact(&mut self) -> Result<(), StorageError> {
-        self.compactor.run(&mut self.space, &mut self.write_back)
+        self.compactor.run(&mut self.space, &mut self.write_back, &self.compressor)
     }
 
     /// Purges without a flush being due, because other groups make the WAL grow while this one is idle.

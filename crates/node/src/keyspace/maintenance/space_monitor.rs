@@ -100,9 +100,11 @@ impl SpaceMonitor {
         let alarm = group.no_space_alarm();
         let raised = self.store.alarms().contains(&alarm);
         group.space.record_alarm(raised, self.is_replaying);
-        let used = usage.used_bytes + self.store.write_buffer_bytes() as u64;
+        let buffered_bytes = self.store.write_buffer_bytes() as u64;
+        let used = self.store.last_uncompressed_bytes() + buffered_bytes;
+        let stored = usage.used_bytes + buffered_bytes;
         // The alarm's state is unknown until replay finishes, so leave it unchanged.
-        let has_capacity = if self.is_replaying { !raised } else { self.check_disk(usage.file_bytes, used, raised)? };
+        let has_capacity = if self.is_replaying { !raised } else { self.check_disk(usage.file_bytes, stored, raised)? };
         let has_memory = self.is_replaying || self.has_memory(raised);
         self.is_replaying &= self.state.applied().index < self.recovery_index;
         // Holding two generations is temporary, so a shortage caused by it must not block writes across the cluster.
@@ -134,7 +136,7 @@ impl SpaceMonitor {
     fn record_engine_bytes(&self, group: &Group) -> Result<EngineUsage, StorageError> {
         let usage = self.store.engine_usage()?;
         if !self.store.has_inactive_generation() {
-            group.space.record_engine_bytes(usage.used_bytes);
+            group.space.record_engine_bytes(self.store.last_uncompressed_bytes());
         }
         Ok(usage)
     }

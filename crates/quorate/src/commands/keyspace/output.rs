@@ -100,6 +100,7 @@ impl Output {
             ("Revision", keyspace.revision.to_string()),
             ("Keys", keyspace.keys.to_string()),
             ("Size", human_bytes(keyspace.size_bytes)),
+            ("On disk", human_bytes(keyspace.disk_bytes)),
         ];
         let settings = describe_settings(&keyspace.settings.clone().unwrap_or_default(), keyspace.backups.len());
         let problems = keyspace.problems.iter().map(|problem| ("Problem", problem.clone()));
@@ -194,6 +195,7 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
         "revision": keyspace.revision,
         "keys": keyspace.keys,
         "size_bytes": keyspace.size_bytes,
+        "disk_bytes": keyspace.disk_bytes,
         "settings": {
             "replicas": settings.replicas(),
             "zones": zones(&settings),

@@ -130,14 +130,15 @@ fn keyspaces(status: &Status) -> Vec<String> {
     // Those with problems come first, so that the limit does not hide them.
     keyspaces.sort_by_key(|keyspace| (keyspace.state != "unavailable", keyspace.state == "healthy"));
     let rows = keyspaces.iter().copied().take(KEYSPACES_MAX).map(keyspace_row);
-    let mut lines = table(["KEYSPACE", "STATE", "REPLICAS", "KEYS", "SIZE", "QUOTA", "BACKUP"], rows, REPORT_WIDTH);
+    let mut lines =
+        table(["KEYSPACE", "STATE", "REPLICAS", "KEYS", "SIZE", "ON DISK", "QUOTA", "BACKUP"], rows, REPORT_WIDTH);
     if keyspaces.len() > KEYSPACES_MAX {
         lines.push(format!("and {} more; see `quorate keyspace list`", keyspaces.len() - KEYSPACES_MAX));
     }
     lines
 }
 
-fn keyspace_row(keyspace: &KeyspaceStatus) -> [String; 7] {
+fn keyspace_row(keyspace: &KeyspaceStatus) -> [String; 8] {
     let roles = || keyspace.replicas.iter().map(|replica| replica.role.as_str());
     let running = roles().filter(|role| matches!(*role, "leader" | "follower" | "learner")).count();
     let quota = keyspace.settings.as_ref().map(|settings| settings.quota_bytes()).filter(|bytes| *bytes > 0);
@@ -154,6 +155,7 @@ fn keyspace_row(keyspace: &KeyspaceStatus) -> [String; 7] {
         format!("{running}/{}", keyspace.replicas.len()),
         keyspace.keys.to_string(),
         human_bytes(keyspace.size_bytes),
+        if keyspace.disk_bytes > 0 { human_bytes(keyspace.disk_bytes) } else { UNKNOWN.to_owned() },
         quota.map_or_else(|| UNKNOWN.to_owned(), human_bytes),
         backup,
     ]

@@ -143,7 +143,7 @@ export const keyspaceView = inDefaultKeyspace(async (main, wanted, signal) => {
 
 /** @type {(keyspace: Keyspace) => Node[]} */
 function details(keyspace) {
-  const { state, keys, size_bytes, revision, problems = [], replicas = [] } = keyspace;
+  const { state, keys, size_bytes, disk_bytes, revision, problems = [], replicas = [] } = keyspace;
   const list = table({ Member: "", Role: "", Zone: "", Revision: "number", Address: "code optional" });
   for (const replica of replicas) {
     const name = h("bdi", { class: "name" }, replica.member_name);
@@ -157,6 +157,7 @@ function details(keyspace) {
       State: stateBadge(state),
       Keys: count(keys),
       Size: size(size_bytes),
+      "On disk": size(disk_bytes),
       Quota: quota(keyspace),
       Revision: count(revision),
       Backup: keyspaceBackup(keyspace),

@@ -3,7 +3,8 @@
 //! Rows are copied in key order. Concurrent writes to keys that were already copied are mirrored to the copy, and the
 //! copy picks up the others when it reaches them.
 
-use super::{apply, builder, engine_error, file, open_error};
+use super::table::{Layout, apply};
+use super::{builder, engine_error, file, open_error};
 use crate::EngineError;
 use crate::engine::{Batch, EngineConfig};
 use redb::{Database, Durability};
@@ -18,6 +19,8 @@ const CACHE_BYTES: usize = 16 << 20;
 pub(super) struct FileCopy {
     path: PathBuf,
     database: Database,
+    /// The same as the original's.
+    pub layout: Layout,
     /// The last key copied. Writes up to this key must be mirrored.
     copied: Option<Vec<u8>>,
     /// The first failed mirror write, which makes the copy unusable.
@@ -28,14 +31,14 @@ pub(super) struct FileCopy {
 
 impl FileCopy {
     /// Creates an empty database at `path`, replacing any existing file.
-    pub fn create(path: PathBuf) -> Result<Self, EngineError> {
+    pub fn create(path: PathBuf, layout: Layout) -> Result<Self, EngineError> {
         remove(&path)?;
         // redb would create a file that other users can read.
         let created = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         created.map_err(|source| EngineError::Io { path: path.clone(), source })?;
         let config = EngineConfig::with_cache(CACHE_BYTES);
         let database = builder(config).create(&path).map_err(|error| open_error(&path, error))?;
-        let copy = Self { path, database, copied: None, failure: None, unsynced_bytes: 0 };
+        let copy = Self { path, database, layout, copied: None, failure: None, unsynced_bytes: 0 };
         // Create the tables, so that they exist even if no rows are copied.
         copy.apply(Durability::Immediate, &Batch::default(), |_| true)?;
         Ok(copy)
@@ -80,7 +83,7 @@ impl FileCopy {
         includes: impl Fn(&[u8]) -> bool,
     ) -> Result<(), EngineError> {
         let operations = batch.operations().filter(|(key, _)| includes(key));
-        apply(&self.database, durability, operations).map_err(|error| engine_error(&self.path, error))
+        apply(&self.database, durability, self.layout, operations).map_err(|error| engine_error(&self.path, error))
     }
 }
 

@@ -8,8 +8,10 @@
 
 mod copy;
 mod file;
+mod table;
 
 use self::copy::FileCopy;
+use self::table::{Layout, Rows, apply};
 use super::overlay::Overlay;
 use super::space::Space;
 use super::{Batch, DiskSpace, Engine, EngineConfig, EngineUsage, ProgressFn, Visit};
@@ -17,13 +19,12 @@ use crate::EngineError;
 use bytes::Bytes;
 use parking_lot::{MappedRwLockReadGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
-    Builder, CompactionError, CursorError, Database, DatabaseError, Durability, ReadableDatabase, ReadableTable,
-    StorageBackend, Table, TableDefinition, TableError,
+    Builder, CompactionError, Database, DatabaseError, Durability, ReadableDatabase, StorageBackend, TableError,
+    TableHandle,
 };
 use std::fs;
 use std::io;
-use std::iter::Peekable;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,9 +32,6 @@ use std::sync::Arc;
 pub(super) const FILE_NAME: &str = "engine.redb";
 /// The temporary name of a new or defragmented file until it is complete.
 const COPY_NAME: &str = "engine.redb.new";
-const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
-/// Stores the total size of all rows, because redb's own statistics read the whole file.
-const BYTES_TABLE: TableDefinition<'_, (), u64> = TableDefinition::new("bytes");
 
 /// Defragmentation is skipped if rows fill more than this share of the file. Pages are never completely full, so a new
 /// file would be barely smaller.
@@ -48,8 +46,6 @@ const COPY_BYTES: usize = 1 << 20;
 /// Bytes copied per fsync. A larger fsync delays those of the WAL.
 const COPY_SYNC_BYTES: usize = 8 << 20;
 
-type Rows = redb::ReadOnlyTable<&'static [u8], &'static [u8]>;
-
 /// The default engine.
 pub struct RedbEngine {
     path: PathBuf,
@@ -62,6 +58,8 @@ pub struct RedbEngine {
     /// The copy that a defragmentation is building. Every write holds this lock, so the copy misses none. Lock it
     /// before `database`.
     copy: Mutex<Option<FileCopy>>,
+    /// Changes before the first write that splits a record.
+    layout: Mutex<Layout>,
     /// Serializes compactions.
     compacting: Mutex<()>,
     /// The directory, if the file was renamed and that still needs an fsync.
@@ -83,7 +81,7 @@ impl RedbEngine {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Rename the file only once it is complete. redb cannot open one whose creation was cut off by power
                 // loss.
-                let (new, database) = FileCopy::create(dir.join(COPY_NAME))?.finish(config)?;
+                let (new, database) = FileCopy::create(dir.join(COPY_NAME), Layout::Whole)?.finish(config)?;
                 fs::rename(&new, &path).map_err(|source| EngineError::Io { path: new, source })?;
                 sync_dir(dir)?;
                 database
@@ -110,29 +108,34 @@ impl RedbEngine {
             let overlay = Overlay::open(&path).map_err(|source| EngineError::Io { path: path.clone(), source })?;
             let mut builder = builder(CHECK_CONFIG);
             let opened = builder.set_check_integrity_on_open(check).create_with_backend(overlay);
-            opened.map_err(|error| open_error(&path, error))
+            Self::new(path.clone(), CHECK_CONFIG, opened.map_err(|error| open_error(&path, error))?, None)
         };
         match open(true) {
-            Ok(database) => Ok((Self::new(path.clone(), CHECK_CONFIG, database, None), None)),
+            Ok(engine) => Ok((engine, None)),
             Err(corruption @ EngineError::Corrupt { .. }) => match open(false) {
-                Ok(database) => Ok((Self::new(path.clone(), CHECK_CONFIG, database, None), Some(corruption))),
+                Ok(engine) => Ok((engine, Some(corruption))),
                 Err(_) => Err(corruption),
             },
             Err(error) => Err(error),
         }
     }
 
-    fn new(path: PathBuf, config: EngineConfig, database: Database, space: Option<Space>) -> Self {
-        Self {
+    fn new(path: PathBuf, config: EngineConfig, database: Database, space: Option<Space>) -> Result<Self, EngineError> {
+        let engine = Self {
             path,
             config,
             rows: Mutex::default(),
             database: RwLock::new(Some(database)),
             copy: Mutex::default(),
+            layout: Mutex::new(Layout::Whole),
             compacting: Mutex::default(),
             rename_unsynced: Mutex::default(),
             space,
+        };
+        if engine.has_table(table::SPLIT_MARKER)? {
+            *engine.layout.lock() = Layout::Split;
         }
+        Ok(engine)
     }
 
     fn start(
@@ -141,20 +144,24 @@ impl RedbEngine {
         database: Database,
         space: Option<Space>,
     ) -> Result<Self, EngineError> {
-        let engine = Self::new(path, config, database, space);
-        if engine.tables_missing()? {
+        let engine = Self::new(path, config, database, space)?;
+        if !engine.has_table(table::BYTES)? {
             engine.commit(Durability::Immediate, &Batch::default())?;
         }
         Ok(engine)
     }
 
-    fn tables_missing(&self) -> Result<bool, EngineError> {
+    fn has_table(&self, table: impl TableHandle) -> Result<bool, EngineError> {
         let read = self.database()?.begin_read().map_err(|error| self.error(error.into()))?;
-        match read.open_table(BYTES_TABLE) {
-            Ok(_) => Ok(false),
-            Err(TableError::TableDoesNotExist(_)) => Ok(true),
+        match read.open_untyped_table(table) {
+            Ok(_) => Ok(true),
+            Err(TableError::TableDoesNotExist(_)) => Ok(false),
             Err(error) => Err(self.error(error.into())),
         }
+    }
+
+    fn layout(&self) -> Layout {
+        *self.layout.lock()
     }
 
     fn database(&self) -> Result<MappedRwLockReadGuard<'_, Database>, EngineError> {
@@ -167,12 +174,16 @@ impl RedbEngine {
     fn commit(&self, durability: Durability, batch: &Batch) -> Result<(), EngineError> {
         let mut copy = self.copy.lock();
         let database = self.database()?;
+        if batch.allows_split_records {
+            *self.layout.lock() = Layout::Split;
+        }
         // An open transaction would keep the write from reusing the pages that earlier ones freed.
         self.end_read();
-        let result = file::write(|| apply(&database, durability, batch.operations()));
+        let result = file::write(|| apply(&database, durability, self.layout(), batch.operations()));
         self.end_read();
         result.map_err(|error| self.error(error))?;
         if let Some(copy) = copy.as_mut() {
+            copy.layout = self.layout();
             copy.mirror(batch);
         }
         Ok(())
@@ -198,7 +209,10 @@ impl RedbEngine {
             // Opening under the lock ensures that a write either precedes the transaction or ends it.
             let rows = match &mut *self.rows.lock() {
                 Some(rows) => rows.clone(),
-                none => none.insert(Arc::new(database.begin_read()?.open_table(TABLE)?)).clone(),
+                none => {
+                    let table = database.begin_read()?.open_table(table::ROWS)?;
+                    none.insert(Arc::new(Rows { table, layout: self.layout() })).clone()
+                }
             };
             Ok(read_table(&rows)?)
         };
@@ -224,67 +238,6 @@ impl RedbEngine {
 
 fn sync_dir(dir: &Path) -> Result<(), EngineError> {
     super::sync_dir(dir).map_err(|source| EngineError::Io { path: dir.to_path_buf(), source })
-}
-
-/// Writes `operations` to `database` in one transaction.
-fn apply<'a>(
-    database: &Database,
-    durability: Durability,
-    operations: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-) -> Result<(), redb::Error> {
-    let mut write = database.begin_write()?;
-    write.set_durability(durability)?;
-    write.set_quick_repair(matches!(durability, Durability::Immediate));
-    {
-        let mut table = write.open_table(TABLE)?;
-        let mut bytes_table = write.open_table(BYTES_TABLE)?;
-        let mut bytes = bytes_table.get(())?.map_or(0, |bytes| bytes.value());
-        let mut operations = operations.peekable();
-        // After an overwrite, the following rows probably exist too, so skip the cursor.
-        let mut expects_new = true;
-        loop {
-            if expects_new {
-                bytes += insert_run(&mut table, &mut operations)?;
-            }
-            let Some((key, value)) = operations.next() else { break };
-            let old = match value {
-                Some(value) => {
-                    bytes += (key.len() + value.len()) as u64;
-                    let old = table.insert(key, value)?;
-                    expects_new = old.is_none();
-                    old
-                }
-                None => table.remove(key)?,
-            };
-            bytes = bytes.saturating_sub(old.map_or(0, |old| key.len() + old.value().len()) as u64);
-        }
-        bytes_table.insert((), bytes)?;
-    }
-    write.commit()?;
-    Ok(())
-}
-
-/// Inserts rows through a cursor for as long as they are new and ascending, as records are, and returns their size. A
-/// cursor fills pages completely. Single inserts in the middle of the table leave pages half empty, and take twice as
-/// long for a run of a hundred rows.
-fn insert_run<'a>(
-    table: &mut Table<'_, &'static [u8], &'static [u8]>,
-    operations: &mut Peekable<impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>>,
-) -> Result<u64, redb::Error> {
-    let Some((first, Some(_))) = operations.peek() else { return Ok(0) };
-    let mut cursor = table.lower_bound_mut(Bound::Included(*first))?;
-    let mut bytes = 0;
-    while let Some((key, Some(value))) = operations.peek() {
-        match cursor.insert_before(*key, *value) {
-            Ok(()) => bytes += (key.len() + value.len()) as u64,
-            // The row already exists or belongs elsewhere.
-            Err(CursorError::UnorderedKey) => break,
-            Err(error) => return Err(error.into()),
-        }
-        operations.next();
-    }
-    cursor.close()?;
-    Ok(bytes)
 }
 
 fn builder(config: EngineConfig) -> Builder {
@@ -337,22 +290,14 @@ impl Engine for RedbEngine {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.read(|table| Ok(table.get(key)?.map(|value| Bytes::copy_from_slice(value.value()))))
+        self.read(|rows| rows.get(key))
     }
 
     fn scan(&self, from: &[u8], until: &[u8], visit: Visit<'_, ControlFlow<()>>) -> Result<(), EngineError> {
         if from >= until {
             return Ok(());
         }
-        self.read(|table| {
-            for row in table.range::<&[u8]>(from..until)? {
-                let (key, value) = row?;
-                if visit(key.value(), value.value()).is_break() {
-                    break;
-                }
-            }
-            Ok(())
-        })
+        self.read(|rows| rows.scan(from, Some(until), visit))
     }
 
     fn write(&self, batch: &Batch) -> Result<(), EngineError> {
@@ -381,7 +326,7 @@ impl Engine for RedbEngine {
     fn usage(&self) -> Result<EngineUsage, EngineError> {
         let database = self.database()?;
         let run = || -> Result<u64, redb::Error> {
-            let table = database.begin_read()?.open_table(BYTES_TABLE)?;
+            let table = database.begin_read()?.open_table(table::BYTES)?;
             Ok(table.get(())?.map_or(0, |bytes| bytes.value()))
         };
         let used_bytes = run().map_err(|error| self.error(error))?;
@@ -490,7 +435,7 @@ impl RedbEngine {
         if free_bytes < used_bytes * 2 {
             return Err(EngineError::NoSpace { path: self.path.clone() });
         }
-        *self.copy.lock() = Some(FileCopy::create(self.path.with_file_name(COPY_NAME))?);
+        *self.copy.lock() = Some(FileCopy::create(self.path.with_file_name(COPY_NAME), self.layout())?);
         Ok(used_bytes)
     }
 
@@ -509,7 +454,7 @@ impl RedbEngine {
         // Flush again for writes since the last flush. redb silently loses them if closing fails.
         {
             let database = self.database()?;
-            apply(&database, Durability::Immediate, Batch::default().operations())
+            apply(&database, Durability::Immediate, self.layout(), Batch::default().operations())
                 .map_err(|error| self.error(error))?;
         }
         // A connection could take the descriptor that closing frees. Without a second one, leave the file as it is.
@@ -562,18 +507,15 @@ impl RedbEngine {
     }
 
     fn rows_after(&self, copied: Option<&[u8]>) -> Result<Batch, EngineError> {
-        let from = copied.map_or(Bound::Unbounded, Bound::Excluded);
-        self.read(|table| {
-            let mut rows = Batch::reclaiming();
-            for row in table.range::<&[u8]>((from, Bound::Unbounded))? {
-                let (key, value) = row?;
-                rows.put(key.value().to_vec(), value.value().to_vec());
-                if rows.bytes() >= COPY_BYTES {
-                    break;
-                }
-            }
-            Ok(rows)
-        })
+        let from = copied.map_or(Vec::new(), |copied| [copied, &[0]].concat());
+        let mut batch = Batch::reclaiming();
+        self.read(|rows| {
+            rows.scan(&from, None, &mut |key, value| {
+                batch.put(key.to_vec(), value.to_vec());
+                if batch.bytes() < COPY_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })
+        })?;
+        Ok(batch)
     }
 
     /// Replaces the file with the finished copy.
@@ -615,7 +557,7 @@ mod tests {
             engine.write(&batch).unwrap();
         };
         put(b"a");
-        *engine.copy.lock() = Some(FileCopy::create(dir.path().join(COPY_NAME)).unwrap());
+        *engine.copy.lock() = Some(FileCopy::create(dir.path().join(COPY_NAME), Layout::Whole).unwrap());
         engine.copy_rows(engine.space.as_ref().unwrap(), 0, &mut |_, _| ()).unwrap();
         put(b"b");
         engine.switch().unwrap();
