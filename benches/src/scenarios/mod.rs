@@ -6,7 +6,7 @@
 mod bulk;
 mod cold;
 mod figure;
-mod files;
+pub(crate) mod files;
 mod fixture;
 mod floor;
 mod lists;

@@ -1,0 +1,58 @@
+//! `quorate-space-bench`: the disk space that pods and incompressible values take, with and without compression.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Parser;
+use quorate_benches::cluster::System;
+use quorate_benches::space::{Footprint, Versions, measure};
+
+/// Measure disk space for each byte put, and CPU time for each value.
+#[derive(Parser)]
+#[command(version)]
+struct Args {
+    /// Server binary
+    #[arg(long, env = "QUORATE_BIN", value_name = "PATH")]
+    bin: PathBuf,
+    /// Binary to compare with, such as etcd
+    #[arg(long, value_name = "PATH")]
+    peer: Option<PathBuf>,
+    /// Number of pods
+    #[arg(long, default_value_t = 20_000)]
+    pods: u64,
+    /// Sizes of the random values
+    #[arg(long, value_delimiter = ',', default_value = "1024,2100,10000,100000,1500000",
+          value_parser = clap::value_parser!(u64).range(1..))]
+    value_bytes: Vec<u64>,
+    /// Total size of one version of the random values
+    #[arg(long, default_value_t = 30_000_000)]
+    random_bytes: u64,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let uncompressed = System::new(&args.bin, &["--compression=false".into()]);
+    let mut systems = vec![System::new(&args.bin, &[]), System { name: "quorate, off".into(), ..uncompressed }];
+    systems.extend(args.peer.map(|peer| System::new(&peer, &[])));
+    systems.iter().for_each(|system| println!("{}: {}", system.name, system.version()));
+    println!("| Values | System | With history | Compacted | Written | CPU per put | CPU per get |");
+    compare(&systems, "pods", &Versions::pods(args.pods)).await?;
+    for bytes in args.value_bytes {
+        let versions = Versions::random(args.random_bytes.div_ceil(bytes), bytes as usize);
+        compare(&systems, &format!("{bytes} random bytes"), &versions).await?;
+    }
+    Ok(())
+}
+
+async fn compare(systems: &[System], values: &str, versions: &Versions) -> Result<()> {
+    for system in systems {
+        // The system's temporary directory may be in memory.
+        let dir = tempfile::tempdir_in(std::env::current_dir()?)?;
+        let Footprint { with_history, compacted, written, put_cpu, get_cpu } =
+            measure(system, versions, dir.path()).await?;
+        let sizes = format!("{with_history:.2} | {compacted:.2} | {written:.2}");
+        println!("| {values} | {} | {sizes} | {put_cpu:.1?} | {get_cpu:.1?} |", system.name);
+    }
+    Ok(())
+}
