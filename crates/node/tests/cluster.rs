@@ -244,6 +244,17 @@ async fn a_lease_stops_growing_while_its_expiry_still_fits_in_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn concurrent_writes_cannot_all_claim_the_rest_of_a_quota() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { quota_bytes: 1_000_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
+    let node = start(&[config]).await.remove(0);
+    let puts = (0..40).map(|number| node.put(put(&number.to_string(), &"v".repeat(100_000))));
+    let accepted = futures::future::join_all(puts).await.iter().flatten().count();
+    assert!((1..=10).contains(&accepted), "{accepted}");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keyspaces_share_the_index_memory_and_the_largest_stops_first() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { index_bytes_max: 1_000_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };

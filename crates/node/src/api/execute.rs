@@ -50,12 +50,11 @@ impl Keyspace {
         }
         self.check_tombstones_fit(&txn).await?;
         let copied_bytes = self.copied_bytes(&txn).await?;
-        self.group().admit_space(txn_cost(&txn) + copied_bytes).await?;
+        let cost = txn_cost(&txn) + copied_bytes;
+        self.group().admit_space(cost).await?;
+        let _space = self.group().space.quota_bytes().map(|_| self.group().space.reserve(cost));
         // The limits on bytes in flight cover the values in a request, but not the copies.
-        let _reservations = match copied_bytes {
-            0 => None,
-            bytes => Some((self.group().admit_copies(bytes)?, self.group().space.reserve(bytes))),
-        };
+        let _copies = (copied_bytes > 0).then(|| self.group().admit_copies(copied_bytes)).transpose()?;
         let Written { reply, revision, .. } = self.write(Command::Txn(txn)).await?;
         let body = match reply {
             AppliedReply::Ready(Reply::Txn(body)) => Some(body),
