@@ -8,6 +8,9 @@ use super::{Archive, Plan, Target};
 use crate::catalog::{Catalog, Span};
 use crate::error::{BackupError, Result};
 
+/// A backup that ends this long before its keyspace's deletion may have been failing at that time.
+const DELETION_SLACK_MS: u64 = 10_000;
+
 struct Candidate<'a> {
     /// The default keyspace's objects in the same timeline.
     timeline: &'a Catalog,
@@ -101,11 +104,21 @@ fn choices<'a>(keyspaces: &'a Keyspaces, name: &str, target: Target) -> Vec<Choi
     let mut named = keyspaces.known.values().filter(|known| known.listed.name == name);
     let choose = |known: &'a Known| choose_span(known, target);
     match target {
-        Target::Latest => {
-            let latest = |known: &'a Known| if known.listed.is_covered { choose(known) } else { Choice::NotCovered };
-            named.next_back().map(latest).into_iter().collect()
-        }
+        Target::Latest => named.next_back().map(|known| choose_latest(keyspaces, known)).into_iter().collect(),
         Target::Time(_) => select(keyspaces, target).remove(name).map(|it| it.choice).into_iter().collect(),
         Target::Revision(_) => named.map(choose).collect(),
     }
+}
+
+fn choose_latest<'a>(keyspaces: &Keyspaces, known: &'a Known) -> Choice<'a> {
+    if !known.listed.is_covered {
+        return Choice::NotCovered;
+    }
+    let mut choice = choose_span(known, Target::Latest);
+    if let Choice::Restore { span, ends_early, .. } = &mut choice
+        && keyspaces.deleted_ms(known).is_some_and(|deleted_ms| deleted_ms > span.end_time_ms + DELETION_SLACK_MS)
+    {
+        *ends_early = Some(Window::new(span).end);
+    }
+    choice
 }

@@ -55,6 +55,19 @@ impl Archive {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_keyspace_returns_with_the_write_just_before_its_deletion() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start(archive.spec(1)).await.unwrap();
+    let cli = archive.cli(&cluster);
+    cli.run("keyspace create gone --replicas 1");
+    let client = connect(&cluster, "gone").await;
+    archive.wait_for_keyspace("gone", client.put("first", "1", None).await.unwrap().revision).await;
+    let last = client.put("last", "2", None).await.unwrap().revision;
+    cli.run("keyspace delete gone --yes");
+    archive.wait_for_keyspace("gone", last).await;
+}
+
 pub(super) async fn connect(cluster: &Cluster, keyspace: &str) -> Client {
     let options = ConnectOptions::new().keyspace(keyspace).direct(false).require_leader(false).timeout(TIMEOUT);
     let options = if keyspace == "locked" { options.user("root", "pw") } else { options };

@@ -10,7 +10,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use quorate_client::{Client, Error, KeyspaceOptions};
+use quorate_client::{Error, KeyspaceOptions};
 use quorate_proto::etcdserverpb::StatusRequest;
 
 use super::browse::failure;
@@ -133,8 +133,12 @@ impl KeyspaceCommand {
                     return Err(CliError::usage("cannot ask for confirmation without a terminal; add --yes to delete"));
                 }
                 let client = context.client().await?;
+                let status = client.keyspace_status(&name).await.map_err(failure)?;
+                if let Some(error) = status.backups.iter().map(|backup| &backup.error).find(|error| !error.is_empty()) {
+                    eprintln!("warning: the backup of keyspace {name} may lack its latest writes: {error}");
+                }
                 if !yes {
-                    confirm_deletion(&client, &name).await?;
+                    confirm_deletion(&name, status.keys)?;
                 }
                 client.keyspace_delete(&name).await.map_err(failure)?;
                 output.deleted(&name)
@@ -175,8 +179,7 @@ fn read_password(path: &Path) -> Result<String, CliError> {
     }
 }
 
-async fn confirm_deletion(client: &Client, name: &str) -> Result<(), CliError> {
-    let keys = client.keyspace_status(name).await.map_err(failure)?.keys;
+fn confirm_deletion(name: &str, keys: u64) -> Result<(), CliError> {
     if confirm(&format!("This permanently deletes keyspace {name} (keys: {keys}). Type its name to confirm: "), name)? {
         Ok(())
     } else {
