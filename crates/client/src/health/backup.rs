@@ -38,7 +38,12 @@ impl Evaluator<'_> {
             }
             Report::NotRequested | Report::Failed(_) => {
                 let message = "the backup was not checked, because only the leader reports on it".to_owned();
-                self.add(Severity::Ok, Check::Backup, message, "Add --cluster, or the leader's address to --endpoints");
+                self.add(
+                    Severity::Ok,
+                    Check::Backup,
+                    message,
+                    "Run `quorate check health --cluster` while the leader is up",
+                );
             }
         }
     }

@@ -364,7 +364,8 @@ impl Evaluator<'_> {
         if let Some(used) = percent(report.quota_used_bytes, report.quota_bytes) {
             self.measurements.quota_percent = Some(used.max(self.measurements.quota_percent.unwrap_or(0.0)));
             let problem = format!("has used {used}% of its quota");
-            let remedy = "Delete keys and run `quorate compaction`, or enlarge the disk or --quota-backend-bytes";
+            let remedy = "Delete keys and run `quorate compaction`, or enlarge the disk, the keyspace's --quota or \
+                          --quota-backend-bytes";
             self.flag(levels.severity(|limit| used > *limit), Check::Quota, member.label(), problem, remedy);
         }
     }
