@@ -70,8 +70,11 @@ pub(super) async fn check(cluster: &Cluster, archived: &[Target], timeline: &Tim
     timeline.log("the archive verifies, and a restore has the last write of each of its keyspaces");
 
     // Compression would hide the values of an object that is not encrypted, but not its header.
-    let compressed = containing(&cluster.dir().join("archive"), "QUORATE-BACKUP\n\x02")?;
-    ensure!(compressed.is_empty(), "{compressed:?} are not encrypted");
+    for object in containing(&cluster.dir().join("archive"), "QUORATE-BACKUP")? {
+        // A head may have been replaced since.
+        let content = std::fs::read(&object).unwrap_or_default();
+        ensure!(!content.windows(16).any(|it| it == b"QUORATE-BACKUP\n\x02"), "{object} is not encrypted");
+    }
     let stores = (0..cluster.len()).map(|member| cluster.data_dir(member)).chain([cluster.dir().join("archive")]);
     for store in stores {
         for target in archived.iter().filter(|target| target.keyspace.is_some()) {
