@@ -28,9 +28,11 @@ impl Group {
 
     /// Whether to purge even entries that are still being sent to followers. A snapshot costs both sides as much as the
     /// state's size, so waiting is better until the log is twice that. Otherwise a follower that has just installed one
-    /// snapshot would need another.
-    pub(super) fn must_force_purge(&self, keep_bytes: u64) -> bool {
-        let bytes_max = keep_bytes.max(self.space.engine_bytes()).saturating_mul(2);
+    /// snapshot would need another. A disk may only have room for twice the compressed size.
+    pub(super) fn must_force_purge(&self, keep_bytes: u64, is_disk_low: bool) -> bool {
+        let state_bytes =
+            if is_disk_low { self.state.store.last_engine_usage().used_bytes } else { self.space.engine_bytes() };
+        let bytes_max = keep_bytes.max(state_bytes).saturating_mul(2);
         self.retained_bytes() > bytes_max || self.log.is_short_of_space()
     }
 

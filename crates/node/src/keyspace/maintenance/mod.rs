@@ -175,7 +175,8 @@ impl Maintenance {
         let Some(group) = self.group.upgrade() else { return };
         group.archive_hold.set_disk_is_low(self.space.is_low() || group.log.is_short_of_space());
         if let Some(upto) = group.purgeable(durable_index, self.wal_keep_bytes) {
-            group.raft.purge(upto, self.space.is_exhausted() || group.must_force_purge(self.wal_keep_bytes)).await;
+            let is_too_long = group.must_force_purge(self.wal_keep_bytes, self.space.is_low());
+            group.raft.purge(upto, self.space.is_exhausted() || is_too_long).await;
         }
     }
 }
