@@ -59,7 +59,7 @@ const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 type Tree = sled::Tree<LEAF_FANOUT>;
 type Db = sled::Db<LEAF_FANOUT>;
 
-/// The alternative to the default engine. Uses less disk space.
+/// The alternative to the default engine.
 pub struct SledEngine {
     path: PathBuf,
     config: EngineConfig,
