@@ -1,4 +1,4 @@
-//! Compression in real clusters: with quotas, keyspaces, encryption, new members and corruption. Quorate only.
+//! Compression in real clusters: with quotas, keyspaces, encryption, zones and corruption. Quorate only.
 
 use std::ops::{ControlFlow, Range};
 

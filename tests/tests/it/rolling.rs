@@ -26,8 +26,6 @@ use tokio::task::JoinHandle;
 
 use crate::compression::{self, ENABLED, wait_for_log};
 
-/// A binary that does not support the stored format exits within this time.
-const FORMAT_REJECTION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The named keyspace of the upgrade test.
 const KEYSPACE: &str = "tenant";
 /// Keys that the workers share.
@@ -108,13 +106,11 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     }
     for member in 0..3 {
         stop_and_start(&mut cluster, &clients, member, Some(&old)).await;
-        // A format change prevents a rollback. The old binary must report that and leave the data untouched.
-        if cluster.wait_exit(member, FORMAT_REJECTION_TIMEOUT).await.is_some() {
-            assert!(cluster.log(member).contains("has format"), "{}", cluster.log(member));
-            println!("m{member} cannot be rolled back: a format has changed");
-            cluster.set_server(member, new.clone());
-            cluster.restart(member);
-        }
+        // The format has now changed. The old binary must report that and leave the data untouched.
+        cluster.wait_exit(member, WAIT_TIMEOUT).await.expect("the old binary exits");
+        assert!(cluster.log(member).contains("has format"), "{}", cluster.log(member));
+        cluster.set_server(member, new.clone());
+        cluster.restart(member);
         cluster.wait_member_ready(member).await;
     }
     for clients in clients {
