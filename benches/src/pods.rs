@@ -1,7 +1,7 @@
 //! Generates pods as JSON, about 10 KB each.
 //!
-//! How well they compress depends on what they share. All pods have the same fields, those of one workload have the same
-//! template, and each has IDs, times and addresses of its own.
+//! How well they compress depends on what they share. All pods have the same fields, those of one workload have the
+//! same template, and each has IDs, times and addresses of its own.
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -91,9 +91,10 @@ fn container(workload: &mut Source, token: &str) -> Value {
 }
 
 fn status(workload: &mut Source, own: &mut Source, containers: &[Value], updates: u32) -> Value {
-    let conditions = ["Initialized", "Ready", "ContainersReady", "PodScheduled"].map(
-        |kind| json!({ "lastProbeTime": null, "lastTransitionTime": own.time(updates), "status": "True", "type": kind }),
-    );
+    let conditions = ["Initialized", "Ready", "ContainersReady", "PodScheduled"].map(|kind| {
+        let time = own.time(updates);
+        json!({ "lastProbeTime": null, "lastTransitionTime": time, "status": "True", "type": kind })
+    });
     let containers = containers.iter().map(|container| {
         json!({
             "containerID": format!("containerd://{}", own.hex(64)), "image": container["image"],

@@ -1,7 +1,7 @@
 //! Compresses records on their way into the engine, each on its own and with a dictionary trained on its neighbours.
 //!
-//! Everything above the engine sees uncompressed records, so the replicas of a keyspace may differ in their settings and
-//! dictionaries. A dictionary is a row of its generation. It is written before the first record that needs it, and
+//! Everything above the engine sees uncompressed records, so the replicas of a keyspace may differ in their settings
+//! and dictionaries. A dictionary is a row of its generation. It is written before the first record that needs it, and
 //! deleted in the same batch as the last.
 
 mod dictionaries;

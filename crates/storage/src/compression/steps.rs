@@ -11,7 +11,6 @@ use crate::{Batch, Progress, Result, Store};
 use bytes::Bytes;
 use quorate_core::Rev;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Uncompressed bytes of records that one step of a conversion reads.
@@ -65,7 +64,7 @@ impl Store {
         generation.track_corruption(outcome).map(|()| Progress::Working)
     }
 
-    fn train(&self, generation: &Arc<Generation>, training: Training) -> Result<()> {
+    fn train(&self, generation: &Generation, training: Training) -> Result<()> {
         let trained = training.run(self.engine.as_ref(), generation.keys, &generation.dictionaries.read())?;
         let Some(dictionary) = trained else { return Ok(()) };
         let mut persistence = self.persistence.lock();

@@ -248,8 +248,8 @@ impl SledEngine {
         }
         // Closing flushes on a sled thread that aborts the process on failure, so no write may follow our own flush.
         let _no_writes = self.used_bytes.lock();
-        // Opening writes files. Without space or descriptors for them, exceeding the memory limit is better than failing
-        // every read.
+        // Opening writes files. Without space or descriptors for them, exceeding the memory limit is better than
+        // failing every read.
         if !self.is_recycle_due() || !self.space.can_flush()? || !self.has_spare_descriptors() {
             return Ok(());
         }
