@@ -104,21 +104,41 @@ fn choices<'a>(keyspaces: &'a Keyspaces, name: &str, target: Target) -> Vec<Choi
     let mut named = keyspaces.known.values().filter(|known| known.listed.name == name);
     let choose = |known: &'a Known| choose_span(known, target);
     match target {
-        Target::Latest => named.next_back().map(|known| choose_latest(keyspaces, known)).into_iter().collect(),
+        Target::Latest => {
+            named.next_back().map(|known| choose_latest(known, keyspaces.deleted_ms(known))).into_iter().collect()
+        }
         Target::Time(_) => select(keyspaces, target).remove(name).map(|it| it.choice).into_iter().collect(),
         Target::Revision(_) => named.map(choose).collect(),
     }
 }
 
-fn choose_latest<'a>(keyspaces: &Keyspaces, known: &'a Known) -> Choice<'a> {
+fn choose_latest(known: &Known, deleted_ms: Option<u64>) -> Choice<'_> {
     if !known.listed.is_covered {
         return Choice::NotCovered;
     }
     let mut choice = choose_span(known, Target::Latest);
     if let Choice::Restore { span, ends_early, .. } = &mut choice
-        && keyspaces.deleted_ms(known).is_some_and(|deleted_ms| deleted_ms > span.end_time_ms + DELETION_SLACK_MS)
+        && deleted_ms.is_some_and(|deleted_ms| deleted_ms > span.end_time_ms + DELETION_SLACK_MS)
     {
         *ends_early = Some(Window::new(span).end);
     }
     choice
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::catalog;
+    use crate::format::Listed;
+    use quorate_core::GroupId;
+
+    #[test]
+    fn a_backup_that_stopped_long_before_its_keyspace_was_deleted_ends_early() {
+        let listed = Listed { id: GroupId::new(7), name: "gone".into(), is_covered: true };
+        let known = Known { listed, first_version: 0, last_version: 0, tracks: vec![catalog("b0 !0-3")] };
+        for (deleted_ms, expected) in [(None, false), (Some(5_000), false), (Some(25_000), true)] {
+            let Choice::Restore { ends_early, .. } = choose_latest(&known, deleted_ms) else { panic!("no span") };
+            assert_eq!(ends_early.is_some(), expected, "{deleted_ms:?}");
+        }
+    }
 }

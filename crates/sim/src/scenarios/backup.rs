@@ -6,7 +6,7 @@ use crate::bucket::Bucket;
 use crate::machine::paused_runtime;
 use crate::plan::StoreOutage;
 use crate::random::Random;
-use quorate_backup::{Archive, BackupOptions, Target};
+use quorate_backup::{Archive, BackupOptions};
 use quorate_node::{Config, KeyspaceSettings, Node};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,27 +50,6 @@ fn the_unfinished_base_of_a_deleted_keyspace_delays_no_other() {
     cluster.run_for(Duration::from_secs(8));
     let timeline = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines().remove(0);
     assert_eq!(timeline.keyspaces.iter().find(|it| it.name == "new").unwrap().windows.len(), 1);
-}
-
-#[test]
-fn the_backup_of_a_keyspace_that_was_deleted_during_an_outage_ends_early() {
-    for has_outage in [false, true] {
-        let (mut cluster, bucket) = start(config(), 1 << 20, Duration::from_hours(1));
-        cluster.call(0, |node| async move { create_keyspace(&node, "gone").await });
-        cluster.run_for(SETTLE);
-        if has_outage {
-            bucket.begin_outage(0, StoreOutage::Refused);
-        }
-        cluster
-            .call(0, |node| async move { node.in_keyspace("gone").unwrap().keyspace().put("k", "v").await.unwrap() });
-        cluster.run_for(Duration::from_secs(12));
-        cluster.call(0, |node| async move { node.delete_keyspace("gone").await.unwrap() });
-        cluster.run_for(Duration::from_secs(1));
-        bucket.end_outages();
-        cluster.run_for(Duration::from_secs(6));
-        let archive = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap();
-        assert_eq!(archive.plan_keyspace("gone", Target::Latest).unwrap().ends_early().is_some(), has_outage);
-    }
 }
 
 #[test]
