@@ -60,6 +60,13 @@ async fn value(node: &Node, key: &str) -> Option<String> {
     reply.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
 }
 
+/// Polls until `condition` is false. The caller sets the timeout.
+async fn repeat_while(condition: impl AsyncFn() -> bool) {
+    while condition().await {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
@@ -206,9 +213,7 @@ async fn writes_are_rejected_at_the_index_memory_limit_until_keys_are_deleted() 
         let range = KeyRange::From { start: "k".into() };
         let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();
         node.compact(deleted.header.revision, true).await.unwrap();
-        while node.put(put("k", "v")).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        repeat_while(async || node.put(put("k", "v")).await.is_err()).await;
     };
     tokio::time::timeout(Duration::from_secs(20), rejected_then_accepted)
         .await
@@ -228,14 +233,10 @@ async fn a_lease_stops_growing_while_its_expiry_still_fits_in_memory() {
         assert!(matches!(outcome, Ok(_) | Err(Error::Rejected(Rejection::NoSpace))), "{outcome:?}");
     }
     let rejected_then_accepted = async {
-        while node.put(put("k", "v")).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        repeat_while(async || node.put(put("k", "v")).await.is_ok()).await;
         assert_eq!(node.put(leased(0)).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
         node.lease_revoke(lease).await.unwrap();
-        while node.put(put("k", "v")).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        repeat_while(async || node.put(put("k", "v")).await.is_err()).await;
     };
     tokio::time::timeout(Duration::from_secs(20), rejected_then_accepted)
         .await
@@ -268,17 +269,13 @@ async fn keyspaces_share_the_index_memory_and_the_largest_stops_first() {
     // Each would fit by itself.
     let (large, small) = (fill("large", 700_000).await, fill("small", 150_000).await);
     let rejected_then_accepted = async {
-        while large.put("k", "v").await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        repeat_while(async || large.put("k", "v").await.is_ok()).await;
         assert_eq!(large.put("k", "v").await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
         small.put("k", "v").await.unwrap();
         node.put(put("k", "v")).await.unwrap();
         drop(small);
         node.delete_keyspace("small").await.unwrap();
-        while large.put("k", "v").await.is_err() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        repeat_while(async || large.put("k", "v").await.is_err()).await;
     };
     tokio::time::timeout(Duration::from_secs(30), rejected_then_accepted)
         .await

@@ -56,8 +56,8 @@ impl Store {
             applied: state.applied,
             membership: state.membership.clone(),
         };
-        // The next measurement reports an error.
         let saved_bytes = state.compression.net_saved_bytes();
+        // The next measurement reports an error.
         let measured =
             Measured { usage: engine.usage().unwrap_or_default(), saved_bytes, disk: engine.disk().ok().flatten() };
         Ok(Self {

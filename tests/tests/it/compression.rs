@@ -14,7 +14,7 @@ use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::SmallRng;
 
-use crate::encryption::{KEY_A, MARKER, plaintext};
+use crate::encryption::{KEY_A, MARKER, engine_kind, plaintext};
 
 engine_tests! {
     existing_data_is_compressed_then_encrypted_and_converted_back: redb sled;
@@ -58,9 +58,9 @@ async fn assert_has_keys(cluster: &Cluster, member: usize, count: usize) {
 }
 
 /// The size of the rows of a stopped member, as its engine stores them.
-fn stored_bytes(cluster: &Cluster, engines: Engines) -> usize {
-    let kind = if engines == Engines::Sled { EngineKind::Sled } else { EngineKind::Redb };
-    let engine = open_engine(kind, &cluster.data_dir(0), EngineConfig::default()).expect("the engine");
+fn stored_bytes(cluster: &Cluster) -> usize {
+    let dir = cluster.data_dir(0);
+    let engine = open_engine(engine_kind(&dir), &dir, EngineConfig::default()).expect("the engine");
     engine.usage().expect("its size").used_bytes as usize
 }
 
@@ -70,7 +70,7 @@ async fn existing_data_is_compressed_then_encrypted_and_converted_back(engines: 
     let Some(mut cluster) = Cluster::start(spec.flag("--compression=false")).await else { return };
     put(&cluster, 0..40).await;
     assert!(cluster.terminate(0).await.success());
-    assert!(stored_bytes(&cluster, engines) > 40 * VALUE_BYTES);
+    assert!(stored_bytes(&cluster) > 40 * VALUE_BYTES);
 
     cluster.restart_with(0, &["--compression=true"]);
     wait_for_log(&cluster, 0, TRAINED).await;
@@ -78,7 +78,7 @@ async fn existing_data_is_compressed_then_encrypted_and_converted_back(engines: 
     cluster.restart_with(0, &["--compression=true", KEY_A]);
     assert_has_keys(&cluster, 0, 40).await;
     assert!(cluster.terminate(0).await.success());
-    assert!(stored_bytes(&cluster, engines) < 4 * VALUE_BYTES);
+    assert!(stored_bytes(&cluster) < 4 * VALUE_BYTES);
     assert_eq!(plaintext(&cluster, 0), [""; 0]);
 
     cluster.restart_with(0, &[KEY_A]);

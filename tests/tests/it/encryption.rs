@@ -72,7 +72,7 @@ pub(crate) fn plaintext(cluster: &Cluster, member: usize) -> Vec<String> {
     found
 }
 
-fn engine_kind(dir: &Path) -> EngineKind {
+pub fn engine_kind(dir: &Path) -> EngineKind {
     if dir.join("engine.sled").exists() { EngineKind::Sled } else { EngineKind::Redb }
 }
 

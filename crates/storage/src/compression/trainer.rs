@@ -117,7 +117,7 @@ pub(crate) struct Training {
 }
 
 impl Training {
-    /// Returns a dictionary that is significantly better than the newest of `current`. Takes a fraction of a second.
+    /// Returns a dictionary that is significantly better than the newest of `current`.
     pub fn run(self, engine: &dyn Engine, keys: Keys, current: &Dictionaries) -> Result<Option<Dictionary>> {
         let mut contents = Vec::new();
         let mut sizes = Vec::new();

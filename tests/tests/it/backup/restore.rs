@@ -176,11 +176,8 @@ async fn compressed_objects_are_still_restored() {
 fn unpack_and_verify(archive: &Archive, name: &str) -> String {
     std::fs::create_dir(archive.path()).unwrap();
     let fixture = crate::old_data::file(name, "tar.gz");
-    let unpacked = std::process::Command::new("tar").arg("-xzf").arg(fixture).arg("-C").arg(archive.path()).status();
-    assert!(unpacked.unwrap().success());
-    let key = archive.dir.path().join("key");
-    std::fs::write(&key, "11".repeat(32)).unwrap();
-    let key = format!("--encryption-key-file={}", key.display());
+    crate::old_data::tar(&["-xzf", &fixture.to_string_lossy(), "-C", &archive.path().to_string_lossy()]);
+    let key = archive.key_flag();
     archive.run("verify", &[&key]).unwrap();
     key
 }
