@@ -29,7 +29,8 @@ pub(crate) struct Catalog {
     pub places: Places,
     /// The newest base that a member's head mentions, if the home is shared.
     pub announced_base: Option<Base>,
-    /// The data directories that the timeline lists. Only a reader of the whole archive loads them.
+    /// The data directories that the timeline lists, and [those of its predecessors](inherit_members). Only a reader of
+    /// the whole archive loads them.
     pub members: BTreeSet<u64>,
 }
 
@@ -77,6 +78,19 @@ pub(crate) async fn timelines(location: &Location) -> Result<Vec<TimelineId>> {
 /// The IDs of the data directories that have belonged to the timeline's cluster.
 pub(crate) async fn members(location: &Location, timeline: TimelineId) -> Result<BTreeSet<u64>> {
     Ok(list(location, timeline, None).await?.into_iter().map(|(Member(id), _)| id).collect())
+}
+
+/// Gives each timeline the members of those that it succeeds. It then also succeeds their predecessors, although all of
+/// their members may have been replaced. `catalogs` are oldest first.
+pub(crate) fn inherit_members(catalogs: &mut [Catalog]) {
+    for position in 1..catalogs.len() {
+        let (earlier, later) = catalogs.split_at_mut(position);
+        for predecessor in earlier {
+            if later[0].succeeds(predecessor) {
+                later[0].members.extend(&predecessor.members);
+            }
+        }
+    }
 }
 
 /// Lists the objects of one kind, in order.

@@ -56,6 +56,7 @@ impl Archive {
                 catalogs.push(Catalog { members, ..Catalog::load(&location, id).await? });
             }
         }
+        catalog::inherit_members(&mut catalogs);
         catalogs.retain(|catalog| catalog.end_index() > 0 || !catalog.bases.is_empty());
         catalogs.sort_by_key(|catalog| catalog.home.timeline().created_ms());
         let mut keyspaces = Vec::new();

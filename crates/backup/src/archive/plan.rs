@@ -265,4 +265,17 @@ mod tests {
             assert_eq!(chosen, is_chosen.then_some(true), "{member} {objects} {target}");
         }
     }
+
+    #[test]
+    fn a_timeline_succeeds_one_whose_members_were_all_replaced_and_whose_clock_was_ahead() {
+        let timelines = [(1, [1, 2], "b0 !0-3 h3"), (2, [2, 3], "b3 !3-5"), (3, [3, 4], "b5 !5-9")];
+        let mut catalogs = timelines.map(|(created_ms, members, objects)| Catalog {
+            home: Home::Own(TimelineId::new(ClusterId::new(1), created_ms, None)),
+            members: members.into(),
+            ..catalog(objects)
+        });
+        assert!(choose(&catalogs, Target::Latest).is_err());
+        crate::catalog::inherit_members(&mut catalogs);
+        assert_eq!(choose(&catalogs, Target::Latest).unwrap().1.end_index, 9);
+    }
 }

@@ -92,7 +92,8 @@ async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
     Ok(())
 }
 
-/// `run_without_base` is the first index of the newest consecutive segments, if no base makes them restorable.
+/// `run_without_base` is the first index of the newest consecutive segments, if no base makes them restorable. The
+/// status then reports a lag until a base is uploaded.
 pub(super) fn due(context: &Context, run_without_base: Option<u64>, newest: Option<&Base>) -> Option<BaseKind> {
     let is_outdated = |base: &Base| {
         // A base from a clock that was ahead must not delay the next one.
@@ -101,6 +102,7 @@ pub(super) fn due(context: &Context, run_without_base: Option<u64>, newest: Opti
             // After a rotation, the newest points must not depend on the old key.
             || base.key != key_name(&context.source)
     };
+    context.status.set_needs_base(run_without_base.is_some());
     match run_without_base {
         Some(0) => Some(BaseKind::Empty),
         Some(_) => Some(BaseKind::First),
@@ -146,10 +148,18 @@ pub(super) async fn upload(
     let base = Base { next: position.next_index, time_ms, revision: position.revision, last_hash, key };
     let name = home.path(&base);
     let mut upload = Upload::new(context.location.clone(), name.clone());
+    let send = async {
+        stream(context, &name, export, &mut upload).await?;
+        // While this member was paused or cut off, another leader's retention may have deleted the log after the base.
+        if time_ms < context.cutoff_ms() && (confirmed_time_ms(context).await == 0 || !context.node.leads()) {
+            return Err(quorate_node::Error::NotLeader.into());
+        }
+        upload.finish().await
+    };
     let is_complete = tokio::select! {
         biased;
         () = until(is_obsolete) => Ok(false),
-        outcome = stream(context, &name, export, &mut upload) => outcome.map(|()| true),
+        outcome = send => outcome.map(|()| true),
     };
     if !matches!(is_complete, Ok(true)) {
         upload.abort().await;
@@ -158,9 +168,11 @@ pub(super) async fn upload(
     let keyspace = context.node.keyspace_name();
     tracing::info!(keyspace, object = name, revision = position.revision.get(), "archived a base snapshot");
     context.status.base_taken(Some(time_ms));
+    context.status.set_needs_base(false);
     Ok(Some(base))
 }
 
+/// Writes the whole base, and waits until it may be published.
 async fn stream(context: &Context, name: &str, mut export: BaseExport, upload: &mut Upload) -> Result<()> {
     let mut frames = FrameWriter::new(name, context.source.keyring(), context.source.may_compress())?;
     frames.push(&export.header())?;
@@ -183,7 +195,7 @@ async fn stream(context: &Context, name: &str, mut export: BaseExport, upload: &
     if timeout(LOG_TIMEOUT, until(|| context.status.archived_index() >= next_index)).await.is_err() {
         tracing::warn!(object = name, "the log before this base snapshot is not archived yet");
     }
-    upload.finish().await
+    Ok(())
 }
 
 async fn write(context: &Context, upload: &mut Upload, bytes: &[u8]) -> Result<()> {

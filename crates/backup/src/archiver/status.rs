@@ -17,7 +17,8 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 pub struct BackupStatus {
     /// Whether this member is the one that uploads.
     pub is_active: bool,
-    /// The age of the oldest write that is not archived, or zero.
+    /// The age of the oldest write that is not archived, or zero. Writes do not count as archived before the base
+    /// that they need.
     pub lag: Duration,
     /// When the archive last caught up with the log.
     pub last_success: Option<SystemTime>,
@@ -61,6 +62,8 @@ struct State {
     applied_index: u64,
     /// When the oldest entry that is not archived was applied, or slightly earlier.
     pending_since_ms: Option<u64>,
+    /// Since when the newest segments have had no base, and so cannot be restored.
+    base_needed_since: Option<Instant>,
     logged: Option<Instant>,
     requests: Arc<AtomicU64>,
     /// The named keyspaces that have a replica here, by name.
@@ -87,7 +90,8 @@ impl StatusReader {
         let lag_ms = state.pending_since_ms.map_or(0, |since_ms| now_ms().saturating_sub(since_ms));
         let error = state.errors.iter().flatten().next().cloned();
         let requests = state.requests.load(Relaxed);
-        BackupStatus { lag: Duration::from_millis(lag_ms), error, requests, ..state.status.clone() }
+        let without_base = state.base_needed_since.map(|since| since.elapsed()).unwrap_or_default();
+        BackupStatus { lag: Duration::from_millis(lag_ms).max(without_base), error, requests, ..state.status.clone() }
     }
 
     /// The status of a named keyspace in the cluster's backup, if this member has a replica of it.
@@ -141,6 +145,11 @@ impl StatusReader {
 
     pub(super) fn base_taken(&self, time_ms: Option<u64>) {
         self.0.lock().status.last_base = time_ms.map(|time_ms| UNIX_EPOCH + Duration::from_millis(time_ms));
+    }
+
+    pub(super) fn set_needs_base(&self, needs_base: bool) {
+        let since = &mut self.0.lock().base_needed_since;
+        *since = needs_base.then(|| since.unwrap_or_else(Instant::now));
     }
 
     pub(super) fn gap(&self) {

@@ -46,7 +46,8 @@ impl KeyspaceAudit {
             }
         }
 
-        let version = list::<CatalogVersion>(location, timeline, None).await?.pop().map(|(version, _)| version);
+        let versions = list::<CatalogVersion>(location, timeline, None).await?;
+        let version = versions.last().map(|(version, _)| *version);
         if version < self.newest_version || version.is_none() && !marks.is_empty() {
             return missing(format!("the newest version in {}", CatalogVersion::directory(timeline)));
         }
@@ -60,7 +61,7 @@ impl KeyspaceAudit {
         let latest_ms = heads.iter().map(|(head, _)| head.time_ms).fold(now_ms(), u64::max);
         let retained_ms = context.options.retention.as_millis() as u64 / 10 * 9;
         let kept_since_ms = if retained_ms == 0 { 0 } else { latest_ms.saturating_sub(retained_ms) };
-        if let Some((writer, sequence)) = self.lost_pack(&packs, timeline.created_ms(), kept_since_ms) {
+        if let Some((writer, sequence)) = self.lost_pack(&packs, started_ms(timeline, &versions), kept_since_ms) {
             return missing(format!("{}/{writer:016x}-{sequence:020}", Pack::directory(timeline)));
         }
         let writers = packs.chunk_by(|(a, _), (b, _)| a.writer == b.writer);
@@ -86,5 +87,28 @@ impl KeyspaceAudit {
             last.time_ms > kept_since_ms && packs.binary_search_by_key(*last, |(pack, _)| *pack).is_err()
         };
         self.last_packs.iter().find(is_lost).map(|pack| (pack.writer, pack.sequence))
+    }
+}
+
+/// A time before the timeline's first pack, or before retention's cutoff. The ID alone is not enough: it sorts after its
+/// predecessor's, and so can have the time of a clock that was once ahead.
+fn started_ms(timeline: TimelineId, versions: &[Stored<CatalogVersion>]) -> u64 {
+    versions.iter().map(|(version, _)| version.time_ms).fold(timeline.created_ms(), u64::min)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::ClusterId;
+
+    #[test]
+    fn the_first_pack_may_expire_although_an_earlier_timeline_began_in_the_future() {
+        let cluster = ClusterId::new(1);
+        let timeline = TimelineId::new(cluster, 100, Some(TimelineId::new(cluster, 9000, None)));
+        let started_ms = started_ms(timeline, &[(CatalogVersion { next: 1, time_ms: 100, table_bytes: 0 }, 0)]);
+        let packs = [(Pack { writer: 7, sequence: 1, time_ms: 300, table_bytes: 0 }, 0)];
+        for (kept_since_ms, lost) in [(50, Some((7, 0))), (200, None)] {
+            assert_eq!(KeyspaceAudit::default().lost_pack(&packs, started_ms, kept_since_ms), lost);
+        }
     }
 }

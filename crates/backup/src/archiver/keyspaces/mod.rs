@@ -84,8 +84,6 @@ struct BaseAttempts {
     backoff: Backoff,
     /// Set after a failure.
     retry_at: Option<Instant>,
-    /// Since when the newest segments have had no base, and so cannot be restored.
-    needed_since: Option<Instant>,
 }
 
 impl<'a> KeyspaceArchiver<'a> {
@@ -200,10 +198,7 @@ impl Replicas<'_> {
         stream.context.status.base_taken(mark.base.as_ref().map(|base| base.time_ms));
         let run_without_base = mark.base.is_none().then_some(mark.run_first);
         let kind = bases::due(&stream.context, run_without_base, mark.base.as_ref());
-        let mut attempts = stream.base_attempts.lock();
-        attempts.needed_since = run_without_base.map(|_| attempts.needed_since.unwrap_or_else(Instant::now));
-        let is_waiting = attempts.retry_at.is_some_and(|at| at > Instant::now());
-        drop(attempts);
+        let is_waiting = stream.base_attempts.lock().retry_at.is_some_and(|at| at > Instant::now());
         Some((stream, Home::Shared(ledger.timeline?, track), kind.filter(|_| !is_waiting)?))
     }
 
@@ -215,7 +210,6 @@ impl Replicas<'_> {
                 || stream.tail().is_none_or(|tail| home != Home::Shared(home.timeline(), tail.track))
         };
         let Some(base) = bases::upload(&stream.context, home, kind, is_obsolete).await? else { return Ok(()) };
-        stream.base_attempts.lock().needed_since = None;
         let ledger = &mut *self.ledger.lock();
         // There may have been a gap or a new timeline during the upload.
         if let Some(mark) = ledger.marks.get_mut(&stream.keyspace)
@@ -245,13 +239,11 @@ impl Stream {
     fn observe(&self) {
         let Context { source, status, .. } = &self.context;
         if !self.leads() && self.tail().is_none() {
-            self.base_attempts.lock().needed_since = None;
             return status.end();
         }
         status.begin();
         status.applied(source.next_index());
         let current = status.get();
-        let without_base = self.base_attempts.lock().needed_since.map(|since| since.elapsed()).unwrap_or_default();
-        source.report(current.lag.max(without_base), current.last_gap, current.error);
+        source.report(current.lag, current.last_gap, current.error);
     }
 }
