@@ -6,6 +6,7 @@ use crate::cluster::autopilot::Agent;
 use crate::cluster::{Member, membership};
 use crate::fleet::Fleet;
 use crate::fleet::survey::Survey;
+use quorate_core::AlarmKind;
 use quorate_core::Term;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -128,6 +129,7 @@ impl Observer {
         let cluster = fleet.cluster();
         let catalog = fleet.catalog()?;
         let is_active = membership::active(cluster, &fleet.config);
+        let alarms = cluster.state.store.alarms();
         let mut view = View {
             members: Vec::new(),
             cluster_size: None,
@@ -175,6 +177,7 @@ impl Observer {
                 data,
                 intent,
                 has_replicas: catalog.has_replica_on(id),
+                has_no_space_alarm: alarms.iter().any(|it| it.member.get() == id && it.kind == AlarmKind::NoSpace),
                 runs_autopilot: description.is_some(),
                 zone: description.map_or_else(|| survey.zone(id).to_owned(), |description| description.zone),
             });

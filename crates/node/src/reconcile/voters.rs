@@ -29,6 +29,8 @@ pub(super) struct MemberView {
     pub intent: Intent,
     /// Whether the catalog lists a replica of a named keyspace on it.
     pub has_replicas: bool,
+    /// Whether its NOSPACE alarm blocks writes to the default keyspace.
+    pub has_no_space_alarm: bool,
     /// Whether it has recently reported that it does.
     pub runs_autopilot: bool,
     /// Empty if it has none or is unreachable.
@@ -96,6 +98,8 @@ pub(super) enum Change {
     },
     Demote(u64),
     Remove(u64),
+    /// Clears the alarm of a dead learner that cannot be removed yet. It raises that again if it returns still full.
+    ClearNoSpace(u64),
     /// Gives a catalog-only learner the data, so that it can vote.
     CopyData(u64),
     /// Makes learners catalog-only.
@@ -208,8 +212,14 @@ fn maintain_voters(members: &[MemberView], voters: &[&MemberView], size: usize) 
     if let Some(learner) = learner.filter(|_| voters.len() + pending < size) {
         return Some(Change::Promote(learner));
     }
-    let dead_learner = members.iter().find(|it| !it.is_voter() && it.health == Health::Dead && !it.has_replicas);
-    dead_learner.map(|member| Change::Remove(member.id)).or_else(|| rebalance(members, voters, learner?))
+    let dead_learners = || members.iter().filter(|it| !it.is_voter() && it.health == Health::Dead);
+    if let Some(empty) = dead_learners().find(|it| !it.has_replicas) {
+        return Some(Change::Remove(empty.id));
+    }
+    if let Some(full) = dead_learners().find(|it| it.has_no_space_alarm) {
+        return Some(Change::ClearNoSpace(full.id));
+    }
+    rebalance(members, voters, learner?)
 }
 
 /// Moves a vote to the learner if that evens out the zones. Only while every voter is stable and labelled.

@@ -2,7 +2,7 @@ use super::*;
 
 /// One word per member, with IDs from 1: role (`L`eader, `f`ollower, `l`earner, `p`ending), health (`+` stable,
 /// `~` reachable, `?` unreachable, `x` dead), and any of: a zone, `-` (reports nothing), `0` (catalog-only), `%`
-/// (copying), `#` (has replicas), `_` (draining) and `!` (leaving).
+/// (copying), `#` (has replicas), `*` (NOSPACE), `_` (draining) and `!` (leaving).
 fn view(text: &str, size: usize, has_keyspaces: bool) -> View {
     let member = |(word, id): (&str, u64)| {
         let has = |mark| word[2..].contains(mark);
@@ -20,6 +20,7 @@ fn view(text: &str, size: usize, has_keyspaces: bool) -> View {
                 .find(|it| has(it.0))
                 .map_or(Intent::Stay, |it| it.1),
             has_replicas: has('#'),
+            has_no_space_alarm: has('*'),
             runs_autopilot: !has('-'),
             zone: word[2..].chars().filter(char::is_ascii_lowercase).collect(),
         }
@@ -51,6 +52,8 @@ fn steps() {
         ("L+ f+ f+ fx- fx-", 3, Some(Change::Remove(4))),
         ("L+ f+ f+ f+ f+", 3, None),
         ("L+ f+ f+ lx-", 3, Some(Change::Remove(4))),
+        ("L+ f+ f+ lx-#*", 3, Some(Change::ClearNoSpace(4))),
+        ("L+ f+ f+ l?-#*", 3, None),
         ("L+a f+a f+b l+c", 3, Some(Change::Swap { voter: 2, learner: 4 })),
         ("L+a f+a f+b l+b", 3, None),
         ("L+a f+a f~b l+c", 3, None),

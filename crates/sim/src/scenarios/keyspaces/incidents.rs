@@ -3,7 +3,7 @@
 use super::scripted::{assert_value, holders, put, start, wait_for_leader_of};
 use super::{replica_files, settings};
 use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet, address};
-use quorate_core::MemberId;
+use quorate_core::{Alarm, AlarmKind, MemberId};
 use quorate_node::{
     DEFAULT_KEYSPACE, Keyring, KeyspaceError, KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceStatus,
     MasterKey,
@@ -165,9 +165,12 @@ fn a_lost_keyspace_does_not_keep_a_dead_voter_from_being_replaced() {
     fleet.create_keyspace("t", settings(1, "t"));
     put(&mut fleet, "t", "kept");
     fleet.boot(&[3]);
+    let alarm = Alarm { member: member_id(&fleet, 2), kind: AlarmKind::NoSpace };
+    fleet.cluster.call(2, move |node| async move { node.alarm_set(alarm, true).await }).unwrap();
     kill(&mut fleet, &[2]);
     fleet.wait_voters(&[0, 1, 3]);
     fleet.run_for(DEAD_MEMBER_TIMEOUT);
+    assert_eq!(fleet.cluster.handles[0].node().unwrap().alarms(), [], "the dead member still blocks writes");
     fleet.boot(&[2]);
     fleet.wait_healthy();
     assert_value(&mut fleet, "t", "kept");
