@@ -275,7 +275,8 @@ impl Evaluator<'_> {
                      `quorate keyspace update`"
                 }
                 "CORRUPT" => {
-                    "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`"
+                    "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`; with \
+                     autopilot (--join), restart it with an empty data directory instead"
                 }
                 _ => "Check the member's log, fix the cause and run `quorate alarm disarm`",
             };
@@ -299,7 +300,8 @@ impl Evaluator<'_> {
                 let remedy = if self.observation.quorum_error.is_some() {
                     "Start it or repair its network. If it is running, its log says what it waits for"
                 } else {
-                    "Start it or repair its network. If its data is lost, run `quorate member replace`"
+                    "Start it or repair its network. If its data is lost, run `quorate member replace`; with autopilot \
+                     (--join), start it with an empty data directory instead"
                 };
                 self.flag(Severity::Warning, Check::Member, member.label(), format!("is down: {reason}"), remedy);
             }

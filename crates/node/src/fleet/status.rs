@@ -175,6 +175,10 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
 fn replica_problem(replica: &Replica, leadership: Option<&Leadership>, survey: &Survey) -> Option<String> {
     let (name, report) = (survey.name(replica.member_id), survey.report(replica));
     match (survey.condition(replica), report) {
+        // It counts towards the quorum, but cannot acknowledge a write yet.
+        (Condition::Running, Some(report)) if report.is_voter && report.is_receiving_snapshot => {
+            Some(format!("the replica on {name} is catching up from a snapshot"))
+        }
         (Condition::Running, _) => {
             stall(replica, leadership, survey).map(|stall| format!("the replica on {name} has stalled: {stall}"))
         }
