@@ -11,9 +11,7 @@ use quorate_core::auth::PasswordHash;
 use quorate_core::{Caller, GroupId, MemberId};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{self as pb, ReplicaState};
-use quorate_proto::quorate_v1::{
-    KeyspaceDeleteRequest, KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse,
-};
+use quorate_proto::quorate_v1::{KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -110,17 +108,6 @@ impl Node {
         (request.name, request.settings) = (name.to_owned(), Some(settings));
         self.fleet().submit(Kind::Update(request)).await?;
         self.status_of(name).await
-    }
-
-    /// Deletes a keyspace. Each member then deletes its data, and fails the handles to it with [`Error::Stopped`].
-    ///
-    /// # Errors
-    /// [`KeyspaceError::NotFound`]; [`KeyspaceError::Invalid`] for the default keyspace; no leader in time.
-    pub async fn delete_keyspace(&self, name: &str) -> Result<(), KeyspaceError> {
-        self.check_manager()?;
-        let mut request = KeyspaceDeleteRequest::default();
-        name.clone_into(&mut request.name);
-        self.fleet().submit(Kind::Delete(request)).await.map(drop)
     }
 
     /// Queries all members for the state of all keyspaces. The default comes first, and the others by name.

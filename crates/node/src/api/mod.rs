@@ -7,6 +7,7 @@ mod default_keyspace;
 mod execute;
 mod fleet;
 mod keyspace;
+mod keyspace_delete;
 mod keyspace_restore;
 mod keyspace_urls;
 mod keyspaces;

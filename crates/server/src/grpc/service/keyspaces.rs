@@ -6,36 +6,13 @@ use crate::grpc::context::RequestContext;
 use crate::status::{keyspace_status, rejected};
 use quorate_core::auth::PasswordHash;
 use quorate_core::{MemberId, Rejection};
-use quorate_node::{DEFAULT_KEYSPACE, Node};
+use quorate_node::DEFAULT_KEYSPACE;
 use quorate_proto::quorate_v1 as pb;
 use rand::distr::{Alphanumeric, SampleString};
-use std::time::Duration;
-use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 /// The length of a generated password, which gives 142 bits of entropy.
 const PASSWORD_CHARS: usize = 24;
-
-/// How long a deletion waits for the keyspace's backups. It is below the clients' usual timeout of 5 s.
-const BACKUP_WAIT_MAX: Duration = Duration::from_secs(3);
-const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How much the reported lag of a backup can be below the true one.
-const LAG_ERROR_MAX: Duration = Duration::from_millis(600);
-
-/// Waits until the keyspace's backups have every write from before this call, so that a deletion can be undone.
-async fn wait_for_backups(node: &Node, name: &str) {
-    let began = Instant::now();
-    loop {
-        let waited = began.elapsed();
-        // The deletion reports the same error.
-        let Ok(status) = node.keyspace_status(name).await else { return };
-        if status.backups.iter().all(|backup| Duration::from_millis(backup.lag_millis) + LAG_ERROR_MAX < waited) {
-            return;
-        }
-        tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
-    }
-}
 
 #[tonic::async_trait]
 impl Keyspaces for RequestContext {
@@ -58,10 +35,7 @@ impl Keyspaces for RequestContext {
     }
 
     async fn keyspace_delete(&self, request: Request<pb::KeyspaceDeleteRequest>) -> Rpc<pb::KeyspaceDeleteResponse> {
-        let name = request.into_inner().name;
-        // A backup that is failing must not prevent the deletion.
-        let _ = tokio::time::timeout(BACKUP_WAIT_MAX, wait_for_backups(&self.node, &name)).await;
-        self.node.delete_keyspace(&name).await.map_err(keyspace_status)?;
+        self.node.delete_keyspace(&request.into_inner().name).await.map_err(keyspace_status)?;
         Ok(Response::new(pb::KeyspaceDeleteResponse::default()))
     }
 
