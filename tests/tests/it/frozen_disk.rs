@@ -129,6 +129,11 @@ fn the_only_worker_stays_free_for_probes() {
     let node = runtime.block_on(async {
         let node = Node::open(dir.path()).await.unwrap();
         node.keyspace().put("key", "value").await.unwrap();
+        // A list of these takes two steps.
+        node.keyspace().put("1", vec![7; 1 << 20]).await.unwrap();
+        for key in 2..=9 {
+            node.keyspace().put(key.to_string(), "value").await.unwrap();
+        }
         node.shutdown().await;
         drop(node);
         // After the restart, only the engine has the record.
@@ -136,12 +141,16 @@ fn the_only_worker_stays_free_for_probes() {
         Node::builder(dir.path()).env(env).open().await.unwrap()
     });
 
+    // Only the first step of that list finds its record in the cache.
+    runtime.block_on(node.range(serializable(KeyRange::Single("1".into())))).unwrap();
+    let long = serializable(KeyRange::From { start: "1".into() });
+
     let frozen = freezer.gate.write().unwrap();
     freezer.gets.store(0, SeqCst);
     let all = serializable(KeyRange::From { start: "a".into() });
     let sorted = RangeRequest { sort_order: SortOrder::Descend, ..all.clone() };
     let mut reads = Vec::new();
-    for request in [serializable(KeyRange::Single("key".into())), all.clone(), sorted] {
+    for request in [serializable(KeyRange::Single("key".into())), all.clone(), sorted, long] {
         let node = node.clone();
         reads.push(runtime.spawn(async move { node.range(request).await.unwrap().body.kvs }));
     }
@@ -166,7 +175,7 @@ fn the_only_worker_stays_free_for_probes() {
 
     drop(frozen);
     for read in reads {
-        assert_eq!(runtime.block_on(read).unwrap()[0].value, "value");
+        assert_eq!(runtime.block_on(read).unwrap().last().unwrap().value, "value");
     }
     runtime.block_on(node.shutdown());
 }

@@ -101,10 +101,12 @@ pub(crate) async fn range(
                 while parts.len() < PARTS_IN_FLIGHT_MAX
                     && let Some(revs) = cursor.skip_records(view, KEYS_PER_PART)
                 {
-                    parts.push_back(runtime.spawn(load_part(view.clone(), revs, read_permit.clone())));
+                    let view = view.clone();
+                    let read_permit = read_permit.clone();
+                    parts.push_back(runtime.spawn(disk_reads::run(move || load_part(&view, &revs, &read_permit))));
                 }
                 let Some(part) = parts.next().await else { break };
-                match part.unwrap_or(Err(Error::Stopped)) {
+                match part.unwrap_or(Err(Error::Stopped)).flatten() {
                     Ok(kvs) => reply.kvs.extend(kvs),
                     Err(error) => {
                         // The other parts share the permit, whose memory the client's next read may need.
@@ -147,15 +149,15 @@ fn in_memory<T>(view: &ReadView, read: impl FnOnce(&BoundedView<'_>) -> Result<T
 }
 
 /// Loads the values of a part of a large range. They are scattered over the disk, so several threads share the work.
-async fn load_part(view: ReadView, revs: Vec<Rev>, read_permit: Arc<ReadPermit>) -> Result<Vec<KeyValue>, Error> {
-    let (mut kvs, mut step_bytes) = (Vec::with_capacity(revs.len()), 0);
+fn load_part(view: &ReadView, revs: &[Rev], read_permit: &ReadPermit) -> Result<Vec<KeyValue>, Error> {
+    let mut kvs = Vec::with_capacity(revs.len());
+    let mut step_bytes = 0;
     for rev in revs {
-        let kv = view.listed_record(rev)?.into_key_value().expect("the index points to puts");
+        let kv = view.listed_record(*rev)?.into_key_value().expect("the index points to puts");
         step_bytes += held_bytes(&kv);
         kvs.push(kv);
         if step_bytes >= BYTES_PER_STEP {
             read_permit.memory.add(std::mem::take(&mut step_bytes))?;
-            tokio::task::yield_now().await;
         }
     }
     read_permit.memory.add(step_bytes).map(|()| kvs)
