@@ -173,7 +173,8 @@ impl Worker {
         if !self.rpc.grant(member, lease, 5).await {
             return;
         }
-        let put = Op::Put { key: "x/leased".to_owned(), value: self.unique_value(counter), lease };
+        // With a shared key, an earlier put that timed out could still detach it from this lease.
+        let put = Op::Put { key: format!("x/leased/{lease:x}"), value: self.unique_value(counter), lease };
         if let (Outcome::Done { .. }, Some(user)) =
             (self.rpc.run(self.number, member, put).await, self.authenticate(USER).await)
         {
