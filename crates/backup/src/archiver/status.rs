@@ -188,3 +188,21 @@ impl StatusReader {
         state.log(error);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archived_log_lags_for_as_long_as_it_has_no_base() {
+        let status = StatusReader::default();
+        status.set_needs_base(true);
+        std::thread::sleep(Duration::from_millis(5));
+        status.applied(7);
+        status.archived(7, now_ms());
+        status.set_needs_base(true);
+        assert!(status.get().lag >= Duration::from_millis(5));
+        status.set_needs_base(false);
+        assert_eq!(status.get().lag, Duration::ZERO);
+    }
+}

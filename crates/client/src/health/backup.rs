@@ -12,7 +12,7 @@ const RECENT_GAP: Duration = Duration::from_hours(1);
 
 const STORE_REMEDY: &str = "Check the object store, the member's credentials for it, and its log";
 const GAP_REMEDY: &str = "Check with `quorate backup list` that a new window has begun. The member's log gives the \
-    cause; after an outage, raise --backup-buffer-bytes";
+    cause, such as deleted objects. After an outage, raise --backup-buffer-bytes";
 
 fn backup_of(member: &MemberObservation) -> Option<&BackupReport> {
     if let Report::Received(report) = &member.report { report.backup.as_ref() } else { None }

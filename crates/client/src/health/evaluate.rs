@@ -287,7 +287,8 @@ impl Evaluator<'_> {
     fn endpoints(&mut self) {
         for (url, error) in &self.observation.failed_endpoints {
             let message = format!("endpoint {url} does not respond: {error}");
-            let remedy = "Check the address, the member's client listener and its certificate";
+            let remedy = "Unless the member is starting or catching up, check the address, its client \
+                          listener and its certificate";
             self.add(Severity::Warning, Check::Endpoint, message, remedy);
         }
     }

@@ -69,10 +69,9 @@ pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey)
         [] => String::new(),
         zones => format!(" in zones {}", zones.join(", ")),
     };
-    Err(format!(
-        "cannot place {wanted} replicas of keyspace {:?}: {available} members{zones} are up and not draining",
-        record.name
-    ))
+    let members =
+        if available == 1 { format!("1 member{zones} is") } else { format!("{available} members{zones} are") };
+    Err(format!("cannot place {wanted} replicas of keyspace {:?}: {members} up and not draining", record.name))
 }
 
 /// How many of `holders` are in the zone of `member`. Members without a zone share none.

@@ -81,7 +81,10 @@ impl BumpArgs {
             return Ok(fixed_bump("set this machine's clock and restore again"));
         }
         if members > 1 {
-            return Ok(fixed_bump(&format!("restore every member with --revision-time={}", now.as_secs())));
+            return Ok(fixed_bump(&format!(
+                "restore every member with the same --revision-time, such as {}",
+                now.as_secs()
+            )));
         }
         Ok(bump_to_time(now))
     }

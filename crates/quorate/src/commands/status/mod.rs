@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Arguments of `status`.
 #[derive(Debug, Clone, Args)]
 pub struct StatusArgs {
-    /// First wait up to this long for a quorum and for every member to respond, and fail if that does not happen
+    /// First wait up to this long until every keyspace has a quorum and every member responds, and fail otherwise
     #[arg(long, value_name = "DURATION", value_parser = go_compat::parse_duration)]
     wait: Option<Duration>,
 }
@@ -119,13 +119,15 @@ impl Status {
         Ok(Self { is_auth_enabled, ..Self::new(observation) })
     }
 
-    /// Whether there is a quorum and every member responds.
+    /// Whether every keyspace has a quorum and every member responds.
     fn is_complete(&self) -> bool {
         let Observation { quorum_error, members, failed_endpoints, .. } = &self.observation;
         // A member that has just joined publishes its client URLs a moment later.
         let have_joined = self.keyspace.is_some() || members.iter().all(|member| !member.client_urls.is_empty());
         let are_up = members.iter().all(|member| member.liveness == Liveness::Up);
-        quorum_error.is_none() && failed_endpoints.is_empty() && have_joined && are_up
+        // After a restart, named keyspaces elect their leaders later than the default one.
+        let have_leaders = self.observation.keyspaces.iter().flatten().all(|keyspace| keyspace.state != "unavailable");
+        quorum_error.is_none() && have_leaders && failed_endpoints.is_empty() && have_joined && are_up
     }
 
     fn backup(&self) -> Backup<'_> {
@@ -139,6 +141,23 @@ impl Status {
             Some(_) => Backup::NoUploader,
             None if reports.is_empty() => Backup::Unknown,
             None => Backup::Off,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_continues_while_a_keyspace_has_no_leader() {
+        for (state, is_complete) in [("healthy", true), ("degraded", true), ("unavailable", false)] {
+            let mut keyspace = KeyspaceStatus::default();
+            keyspace.state = state.into();
+            let mut observation = Observation::unavailable("");
+            observation.quorum_error = None;
+            observation.keyspaces = Ok(vec![keyspace]);
+            assert_eq!(Status::new(observation).is_complete(), is_complete, "{state}");
         }
     }
 }
