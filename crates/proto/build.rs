@@ -47,6 +47,8 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("StatusRequest", "with_report"),
     ("MemberStatus", "report"),
     ("Hello", "tunnel"),
+    ("SnapshotBegin", "resume"),
+    ("SnapshotReply", "records"),
     ("Request", "fleet"),
     ("Response", "fleet"),
     ("Node", "replica"),

@@ -46,7 +46,9 @@ pub use engine::{
 pub use error::{EngineError, StorageError};
 pub use hash::{HashKv, Hasher};
 pub use maintenance::{Progress, WriteBackReport};
-pub use snapshot::{Exporter, Installer, NewCluster, REVISION_BUMP, SnapshotMeta, bump_amount, bump_to};
+pub use snapshot::{
+    ExportPosition, Exporter, Installer, NewCluster, REVISION_BUMP, SnapshotMeta, bump_amount, bump_to,
+};
 pub use store::{Applied, Metrics, Store, StoreConfig, Writer};
 pub use system_tables::CatalogRows;
 pub use view::ReadView;

@@ -5,12 +5,14 @@
 
 use crate::codec::{Decoder, Encoder};
 use crate::compression::{Dictionaries, Ledger, RecordWriter, Trainer};
+use crate::engine::bulk::BulkWriter;
 use crate::engine::{Batch, stored_name, stored_order};
 use crate::index::{Entry, IndexTree, NEWEST};
 use crate::keys::Keys;
 use crate::rows::{self, CompactionState, GroupState, TableDigest};
 use crate::store::{Generation, WriterState};
 use crate::system_tables::{SystemKey, SystemTables};
+use crate::write_buffer::StoredRecord;
 use crate::{Applied, ReadView, Result, StorageError, Store};
 use bytes::Bytes;
 use quorate_core::{
@@ -22,8 +24,6 @@ use std::sync::Arc;
 const META_VERSION: u32 = 1;
 /// Bytes of rows per batch during an install.
 const BATCH_BYTES: usize = 4 << 20;
-/// An install flushes the engine after this many bytes.
-const FLUSH_BYTES: usize = 64 << 20;
 
 /// A snapshot's header: everything except the records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -223,8 +223,23 @@ pub(crate) fn bumped(revision: Revision, bump: u64) -> Result<Revision> {
 pub struct Exporter {
     view: ReadView,
     meta: SnapshotMeta,
+    position: ExportPosition,
+    /// The records after `position` that have already been read.
+    read_ahead: std::vec::IntoIter<StoredRecord>,
+}
+
+/// How far an [`Exporter`] has come. The default is its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ExportPosition {
     next: Rev,
-    sent: u64,
+    records: u64,
+}
+
+impl ExportPosition {
+    /// The number of records before this position.
+    pub fn records(&self) -> u64 {
+        self.records
+    }
 }
 
 impl Exporter {
@@ -238,12 +253,23 @@ impl Exporter {
     pub fn drop_keys_and_leases(&mut self) {
         (self.meta.revision, self.meta.compacted, self.meta.records) = (Revision::INITIAL, Revision::ZERO, 0);
         self.meta.tables.leases.clear();
-        self.next = Rev::new(Revision::INITIAL.next(), 0);
+        self.position.next = Rev::new(Revision::INITIAL.next(), 0);
     }
 
     /// Restarts from the first record.
     pub fn rewind(&mut self) {
-        (self.next, self.sent) = (Rev::default(), 0);
+        self.seek(ExportPosition::default());
+    }
+
+    /// The position after the records that were returned so far.
+    pub fn position(&self) -> ExportPosition {
+        self.position
+    }
+
+    /// Continues from a position of this exporter.
+    pub fn seek(&mut self, position: ExportPosition) {
+        self.position = position;
+        self.read_ahead = Vec::new().into_iter();
     }
 
     /// Returns about `bytes_max` bytes of the next records in order, or none at the end. Fails if any record is
@@ -253,25 +279,21 @@ impl Exporter {
         let mut bytes = 0;
         let generation = self.view.generation();
         while bytes < bytes_max {
-            let chunk = generation.read_chunk(self.next, self.meta.revision)?;
-            if chunk.is_empty() {
-                break;
+            if self.read_ahead.len() == 0 {
+                self.read_ahead = generation.read_chunk(self.position.next, self.meta.revision)?.into_iter();
             }
-            for record in chunk.into_iter().map(|entry| entry.record) {
-                if bytes >= bytes_max {
-                    break;
-                }
-                self.next = Rev::new(record.rev.main, record.rev.sub + 1);
-                if generation.retains(&record, self.meta.compacted) {
-                    bytes += record.payload_bytes();
-                    records.push(record);
-                }
+            let Some(StoredRecord { record, .. }) = self.read_ahead.next() else { break };
+            self.position.next = Rev::new(record.rev.main, record.rev.sub + 1);
+            if generation.retains(&record, self.meta.compacted) {
+                bytes += record.payload_bytes();
+                records.push(record);
             }
         }
-        self.sent += records.len() as u64;
-        if records.is_empty() && self.sent != self.meta.records {
+        self.position.records += records.len() as u64;
+        if records.is_empty() && self.position.records != self.meta.records {
             let key = generation.keys.record(Rev::default());
-            let what = format!("the history is incomplete: found {} of {} records", self.sent, self.meta.records);
+            let what =
+                format!("the history is incomplete: found {} of {} records", self.position.records, self.meta.records);
             return Err(rows::corrupt(&key, &what));
         }
         Ok(records)
@@ -304,7 +326,7 @@ impl Store {
             (ReadView::new(generation, newest.revision, newest.compacted), meta)
         };
         meta.records = view.generation().index.count_retained(meta.compacted, meta.revision);
-        Exporter { view, meta, next: Rev::default(), sent: 0 }
+        Exporter { view, meta, position: ExportPosition::default(), read_ahead: Vec::new().into_iter() }
     }
 
     /// Starts installing a snapshot. The store keeps serving its current state until the install finishes.
@@ -324,7 +346,7 @@ impl Store {
             pending: None,
             records: 0,
             batch: Batch::default(),
-            unflushed_bytes: 0,
+            writer: BulkWriter::new(self.engine.clone()),
             dictionaries: Dictionaries::default(),
             ledger: Ledger::default(),
             trainer: Trainer::new(self.config),
@@ -348,7 +370,7 @@ pub struct Installer {
     pending: Option<Record>,
     records: u64,
     batch: Batch,
-    unflushed_bytes: usize,
+    writer: BulkWriter,
     dictionaries: Dictionaries,
     ledger: Ledger,
     trainer: Trainer,
@@ -393,24 +415,18 @@ impl Installer {
         let Some(training) = self.trainer.take_due() else { return Ok(()) };
         // The samples are read from the engine.
         self.write()?;
+        self.writer.wait()?;
         if let Some(dictionary) = training.run(self.store.engine.as_ref(), self.keys, &self.dictionaries)?
-            && let Some(id) = dictionary.put(self.keys, &mut self.ledger, revision, &mut self.batch)
+            && let Some(id) = self.ledger.put_dictionary(&dictionary, self.keys, revision, &mut self.batch)
         {
             self.dictionaries.insert(id, dictionary);
         }
         Ok(())
     }
 
+    /// Starts writing the batch. [`BulkWriter::wait`] finishes that.
     fn write(&mut self) -> Result<()> {
-        let batch = std::mem::take(&mut self.batch);
-        self.store.engine.write(&batch)?;
-        // An engine may reserve twice the size of unflushed data. Flushing as we go also keeps the final flush short.
-        self.unflushed_bytes += batch.bytes();
-        if self.unflushed_bytes >= FLUSH_BYTES {
-            self.store.engine.flush()?;
-            self.unflushed_bytes = 0;
-        }
-        Ok(())
+        Ok(self.writer.start(std::mem::take(&mut self.batch))?)
     }
 
     /// Call after the last record. Verifies that the snapshot is complete and writes everything except the state row,
@@ -481,6 +497,7 @@ impl Installer {
             self.batch.put(key, row);
         }
         self.write()?;
+        self.writer.wait()?;
         let (engine, index) = (self.store.engine.clone(), std::mem::take(&mut self.index));
         let generation = Generation::new(engine, self.keys, index, after.tables.clone(), &state, self.store.config);
         *generation.dictionaries.write() = std::mem::take(&mut self.dictionaries);
@@ -540,6 +557,8 @@ impl Installer {
 
 impl Drop for Installer {
     fn drop(&mut self) {
+        // Cleanup must not run before the last rows arrive. Whether they do no longer matters.
+        let _ = self.writer.wait();
         self.store.persistence.lock().installing.remove(&self.keys.generation);
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! Unlike recovery, [`check`] continues after a fault, from the next valid record.
 
+use crate::body;
+use crate::cipher::BodyCipher;
 use crate::disk::Disk;
 use crate::error::WalError;
 use crate::format::{Kind, RECORD_ALIGN, SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
@@ -75,6 +77,28 @@ pub trait CheckVisitor {
 /// # Errors
 /// The directory cannot be listed.
 pub fn check(disk: &dyn Disk, dir: &Path, visitor: &mut dyn CheckVisitor) -> Result<WalCheck, WalError> {
+    check_log(disk, dir, None, visitor)
+}
+
+/// Like [`check`], for a log that was written with `cipher`. The visitor receives plaintext.
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn check_encrypted(
+    disk: &dyn Disk,
+    dir: &Path,
+    cipher: &dyn BodyCipher,
+    visitor: &mut dyn CheckVisitor,
+) -> Result<WalCheck, WalError> {
+    check_log(disk, dir, Some(cipher), visitor)
+}
+
+fn check_log(
+    disk: &dyn Disk,
+    dir: &Path,
+    cipher: Option<&dyn BodyCipher>,
+    visitor: &mut dyn CheckVisitor,
+) -> Result<WalCheck, WalError> {
     let names = disk.list(dir).map_err(|error| WalError::io("list", dir, error))?;
     let mut summary = WalCheck::default();
     let mut sequences = Vec::new();
@@ -87,7 +111,7 @@ pub fn check(disk: &dyn Disk, dir: &Path, visitor: &mut dyn CheckVisitor) -> Res
         }
     }
     sequences.sort_unstable();
-    let mut log = LogCheck { visitor, summary, groups: BTreeMap::new(), floor: 0 };
+    let mut log = LogCheck { cipher, visitor, summary, groups: BTreeMap::new(), floor: 0 };
     let mut next = sequences.first().map(|first| (*first, log.open(disk, dir, *first)));
     for following in sequences.iter().skip(1).map(Some).chain([None]) {
         let Some((sequence, opened)) = next.take() else { break };
@@ -134,6 +158,7 @@ struct GroupCheck {
 }
 
 struct LogCheck<'a> {
+    cipher: Option<&'a dyn BodyCipher>,
     visitor: &'a mut dyn CheckVisitor,
     summary: WalCheck,
     groups: BTreeMap<u32, GroupCheck>,
@@ -231,7 +256,7 @@ impl LogCheck<'_> {
         }
         let state = self.groups.entry(group).or_default();
         match kind {
-            Kind::Append => {
+            Kind::Append | Kind::CompressedAppend => {
                 let is_empty = state.first == state.next;
                 let purged = state.purged.is_some_and(|(_, purged)| index <= purged);
                 let follows = (is_empty || index == state.next) && !purged;
@@ -242,7 +267,8 @@ impl LogCheck<'_> {
                 if !follows {
                     return Err(format!("group {group}: entry {index} does not follow the previous entry"));
                 }
-                self.visitor.entry(group, LogEntry { term, index, body: Bytes::copy_from_slice(body) })
+                let stored = LogEntry { term, index, body: Bytes::copy_from_slice(body) };
+                self.visitor.entry(group, body::decode(self.cipher, group, kind, stored)?)
             }
             Kind::Truncate | Kind::Rewrite => {
                 state.next = state.next.min(index).max(state.first);

@@ -1,11 +1,7 @@
-//! Optional encryption of entry bodies. The queue and the cache hold plaintext, and only the disk sees ciphertext.
+//! Optional encryption of entry bodies.
 
-use crate::check::{CheckVisitor, WalCheck, WalFault, check};
-use crate::disk::Disk;
-use crate::error::WalError;
 use crate::state::LogEntry;
 use bytes::Bytes;
-use std::path::Path;
 
 /// An authenticated cipher for the bodies of entries.
 ///
@@ -40,33 +36,5 @@ pub(crate) fn open_entry(cipher: &dyn BodyCipher, group: u32, stored: LogEntry) 
     match cipher.open(&context(group, &stored), &stored.body) {
         Some(body) => Ok(LogEntry { body: Bytes::from(body), ..stored }),
         None => Err(format!("entry {} of group {group} fails authentication", stored.index)),
-    }
-}
-
-/// Like [`check`], for a log that was written with `cipher`. The visitor receives plaintext.
-///
-/// # Errors
-/// The directory cannot be listed.
-pub fn check_encrypted(
-    disk: &dyn Disk,
-    dir: &Path,
-    cipher: &dyn BodyCipher,
-    visitor: &mut dyn CheckVisitor,
-) -> Result<WalCheck, WalError> {
-    check(disk, dir, &mut Decrypting { cipher, visitor })
-}
-
-struct Decrypting<'a> {
-    cipher: &'a dyn BodyCipher,
-    visitor: &'a mut dyn CheckVisitor,
-}
-
-impl CheckVisitor for Decrypting<'_> {
-    fn entry(&mut self, group: u32, entry: LogEntry) -> Result<(), String> {
-        self.visitor.entry(group, open_entry(self.cipher, group, entry)?)
-    }
-
-    fn fault(&mut self, fault: WalFault) {
-        self.visitor.fault(fault);
     }
 }

@@ -6,8 +6,11 @@ use std::path::Path;
 
 /// The first bytes of every segment.
 pub(crate) const MAGIC: [u8; 8] = *b"QRTEWAL\n";
-/// The format version that this build writes, and the newest that it reads.
-pub const FORMAT_VERSION: u32 = 1;
+/// The newest format version that this build reads. It writes that only with
+/// [compression](crate::Wal::set_compression).
+pub const FORMAT_VERSION: u32 = 2;
+/// The version of a segment that has no compressed entries.
+const UNCOMPRESSED_VERSION: u32 = 1;
 /// Size of a segment's header; the first record follows it.
 pub(crate) const SEGMENT_HEADER_BYTES: u64 = 64;
 /// Size of a record's header; the body follows it.
@@ -32,13 +35,16 @@ pub(crate) struct SegmentHeader {
     pub previous_end: u64,
     /// End offset of the preamble, which was durable before the file was renamed to a segment.
     pub preamble_end: u64,
+    /// Whether the segment's version allows [`Kind::CompressedAppend`].
+    pub allows_compression: bool,
 }
 
 impl SegmentHeader {
     pub(crate) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES as usize] {
         let mut out = [0; SEGMENT_HEADER_BYTES as usize];
         out[0..8].copy_from_slice(&MAGIC);
-        out[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        let version = if self.allows_compression { FORMAT_VERSION } else { UNCOMPRESSED_VERSION };
+        out[8..12].copy_from_slice(&version.to_le_bytes());
         out[16..24].copy_from_slice(&self.sequence.to_le_bytes());
         out[24..32].copy_from_slice(&self.nonce.to_le_bytes());
         out[32..40].copy_from_slice(&self.previous_end.to_le_bytes());
@@ -54,13 +60,16 @@ impl SegmentHeader {
             return Err(WalError::Foreign { path: path.to_owned() });
         }
         let (magic, version, crc) = (&bytes[0..8], u32_at(bytes, 8), u32_at(bytes, 12));
-        if magic != MAGIC || version != FORMAT_VERSION || crc != header_crc(bytes) {
+        let mut known_versions = UNCOMPRESSED_VERSION..=FORMAT_VERSION;
+        if magic != MAGIC || !known_versions.contains(&version) || crc != header_crc(bytes) {
             // If the checksum matches once our magic and version are restored, those two fields are corrupt. Otherwise
             // the version takes precedence over the checksum, because a newer format may use another layout.
             let mut repaired = bytes[..SEGMENT_HEADER_BYTES as usize].to_vec();
             repaired[0..8].copy_from_slice(&MAGIC);
-            repaired[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-            let ours = crc == header_crc(&repaired);
+            let ours = known_versions.any(|known| {
+                repaired[8..12].copy_from_slice(&known.to_le_bytes());
+                crc == header_crc(&repaired)
+            });
             return Err(match (ours, magic == MAGIC) {
                 (false, false) => WalError::Foreign { path: path.to_owned() },
                 (false, true) if version > FORMAT_VERSION => {
@@ -76,6 +85,7 @@ impl SegmentHeader {
             nonce: u64_at(bytes, 24),
             previous_end: u64_at(bytes, 32),
             preamble_end: u64_at(bytes, 40),
+            allows_compression: version > UNCOMPRESSED_VERSION,
         })
     }
 }
@@ -103,9 +113,15 @@ pub(crate) enum Kind {
     Mark,
     /// As `Truncate`. The body consists of `Append` records that restore the removed entries.
     Rewrite,
+    /// As `Append`, with a compressed body.
+    CompressedAppend,
 }
 
 impl Kind {
+    pub(crate) const fn is_entry(self) -> bool {
+        matches!(self, Kind::Append | Kind::CompressedAppend)
+    }
+
     const fn code(self) -> u8 {
         match self {
             Kind::Append => 1,
@@ -116,6 +132,7 @@ impl Kind {
             Kind::Floor => 6,
             Kind::Mark => 7,
             Kind::Rewrite => 8,
+            Kind::CompressedAppend => 9,
         }
     }
 
@@ -129,6 +146,7 @@ impl Kind {
             6 => Some(Kind::Floor),
             7 => Some(Kind::Mark),
             8 => Some(Kind::Rewrite),
+            9 => Some(Kind::CompressedAppend),
             _ => None,
         }
     }

@@ -19,7 +19,7 @@
 //! Segments are freed oldest first, so one old entry of an idle group keeps all later segments. Its owner must purge it
 //! (see [`GroupLog::last_pinning`]), [rewrite](GroupLog::rewrite) it, or [remove the group](Wal::remove_group).
 //!
-//! # The format, version 1
+//! # The format, versions 1 and 2
 //!
 //! All integers are little-endian. Offsets and lengths are in bytes.
 //!
@@ -34,7 +34,7 @@
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 8 | magic, `QRTEWAL\n` |
-//! | 8 | 4 | format version, 1 |
+//! | 8 | 4 | format version: 2 if the segment may have compressed entries, otherwise 1 |
 //! | 12 | 4 | CRC-32C of bytes 0 to 11 and 16 to 63 |
 //! | 16 | 8 | sequence number, matching the file name |
 //! | 24 | 8 | nonce: unique among all segments that the node ever writes |
@@ -68,6 +68,7 @@
 //! | 6 | floor | segments with a sequence below `index` may be freed; group is 0 |
 //! | 7 | mark | written on clean shutdown to show that all earlier records are durable; group is 0 |
 //! | 8 | rewrite | as truncate, then replays the append records in its body; only in logs with named keyspaces |
+//! | 9 | compressed append | as append; the body is the entry's length (4 bytes) and a zstd frame |
 //!
 //! **Batches.** A batch is a run of records written and synced together. Only the last batch can be unsynced. A batch
 //! never spans segments, and a segment exceeds its nominal size only to fit a single oversized record. The first batch
@@ -91,12 +92,14 @@
 //!
 //! **Encryption.** With a [`BodyCipher`], the body of each append record is sealed with its group (4 bytes), term and
 //! index as the context. The checksum covers the sealed body, so recovery and scrubbing need no key. The log does not
-//! record whether it is encrypted; its owner must. `<sequence>.wal.staged` files belong to a [`StagedLog`].
+//! record whether it is encrypted; its owner must. `<sequence>.wal.staged` files belong to a [`StagedLog`]. In a
+//! compressed append, only the frame is sealed.
 //!
 //! **Power loss.** The log assumes that 512-byte sector writes are atomic.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
+mod body;
 mod check;
 mod cipher;
 mod deprecated;
@@ -121,8 +124,8 @@ mod state;
 mod tests;
 mod writer;
 
-pub use check::{CheckVisitor, SealedSegment, WalCheck, WalFault, check};
-pub use cipher::{BodyCipher, check_encrypted};
+pub use check::{CheckVisitor, SealedSegment, WalCheck, WalFault, check, check_encrypted};
+pub use cipher::BodyCipher;
 pub use disk::{Disk, DiskFile, OsDisk, SyncTime};
 pub use durable_end::DurableEnd;
 pub use error::WalError;

@@ -1,9 +1,12 @@
 //! The public handles: [`Wal`] for the node's log and [`GroupLog`] for one group.
 
-use crate::cipher::{BodyCipher, open_entry};
+use crate::body;
+use crate::cipher::BodyCipher;
 use crate::disk::Disk;
 use crate::error::WalError;
-use crate::format::{Kind, RECORD_BODY_BYTES_MAX, RECORD_HEADER_BYTES, decode_record, peek_frame, record_bytes};
+use crate::format::{
+    Kind, RECORD_BODY_BYTES_MAX, RECORD_HEADER_BYTES, Record, decode_record, peek_frame, record_bytes,
+};
 use crate::options::WalOptions;
 use crate::prepare::Preparer;
 use crate::queue::{Completion, Op};
@@ -15,6 +18,7 @@ use crate::writer::Writer;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Consecutive entries within this many bytes are fetched with one read.
@@ -156,6 +160,12 @@ impl Wal {
         self.handle.0.pool.set_low_space(low_space);
     }
 
+    /// Sets whether large entries are compressed, from the next segment at the latest. A build that knows only format
+    /// version 1 cannot open a log with such a segment.
+    pub fn set_compression(&self, is_enabled: bool) {
+        self.handle.0.compresses.store(is_enabled, Relaxed);
+    }
+
     /// Calls `observer` with the duration of every write of a batch, without its fsync. Needs [`WalOptions::clock`].
     /// Only the first observer is kept.
     pub fn observe_writes(&self, observer: impl Fn(Duration) + Send + Sync + 'static) {
@@ -272,7 +282,8 @@ impl GroupLog {
         let mut state = self.group.state.lock();
         let live = (state.first_index..).zip(&state.entries).map(|(index, entry)| (index, entry.term));
         let is_current = !entries.is_empty() && live.eq(entries.iter().map(|entry| (entry.index, entry.term)));
-        let fits = check_body(state.record_bytes as usize);
+        let overhead = shared.cipher.as_ref().map_or(0, |cipher| cipher.overhead_bytes());
+        let fits = check_body(entries.iter().map(|entry| record_bytes(entry.body.len() + overhead)).sum());
         if !is_current || fits.is_err() {
             shared.queue.release(permits);
             return fits.map(|()| false);
@@ -293,7 +304,10 @@ impl GroupLog {
             let location = Location::Queued(state.next_ticket);
             state.next_ticket += 1;
             let body_bytes = (entry.body.len() + overhead) as u32;
-            state.push(entry.index, Entry { term: entry.term, body_bytes, location, body: Some(entry.body) });
+            state.push(
+                entry.index,
+                Entry { term: entry.term, body_bytes, stored_bytes: 0, location, body: Some(entry.body) },
+            );
         }
     }
 
@@ -373,12 +387,11 @@ impl GroupLog {
                     let to = rest[near - 1].end().max(first.end());
                     let bytes = read_exact(segment, *from, (to - from) as usize)?;
                     for planned in &rest[..near] {
-                        let stored = planned.decode(segment, self.group.id, &bytes, *from)?;
-                        entries.push(match self.shared().cipher.as_deref() {
-                            Some(cipher) => open_entry(cipher, self.group.id, stored)
-                                .map_err(|problem| WalError::corrupt(&segment.path, planned.offset(), problem))?,
-                            None => stored,
-                        });
+                        let (kind, stored) = planned.decode(segment, self.group.id, &bytes, *from)?;
+                        let entry = body::decode(self.shared().cipher.as_deref(), self.group.id, kind, stored);
+                        entries.push(
+                            entry.map_err(|problem| WalError::corrupt(&segment.path, planned.offset(), problem))?,
+                        );
                     }
                     near
                 }
@@ -394,7 +407,7 @@ impl GroupLog {
         planned
             .iter()
             .filter(|entry| matches!(entry.source, Source::Disk(..)))
-            .map(|entry| entry.body_bytes as usize)
+            .map(|entry| entry.stored_bytes as usize)
             .sum()
     }
 
@@ -407,7 +420,7 @@ impl GroupLog {
         }
     }
 
-    /// On-disk size of the unpurged entries, which is the most that a purge could reclaim.
+    /// The size of the unpurged entries before compression, which is the most that a purge could reclaim.
     pub fn bytes_after_purge(&self) -> u64 {
         self.group.state.lock().record_bytes
     }
@@ -472,7 +485,7 @@ impl GroupLog {
                 }
                 (None, Location::Queued(_)) => unreachable!("only durable entries leave the cache"),
             };
-            planned.push(PlannedEntry { index, term: entry.term, body_bytes: entry.body_bytes, source });
+            planned.push(PlannedEntry { index, term: entry.term, stored_bytes: entry.stored_bytes, source });
         }
         planned
     }
@@ -482,7 +495,7 @@ impl GroupLog {
 struct PlannedEntry {
     index: u64,
     term: u64,
-    body_bytes: u32,
+    stored_bytes: u32,
     source: Source,
 }
 
@@ -502,7 +515,7 @@ impl PlannedEntry {
 
     /// The end offset of the record in its segment.
     fn end(&self) -> u64 {
-        self.offset() + record_bytes(self.body_bytes as usize) as u64
+        self.offset() + record_bytes(self.stored_bytes as usize) as u64
     }
 
     fn is_near(&self, segment: &Arc<Segment>, from: u64) -> bool {
@@ -513,22 +526,22 @@ impl PlannedEntry {
     }
 
     /// Decodes the entry from `bytes`, which were read at offset `from`, and verifies its checksum and identity.
-    fn decode(&self, segment: &Segment, group: u32, bytes: &Bytes, from: u64) -> Result<LogEntry, WalError> {
+    fn decode(&self, segment: &Segment, group: u32, bytes: &Bytes, from: u64) -> Result<(Kind, LogEntry), WalError> {
         let at = (self.offset() - from) as usize;
         let raw = &bytes[at..];
         let frame = peek_frame(raw, segment.nonce, self.offset());
-        let frame = frame.filter(|frame| frame.body_bytes == self.body_bytes as usize);
+        let frame = frame.filter(|frame| frame.body_bytes == self.stored_bytes as usize);
         let record = frame.and_then(|frame| decode_record(raw, &frame).ok());
-        let is_valid = record.is_some_and(|record| {
-            (record.kind, record.group, record.term, record.index) == (Kind::Append, group, self.term, self.index)
+        let record = record.filter(|record| {
+            record.kind.is_entry() && (record.group, record.term, record.index) == (group, self.term, self.index)
         });
-        if !is_valid {
+        let Some(Record { kind, .. }) = record else {
             let problem = format!("entry {} of group {group} does not match what was written", self.index);
             return Err(WalError::corrupt(&segment.path, self.offset(), problem));
-        }
+        };
         let body = at + RECORD_HEADER_BYTES;
-        let body = bytes.slice(body..body + self.body_bytes as usize);
-        Ok(LogEntry { term: self.term, index: self.index, body })
+        let body = bytes.slice(body..body + self.stored_bytes as usize);
+        Ok((kind, LogEntry { term: self.term, index: self.index, body }))
     }
 }
 

@@ -8,6 +8,7 @@
 //! older ones are skipped if the state machines have applied every entry that they could hold. The next segment's
 //! preamble supplies each group's vote and purged position, and the records that remain show which indexes were lost.
 
+use crate::body::uncompressed_bytes;
 use crate::disk::{Disk, DiskFile};
 use crate::error::WalError;
 use crate::format::{
@@ -127,6 +128,7 @@ pub(crate) fn recover(shared: &Shared, sequences: &[u64]) -> Result<LogEnd, WalE
         segment,
         position: end.position,
         preamble_end: header.preamble_end,
+        allows_compression: header.allows_compression,
         allocated_to: file_bytes.max(end.position),
         floor: replay.floor,
         written,
@@ -204,12 +206,13 @@ fn create_log(shared: &Shared) -> Result<LogEnd, WalError> {
     const FIRST: u64 = 1;
     let written = BTreeMap::new();
     let (segment, end, allocated_to) =
-        shared.create_segment(FIRST, 0, |out, nonce| encode_preamble(out, nonce, &written, FIRST))?;
+        shared.create_segment(FIRST, 0, false, |out, nonce| encode_preamble(out, nonce, &written, FIRST))?;
     shared.segments.lock().insert(FIRST, Arc::clone(&segment));
     Ok(LogEnd {
         segment,
         position: end,
         preamble_end: end,
+        allows_compression: false,
         allocated_to,
         floor: FIRST,
         written,
@@ -355,13 +358,13 @@ impl Replay {
             return Ok(());
         }
         let state = self.groups.entry(group).or_default();
-        let is_first_entry = kind == Kind::Append && state.entries.is_empty();
+        let is_first_entry = kind.is_entry() && state.entries.is_empty();
         if is_first_entry || matches!(kind, Kind::Truncate | Kind::Rewrite) {
             let older_end = self.older_ends.entry(group).or_insert(index);
             *older_end = index.min(*older_end);
         }
         match kind {
-            Kind::Append => {
+            Kind::Append | Kind::CompressedAppend => {
                 // Earlier entries may have been purged along with their segments, so the first entry may have any
                 // index. `check` validates it once all purges are known.
                 let expected = if state.entries.is_empty() { index } else { state.end_index() };
@@ -370,8 +373,12 @@ impl Replay {
                     let problem = format!("group {group}: entry {index} does not follow the previous entry");
                     return Err(WalError::corrupt(&segment.path, offset, problem));
                 }
+                let stored_bytes = body.len() as u32;
+                let body_bytes = if kind == Kind::Append { Some(stored_bytes) } else { uncompressed_bytes(body) };
+                let body_bytes = body_bytes
+                    .ok_or_else(|| WalError::corrupt(&segment.path, offset, "the entry's length is invalid"))?;
                 let location = Location::Durable(Position { sequence: segment.sequence, offset });
-                state.push(index, Entry { term, body_bytes: body.len() as u32, location, body: None });
+                state.push(index, Entry { term, body_bytes, stored_bytes, location, body: None });
             }
             Kind::Vote => state.vote = Some(Bytes::copy_from_slice(body)),
             Kind::Committed => state.committed = Some(Bytes::copy_from_slice(body)),

@@ -15,7 +15,8 @@ use tokio::sync::Notify;
 
 /// Files are zero-filled in steps of this size, so that no write waits for a whole segment.
 const ZERO_STEP_BYTES: u64 = 1 << 20;
-static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+/// Linux caches the file in units of these writes, and counts a whole unit as written whenever a batch touches it.
+static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
 const SUFFIX: &str = ".wal";
 const SPARE_PREFIX: &str = "spare-";
@@ -244,6 +245,7 @@ impl Shared {
         &self,
         sequence: u64,
         previous_end: u64,
+        allows_compression: bool,
         first_batch: impl FnOnce(&mut Vec<u8>, u64),
     ) -> Result<(Arc<Segment>, u64, u64), WalError> {
         let nonce = segment_nonce(self.options.node_nonce, sequence);
@@ -251,7 +253,7 @@ impl Shared {
         first_batch(&mut bytes, nonce);
         debug_assert_eq!(bytes.len() % RECORD_ALIGN, 0);
         let end = bytes.len() as u64;
-        let header = SegmentHeader { sequence, nonce, previous_end, preamble_end: end };
+        let header = SegmentHeader { sequence, nonce, previous_end, preamble_end: end, allows_compression };
         bytes[..SEGMENT_HEADER_BYTES as usize].copy_from_slice(&header.encode());
 
         let mut spare = match self.pool.take_spare() {

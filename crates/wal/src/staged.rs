@@ -3,14 +3,15 @@
 //! [`StagedLog::write`] puts the copy beside the log, under names that recovery ignores. The caller then durably
 //! records its decision to switch, and repeats [`StagedLog::install`] until that has succeeded once.
 
-use crate::cipher::{BodyCipher, seal_body};
+use crate::body;
+use crate::cipher::BodyCipher;
 use crate::disk::{Disk, DiskFile};
 use crate::error::WalError;
 use crate::format::{Kind, Record, SEGMENT_HEADER_BYTES, SegmentHeader, encode_record, record_bytes};
 use crate::log::Wal;
 use crate::segment::{FileName, segment_nonce};
 use crate::shared::Shared;
-use crate::state::WrittenState;
+use crate::state::{Entry, LogEntry, WrittenState};
 use crate::writer::{encode_preamble, offset_u32};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -60,7 +61,9 @@ impl<'a> StagedLog<'a> {
         let states = groups.iter().map(|group| (group.id, WrittenState::recovered(&group.state.lock()))).collect();
         // Continuing the sequence keeps the segment nonces unique, and tells the old segments from the new.
         let first = shared.segments.lock().last_key_value().map_or(1, |(last, _)| last + 1);
-        let copy = LogCopy { staged: self, shared, states, first };
+        // The copy must neither outgrow the log nor have a newer format.
+        let compresses = groups.iter().any(|group| group.state.lock().entries.iter().any(Entry::is_compressed));
+        let copy = LogCopy { staged: self, shared, states, first, compresses };
         let mut segment = copy.create_segment(first, 0)?;
         for group in groups {
             let (log, mut next) = (wal.group(group.id), 0);
@@ -69,8 +72,9 @@ impl<'a> StagedLog<'a> {
                 let Some(last) = entries.last() else { break };
                 next = last.index + 1;
                 for entry in &entries {
-                    let (term, index, body) = (entry.term, entry.index, &seal_body(cipher, group.id, entry));
-                    copy.append(&mut segment, &Record { group: group.id, kind: Kind::Append, term, index, body })?;
+                    let LogEntry { term, index, .. } = *entry;
+                    let (kind, body) = body::encode(Some(cipher), group.id, entry, compresses);
+                    copy.append(&mut segment, &Record { group: group.id, kind, term, index, body: &body })?;
                 }
                 segment.write_pending()?;
             }
@@ -140,6 +144,7 @@ struct LogCopy<'a> {
     shared: &'a Shared,
     states: BTreeMap<u32, WrittenState>,
     first: u64,
+    compresses: bool,
 }
 
 impl LogCopy<'_> {
@@ -147,7 +152,13 @@ impl LogCopy<'_> {
         let nonce = segment_nonce(self.shared.options.node_nonce, sequence);
         let mut pending = vec![0; SEGMENT_HEADER_BYTES as usize];
         encode_preamble(&mut pending, nonce, &self.states, self.first);
-        let header = SegmentHeader { sequence, nonce, previous_end, preamble_end: pending.len() as u64 };
+        let header = SegmentHeader {
+            sequence,
+            nonce,
+            previous_end,
+            preamble_end: pending.len() as u64,
+            allows_compression: self.compresses,
+        };
         pending[..SEGMENT_HEADER_BYTES as usize].copy_from_slice(&header.encode());
         let path = self.staged.path(sequence);
         let file = self.staged.disk.create(&path).map_err(|error| WalError::io("create", &path, error))?;

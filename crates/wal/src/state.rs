@@ -51,14 +51,20 @@ pub(crate) enum Location {
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub term: u64,
-    /// The size of the body on disk, which includes any encryption overhead.
+    /// The size of the body before compression. Limits count this, because readers hold it in memory.
     pub body_bytes: u32,
+    /// The size of the body on disk, once it is durable.
+    pub stored_bytes: u32,
     pub location: Location,
     /// `None` after eviction from the cache. Only durable entries are evicted.
     pub body: Option<Bytes>,
 }
 
 impl Entry {
+    pub fn is_compressed(&self) -> bool {
+        (1..self.body_bytes).contains(&self.stored_bytes)
+    }
+
     fn record_bytes(&self) -> u64 {
         crate::format::record_bytes(self.body_bytes as usize) as u64
     }
@@ -80,7 +86,7 @@ pub(crate) struct GroupState {
     /// The index of `entries[0]`. Meaningless if `entries` is empty.
     pub first_index: u64,
     pub entries: VecDeque<Entry>,
-    /// On-disk size of the records in `entries`.
+    /// The size of the records in `entries`, before compression.
     pub record_bytes: u64,
     pub next_ticket: u64,
 }

@@ -5,7 +5,7 @@
 //! Any error stops the log permanently, except a full disk before the fsync. Nothing is lost in that case, so the
 //! writer keeps the batch and waits for space.
 
-use crate::cipher::seal_body;
+use crate::body;
 use crate::error::WalError;
 use crate::format::{Kind, RECORD_HEADER_BYTES, Record, encode_record, record_bytes};
 use crate::queue::{Completion, Op};
@@ -15,6 +15,10 @@ use crate::state::{Group, Location, LogEntry, Position, WrittenState};
 use quorate_sabotage::rarely;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The disk writes whole pages, so compressing a smaller entry would save little. Tiny segments lower this limit.
+const COMPRESSED_BYTES_MIN: u64 = 4096;
 
 /// The task that writes the log, returned by [`Wal::open`](crate::Wal::open). It does blocking IO inline, spawns no
 /// tasks and needs no timer.
@@ -25,6 +29,8 @@ pub struct Writer {
     position: u64,
     /// End offset of the preamble. A segment with no records after it counts as empty.
     preamble_end: u64,
+    /// Whether the segment's version allows compressed entries.
+    allows_compression: bool,
     /// The allocated length of the file.
     allocated_to: u64,
     spare_wanted: bool,
@@ -48,6 +54,7 @@ struct Appended {
     index: u64,
     ticket: u64,
     offset: u64,
+    stored_bytes: u32,
 }
 
 /// The end of the log, as found by recovery.
@@ -55,6 +62,7 @@ pub(crate) struct LogEnd {
     pub segment: Arc<Segment>,
     pub position: u64,
     pub preamble_end: u64,
+    pub allows_compression: bool,
     pub allocated_to: u64,
     pub floor: u64,
     pub written: BTreeMap<u32, WrittenState>,
@@ -70,6 +78,7 @@ impl Writer {
             segment: end.segment,
             position: end.position,
             preamble_end: end.preamble_end,
+            allows_compression: end.allows_compression,
             allocated_to: end.allocated_to,
             spare_wanted: false,
             written: end.written,
@@ -184,12 +193,14 @@ impl Writer {
     }
 
     async fn encode_entry(&mut self, group: &Arc<Group>, ticket: u64, entry: &LogEntry) -> Result<(), WalError> {
-        let LogEntry { term, index, ref body } = *entry;
-        let sealed = self.shared.cipher.as_deref().map(|cipher| seal_body(cipher, group.id, entry));
-        let body = sealed.as_deref().unwrap_or(body);
-        let offset = self.encode_record(&Record { group: group.id, kind: Kind::Append, term, index, body }).await?;
+        let LogEntry { term, index, .. } = *entry;
+        let is_large = entry.body.len() as u64 >= COMPRESSED_BYTES_MIN.min(self.shared.options.segment_bytes / 64);
+        let may_compress = is_large && self.allows_compression && self.shared.compresses.load(Relaxed);
+        let (kind, body) = body::encode(self.shared.cipher.as_deref(), group.id, entry, may_compress);
+        let offset = self.encode_record(&Record { group: group.id, kind, term, index, body: &body }).await?;
         self.written.entry(group.id).or_default().append(index, self.segment.sequence);
-        self.batch.appended.push(Appended { group: Arc::clone(group), index, ticket, offset });
+        let stored_bytes = body.len() as u32;
+        self.batch.appended.push(Appended { group: Arc::clone(group), index, ticket, offset, stored_bytes });
         Ok(())
     }
 
@@ -211,16 +222,11 @@ impl Writer {
         let mut copies = Vec::with_capacity(body_bytes);
         for (ticket, entry) in (first_ticket..).zip(entries) {
             let (term, index, offset) = (entry.term, entry.index, body_offset + copies.len() as u64);
-            let sealed = cipher.as_deref().map(|cipher| seal_body(cipher, group.id, entry));
-            let body = sealed.as_deref().unwrap_or(&entry.body);
-            encode_record(
-                &mut copies,
-                nonce,
-                batch_start,
-                &Record { group: group.id, kind: Kind::Append, term, index, body },
-            );
+            let (kind, body) = body::encode(cipher.as_deref(), group.id, entry, false);
+            encode_record(&mut copies, nonce, batch_start, &Record { group: group.id, kind, term, index, body: &body });
             written.append(index, self.segment.sequence);
-            self.batch.appended.push(Appended { group: Arc::clone(group), index, ticket, offset });
+            let stored_bytes = body.len() as u32;
+            self.batch.appended.push(Appended { group: Arc::clone(group), index, ticket, offset, stored_bytes });
         }
         let record = Record { group: group.id, kind: Kind::Rewrite, term: 0, index: first, body: &copies };
         encode_record(&mut self.batch.bytes, nonce, batch_start, &record);
@@ -301,12 +307,13 @@ impl Writer {
     /// Publishes the on-disk positions of the batch's entries to readers.
     fn publish(&mut self) {
         let sequence = self.segment.sequence;
-        for Appended { group, index, ticket, offset } in self.batch.appended.drain(..) {
+        for Appended { group, index, ticket, offset, stored_bytes } in self.batch.appended.drain(..) {
             let mut state = group.state.lock();
             if let Some(entry) = state.entry_mut(index)
                 && entry.location == Location::Queued(ticket)
             {
                 entry.location = Location::Durable(Position { sequence, offset });
+                entry.stored_bytes = stored_bytes;
             }
         }
     }
@@ -314,9 +321,11 @@ impl Writer {
     /// Switches to a new segment. The current one must be fully durable.
     async fn roll(&mut self) -> Result<(), WalError> {
         let sequence = self.segment.sequence + 1;
+        // The version never goes back, because the entry that caused this roll may already be compressed.
+        self.allows_compression |= self.shared.compresses.load(Relaxed);
         let (segment, end, allocated_to) = loop {
             let preamble = |out: &mut Vec<u8>, nonce| encode_preamble(out, nonce, &self.written, self.floor);
-            match self.shared.create_segment(sequence, self.position, preamble) {
+            match self.shared.create_segment(sequence, self.position, self.allows_compression, preamble) {
                 Ok(created) => break created,
                 Err(error) => wait_for_space(&self.shared, error).await?,
             }

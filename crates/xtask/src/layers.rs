@@ -14,14 +14,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-sabotage", &[]),
     ("quorate-bolt", &[]),
     ("quorate-checker", &[]),
+    ("quorate-compression", &[]),
     ("quorate-core", &[]),
     ("quorate-crypto", &[]),
     ("quorate-transfer", &[]),
     ("quorate-proto", &[]),
-    ("quorate-wal", &["quorate-sabotage"]),
+    ("quorate-wal", &["quorate-compression", "quorate-sabotage"]),
     ("quorate-tls", &[]),
     ("quorate-endpoint", &["quorate-tls"]),
-    ("quorate-storage", &["quorate-core", "quorate-sabotage"]),
+    ("quorate-storage", &["quorate-compression", "quorate-core", "quorate-sabotage"]),
     (
         "quorate-node",
         &[
@@ -32,11 +33,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-tls",
             "quorate-endpoint",
             "quorate-bolt",
+            "quorate-compression",
             "quorate-crypto",
             "quorate-sabotage",
         ],
     ),
-    ("quorate-backup", &["quorate-node", "quorate-core", "quorate-crypto"]),
+    ("quorate-backup", &["quorate-node", "quorate-compression", "quorate-core", "quorate-crypto"]),
     (
         "quorate-server",
         &[

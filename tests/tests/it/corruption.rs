@@ -18,6 +18,8 @@ use quorate_tests::engines::{Engines, corrupt_redb};
 use quorate_tests::http;
 use tonic::Code;
 
+use crate::compression::incompressible;
+
 /// The timeout for a periodic check or a rebuild.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -400,7 +402,7 @@ async fn a_corrupt_wal_segment_is_dropped_if_the_engine_has_its_entries() {
     let Some(mut cluster) = start(spec).await else { return };
     let client = cluster.client(0);
     for number in 0..40 {
-        client.put(&format!("large{number}"), &"x".repeat(8 << 10)).await.expect("a put");
+        client.put(&format!("large{number}"), &incompressible(8 << 10)).await.expect("a put");
     }
     for member in 0..3 {
         cluster.terminate(member).await;
@@ -531,7 +533,7 @@ async fn a_member_whose_engine_is_older_than_its_log_rebuilds_itself() {
     let (segment, deadline) = (cluster.data_dir(2).join(format!("wal/{:016x}.wal", 1)), Instant::now() + WAIT_TIMEOUT);
     while segment.exists() {
         assert!(Instant::now() < deadline, "the log is never purged");
-        cluster.client(0).put("large", &"x".repeat(16 << 10)).await.expect("a put");
+        cluster.client(0).put("large", &incompressible(16 << 10)).await.expect("a put");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.terminate(2).await;

@@ -14,6 +14,8 @@ use quorate_tests::http;
 use quorate_tests::poll::eventually;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
+use crate::compression::incompressible;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `None` if the tests run against etcd.
@@ -157,7 +159,7 @@ async fn write_without_descriptors(flags: &[&str], descriptors: u64, puts: usize
         (0..descriptors).map(|_| TcpStream::connect(("127.0.0.1", member.client_port)).unwrap()).collect();
     process.wait_until("a failed accept", || process.log().contains("Too many open files"));
     for _ in 0..puts {
-        client.put("key", &"v".repeat(600_000)).await.unwrap();
+        client.put("key", &incompressible(600_000)).await.unwrap();
     }
     process.check_running().unwrap();
 }

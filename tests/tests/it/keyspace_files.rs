@@ -11,6 +11,9 @@ use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::SmallRng;
 
 use crate::encryption::{KEY_A, KEY_B, MARKER, OLD_KEY_A, is_plaintext, plaintext};
 use crate::verify::files;
@@ -31,7 +34,9 @@ async fn connect(cluster: &Cluster, keyspace: &str) -> Client {
 }
 
 fn pair(number: usize) -> (String, String) {
-    (format!("{MARKER}/{number:03}"), format!("{MARKER} {number} ").repeat(500))
+    // Random, so that the values fill WAL segments.
+    let filling = Alphanumeric.sample_string(&mut SmallRng::seed_from_u64(number as u64), 10_000);
+    (format!("{MARKER}/{number:03}"), format!("{MARKER} {filling}"))
 }
 
 async fn put(cluster: &Cluster, keyspace: &str, numbers: Range<usize>) {

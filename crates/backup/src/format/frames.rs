@@ -120,7 +120,9 @@ impl FrameReader {
         if !self.is_compressed {
             return Ok(frame);
         }
-        zstd::decode_all(&frame[..]).map(Bytes::from).map_err(|error| self.corrupt(error))
+        let length = quorate_compression::plain_bytes(&frame).filter(|length| u32::try_from(*length).is_ok());
+        let length = length.ok_or_else(|| self.corrupt("a compressed frame has an invalid length"))?;
+        quorate_compression::decompress(&frame, length, None).map(Bytes::from).map_err(|error| self.corrupt(error))
     }
 
     fn decrypt(&mut self, chunk: &[u8], ends_object: bool) -> std::result::Result<(), CryptoError> {

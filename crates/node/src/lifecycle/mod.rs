@@ -9,6 +9,7 @@ mod recovery;
 mod removal;
 mod rollback;
 mod running;
+mod snapshot_receiver;
 mod start;
 mod survivors;
 mod tasks;

@@ -1,5 +1,6 @@
 //! Handles requests from peers.
 
+use super::snapshot_receiver::{Incoming, SnapshotReceiver};
 use crate::cluster::autopilot::{self, Agent};
 use crate::cluster::expulsion::{removed_message, wiped_message};
 use crate::cluster::health::{self, Reporter};
@@ -11,9 +12,9 @@ use crate::env::{ByteStream, blocking};
 use crate::fleet::Fleet;
 use crate::integrity::corruption;
 use crate::integrity::rebuild::{Outgoing, PullServer, RebuildPermit};
-use crate::keyspace::{Group, GroupState};
+use crate::keyspace::Group;
 use crate::peer::{Compression, PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
-use crate::raft::{self, ProposeError};
+use crate::raft::ProposeError;
 use crate::replica::Replica;
 use crate::snapshot::member_json;
 use crate::{Config, Error};
@@ -22,9 +23,7 @@ use pb::response::Kind as PeerResponse;
 use quorate_core::{GroupId, MemberId, Revision, Term};
 use quorate_proto::autopilot_v1::Envelope;
 use quorate_proto::peer as pb;
-use quorate_storage::{Installer, SnapshotMeta, StorageError};
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -48,54 +47,10 @@ pub(crate) struct Service {
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) rebuild_permit: RebuildPermit,
     pub(crate) pulls: PullServer,
+    pub(crate) snapshots: SnapshotReceiver,
     pub(crate) autopilot: Option<Arc<Agent>>,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) witness: Arc<Witness>,
-}
-
-/// A snapshot that is being received.
-pub(crate) struct Incoming {
-    begin: pb::SnapshotBegin,
-    meta: SnapshotMeta,
-    installer: Installer,
-    records: u64,
-    _counted: SnapshotInFlight,
-}
-
-impl Incoming {
-    /// Blocks on the disk.
-    fn push_chunk(&mut self, group: &Group, chunk: pb::SnapshotChunk) -> Result<(), Error> {
-        for record in chunk.records {
-            self.installer.push(crate::peer::decode_record(record)?).map_err(|error| install_error(group, error))?;
-            self.records += 1;
-        }
-        Ok(())
-    }
-}
-
-/// A full disk or an invalid snapshot aborts only the transfer. An engine failure stops the member, because nothing
-/// else writes while it waits for a snapshot, so the failure would otherwise go unnoticed.
-fn install_error(group: &Group, error: StorageError) -> Error {
-    if matches!(error, StorageError::Engine(_)) && !error.is_disk_full() {
-        group.state.fail_storage(&error);
-    }
-    error.into()
-}
-
-/// Counts an incoming snapshot in the metrics until dropped.
-struct SnapshotInFlight(Arc<GroupState>);
-
-impl SnapshotInFlight {
-    fn begin(state: &Arc<GroupState>) -> Self {
-        state.metrics.snapshots_in_flight.fetch_add(1, Relaxed);
-        Self(state.clone())
-    }
-}
-
-impl Drop for SnapshotInFlight {
-    fn drop(&mut self) {
-        self.0.metrics.snapshots_in_flight.fetch_sub(1, Relaxed);
-    }
 }
 
 impl Service {
@@ -227,9 +182,15 @@ impl Service {
             return hashing.unthrottled(revision).await.map(corruption::to_reply);
         }
         let mut applied = group.state.watch_applied();
+        let mut failure = group.state.watch_failure();
         let reached = applied.wait_for(|_| group.state.store.revision() >= revision);
         // If the revision does not arrive, the hash fails with that error.
-        let _ = tokio::time::timeout(REVISION_TIMEOUT, reached).await;
+        tokio::select! {
+            biased;
+            // A failed replica cannot restart while this request holds its store.
+            _ = failure.wait_for(Option::is_some) => return Err(Error::Stopped),
+            _ = tokio::time::timeout(REVISION_TIMEOUT, reached) => {}
+        }
         hashing.throttled(revision).await.map(corruption::to_reply)
     }
 
@@ -247,25 +208,6 @@ impl Service {
             }
         });
         Ok(pb::ClusterInfoReply { cluster_id: self.identity.cluster_id.get(), members: members.collect(), confirmed })
-    }
-
-    fn begin_snapshot(&self, group: &Group, begin: pb::SnapshotBegin) -> Result<Incoming, Error> {
-        let meta = SnapshotMeta::decode(&begin.meta)?;
-        let installer = blocking(|| group.state.store.begin_install()).map_err(|error| install_error(group, error))?;
-        raft::check_not_fenced(&group.state.store, meta.applied.index).map_err(Error::fatal)?;
-        tracing::info!(parent: &group.state.span, index = meta.applied.index, "receiving a snapshot from the leader");
-        Ok(Incoming { begin, meta, installer, records: 0, _counted: SnapshotInFlight::begin(&group.state) })
-    }
-
-    async fn end_snapshot(group: &Group, mut incoming: Incoming, end: pb::SnapshotEnd) -> Result<pb::Vote, Error> {
-        if incoming.records != end.records {
-            let text = format!("received {} snapshot records, but {} were sent", incoming.records, end.records);
-            return Err(Error::Fatal(text));
-        }
-        // A full disk here fails only the transfer. Once Raft has the snapshot, it would block everything until space
-        // is freed.
-        blocking(|| incoming.installer.prepare(&incoming.meta)).map_err(|error| install_error(group, error))?;
-        Ok(group.raft.install_snapshot(incoming.begin, incoming.meta, incoming.installer).await?)
     }
 }
 
@@ -351,19 +293,18 @@ impl PeerService for Service {
         request: PeerRequest,
     ) -> Result<(Option<Incoming>, pb::SnapshotReply), pb::Failure> {
         let group = &self.group(group)?;
-        let no_vote = pb::SnapshotReply { vote: None };
         match (request, incoming) {
             (PeerRequest::SnapshotBegin(begin), _) => {
-                let incoming = self.begin_snapshot(group, begin).map_err(|e| failure(&e))?;
-                Ok((Some(incoming), no_vote))
+                let (incoming, records) = self.snapshots.begin(group, begin).map_err(|e| failure(&e))?;
+                Ok((Some(incoming), pb::SnapshotReply { vote: None, records }))
             }
-            (PeerRequest::SnapshotChunk(chunk), Some(mut incoming)) => {
-                blocking(|| incoming.push_chunk(group, chunk)).map_err(|e| failure(&e))?;
-                Ok((Some(incoming), no_vote))
+            (PeerRequest::SnapshotChunk(chunk), Some(incoming)) => {
+                blocking(|| incoming.push_chunk(chunk)).map_err(|e| failure(&e))?;
+                Ok((Some(incoming), pb::SnapshotReply::default()))
             }
             (PeerRequest::SnapshotEnd(end), Some(incoming)) => {
-                let vote = Self::end_snapshot(group, incoming, end).await.map_err(|e| failure(&e))?;
-                Ok((None, pb::SnapshotReply { vote: Some(vote) }))
+                let vote = incoming.end(group, end).await.map_err(|e| failure(&e))?;
+                Ok((None, pb::SnapshotReply { vote: Some(vote), records: 0 }))
             }
             (PeerRequest::SnapshotChunk(_) | PeerRequest::SnapshotEnd(_), None) => {
                 Err(failure(&Error::Fatal("received part of a snapshot before SnapshotBegin".into())))

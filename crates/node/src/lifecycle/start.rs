@@ -18,6 +18,7 @@ use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild::{PullServer, RebuildPermit};
 use crate::keyspace::{Resources, group_options};
 use crate::lifecycle::peer_service::Service;
+use crate::lifecycle::snapshot_receiver::SnapshotReceiver;
 use crate::peer::{self, Compression, Identity, Peers, Witness, open_listeners};
 use crate::raft::MemberNode;
 use crate::replica::{Launch, keyspace_span};
@@ -151,6 +152,7 @@ async fn start_once(
         tunnel_handler: Arc::default(),
         rebuild_permit: RebuildPermit::default(),
         pulls: PullServer::new(),
+        snapshots: SnapshotReceiver::default(),
         autopilot: autopilot.clone(),
         reporter: Arc::default(),
         witness: witness.clone(),

@@ -3,10 +3,8 @@
 use crate::env::{ByteStream, large_values};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
-use std::cell::RefCell;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use zstd::zstd_safe::{self, CCtx, DCtx};
 
 /// The first bytes on a connection, in each direction.
 pub(super) const PREFACE: &[u8; 8] = b"QUORATE1";
@@ -27,57 +25,43 @@ const COMPRESSED_BYTES_MIN: usize = 1400;
 
 const COMPRESSION_LEVEL: i32 = 1;
 
-thread_local! {
-    // Creating a context would cost more than compressing a small frame.
-    static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
-    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-}
-
 /// Maximum size of a plain HTTP request's headers.
 const HTTP_HEAD_BYTES_MAX: usize = 8 << 10;
 
 /// Appends a message as a frame.
 pub(super) fn encode(message: &impl Message, out: &mut BytesMut) {
-    let length = message.encoded_len();
-    out.reserve(HEADER_BYTES + length);
-    let header_at = out.len();
-    out.put_u32_le(length as u32);
-    out.put_u32_le(0);
-    let body_at = out.len();
-    let crc = large_values::run(length, || {
-        // A BytesMut grows as needed: encoding cannot run out of space.
-        message.encode(out).unwrap_or_else(|e| unreachable!("a BytesMut grows as needed: {e}"));
-        crc32c::crc32c(&out[body_at..])
-    });
-    out[header_at + 4..body_at].copy_from_slice(&crc.to_le_bytes());
+    encode_compressed(message, false, out);
 }
 
 /// As [`encode`]. With `may_compress`, compresses a large body if that saves an eighth of it.
 pub(super) fn encode_compressed(message: &impl Message, may_compress: bool, out: &mut BytesMut) {
-    let header_at = out.len();
-    encode(message, out);
-    let body = &out[header_at + HEADER_BYTES..];
-    if !may_compress || body.len() < COMPRESSED_BYTES_MIN {
-        return;
-    }
-    // zstd fails if its output does not fit.
-    let mut compressed = Vec::with_capacity(body.len() / 8 * 7);
-    let compress = || COMPRESSOR.with_borrow_mut(|context| context.compress(&mut compressed, body, COMPRESSION_LEVEL));
-    if large_values::run(body.len(), compress).is_ok() {
-        out.truncate(header_at);
-        out.put_u32_le(compressed.len() as u32 | COMPRESSED_FLAG);
-        out.put_u32_le(crc32c::crc32c(&compressed));
-        out.put_slice(&compressed);
-    }
+    let length = message.encoded_len();
+    out.reserve(HEADER_BYTES + length);
+    out.put_bytes(0, HEADER_BYTES);
+    let body_at = out.len();
+    large_values::run(length, || {
+        message.encode(out).unwrap_or_else(|e| unreachable!("a BytesMut grows as needed: {e}"));
+        let mut length_field = length as u32;
+        if may_compress
+            && length >= COMPRESSED_BYTES_MIN
+            && let Some(compressed) = quorate_compression::compress(&[], &out[body_at..], COMPRESSION_LEVEL)
+        {
+            out.truncate(body_at);
+            out.put_slice(&compressed);
+            length_field = compressed.len() as u32 | COMPRESSED_FLAG;
+        }
+        let crc = crc32c::crc32c(&out[body_at..]);
+        let mut header = &mut out[body_at - HEADER_BYTES..body_at];
+        header.put_u32_le(length_field);
+        header.put_u32_le(crc);
+    });
 }
 
 fn decompress(body: &[u8], bytes_max: usize) -> io::Result<Bytes> {
-    let length = zstd_safe::get_frame_content_size(body).ok().flatten().filter(|length| *length <= bytes_max as u64);
-    let length = length.ok_or_else(|| invalid("a compressed peer frame is invalid or too large"))? as usize;
-    let mut plain = Vec::with_capacity(length);
-    large_values::run(length, || DECOMPRESSOR.with_borrow_mut(|context| context.decompress(&mut plain, body)))
-        .map_err(|code| invalid(&format!("cannot decompress a peer frame: {}", zstd_safe::get_error_name(code))))?;
-    Ok(plain.into())
+    let length = quorate_compression::plain_bytes(body).filter(|length| *length <= bytes_max);
+    let length = length.ok_or_else(|| invalid("a compressed peer frame is invalid or too large"))?;
+    let plain = large_values::run(length, || quorate_compression::decompress(body, length, None));
+    Ok(plain.map_err(|error| invalid(&format!("cannot decompress a peer frame: {error}")))?.into())
 }
 
 /// Writes and flushes frames. Without the flush, TLS could buffer the end of a frame, leaving each side waiting for the

@@ -75,6 +75,9 @@ pub(crate) enum PeerError {
     Failed(pb::Failure),
 }
 
+/// How long the sender of a snapshot tries to reconnect. Until then, it holds back compaction and the log's purge.
+pub(crate) const SNAPSHOT_RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Resolves to the response to a request.
 pub(crate) type ResponseReceiver = oneshot::Receiver<Result<PeerResponse, PeerError>>;
 
@@ -417,7 +420,7 @@ impl Peers {
     }
 }
 
-async fn await_response(receiver: ResponseReceiver, timeout: Duration) -> Result<PeerResponse, PeerError> {
+pub(crate) async fn await_response(receiver: ResponseReceiver, timeout: Duration) -> Result<PeerResponse, PeerError> {
     match tokio::time::timeout(timeout, receiver).await {
         Err(_elapsed) => Err(PeerError::Timeout),
         Ok(Err(_dropped)) => Err(PeerError::Lost),

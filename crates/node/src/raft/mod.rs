@@ -17,6 +17,7 @@ mod offline;
 mod purge;
 mod reply;
 mod runtime;
+mod snapshot_sender;
 mod state_machine;
 #[cfg(test)]
 mod tests;

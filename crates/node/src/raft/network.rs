@@ -1,5 +1,4 @@
-//! Implements openraft's network over peer connections: pipelined appends, votes, and chunked snapshots with
-//! backpressure.
+//! Implements openraft's network over peer connections: pipelined appends, votes, and snapshots.
 
 use super::catalog_only::Filter;
 use super::codec;
@@ -7,6 +6,7 @@ use super::follower_acks::FollowerAcks;
 use super::follower_matches::{FollowerMatches, Replication};
 use super::handle::RaftOptions;
 use super::purge::PurgeTarget;
+use super::snapshot_sender::{END_TIMEOUT, SendError, SnapshotSender};
 use super::state_machine::SnapshotHandle;
 use super::types::{CommittedLeaderId, MemberNode, Types, Vote};
 use crate::common::error_code::{NO_REPLICA, REMOVED};
@@ -28,7 +28,6 @@ use pb::response::Kind as PeerResponse;
 use prost::Message as _;
 use quorate_core::{GroupId, Term};
 use quorate_proto::peer as pb;
-use quorate_sabotage::rarely;
 use quorate_storage::Store;
 use std::collections::VecDeque;
 use std::future::Future;
@@ -39,15 +38,6 @@ use tokio::time::Instant;
 
 /// Maximum appends in flight to one follower. Deeper pipelines defeat batching.
 const APPENDS_INFLIGHT_MAX: usize = 3;
-
-/// Record bytes in one snapshot chunk.
-const SNAPSHOT_CHUNK_BYTES: usize = 512 << 10;
-
-/// How long the receiver may take for one chunk before the transfer is aborted.
-const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Timeout of the final step, in which the receiver writes a row for each key and makes the snapshot durable.
-const SNAPSHOT_END_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What snapshots are made from.
 #[derive(Clone)]
@@ -434,53 +424,16 @@ impl RaftNetworkV2<Types> for Network {
 }
 
 impl Network {
-    /// Streams a snapshot over a dedicated connection. Reads one chunk ahead, so at most two chunks are in memory.
     async fn send_snapshot(&self, vote: Vote, store: &Store) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
-        let connection = self.peers.connect_for_snapshot(self.target, SNAPSHOT_END_TIMEOUT).await.map_err(rpc_error)?;
+        // Connect first, because an export scans the index, and openraft keeps trying a follower that is down.
+        let connection = self.peers.connect_for_snapshot(self.target, END_TIMEOUT).await.map_err(rpc_error)?;
         let mut export = blocking(|| store.export());
         self.filter.lock().snapshot(&mut export).map_err(|e| network_error(e.to_string()))?;
-        let meta = export.meta();
-        let membership = codec::decode_membership(&meta.membership).map_err(|e| network_error(e.to_string()))?;
-        let begin = pb::SnapshotBegin {
-            vote: Some(codec::vote_to_pb(&vote)),
-            last_log_id: codec::last_of(meta.applied).map(Into::into),
-            membership: Some(codec::stored_membership_to_pb(&membership)),
-            meta: meta.encode(),
-        };
-        connection
-            .call(self.group, PeerRequest::SnapshotBegin(begin), SNAPSHOT_CHUNK_TIMEOUT)
-            .await
-            .map_err(rpc_error)?;
-        let mut sent: u64 = 0;
-        let mut previous = None;
-        loop {
-            let bytes = if rarely!(SmallSnapshotChunk) { 1 } else { SNAPSHOT_CHUNK_BYTES };
-            let records = blocking(|| export.next(bytes)).map_err(|e| network_error(e.to_string()))?;
-            if let Some(response) = previous.take() {
-                await_chunk_ack(response).await?;
-            }
-            if records.is_empty() {
-                break;
-            }
-            sent += records.len() as u64;
-            let records = blocking(|| records.iter().map(crate::peer::encode_record).collect());
-            previous = Some(connection.send(self.group, PeerRequest::SnapshotChunk(pb::SnapshotChunk { records })));
-            tokio::task::yield_now().await;
+        match SnapshotSender::new(&self.peers, self.target, self.group, export).send(connection, vote).await {
+            Ok(vote) => Ok(SnapshotResponse::new(vote)),
+            Err(SendError::Peer(error)) => Err(rpc_error(error)),
+            Err(error) => Err(network_error(error.to_string())),
         }
-        let end = PeerRequest::SnapshotEnd(pb::SnapshotEnd { records: sent });
-        let response = connection.call(self.group, end, SNAPSHOT_END_TIMEOUT).await.map_err(rpc_error)?;
-        let PeerResponse::Snapshot(pb::SnapshotReply { vote: Some(vote) }) = response else {
-            return Err(self.unexpected_response("a snapshot"));
-        };
-        Ok(SnapshotResponse::new(codec::vote_from_pb(vote)))
-    }
-}
-
-async fn await_chunk_ack(response: ResponseReceiver) -> Result<(), RPCError<Types>> {
-    match tokio::time::timeout(SNAPSHOT_CHUNK_TIMEOUT, response).await {
-        Err(_elapsed) => Err(rpc_error(PeerError::Timeout)),
-        Ok(Err(_dropped)) => Err(rpc_error(PeerError::Lost)),
-        Ok(Ok(response)) => response.map(|_| ()).map_err(rpc_error),
     }
 }
 

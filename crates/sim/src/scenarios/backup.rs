@@ -1,7 +1,7 @@
 //! The continuous backup, against a store that fails.
 
 use super::cluster::Cluster;
-use super::{SETTLE, config};
+use super::{SETTLE, config, incompressible};
 use crate::bucket::Bucket;
 use crate::machine::paused_runtime;
 use crate::plan::StoreOutage;
@@ -63,7 +63,7 @@ fn an_idle_keyspace_gets_a_base_after_its_whole_log_was_purged() {
         create_keyspace(&node, "neighbour").await;
         let written = node.archive_source().unwrap().next_index();
         for _ in 0..8 {
-            node.in_keyspace("neighbour").unwrap().keyspace().put("k", vec![7; 128 << 10]).await.unwrap();
+            node.in_keyspace("neighbour").unwrap().keyspace().put("k", incompressible(128 << 10)).await.unwrap();
         }
         written
     });
@@ -74,4 +74,44 @@ fn an_idle_keyspace_gets_a_base_after_its_whole_log_was_purged() {
     let timeline = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines().remove(0);
     assert_eq!(timeline.windows.last().unwrap().end.revision.get(), cluster.revision(0));
     assert_eq!(timeline.problems, [""; 0]);
+}
+
+#[test]
+fn a_deposed_leader_does_not_publish_a_base_whose_log_has_expired() {
+    let mut cluster = Cluster::new(3, config(), 1);
+    let bucket = Bucket::new(Random::new(1));
+    for member in 0..3 {
+        let location = bucket.connect(member);
+        let mut options = BackupOptions::new(location.url().clone());
+        options.base_interval = Duration::from_secs(1);
+        options.retention = Duration::from_millis(1);
+        cluster.machines[member].backup = Some((location, options));
+        cluster.machines[member].options.archive_log_bytes = 1 << 20;
+        cluster.boot(member);
+    }
+    (0..3).for_each(|member| cluster.wait_ready(member));
+    cluster.call(0, |node| async move { node.create_keyspace("a", KeyspaceSettings::default(), None).await }).unwrap();
+    cluster.run_for(SETTLE);
+    let write_with_base_due = |cluster: &mut Cluster, member| {
+        // Scripts run with the real wall clock.
+        std::thread::sleep(Duration::from_secs(1));
+        cluster
+            .call(member, |node| async move { node.in_keyspace("a").unwrap().keyspace().put("k", "v").await })
+            .unwrap();
+        cluster.run_for(Duration::from_secs(4));
+    };
+    let old = (0..3).find(|member| cluster.handles[*member].replica("a").unwrap().leads()).unwrap();
+    // Its base waits for this write to be archived.
+    bucket.begin_outage(old, StoreOutage::Refused);
+    write_with_base_due(&mut cluster, old);
+    cluster.set_isolated(old, true);
+    cluster.run_for(SETTLE);
+    (0..3).for_each(|_| write_with_base_due(&mut cluster, (old + 1) % 3));
+
+    bucket.end_outages();
+    for _ in 0..200 {
+        cluster.run_for(Duration::from_millis(50));
+        let timeline = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines().remove(0);
+        assert_eq!(timeline.keyspaces[0].problems, [""; 0]);
+    }
 }

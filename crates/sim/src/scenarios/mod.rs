@@ -8,8 +8,10 @@ mod cluster;
 mod encryption;
 mod fleet;
 mod keyspaces;
+mod snapshots;
 
 use self::cluster::Cluster;
+use crate::random::Random;
 use quorate_core::{AuthCommand, LeaseId};
 use quorate_node::Config;
 use quorate_wal::Disk;
@@ -17,6 +19,12 @@ use std::time::Duration;
 
 /// Long enough for background flushes and checkpoints to finish.
 const SETTLE: Duration = Duration::from_secs(6);
+
+/// Text that takes its full size in the WAL and the engine.
+fn incompressible(bytes: usize) -> String {
+    let mut random = Random::new(1);
+    (0..bytes).map(|_| char::from(random.below(128) as u8)).collect()
+}
 
 fn config() -> Config {
     Config { wal_segment_bytes: 256 << 10, quota_bytes: -1, ..Config::default() }

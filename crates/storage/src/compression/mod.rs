@@ -5,6 +5,7 @@
 //! deleted in the same batch as the last.
 
 mod dictionaries;
+mod entropy;
 mod ledger;
 mod steps;
 mod trainer;
@@ -41,7 +42,7 @@ impl RecordWriter<'_> {
         if !self.ledger.is_enabled || content.len() < CONTENT_BYTES_MIN {
             return None;
         }
-        let compressed = self.dictionaries.compress(content);
+        let compressed = self.trainer.filter.attempt(content, || self.dictionaries.compress(content));
         let stored = compressed.as_deref().unwrap_or(content);
         self.trainer.observe(rev, content.len(), stored.len());
         self.ledger.add_row(stored);

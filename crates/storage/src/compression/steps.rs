@@ -73,7 +73,7 @@ impl Store {
             return Ok(());
         }
         let mut batch = Batch::default();
-        if let Some(id) = dictionary.put(generation.keys, &mut state.compression, state.revision, &mut batch) {
+        if let Some(id) = state.compression.put_dictionary(&dictionary, generation.keys, state.revision, &mut batch) {
             self.write(&mut persistence, batch, state)?;
             generation.dictionaries.write().insert(id, dictionary);
         }

@@ -4,11 +4,13 @@
 //! differently from those of the previous training. Only the revisions of the samples are kept until then, so a
 //! keyspace needs no memory for their contents.
 
-use super::dictionaries::Dictionary;
+use super::dictionaries::LEVEL;
+use super::entropy::EntropyFilter;
 use super::{Dictionaries, Ledger};
 use crate::keys::Keys;
 use crate::{Batch, Engine, Result, StoreConfig, rows};
 use bytes::Bytes;
+use quorate_compression::Dictionary;
 use quorate_core::{Rev, Revision};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -31,6 +33,7 @@ const SIGNIFICANT_FACTOR: f64 = 1.15;
 const HELD_OUT_INTERVAL: usize = 8;
 
 pub(crate) struct Trainer {
+    pub filter: EntropyFilter,
     sample_bytes: usize,
     window: Window,
     /// `None` before the first training since the store was opened.
@@ -59,6 +62,7 @@ fn is_sampled(rev: Rev, bytes: usize, sparseness: u32) -> bool {
 impl Trainer {
     pub fn new(config: StoreConfig) -> Self {
         Self {
+            filter: EntropyFilter::default(),
             sample_bytes: (config.tail_bytes_max / 2).clamp(SAMPLE_BYTES_MIN, SAMPLE_BYTES_MAX),
             window: Window::default(),
             windows_since_training: None,
@@ -137,24 +141,32 @@ impl Training {
         }
         // zstd fails if the samples are too few, or have nothing in common.
         let trained = zstd::dict::from_continuous(&contents, &sizes, self.dictionary_bytes);
-        let Some(candidate) = trained.ok().and_then(Dictionary::new) else { return Ok(None) };
+        let Some(candidate) = trained.ok().and_then(|content| Dictionary::new(content, LEVEL)) else { return Ok(None) };
         let mut bytes_before = 0;
         let mut bytes_after = 0;
         for sample in held_out {
             bytes_before += current.compress(&sample).map_or(sample.len(), |it| it.len());
-            bytes_after += candidate.compress(u32::MAX, &sample).map_or(sample.len(), |it| it.len());
+            bytes_after += candidate
+                .compress(&rows::Compressed::header(0, sample.len()), &sample)
+                .map_or(sample.len(), |it| it.len());
         }
         Ok((bytes_after as f64 * SIGNIFICANT_FACTOR < bytes_before as f64).then_some(candidate))
     }
 }
 
-impl Dictionary {
-    /// Adds its row to `batch` and to `ledger`. Returns its ID, or `None` if there are too many dictionaries.
-    pub fn put(&self, keys: Keys, ledger: &mut Ledger, revision: Revision, batch: &mut Batch) -> Option<u32> {
-        let id = ledger.next_dictionary_id()?;
+impl Ledger {
+    /// Records a dictionary and adds its row to `batch`. Returns its ID, or `None` if there are too many dictionaries.
+    pub fn put_dictionary(
+        &mut self,
+        dictionary: &Dictionary,
+        keys: Keys,
+        revision: Revision,
+        batch: &mut Batch,
+    ) -> Option<u32> {
+        let id = self.next_dictionary_id()?;
         let key = keys.dictionary(id);
-        let row = rows::seal(&key, &self.content);
-        ledger.add_dictionary(id, key.len() + row.len(), revision);
+        let row = rows::seal(&key, dictionary.content());
+        self.add_dictionary(id, key.len() + row.len(), revision);
         batch.put(key, row);
         Some(id)
     }

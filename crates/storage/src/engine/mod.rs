@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "engines manage their own files")]
 
+pub(crate) mod bulk;
 mod encrypted;
 mod memory;
 mod overlay;
@@ -139,6 +140,8 @@ pub struct Batch {
     reclaims_space: bool,
     /// See [`Batch::allow_split_records`].
     allows_split_records: bool,
+    /// Whether it is one of many that append rows, so that its pages are consecutive and cheap to sync.
+    is_bulk: bool,
 }
 
 impl Batch {

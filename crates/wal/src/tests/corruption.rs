@@ -198,8 +198,8 @@ fn newer_format_version_is_rejected() {
         header[8..12].copy_from_slice(&(FORMAT_VERSION + 1).to_le_bytes());
         disk.create(&Path::new(DIR).join(name)).unwrap().write_at(0, &header).unwrap();
         let error = open_error(&disk).await;
-        assert!(matches!(error, WalError::NewerFormat { version: 2, supported: 1, .. }), "{error}");
-        assert!(error.to_string().contains("format version 2"), "{error}");
+        assert!(matches!(error, WalError::NewerFormat { version: 3, supported: 2, .. }), "{error}");
+        assert!(error.to_string().contains("format version 3"), "{error}");
     });
 }
 

@@ -19,7 +19,13 @@ fn check(bytes: &[u8], expected: Expect) {
 
 #[test]
 fn segment_header() {
-    let header = SegmentHeader { sequence: 3, nonce: 0x1122_3344_5566_7788, previous_end: 0x500, preamble_end: 0x140 };
+    let header = SegmentHeader {
+        sequence: 3,
+        nonce: 0x1122_3344_5566_7788,
+        previous_end: 0x500,
+        preamble_end: 0x140,
+        allows_compression: false,
+    };
     let bytes = header.encode();
     check(
         &bytes,

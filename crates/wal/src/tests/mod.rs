@@ -2,6 +2,7 @@
 
 mod basic;
 mod check;
+mod compression;
 mod corruption;
 mod crash;
 mod faults;

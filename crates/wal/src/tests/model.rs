@@ -154,6 +154,8 @@ impl Harness {
         let modeled = &self.model.now[&group];
         let (term, mut index) = modeled.last().map_or((1, 0), |(term, index)| (term, index + 1));
         let term = term + u64::from(entries.is_multiple_of(3));
+        // Only one group turns compression on, so that both kinds of entries share segments.
+        self.log.wal.set_compression(group == 2);
         let mut added = Vec::new();
         for _ in 0..entries {
             let mut body = self.count().to_le_bytes().to_vec();

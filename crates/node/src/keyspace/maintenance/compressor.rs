@@ -1,8 +1,9 @@
-//! Keeps the store's compression in line with this member's setting, and runs its training and conversion.
+//! Keeps the store and the WAL in line with this member's compression setting, and runs training and conversion.
 
 use crate::keyspace::Group;
 use crate::peer::Compression;
 use quorate_storage::{Progress, StorageError, Store};
+use quorate_wal::Wal;
 use std::sync::Arc;
 
 pub(super) struct Compressor {
@@ -10,18 +11,21 @@ pub(super) struct Compressor {
     /// The default keyspace's store, unless that is `store`.
     cluster_store: Option<Arc<Store>>,
     setting: Arc<Compression>,
+    wal: Wal,
 }
 
 impl Compressor {
-    pub(super) fn new(group: &Group) -> Self {
+    pub(super) fn new(group: &Group, wal: Wal) -> Self {
         Self {
             store: group.state.store.clone(),
             cluster_store: group.options.cluster_store.clone(),
             setting: group.peers().compression().clone(),
+            wal,
         }
     }
 
     pub(super) fn apply_setting(&self) -> Result<(), StorageError> {
+        self.wal.set_compression(self.setting.is_on());
         let enabled = self.setting.is_wanted();
         // The default keyspace changes its format first. An earlier version then refuses to start, instead of taking
         // the replicas of named keyspaces for failed ones.

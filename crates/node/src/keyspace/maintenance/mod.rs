@@ -78,9 +78,9 @@ impl Maintenance {
         Self {
             group: Arc::downgrade(group),
             state: group.state.clone(),
-            space: SpaceMonitor::new(group, wal, index_memory.share()),
+            space: SpaceMonitor::new(group, wal.clone(), index_memory.share()),
             compactor: Compactor::new(group.state.store.clone(), &options, now),
-            compressor: Compressor::new(group),
+            compressor: Compressor::new(group, wal),
             wal_keep_bytes: options.wal_keep_bytes,
             write_back: WriteBack::new(group.state.clone(), options, now),
             durable_index: 0,

@@ -4,6 +4,7 @@ use super::scripted::{assert_value, put, replica_id, start};
 use super::{new_fleet, settings};
 use crate::scenarios::cluster::Cluster;
 use crate::scenarios::fleet::Fleet;
+use crate::scenarios::incompressible;
 use futures::FutureExt;
 use quorate_core::{Alarm, AlarmKind, Put};
 use quorate_node::{Config, Error, KEYSPACES_DIR};
@@ -49,7 +50,7 @@ fn a_keyspace_without_a_quorum_does_not_make_the_log_grow() {
     fleet.run_for(Duration::from_secs(3));
     // Fills 30 segments.
     for _ in 0..120 {
-        put(&mut fleet, "busy", &"v".repeat(SEGMENT_BYTES as usize / 4));
+        put(&mut fleet, "busy", &incompressible(SEGMENT_BYTES as usize / 4));
     }
     fleet.run_for(Duration::from_secs(3));
     let segments = fleet.cluster.machines[leader].disk.list(format!("/m{leader}/wal").as_ref()).unwrap();
@@ -206,4 +207,26 @@ fn a_failed_replica_on_a_live_member_does_not_justify_removing_another() {
     assert_eq!(remove(&mut fleet), Err(Error::UnhealthyCluster));
     fleet.cluster.call(leader, |node| async move { node.delete_keyspace("orders").await }).unwrap();
     assert_eq!(remove(&mut fleet), Ok(()), "nothing else prevented it");
+}
+
+#[test]
+fn a_pending_hash_request_does_not_delay_the_restart_of_a_failed_replica() {
+    let mut fleet = start("abc", 3, |config| {
+        config.flush_interval = Duration::from_millis(500);
+        config.corrupt_check_interval = Duration::from_millis(200);
+    });
+    fleet.create_keyspace("orders", settings(3, "abc"));
+    fleet.wait_healthy();
+    fleet.run_for(Duration::from_secs(6));
+    let (follower, _) = fleet.serving("orders").into_iter().find(|(_, replica)| !replica.leads()).unwrap();
+    put(&mut fleet, "orders", "first");
+    fleet.cluster.run_for(Duration::from_millis(20));
+    let disk = &fleet.cluster.machines[follower].disk;
+    disk.fail_sync_at(disk.syncs());
+    let node = fleet.cluster.handles[follower].node().unwrap();
+    fleet.cluster.run_until("the replica fails", |_| !node.failed_replicas().is_empty());
+    // The leader now asks for the hash of a revision that the failed replica never reaches.
+    put(&mut fleet, "orders", "second");
+    fleet.run_for(Duration::from_secs(5));
+    assert_eq!(fleet.serving("orders").len(), 3);
 }

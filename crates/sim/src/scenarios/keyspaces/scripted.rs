@@ -3,6 +3,7 @@
 use super::{new_fleet, replica_files, settings};
 use crate::scenarios::cluster::Cluster;
 use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet};
+use crate::scenarios::incompressible;
 use quorate_core::{KeyRange, Put, RangeRequest};
 use quorate_node::{Config, DEFAULT_KEYSPACE, Error, KEYSPACES_DIR, KeyspaceError, Node};
 use quorate_wal::Disk;
@@ -68,7 +69,7 @@ fn idle_keyspaces_do_not_make_the_log_grow() {
     put(&mut fleet, DEFAULT_KEYSPACE, "kept too");
     // Fills 30 segments.
     for _ in 0..120 {
-        put(&mut fleet, "busy", &"v".repeat(SEGMENT_BYTES as usize / 4));
+        put(&mut fleet, "busy", &incompressible(SEGMENT_BYTES as usize / 4));
     }
     fleet.run_for(Duration::from_secs(2));
     for machine in &mut fleet.cluster.machines {

@@ -1,8 +1,10 @@
 //! The database file, which is synced in small parts.
 //!
 //! A transaction can dirty tens of megabytes of scattered pages. One fsync for all of them fills the disk's queue, and
-//! the WAL's fsync, which clients wait for, would be stuck behind it for hundreds of milliseconds.
+//! the WAL's fsync, which clients wait for, would be stuck behind it for hundreds of milliseconds. Each part is
+//! synced in the background while the next one is written, so that the disk and the processor work at the same time.
 
+use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{BackendError, Builder, Database, DatabaseError, StorageBackend};
 use std::cell::Cell;
@@ -10,14 +12,16 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::thread::{self, JoinHandle};
 
-/// Bytes written per fsync.
-const SYNC_BYTES: usize = 2 << 20;
+/// Bytes of scattered pages per fsync.
+pub(super) const SYNC_BYTES: usize = 2 << 20;
 
 thread_local! {
     /// Readers write pages too, to make room in the cache. They must not wait for an fsync.
-    static IS_WRITER: Cell<bool> = const { Cell::new(false) };
+    static UNSYNCED_BYTES_MAX: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
 /// Opens an existing database.
@@ -38,43 +42,73 @@ pub(super) fn open_in(builder: &Builder, file: File) -> Result<Database, Databas
     builder.create_with_backend(PacedFile::new(FileBackend::new(file)?))
 }
 
-/// Runs a write transaction.
-pub(super) fn write<T>(transaction: impl FnOnce() -> T) -> T {
-    IS_WRITER.set(true);
+/// Runs a write transaction, with an fsync for every `sync_bytes`.
+pub(super) fn write<T>(sync_bytes: usize, transaction: impl FnOnce() -> T) -> T {
+    UNSYNCED_BYTES_MAX.set(sync_bytes);
     let result = transaction();
-    IS_WRITER.set(false);
+    UNSYNCED_BYTES_MAX.set(usize::MAX);
     result
 }
 
 #[derive(Debug)]
 struct PacedFile<B> {
-    file: B,
+    file: Arc<B>,
     unsynced_bytes: AtomicUsize,
-    /// Linux reports a failed write-back only once, so no later fsync may claim success.
-    has_failed: AtomicBool,
+    syncs: Mutex<Syncs>,
 }
 
-impl<B> PacedFile<B> {
+/// Linux reports a failed write-back only once. Fsyncs therefore never overlap, and none succeeds after a failure.
+#[derive(Debug, Default)]
+struct Syncs {
+    background: Option<JoinHandle<io::Result<()>>>,
+    has_failed: bool,
+}
+
+impl Syncs {
+    /// Waits for the background fsync. Fails if that one or any before it has failed.
+    fn wait(&mut self) -> io::Result<()> {
+        if self.has_failed {
+            return Err(io::Error::other("an earlier fsync failed"));
+        }
+        let Some(background) = self.background.take() else { return Ok(()) };
+        self.record(background.join().unwrap_or_else(|_| Err(io::Error::other("an fsync panicked"))))
+    }
+
+    fn record(&mut self, outcome: io::Result<()>) -> io::Result<()> {
+        outcome.inspect_err(|_| self.has_failed = true)
+    }
+}
+
+impl<B: StorageBackend> PacedFile<B> {
     fn new(file: B) -> Self {
-        Self { file, unsynced_bytes: AtomicUsize::new(0), has_failed: AtomicBool::new(false) }
+        Self { file: Arc::new(file), unsynced_bytes: AtomicUsize::new(0), syncs: Mutex::default() }
+    }
+
+    fn sync_in_background(&self) -> io::Result<()> {
+        let mut syncs = self.syncs.lock();
+        syncs.wait()?;
+        self.unsynced_bytes.store(0, Relaxed);
+        let file = self.file.clone();
+        syncs.background = thread::Builder::new().name("quorate-sync".into()).spawn(move || file.sync_data()).ok();
+        // The process may be at its limit of threads.
+        if syncs.background.is_none() { syncs.record(self.file.sync_data()) } else { Ok(()) }
     }
 }
 
 impl<B: StorageBackend> StorageBackend for PacedFile<B> {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if self.unsynced_bytes.load(Relaxed) >= SYNC_BYTES && IS_WRITER.get() {
-            self.sync_data()?;
+        if self.unsynced_bytes.load(Relaxed) >= UNSYNCED_BYTES_MAX.get() {
+            self.sync_in_background()?;
         }
         self.unsynced_bytes.fetch_add(data.len(), Relaxed);
         self.file.write(offset, data)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if self.has_failed.load(Relaxed) {
-            return Err(io::Error::other("an earlier fsync failed"));
-        }
+        let mut syncs = self.syncs.lock();
+        syncs.wait()?;
         self.unsynced_bytes.store(0, Relaxed);
-        self.file.sync_data().inspect_err(|_| self.has_failed.store(true, Relaxed))
+        syncs.record(self.file.sync_data())
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -90,7 +124,8 @@ impl<B: StorageBackend> StorageBackend for PacedFile<B> {
     }
 
     fn close(&self) -> io::Result<()> {
-        self.file.close()
+        let synced = self.syncs.lock().wait();
+        self.file.close().and(synced)
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
@@ -154,9 +189,12 @@ mod tests {
         let write_halves = |count| (0..count).try_for_each(|_| file.write(0, &vec![0; SYNC_BYTES / 2]));
         write_halves(8).unwrap();
         assert_eq!(file.file.0.load(Relaxed), 0);
-        write(|| write_halves(4)).unwrap();
+        write(SYNC_BYTES, || write_halves(4)).unwrap();
+        file.syncs.lock().wait().unwrap();
         assert_eq!(file.file.0.load(Relaxed), 2);
-        assert!(write(|| write_halves(1)).is_err());
+        // The third fails in the background, and the disk would report the fourth as a success.
+        write(SYNC_BYTES, || write_halves(1)).unwrap();
+        assert_eq!(file.sync_data().unwrap_err().to_string(), "lost pages");
         assert!(file.sync_data().is_err());
     }
 }

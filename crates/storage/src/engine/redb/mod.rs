@@ -43,8 +43,8 @@ const BLOCK_BYTES: u64 = 512;
 const CHECK_CONFIG: EngineConfig = EngineConfig::with_cache(64 << 20);
 /// Bytes of rows per copied chunk. Writes wait while a chunk is copied.
 const COPY_BYTES: usize = 1 << 20;
-/// Bytes copied per fsync. A larger fsync delays those of the WAL.
-const COPY_SYNC_BYTES: usize = 8 << 20;
+/// Bytes per fsync of a copy or a snapshot. A larger fsync delays those of the WAL.
+const BULK_SYNC_BYTES: usize = 8 << 20;
 
 /// The default engine.
 pub struct RedbEngine {
@@ -179,7 +179,8 @@ impl RedbEngine {
         }
         // An open transaction would keep the write from reusing the pages that earlier ones freed.
         self.end_read();
-        let result = file::write(|| apply(&database, durability, self.layout(), batch.operations()));
+        let sync_bytes = if batch.is_bulk { BULK_SYNC_BYTES } else { file::SYNC_BYTES };
+        let result = file::write(sync_bytes, || apply(&database, durability, self.layout(), batch.operations()));
         self.end_read();
         result.map_err(|error| self.error(error))?;
         if let Some(copy) = copy.as_mut() {
@@ -497,7 +498,7 @@ impl RedbEngine {
         }
         space.admit(&rows, || Ok(()))?;
         copy.unsynced_bytes += rows.bytes();
-        let is_due = copy.unsynced_bytes >= COPY_SYNC_BYTES;
+        let is_due = copy.unsynced_bytes >= BULK_SYNC_BYTES;
         copy.append(&rows, if is_due { Durability::Immediate } else { Durability::None })?;
         if is_due {
             space.mark_allocated(std::mem::take(&mut copy.unsynced_bytes));

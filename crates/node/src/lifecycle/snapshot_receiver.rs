@@ -1,0 +1,142 @@
+//! Receives snapshots from leaders, and keeps an interrupted one for a while so that its sender can resume it.
+//!
+//! A transfer belongs to one connection at a time. The sender may reconnect before this member notices that the old
+//! connection is dead, so resuming takes the transfer away from that one, whose late chunks then fail.
+
+use crate::Error;
+use crate::env::blocking;
+use crate::keyspace::{Group, GroupState};
+use crate::peer::{SNAPSHOT_RESUME_TIMEOUT, decode_record};
+use crate::raft;
+use parking_lot::Mutex;
+use quorate_core::GroupId;
+use quorate_proto::peer as pb;
+use quorate_storage::{Installer, SnapshotMeta, StorageError};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use tokio::sync::oneshot;
+
+/// Empty once the transfer has ended, failed or moved to another connection. Locked during disk writes.
+type Slot = Mutex<Option<Transfer>>;
+
+struct Transfer {
+    begin: pb::SnapshotBegin,
+    meta: SnapshotMeta,
+    installer: Installer,
+    records: u64,
+}
+
+/// The latest transfer to each replica.
+#[derive(Default)]
+pub(crate) struct SnapshotReceiver(Mutex<BTreeMap<GroupId, Resumable>>);
+
+struct Resumable {
+    slot: Weak<Slot>,
+    /// Dropped when another transfer takes its place.
+    _is_latest: oneshot::Sender<()>,
+}
+
+impl SnapshotReceiver {
+    /// Starts or resumes a transfer. Also returns the number of records that it already has.
+    pub(super) fn begin(&self, group: &Group, begin: pb::SnapshotBegin) -> Result<(Incoming, u64), Error> {
+        let state = &group.state;
+        let transfer = blocking(|| if begin.resume { self.resume(state, &begin) } else { start(state, begin) })?;
+        let records = transfer.records;
+        let slot = Arc::new(Mutex::new(Some(transfer)));
+        let (is_latest, replaced) = oneshot::channel();
+        let (is_connected, disconnected) = oneshot::channel();
+        let mut transfers = self.0.lock();
+        transfers.retain(|_, it| it.slot.strong_count() > 0);
+        transfers.insert(state.group, Resumable { slot: Arc::downgrade(&slot), _is_latest: is_latest });
+
+        let kept = slot.clone();
+        let mut role = group.watch_role();
+        tokio::spawn(async move {
+            let expired = async {
+                let _ = disconnected.await;
+                // The sender may need a timeout of its own to notice the interruption.
+                tokio::time::sleep(2 * SNAPSHOT_RESUME_TIMEOUT).await;
+            };
+            tokio::select! {
+                biased;
+                _ = replaced => {}
+                // The transfer would keep the engine open.
+                _ = role.wait_for(|role| role.stopped) => {}
+                () = expired => {}
+            }
+            blocking(|| drop(kept));
+        });
+        state.metrics.snapshots_in_flight.fetch_add(1, Relaxed);
+        Ok((Incoming { slot, state: state.clone(), _is_connected: is_connected }, records))
+    }
+
+    fn resume(&self, state: &GroupState, begin: &pb::SnapshotBegin) -> Result<Transfer, Error> {
+        let slot = self.0.lock().get(&state.group).and_then(|it| it.slot.upgrade());
+        let is_same = |it: &mut Transfer| it.begin.vote == begin.vote && it.begin.meta == begin.meta;
+        let transfer = slot.and_then(|slot| slot.lock().take_if(is_same)).ok_or_else(no_transfer)?;
+        let records = transfer.records;
+        tracing::info!(parent: &state.span, records, total = transfer.meta.records, "resuming a snapshot transfer");
+        Ok(transfer)
+    }
+}
+
+fn start(state: &GroupState, begin: pb::SnapshotBegin) -> Result<Transfer, Error> {
+    let meta = SnapshotMeta::decode(&begin.meta)?;
+    let installer = state.store.begin_install().map_err(|error| install_error(state, error))?;
+    raft::check_not_fenced(&state.store, meta.applied.index).map_err(Error::fatal)?;
+    tracing::info!(parent: &state.span, index = meta.applied.index, "receiving a snapshot from the leader");
+    Ok(Transfer { begin, meta, installer, records: 0 })
+}
+
+/// A connection's hold on a transfer. Counts in the metrics until it is dropped.
+pub(crate) struct Incoming {
+    slot: Arc<Slot>,
+    state: Arc<GroupState>,
+    _is_connected: oneshot::Sender<()>,
+}
+
+impl Incoming {
+    /// An error discards the transfer. Blocks on the disk.
+    pub(super) fn push_chunk(&self, chunk: pb::SnapshotChunk) -> Result<(), Error> {
+        let mut slot = self.slot.lock();
+        let mut transfer = slot.take().ok_or_else(no_transfer)?;
+        for record in chunk.records {
+            transfer.installer.push(decode_record(record)?).map_err(|error| install_error(&self.state, error))?;
+            transfer.records += 1;
+        }
+        *slot = Some(transfer);
+        Ok(())
+    }
+
+    /// Installs the snapshot, and returns this replica's vote.
+    pub(super) async fn end(self, group: &Group, end: pb::SnapshotEnd) -> Result<pb::Vote, Error> {
+        let Transfer { begin, meta, mut installer, records } = self.slot.lock().take().ok_or_else(no_transfer)?;
+        if records != end.records {
+            return Err(Error::Fatal(format!("received {records} snapshot records, but {} were sent", end.records)));
+        }
+        // A full disk here fails only the transfer. Once Raft has the snapshot, it would block everything until space
+        // is freed.
+        blocking(|| installer.prepare(&meta)).map_err(|error| install_error(&self.state, error))?;
+        Ok(group.raft.install_snapshot(begin, meta, installer).await?)
+    }
+}
+
+impl Drop for Incoming {
+    fn drop(&mut self) {
+        self.state.metrics.snapshots_in_flight.fetch_sub(1, Relaxed);
+    }
+}
+
+fn no_transfer() -> Error {
+    Error::Fatal("this snapshot transfer is no longer in progress".into())
+}
+
+/// A full disk or an invalid snapshot aborts only the transfer. An engine failure stops the member, because nothing
+/// else writes while it waits for a snapshot, so the failure would otherwise go unnoticed.
+fn install_error(state: &GroupState, error: StorageError) -> Error {
+    if matches!(error, StorageError::Engine(_)) && !error.is_disk_full() {
+        state.fail_storage(&error);
+    }
+    error.into()
+}
