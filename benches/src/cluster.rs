@@ -40,6 +40,14 @@ impl System {
         System { name, binary: absolute.unwrap_or_else(|| binary.to_owned()), args }
     }
 
+    /// Raises etcd's default quota of 2 GiB. Quorate's is the size of the disk.
+    pub fn with_large_quota(mut self) -> System {
+        if !self.is_quorate() {
+            self.args.insert(0, format!("--quota-backend-bytes={}", 64_u64 << 30));
+        }
+        self
+    }
+
     /// Whether this is Quorate rather than etcd.
     pub fn is_quorate(&self) -> bool {
         self.name.starts_with("quorate")
@@ -202,13 +210,14 @@ impl Cluster {
 
     /// Peak resident memory of the largest member so far, in bytes.
     pub fn peak_rss_bytes(&self) -> Result<u64> {
-        let mut peak = 0;
-        for member in &self.members {
-            let status = std::fs::read_to_string(format!("/proc/{}/status", member.id()))?;
-            peak = peak.max(status_kib(&status, "VmHWM:").context("/proc/PID/status has no VmHWM")? * 1024);
-        }
-        Ok(peak)
+        self.members.iter().try_fold(0, |peak, member| Ok(peak_rss_bytes(member)?.max(peak)))
     }
+}
+
+/// Peak resident memory of a running process, in bytes.
+pub fn peak_rss_bytes(process: &Process) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id()))?;
+    Ok(status_kib(&status, "VmHWM:").context("/proc/PID/status has no VmHWM")? * 1024)
 }
 
 /// Starts a relay to `target` that adds about `round_trip`, and returns it with its own address.

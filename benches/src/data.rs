@@ -4,8 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
+use rand::rngs::SmallRng;
+use rand::{RngCore, SeedableRng};
 
+use crate::pods::pod;
 use crate::streams::stamp;
 
 /// The form of the keys.
@@ -58,12 +61,40 @@ impl Data {
         RangeRequest { key: range.start, range_end: range.end, ..Default::default() }
     }
 
+    /// A watch of every key.
+    pub fn watch(&self) -> WatchCreateRequest {
+        let range = self.range();
+        WatchCreateRequest { key: range.start, range_end: range.end, ..Default::default() }
+    }
+
     /// Returns the current timestamp followed by bytes from `random`, which must be as long as a value.
     pub fn value(&self, random: &[u8]) -> Bytes {
         let mut value = Vec::with_capacity(self.value_bytes);
         value.extend_from_slice(&stamp());
         value.extend_from_slice(&random[value.len()..]);
         value.into()
+    }
+}
+
+/// Values that are made once and used in turn. They repeat too far apart for a compressor to notice.
+pub struct ValuePool(Vec<Bytes>);
+
+impl ValuePool {
+    /// Values that do not compress.
+    pub fn random(value_bytes: usize) -> Self {
+        let mut all = vec![0; (16_usize << 20).next_multiple_of(value_bytes)];
+        SmallRng::seed_from_u64(0).fill_bytes(&mut all);
+        Self(all.chunks(value_bytes).map(Bytes::copy_from_slice).collect())
+    }
+
+    /// [Pods](crate::pods) for this many keys.
+    pub fn pods(keys: u64) -> Self {
+        Self((0..keys.min(10_000)).map(|number| pod(number, 0).1).collect())
+    }
+
+    /// The value of the key with this number.
+    pub fn get(&self, number: u64) -> Bytes {
+        self.0[number as usize % self.0.len()].clone()
     }
 }
 

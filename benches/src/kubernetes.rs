@@ -67,15 +67,9 @@ impl Client {
         Request::RequestPut(PutRequest { key, value: self.data.value(&self.filling), lease, ..Default::default() })
     }
 
-    /// Executes `write` if `key` was last modified at `revision`, and otherwise reads it. Returns the new revision.
+    /// Returns the new revision.
     async fn write_if_unchanged(&mut self, key: Bytes, revision: i64, write: Request) -> Result<i64, Status> {
-        let read = Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
-        let (target, target_union) = (CompareTarget::Mod.into(), Some(TargetUnion::ModRevision(revision)));
-        let txn = TxnRequest {
-            compare: vec![Compare { key, target, target_union, ..Default::default() }],
-            success: vec![RequestOp { request: Some(write) }],
-            failure: vec![RequestOp { request: Some(read) }],
-        };
+        let txn = if_unchanged(key, revision, write);
         Ok(self.kv.txn(txn).await?.into_inner().header.unwrap_or_default().revision)
     }
 
@@ -94,5 +88,16 @@ impl Client {
         let namespace = &key[..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)];
         let [key, range_end] = [b"/", b"0"].map(|last| [namespace, last].concat().into());
         self.kv.range(RangeRequest { key, range_end, limit: PAGE_KEYS, ..Default::default() }).await.map(drop)
+    }
+}
+
+/// A transaction that executes `write` if `key` was last modified at `revision`, and otherwise reads it.
+pub fn if_unchanged(key: Bytes, revision: i64, write: Request) -> TxnRequest {
+    let read = Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
+    let target_union = Some(TargetUnion::ModRevision(revision));
+    TxnRequest {
+        compare: vec![Compare { key, target: CompareTarget::Mod.into(), target_union, ..Default::default() }],
+        success: vec![RequestOp { request: Some(write) }],
+        failure: vec![RequestOp { request: Some(read) }],
     }
 }

@@ -8,10 +8,12 @@
 //!
 //! [`scenarios`] measures how costs grow with the data, and whether bulk operations stall other clients.
 
+pub mod api_server;
 pub mod chart;
 pub mod cluster;
 pub mod command;
 pub mod connection;
+pub mod control_plane;
 pub mod costs;
 pub mod cpu_limit;
 pub mod data;

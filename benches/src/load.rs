@@ -268,7 +268,7 @@ async fn thread_main(
     for (i, connection) in connections.iter().enumerate() {
         let count = share.watchers * (i + 1) / connections.len() - share.watchers * i / connections.len();
         if count > 0 {
-            watchers.push(Watchers::open(connection, load.data.range(), count).await?);
+            watchers.push(Watchers::open(connection, load.data.watch(), count).await?);
         }
     }
     if ready.send(()).is_err() {

@@ -1,4 +1,4 @@
-//! Generates pods as JSON, about 10 KB each.
+//! Generates pods as JSON, about 10 KB each, and the leases of nodes.
 //!
 //! How well they compress depends on what they share. All pods have the same fields, those of one workload have the
 //! same template, and each has IDs, times and addresses of its own.
@@ -66,6 +66,21 @@ pub fn pod(number: u64, updates: u32) -> (Bytes, Bytes) {
     })));
     let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status });
     (format!("/registry/pods/{namespace}/{name}").into(), pod.to_string().into())
+}
+
+/// The key and the value of a node's lease, which has about 500 bytes.
+pub fn node_lease(number: u64) -> (Bytes, Bytes) {
+    let mut own = Source(SmallRng::seed_from_u64(number));
+    let name = format!("node-{}-{number}", own.hex(8));
+    let spec = json!({ "holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": own.time(0) });
+    let metadata = json!({
+        "managedFields": [{ "fieldsV1": field_set(&spec), "manager": "kubelet" }],
+        "name": name,
+        "ownerReferences": [{ "kind": "Node", "name": name, "uid": own.uid() }],
+        "uid": own.uid(),
+    });
+    let lease = json!({ "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec });
+    (format!("/registry/leases/kube-node-lease/{name}").into(), lease.to_string().into())
 }
 
 fn container(workload: &mut Source, token: &str) -> Value {

@@ -15,7 +15,7 @@ use crate::pods::pod;
 use crate::scenarios::files::allocated_bytes;
 
 /// Each key is created, and updated twice.
-const VERSIONS: u32 = 3;
+pub(crate) const VERSIONS: u32 = 3;
 /// A transaction has ten puts, or fewer if they would exceed a megabyte.
 const PUTS_PER_TXN: usize = 10;
 const TXN_BYTES_MAX: usize = 1 << 20;
@@ -24,7 +24,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(6);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The keys and values of each version, oldest first.
-pub struct Versions(Vec<Vec<(Bytes, Bytes)>>);
+pub struct Versions(pub(crate) Vec<Vec<(Bytes, Bytes)>>);
 
 impl Versions {
     /// This many [pods](crate::pods).

@@ -1,12 +1,10 @@
 //! Watchers that count events and measure the latency from put to delivery.
 
 use std::cell::RefCell;
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -35,7 +33,7 @@ fn age_us(value: &[u8]) -> u64 {
     value.first_chunk().map_or(0, |stamp| now.saturating_sub(u64::from_be_bytes(*stamp)))
 }
 
-/// A stream of established watchers, each watching all benchmark keys.
+/// A stream of established watchers.
 pub struct Watchers {
     // Kept open, because the server closes the stream when the request side ends.
     _requests: mpsc::Sender<WatchRequest>,
@@ -43,19 +41,14 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    /// Opens one stream with `count` watchers of `range`, and waits until the server has created them all.
+    /// Opens one stream with `count` equal watchers, and waits until the server has created them all.
     ///
     /// # Errors
     /// If the stream fails or the server rejects a watch.
-    pub async fn open(connection: &Connection, range: Range<Bytes>, count: usize) -> Result<Watchers> {
+    pub async fn open(connection: &Connection, create: WatchCreateRequest, count: usize) -> Result<Watchers> {
         let (requests, receiver) = mpsc::channel(count.max(1));
         for _ in 0..count {
-            let create = WatchCreateRequest {
-                key: range.start.clone(),
-                range_end: range.end.clone(),
-                ..WatchCreateRequest::default()
-            };
-            requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
+            requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) }).await?;
         }
         let mut client = WatchClient::with_origin(connection.clone(), connection.origin());
         // Responses for many watchers can exceed the default limit.
@@ -70,6 +63,12 @@ impl Watchers {
             created += usize::from(response.created);
         }
         Ok(Watchers { _requests: requests, responses })
+    }
+
+    /// Waits for the next response, and returns its number of events.
+    pub async fn next_events(&mut self) -> Result<usize> {
+        let response = self.responses.message().await?.filter(|response| !response.canceled);
+        Ok(response.context("the watch has ended")?.events.len())
     }
 
     /// Counts events into `tally` until the stream ends.

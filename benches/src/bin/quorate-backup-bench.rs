@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use quorate_benches::command::measure;
 use quorate_benches::connection::Connection;
+use quorate_benches::data::ValuePool;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::quorate_v1::diagnostics_client::DiagnosticsClient;
 use quorate_proto::quorate_v1::{BackupReport, MemberReportRequest};
@@ -62,14 +63,15 @@ async fn main() -> Result<()> {
 }
 
 async fn fill(port: u16, keys: u64, value_bytes: usize) -> Result<()> {
-    let (connection, value) = (Connection::open(port).await?, bytes::Bytes::from(vec![b'v'; value_bytes]));
+    let connection = Connection::open(port).await?;
+    let values = &ValuePool::random(value_bytes);
     let clients = (0..CLIENTS).map(|first| {
-        let (mut kv, value) = (connection.kv(), value.clone());
+        let mut kv = connection.kv();
         async move {
             for number in (first..keys).step_by(CLIENTS as usize) {
                 // Multiplying by an odd number scatters the keys.
                 let key = format!("/data/{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into();
-                kv.put(PutRequest { key, value: value.clone(), ..PutRequest::default() }).await?;
+                kv.put(PutRequest { key, value: values.get(number), ..PutRequest::default() }).await?;
             }
             anyhow::Ok(())
         }

@@ -81,6 +81,12 @@ struct Args {
     /// Value size in bytes
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
+    /// Load pods of about 10 KB for the scenarios, instead of random values
+    #[arg(long)]
+    pods: bool,
+    /// Load short keys in their order for the scenarios, instead of scattered ones
+    #[arg(long)]
+    ordered: bool,
     /// Number of watchers in the watch workload
     #[arg(long, default_value_t = 100)]
     watchers: usize,
@@ -215,6 +221,8 @@ fn scenario_plan(args: &Args, systems: &[System]) -> scenarios::Plan {
         rounds: args.scenario_rounds.max(1),
         options: scenarios::Options {
             value_bytes: args.value_bytes,
+            pods: args.pods,
+            layout: if args.ordered { Layout::Short } else { Layout::Kubernetes },
             max_clients: if args.quick { 8 } else { usize::MAX },
             threads: args.threads,
             warm_up: args.duration(args.warm_up, 0.0),

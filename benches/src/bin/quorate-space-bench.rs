@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Parser;
+use quorate_benches::api_server::{ApiServer, Encoding};
 use quorate_benches::cluster::System;
 use quorate_benches::space::{Footprint, Versions, measure};
 
@@ -17,6 +18,9 @@ struct Args {
     /// Binary to compare with, such as etcd
     #[arg(long, value_name = "PATH")]
     peer: Option<PathBuf>,
+    /// Instead of random values, measure the pods as this kube-apiserver stores them
+    #[arg(long, value_name = "PATH")]
+    kube_apiserver: Option<PathBuf>,
     /// Number of pods
     #[arg(long, default_value_t = 20_000)]
     pods: u64,
@@ -38,6 +42,16 @@ async fn main() -> Result<()> {
     systems.iter().for_each(|system| println!("{}: {}", system.name, system.version()));
     println!("| Values | System | With history | Compacted | Written | CPU per put | CPU per get |");
     compare(&systems, "pods", &Versions::pods(args.pods)).await?;
+    if let Some(binary) = args.kube_apiserver {
+        for encoding in [Encoding::Protobuf, Encoding::CustomResource] {
+            let dir = tempfile::tempdir()?;
+            let server = ApiServer::start(&binary, &systems[0], dir.path()).await?;
+            let versions = server.stored_pods(args.pods, encoding).await?;
+            drop(server);
+            compare(&systems, &format!("pods, {encoding:?}"), &versions).await?;
+        }
+        return Ok(());
+    }
     for bytes in args.value_bytes {
         let versions = Versions::random(args.random_bytes.div_ceil(bytes), bytes as usize);
         compare(&systems, &format!("{bytes} random bytes"), &versions).await?;

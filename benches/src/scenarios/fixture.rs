@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -12,14 +11,12 @@ use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest, RangeRequest, StatusRequest,
 };
-use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
 
 use super::figure::Figure;
 use super::files;
 use crate::cluster::{Cluster, Network, System};
 use crate::connection::{Connection, wait_until_serving};
-use crate::data::{Data, Layout, put_all};
+use crate::data::{Data, Layout, ValuePool, put_all};
 
 /// The lease of every key, if [`Setup::leased`] is set.
 pub const LEASE: i64 = 1;
@@ -27,14 +24,15 @@ pub const LEASE: i64 = 1;
 /// Long enough for etcd to open many gigabytes.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// etcd's default quota of 2 GiB is too small. Quorate's is the size of the disk.
-const ETCD_QUOTA_BYTES: u64 = 64 << 30;
-
 /// The settings that all scenarios share.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The size of each value.
     pub value_bytes: usize,
+    /// Whether the loaded values are pods instead.
+    pub pods: bool,
+    /// The form of the keys.
+    pub layout: Layout,
     /// A cap on the number of clients, for smoke tests.
     pub max_clients: usize,
     /// The number of load generator threads.
@@ -90,12 +88,10 @@ impl Drop for DataRoot {
 impl Fixture {
     /// Starts a cluster under `dir` and loads `keys` keys.
     pub async fn start(system: &System, dir: PathBuf, setup: Setup, keys: u64, options: &Options) -> Result<Fixture> {
-        let (mut system, dir) = (system.clone(), DataRoot(dir));
-        if !system.is_quorate() {
-            system.args.insert(0, format!("--quota-backend-bytes={ETCD_QUOTA_BYTES}"));
-        }
+        let system = system.clone().with_large_quota();
+        let dir = DataRoot(dir);
         let cluster = Cluster::start_with(&system, &dir.0, setup.members, setup.network)?;
-        let data = Data { keys, value_bytes: options.value_bytes, layout: Layout::Kubernetes };
+        let data = Data { keys, value_bytes: options.value_bytes, layout: options.layout };
         let mut fixture = Fixture { cluster, system, setup, data, options: *options, empty_rss_bytes: 0, dir };
         fixture.wait_until_serving().await?;
         fixture.empty_rss_bytes = fixture.rss_bytes()?;
@@ -112,22 +108,15 @@ impl Fixture {
     /// Writes the keys in transactions of up to 128 puts and 1 MiB, which is within etcd's default limits.
     async fn load(&self) -> Result<()> {
         const IN_FLIGHT: usize = 4;
-        const POOL_BYTES: usize = 4 << 20;
         let (connection, data) = (self.connect(0).await?, &self.data);
         let lease = if self.setup.leased { LEASE } else { 0 };
         if self.setup.leased {
             connection.lease().lease_grant(LeaseGrantRequest { id: lease, ttl: 86_400 }).await?;
         }
-        // Slices of a large random pool are cheap to make, and an engine cannot compress them.
-        let (mut random, mut pool) = (SmallRng::seed_from_u64(0), vec![0; POOL_BYTES + data.value_bytes]);
-        random.fill_bytes(&mut pool);
-        let pool = Bytes::from(pool);
-        let batch = ((1 << 20) / data.value_bytes).clamp(1, 128);
+        let values = if self.options.pods { ValuePool::pods(data.keys) } else { ValuePool::random(data.value_bytes) };
+        let batch = ((1 << 20) / values.get(0).len()).clamp(1, 128);
         let txns = (0..data.keys).step_by(batch).map(|first| {
-            let pairs = (first..data.keys).take(batch).map(|number| {
-                let offset = random.random_range(0..POOL_BYTES);
-                (data.key(number), pool.slice(offset..offset + data.value_bytes))
-            });
+            let pairs = (first..data.keys).take(batch).map(|number| (data.key(number), values.get(number)));
             let (mut kv, txn) = (connection.kv(), put_all(pairs, lease));
             async move { kv.txn(txn).await.map(drop) }
         });

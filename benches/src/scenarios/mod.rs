@@ -42,6 +42,8 @@ pub enum Scenario {
     Restart,
     /// A new member catching up
     CatchUp,
+    /// Saving a snapshot to a file and restoring it; Quorate only
+    Restore,
     /// Uncached gets, and small reads beside an uncached list on the same connection
     Cold,
     /// 1,000 readers on one connection, and on 16
@@ -78,7 +80,7 @@ impl Scenario {
         use Scenario::*;
         let cluster = Setup { members: MEMBERS, network: Network::Plain, leased: false };
         match self {
-            Memory | Snapshot | Restart | CatchUp | Cold | Multiplex | Lists | Compaction => {
+            Memory | Snapshot | Restart | CatchUp | Restore | Cold | Multiplex | Lists | Compaction => {
                 Setup { members: 1, ..cluster }
             }
             Floor | Txn | Kubernetes | Delete | Soak => cluster,
@@ -100,6 +102,7 @@ impl Scenario {
             Scenario::Snapshot => block_on(runtime, recovery::snapshot(fixture)),
             Scenario::Restart => block_on(runtime, recovery::restart(fixture)),
             Scenario::CatchUp => block_on(runtime, recovery::catch_up(fixture)),
+            Scenario::Restore => recovery::restore(fixture),
             Scenario::Cold => block_on(runtime, cold::measure(fixture)),
             Scenario::Multiplex => requests::multiplex(fixture),
             Scenario::Lists => block_on(runtime, lists::measure(fixture)),

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::figure::Figure;
 use super::fixture::Fixture;
 use crate::connection::Connection;
+use crate::{cluster, command};
 
 pub async fn memory(fixture: &Fixture) -> Result<Vec<Figure>> {
     sleep(fixture.options.settle).await;
@@ -67,6 +68,19 @@ pub async fn catch_up(fixture: &Fixture) -> Result<Vec<Figure>> {
         sleep(Duration::from_millis(10)).await;
     }
     let time = start.elapsed();
+    let peak_bytes = cluster::peak_rss_bytes(&process)?.max(fixture.cluster.peak_rss_bytes()?);
     cluster.member_remove(MemberRemoveRequest { id }).await?;
-    Ok(vec![Figure::time("duration", time)])
+    Ok(vec![Figure::time("duration", time), Figure::size("peak RSS", peak_bytes)])
+}
+
+/// etcd has no figures, because another program restores its snapshots.
+pub fn restore(fixture: &Fixture) -> Result<Vec<Figure>> {
+    if !fixture.system.is_quorate() {
+        return Ok(Vec::new());
+    }
+    let dir = tempfile::tempdir_in(&fixture.dir.0)?;
+    let run = |line: &str| command::measure(&fixture.system.binary, dir.path(), line);
+    let (saving, _) = run(&format!("--endpoints 127.0.0.1:{} snapshot save file", fixture.cluster.client_ports()[0]))?;
+    let (restoring, peak_kib) = run("snapshot restore file --data-dir restored")?;
+    Ok(vec![Figure::time("save", saving), Figure::time("restore", restoring), Figure::size("peak RSS", peak_kib << 10)])
 }

@@ -1,0 +1,85 @@
+//! `quorate-nodes-bench`: the largest Kubernetes cluster whose load a store sustains, and what compaction costs it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Parser, value_parser};
+use quorate_benches::cluster::{Cluster, Network, System};
+use quorate_benches::connection::wait_until_serving;
+use quorate_benches::control_plane::ControlPlane;
+use quorate_benches::pods::pod;
+
+/// The search ends when the bounds are within this factor of each other.
+const PRECISION: f64 = 1.2;
+const NODES_MIN: u64 = 100;
+
+/// Find the largest number of nodes with a write p99 under 50 ms.
+#[derive(Parser)]
+#[command(version)]
+struct Args {
+    /// Server binaries, such as quorate and etcd
+    #[arg(required = true)]
+    bins: Vec<PathBuf>,
+    /// Number of members
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
+    members: u8,
+    /// Number of stored pods
+    #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u64).range(1000..))]
+    pods: u64,
+    /// Number of nodes to try first
+    #[arg(long, default_value_t = 5000, value_parser = value_parser!(u64).range(NODES_MIN..))]
+    nodes: u64,
+    /// Length of each trial, and so the time between compactions
+    #[arg(long, default_value_t = 300)]
+    seconds: u64,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let pods: Vec<_> = (0..args.pods).map(|number| pod(number, 0)).collect();
+    let length = Duration::from_secs(args.seconds);
+    for bin in &args.bins {
+        let system = System::new(bin, &[]).with_large_quota();
+        println!("{}", system.version());
+        // The system's temporary directory may be in memory.
+        let dir = tempfile::tempdir_in(std::env::current_dir()?)?;
+        let cluster = Cluster::start_with(&system, dir.path(), args.members.into(), Network::Plain)?;
+        wait_until_serving(&cluster, Duration::from_secs(60)).await?;
+        let plane = ControlPlane::start(cluster.client_ports(), &pods).await?;
+        // The store is still writing the pods to its disk.
+        plane.run(args.nodes, length.min(Duration::from_secs(6))).await?;
+        println!("sustains {} nodes", search(&cluster, &plane, args.nodes, length).await?);
+
+        plane.compact().await?;
+        let alone = plane.saturate(length).await?;
+        let ((), compacting) = tokio::try_join!(plane.compact(), plane.saturate(length))?;
+        println!("{alone:.0} writes a second, and {compacting:.0} while compacting the period before");
+    }
+    Ok(())
+}
+
+/// Doubles the nodes until a trial fails, and then bisects.
+async fn search(cluster: &Cluster, plane: &ControlPlane, mut nodes: u64, length: Duration) -> Result<u64> {
+    let mut sustained = 0;
+    let mut failed = u64::MAX;
+    while nodes >= NODES_MIN && failed as f64 > sustained as f64 * PRECISION {
+        let cpu_before = cluster.cpu_time()?;
+        let period = plane.run(nodes, length).await?;
+        let cores = cluster.cpu_time()?.since(cpu_before).div_duration_f64(length);
+        println!(
+            "{nodes} nodes: write p99 {:.1?}, watch lag {:.1?}, {cores:.2} cores, peak RSS {} MiB",
+            period.write_p99,
+            period.watch_lag,
+            cluster.peak_rss_bytes()? >> 20
+        );
+        if period.is_sustained() {
+            sustained = nodes;
+        } else {
+            failed = nodes;
+        }
+        nodes = sustained.midpoint(failed).min(2 * nodes);
+    }
+    Ok(sustained)
+}
