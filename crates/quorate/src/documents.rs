@@ -21,8 +21,13 @@ const ETCD_COMMANDS: &str = "
 const ABSENT: &[&str] = &["etcdutl migrate"];
 
 /// Development tools that `cargo xtask` runs. Each declares its flags as fields with `#[arg(long)]`.
-const DEV_TOOLS: &[&str] =
-    &["crates/sim/src/main.rs", "tests/src/bin/quorate-chaos.rs", "benches/src/bin/quorate-bench.rs"];
+const DEV_TOOLS: &[&str] = &[
+    "crates/sim/src/main.rs",
+    "tests/src/bin/quorate-chaos.rs",
+    "benches/src/bin/quorate-bench.rs",
+    "benches/src/bin/quorate-backup-bench.rs",
+    "benches/src/bin/quorate-space-bench.rs",
+];
 
 /// xtask itself parses flags by comparing strings.
 const XTASK: &str = "crates/xtask/src";
