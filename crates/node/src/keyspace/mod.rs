@@ -405,4 +405,8 @@ impl History for StoreHistory {
             None => Ok(disk_reads::run_in_place(|| self.0.find_record(rev))?),
         }
     }
+
+    fn needs_disk(&self, rev: Rev) -> bool {
+        self.0.record_in_memory(rev).is_none()
+    }
 }

@@ -96,6 +96,11 @@ pub trait History: Send + Sync + 'static {
     /// # Errors
     /// An I/O failure or corruption, which ends the stream.
     fn previous(&self, rev: Rev) -> Result<Option<Record>, Error>;
+
+    /// Whether [`previous`](Self::previous) would now have to read the disk for `rev`.
+    fn needs_disk(&self, _rev: Rev) -> bool {
+        false
+    }
 }
 
 /// Maps the progress interval to a jitter to add to it, so that streams do not all send notifications at once.

@@ -9,6 +9,7 @@ use super::metrics::Counted;
 use super::queue::{MessageSize, event_bytes};
 use super::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
 use crate::Error;
+use crate::env::disk_reads;
 use quorate_core::{KeyValue, Record, Rejection, Revision};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -569,8 +570,19 @@ impl WatchStream {
                 let compact_revision = revision.next();
                 Ok(Step::Message(WatchMessage::Canceled { watch_id, revision: Revision::ZERO, compact_revision }))
             }
+            // A handoff for each value would start threads faster than they can run, each with its own heap.
+            Outgoing::Events(events) if self.needs_disk(&events) => {
+                disk_reads::run_in_place(|| self.finish_events(events))
+            }
             Outgoing::Events(events) => self.finish_events(events),
         }
+    }
+
+    /// Whether a previous value for the next message is not in memory.
+    fn needs_disk(&self, pending: &Events) -> bool {
+        let unsent = pending.records.list[pending.sent..].iter().take(self.hub.options.queue_events_max);
+        self.watchers.get(&pending.watch_id).is_some_and(|watcher| watcher.create.prev_kv)
+            && unsent.filter_map(|record| record.replaces).any(|rev| self.hub.history.needs_disk(rev))
     }
 
     /// Builds a message by looking up `prev_kv`. Events that no longer fit move to the next message.
