@@ -65,10 +65,13 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("Hello", "compression"),
     ("HelloReply", "compression"),
     ("MemberStatus", "compression"),
+    ("Request", "term_check"),
+    ("Response", "term"),
+    ("ReadIndex", "reader"),
 ];
 
 /// Messages that only those fields use.
-const LATER_PEER_MESSAGES: &[&str] = &["DiskMark", "Compression"];
+const LATER_PEER_MESSAGES: &[&str] = &["DiskMark", "Compression", "TermCheck", "ReplicaTerm"];
 
 /// The number of fields in the peer protocol of 0.1.0.
 const RELEASED_PEER_FIELD_COUNT: usize = 141;

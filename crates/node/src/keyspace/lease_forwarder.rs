@@ -1,10 +1,11 @@
 //! Forwards the single lease renewals of many clients to the leader together.
 //!
-//! One round is in flight at a time, and renewals that arrive meanwhile form the next. They then share socket writes
-//! and the leader's quorum check.
+//! On a local network, one round is in flight at a time, and renewals that arrive meanwhile form the next. They then
+//! share socket writes and the leader's quorum check.
 
-use crate::peer::Peers;
-use crate::raft::Role;
+use super::GroupState;
+use crate::peer::{Peers, Pipeline, Slot};
+use crate::raft::{RaftGroup, Role};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{GroupId, LeaseId};
@@ -26,10 +27,10 @@ pub(super) struct LeaseForwarder {
 }
 
 impl LeaseForwarder {
-    pub(super) fn spawn(peers: Arc<Peers>, group: GroupId, role: watch::Receiver<Role>, timeout: Duration) -> Self {
-        let client = LeaderClient { peers, group, role, timeout };
+    pub(super) fn spawn(peers: Arc<Peers>, group: GroupId, raft: RaftGroup<GroupState>, timeout: Duration) -> Self {
+        let client = LeaderClient { peers, group, role: raft.role(), timeout };
         let (queue, receiver) = mpsc::channel(ROUND_RENEWALS_MAX);
-        tokio::spawn(client.clone().run_rounds(receiver));
+        tokio::spawn(client.clone().run_rounds(receiver, raft));
         Self { client, queue }
     }
 
@@ -54,16 +55,20 @@ struct LeaderClient {
 
 impl LeaderClient {
     /// Runs until the [`LeaseForwarder`] is dropped.
-    async fn run_rounds(self, mut queue: mpsc::Receiver<Renewal>) {
-        let mut round = Vec::new();
-        while queue.recv_many(&mut round, ROUND_RENEWALS_MAX).await > 0 {
-            round.retain(|(_, sender)| !sender.is_closed());
-            let ttls = self.renew(&round.iter().map(|(id, _)| *id).collect::<Vec<_>>()).await;
-            for ((_, sender), ttl) in round.drain(..).zip(ttls) {
-                if let Some(ttl) = ttl {
-                    // The caller may have given up.
-                    let _ = sender.send(ttl);
-                }
+    async fn run_rounds(self, mut queue: mpsc::Receiver<Renewal>, raft: RaftGroup<GroupState>) {
+        let mut pipeline = Pipeline::new(1);
+        while let Some((round, slot)) = pipeline.next_batch(&mut queue, || raft.transit_time()).await {
+            tokio::spawn(self.clone().run_round(round, slot));
+        }
+    }
+
+    async fn run_round(self, mut round: Vec<Renewal>, _slot: Slot) {
+        round.retain(|(_, sender)| !sender.is_closed());
+        let ttls = self.renew(&round.iter().map(|(id, _)| *id).collect::<Vec<_>>()).await;
+        for ((_, sender), ttl) in round.into_iter().zip(ttls) {
+            if let Some(ttl) = ttl {
+                // The caller may have given up.
+                let _ = sender.send(ttl);
             }
         }
     }

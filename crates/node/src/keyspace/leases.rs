@@ -139,6 +139,7 @@ impl Group {
             | PeerRequest::PreVote(_)
             | PeerRequest::TransferLeader(_)
             | PeerRequest::ReadIndex(_)
+            | PeerRequest::TermCheck(_)
             | PeerRequest::Forward(_)
             | PeerRequest::MemberChange(_)
             | PeerRequest::ClusterInfo(_)

@@ -167,7 +167,7 @@ impl Group {
         };
         tokio::spawn(proposer.run().in_current_span());
         let reads = ReadIndex::spawn(state.clone(), raft.clone(), peers.clone(), role.clone(), &options);
-        let lease_forwarder = LeaseForwarder::spawn(peers.clone(), group, role.clone(), options.read_timeout);
+        let lease_forwarder = LeaseForwarder::spawn(peers.clone(), group, raft.clone(), options.read_timeout);
         let admission = Arc::new(Semaphore::new(options.inflight_bytes_max));
         let space = Space::new(options.quota_bytes, options.alarm_sticky);
         let group = Arc::new(Self {

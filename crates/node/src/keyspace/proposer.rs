@@ -7,7 +7,7 @@ use super::state::GroupState;
 use super::waiters::{Mark, Outcome, Ready};
 use crate::env::large_values;
 use crate::keyspace::validate;
-use crate::peer::{PeerError, Peers, ResponseReceiver};
+use crate::peer::{PeerError, Peers, Pipeline, ResponseReceiver, Slot};
 use crate::raft::{ProposeError, RaftGroup, Role, entry_body};
 use bytes::Bytes;
 use pb::request::Kind as PeerRequest;
@@ -19,11 +19,11 @@ use quorate_sabotage::rarely;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// The most unapplied proposals or forwarded requests in flight. A higher limit would make batches smaller.
-const INFLIGHT_MAX: usize = 3;
+/// The most unapplied proposals or forwarded requests on a local network. More would make batches smaller.
+const LOCAL_SLOTS: usize = 3;
 
 /// The size at which an entry stops accepting more commands.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
@@ -74,7 +74,7 @@ struct NextEntry {
 
 impl Proposer {
     pub(super) async fn run(mut self) {
-        let slots = Arc::new(Semaphore::new(INFLIGHT_MAX));
+        let mut pipeline = Pipeline::new(LOCAL_SLOTS);
         let mut dequeued: VecDeque<Proposal> = VecDeque::new();
         let mut own_first = false;
         loop {
@@ -83,7 +83,7 @@ impl Proposer {
                 return;
             }
             // Commands accumulate while all slots are taken, which is what forms batches.
-            let Ok(slot) = slots.clone().acquire_owned().await else { return };
+            let slot = pipeline.acquire(|| self.raft.transit_time()).await;
             self.collect(&mut dequeued, &mut next, own_first);
             own_first = !own_first;
             self.send(next, slot).await;
@@ -161,7 +161,7 @@ impl Proposer {
     }
 
     /// Proposes the batches to Raft, or forwards them to the leader.
-    async fn send(&mut self, mut next: NextEntry, slot: OwnedSemaphorePermit) {
+    async fn send(&mut self, mut next: NextEntry, slot: Slot) {
         let role = self.role.borrow_and_update().clone();
         if role.is_leader {
             self.propose(next, role.term, slot).await;
@@ -186,12 +186,12 @@ impl Proposer {
     }
 
     /// Requeues the batches after a role change or a backoff.
-    fn send_later(&self, batches: Vec<Ready>, slot: OwnedSemaphorePermit) {
+    fn send_later(&self, batches: Vec<Ready>, slot: Slot) {
         let retries = Retry { sender: self.retry_sender.clone(), batches, slot };
         tokio::spawn(retries.send_on_role_change(self.role.clone()));
     }
 
-    async fn propose(&self, next: NextEntry, term: Term, slot: OwnedSemaphorePermit) {
+    async fn propose(&self, next: NextEntry, term: Term, slot: Slot) {
         let mut bodies = Vec::with_capacity(next.own.len() + next.forwarded.len());
         let mut own = Vec::with_capacity(next.own.len());
         let mut later = Vec::new();
@@ -242,7 +242,7 @@ impl Proposer {
 
     /// Forwards batches to the leader, which reports only whether they were appended to the log. Results come from
     /// applying them locally, so a client that then reads from this member sees its write.
-    fn forward(&self, own: Vec<Ready>, leader: u64, term: Term, slot: OwnedSemaphorePermit) {
+    fn forward(&self, own: Vec<Ready>, leader: u64, term: Term, slot: Slot) {
         let mut responses = Vec::with_capacity(own.len());
         let mut later = Vec::new();
         for ready in own {
@@ -264,7 +264,7 @@ impl Proposer {
 struct Retry {
     sender: mpsc::UnboundedSender<Ready>,
     batches: Vec<Ready>,
-    slot: OwnedSemaphorePermit,
+    slot: Slot,
 }
 
 impl Retry {
@@ -411,15 +411,11 @@ mod tests {
             let (reply, _caller) = oneshot::channel();
             let ready = Ready { first_seq: group.state.waiters.reserve(1), body: Bytes::new() };
             group.state.waiters.register(&ready, vec![reply], Instant::now() + proposer.give_up_after);
-            let slots = Arc::new(Semaphore::new(1));
-            proposer
-                .send(
-                    NextEntry { own: vec![ready], ..NextEntry::default() },
-                    slots.clone().try_acquire_owned().unwrap(),
-                )
-                .await;
+            let mut pipeline = Pipeline::new(1);
+            let slot = pipeline.acquire(Duration::default).await;
+            proposer.send(NextEntry { own: vec![ready], ..NextEntry::default() }, slot).await;
             // A pending retry holds the slot until it is queued.
-            let _slot = slots.acquire().await.unwrap();
+            let _slot = pipeline.acquire(Duration::default).await;
             assert_eq!(proposer.retries.is_empty(), stopped);
         }
         node.shutdown().await;

@@ -1,12 +1,13 @@
 //! Batches linearizable reads behind one ReadIndex request.
 //!
-//! One round is in flight at a time, and reads that arrive meanwhile join the next. A thousand concurrent reads
-//! therefore cost two rounds, and no read uses an index from a round that started before it.
+//! A read never joins a round that is already in flight, because that index may predate a write the caller has seen.
+//! On a local network, one round is in flight at a time, so a thousand concurrent reads cost two. Between distant
+//! members, rounds overlap.
 
 use super::GroupOptions;
 use super::state::GroupState;
 use crate::Error;
-use crate::peer::Peers;
+use crate::peer::{Peers, Pipeline, Slot};
 use crate::raft::{ProposeError, RaftGroup, Role};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
@@ -55,7 +56,7 @@ impl ReadIndex {
     }
 }
 
-/// The task that runs one round at a time. Ends when the handle is dropped.
+/// The task that starts the rounds. Ends when the handle is dropped.
 struct ReadIndexBatcher {
     state: Arc<GroupState>,
     raft: RaftGroup<GroupState>,
@@ -65,26 +66,33 @@ struct ReadIndexBatcher {
 }
 
 impl ReadIndexBatcher {
-    async fn run(mut self, mut requests: mpsc::Receiver<PendingRead>) {
-        let mut pending: Vec<PendingRead> = Vec::new();
-        while requests.recv_many(&mut pending, requests.max_capacity()).await > 0 {
-            let began = Instant::now();
-            let result = self.round().await;
-            if began.elapsed() > SLOW_ROUND {
-                self.state.metrics.slow_read_indexes.fetch_add(1, Ordering::Relaxed);
-            }
-            if result.is_err() {
-                self.state.metrics.read_indexes_failed.fetch_add(pending.len() as u64, Ordering::Relaxed);
-            }
-            for sender in pending.drain(..) {
-                // The caller may have given up.
-                let _ = sender.send(result.clone());
-            }
+    async fn run(self, mut requests: mpsc::Receiver<PendingRead>) {
+        let batcher = Arc::new(self);
+        let mut pipeline = Pipeline::new(1);
+        while let Some((pending, slot)) = pipeline.next_batch(&mut requests, || batcher.raft.transit_time()).await {
+            tokio::spawn(batcher.clone().serve(pending, slot));
         }
     }
 
-    async fn round(&mut self) -> Result<u64, Error> {
+    /// Runs one round for reads that have all arrived.
+    async fn serve(self: Arc<Self>, pending: Vec<PendingRead>, _slot: Slot) {
+        let began = Instant::now();
+        let result = self.round().await;
+        if began.elapsed() > SLOW_ROUND {
+            self.state.metrics.slow_read_indexes.fetch_add(1, Ordering::Relaxed);
+        }
+        if result.is_err() {
+            self.state.metrics.read_indexes_failed.fetch_add(pending.len() as u64, Ordering::Relaxed);
+        }
+        for sender in pending {
+            // The caller may have given up.
+            let _ = sender.send(result.clone());
+        }
+    }
+
+    async fn round(&self) -> Result<u64, Error> {
         let deadline = Instant::now() + self.timeout;
+        let mut roles = self.role.clone();
         loop {
             if let Some(error) = self.state.failure() {
                 return Err(error);
@@ -93,22 +101,24 @@ impl ReadIndexBatcher {
             if remaining.is_zero() {
                 return Err(Error::Timeout);
             }
-            if let Some(index) = tokio::time::timeout(remaining, self.attempt()).await.map_err(|_| Error::Timeout)? {
+            let role = roles.borrow_and_update().clone();
+            if let Some(index) =
+                tokio::time::timeout(remaining, self.attempt(role)).await.map_err(|_| Error::Timeout)?
+            {
                 return Ok(index);
             }
             let backoff = RETRY_BACKOFF.min(remaining);
-            let _ = tokio::time::timeout(backoff, self.role.changed()).await;
+            let _ = tokio::time::timeout(backoff, roles.changed()).await;
         }
     }
 
     /// Returns `None` if the presumed leader is unreachable or no longer the leader. Retrying is always safe.
-    async fn attempt(&mut self) -> Option<u64> {
-        let role = self.role.borrow_and_update().clone();
+    async fn attempt(&self, role: Role) -> Option<u64> {
         if rarely!(ReadRoundFails) {
             return None;
         }
         if role.is_leader {
-            return match tokio::time::timeout(self.timeout / 4, self.raft.read_index()).await {
+            return match tokio::time::timeout(self.timeout / 4, self.raft.read_index(None)).await {
                 Ok(Ok(id)) => Some(id.index),
                 Ok(Err(
                     ProposeError::NotLeader
@@ -121,7 +131,7 @@ impl ReadIndexBatcher {
             };
         }
         let leader = role.leader?;
-        let request = PeerRequest::ReadIndex(pb::ReadIndex {});
+        let request = PeerRequest::ReadIndex(pb::ReadIndex { reader: self.raft.replica_term() });
         match self.peers.call(leader, self.state.group, request, self.timeout / 4).await {
             Ok(PeerResponse::ReadIndex(pb::ReadIndexReply { log_id: Some(log_id) })) => Some(log_id.index),
             Ok(_) | Err(_) => None,

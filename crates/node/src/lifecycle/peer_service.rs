@@ -113,7 +113,8 @@ impl Service {
                 let error = group.raft.handle_transfer(request).await?;
                 Ok(PeerResponse::TransferLeader(pb::TransferLeaderReply { error }))
             }
-            PeerRequest::ReadIndex(_) => match group.raft.read_index().await {
+            PeerRequest::TermCheck(_) => group.raft.replica_term().map(PeerResponse::Term).ok_or(Error::Stopped),
+            PeerRequest::ReadIndex(request) => match group.raft.read_index(request.reader).await {
                 Ok(id) => Ok(PeerResponse::ReadIndex(pb::ReadIndexReply { log_id: Some(id.into()) })),
                 Err(_) => Err(Error::NotLeader),
             },
@@ -315,6 +316,7 @@ impl PeerService for Service {
                 | PeerRequest::PreVote(_)
                 | PeerRequest::TransferLeader(_)
                 | PeerRequest::ReadIndex(_)
+                | PeerRequest::TermCheck(_)
                 | PeerRequest::Forward(_)
                 | PeerRequest::LeaseRenew(_)
                 | PeerRequest::LeaseRemaining(_)

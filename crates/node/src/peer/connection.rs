@@ -3,6 +3,7 @@
 use super::compression::CompressedFrames;
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
+use super::round_trip::PROBE_INTERVAL;
 use super::witness::Positions;
 use super::{
     Identity, KnownDirectory, OnRejection, Outgoing, PeerError, PeerUrls, ResponseReceiver, Traffic, await_response,
@@ -31,9 +32,6 @@ const WRITE_BATCH: usize = 256;
 
 /// Delay between dial attempts.
 const REDIAL_BACKOFF: Duration = Duration::from_millis(50);
-
-/// How often a peer is probed for liveness and round-trip time.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A connection to a member.
 pub(crate) struct Connection {
@@ -76,6 +74,7 @@ impl Connection {
 
 /// A request that awaits its response.
 struct PendingRequest {
+    sent_at: Instant,
     bytes: usize,
     responder: oneshot::Sender<Result<PeerResponse, PeerError>>,
 }
@@ -228,6 +227,7 @@ async fn write_requests(
         }
         // Once per batch is enough.
         let mut wal_position = positions.own();
+        let sent_at = Instant::now();
         for Outgoing { group, request, responder } in batch.drain(..) {
             if pending.lock().len() >= PENDING_REQUESTS_MAX {
                 let _ = responder.send(Err(PeerError::Overloaded));
@@ -238,7 +238,7 @@ async fn write_requests(
             let request = pb::Request { id: next_id, group: group.get(), kind: Some(request), wal_position };
             let before = out.len();
             frame::encode_compressed(&request, may_compress, &mut out);
-            pending.lock().insert(next_id, PendingRequest { bytes: out.len() - before, responder });
+            pending.lock().insert(next_id, PendingRequest { sent_at, bytes: out.len() - before, responder });
             next_id += 1;
         }
         // If the peer is unreachable, the kernel would keep retransmitting for minutes.
@@ -324,6 +324,7 @@ async fn read_responses(
         (last_activity, timeout) = (Instant::now(), idle_timeout);
         from.positions.record(response.wal_position);
         let Some(request) = pending.lock().remove(&response.id) else { continue };
+        traffic.response_received(request.sent_at, last_activity);
         let result = match response.kind {
             Some(PeerResponse::Failure(failure)) => Err(PeerError::Failed(failure)),
             Some(kind) => Ok(kind),
@@ -488,7 +489,7 @@ mod tests {
             // Idle time before the request does not count.
             tokio::time::sleep(idle * 9 / 10).await;
             let (responder, mut outcome) = oneshot::channel();
-            pending.lock().insert(1, PendingRequest { bytes, responder });
+            pending.lock().insert(1, PendingRequest { sent_at: Instant::now(), bytes, responder });
             tokio::time::sleep(idle * 9 / 10 + transfer_time(bytes)).await;
             assert!(outcome.try_recv().is_err(), "the timeout has not expired yet");
             assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));

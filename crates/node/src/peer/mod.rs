@@ -12,7 +12,9 @@ pub(crate) mod fleet_call;
 mod frame;
 mod listen;
 mod log_throttle;
+mod pipeline;
 mod record;
+mod round_trip;
 mod server;
 mod traffic;
 mod witness;
@@ -21,6 +23,7 @@ pub(crate) use autopilot::{call_autopilot, serve_autopilot};
 pub(crate) use compression::Compression;
 pub(crate) use connection::Connection;
 pub(crate) use listen::open_listeners;
+pub(crate) use pipeline::{Pipeline, Slot, extra_slots};
 pub(crate) use record::{decode_record, encode_record};
 pub(crate) use server::{PeerService, no_replica, serve};
 pub(crate) use traffic::Traffic;
@@ -248,6 +251,11 @@ impl Peers {
         traffic.entry(member).or_default().clone()
     }
 
+    /// The network's round-trip time to a member, if that has responded recently.
+    pub(crate) fn round_trip(&self, member: u64) -> Option<Duration> {
+        self.traffic.lock().get(&member)?.network_round_trip()
+    }
+
     /// Adds the traffic metrics of all members.
     pub(crate) fn scrape(&self, out: &mut Scrape) {
         traffic::scrape(out, self.identity.member_id, &self.traffic.lock());
@@ -263,7 +271,7 @@ impl Peers {
         self.enqueue(member, group, request, false)
     }
 
-    /// Sends a heartbeat on its own connection, so that it never waits behind other requests or their dialing.
+    /// Sends a small request on the heartbeats' connection, so that it never waits behind appends or their dialing.
     pub(crate) fn send_heartbeat(&self, member: u64, group: GroupId, request: PeerRequest) -> ResponseReceiver {
         self.enqueue(member, group, request, true)
     }

@@ -1,5 +1,6 @@
 //! Per-peer traffic metrics, under the names that etcd's dashboards and alerts use.
 
+use super::round_trip::RoundTrip;
 use crate::common::metrics::{Histogram, Scrape};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ pub(crate) struct Traffic {
     connected: AtomicBool,
     disconnections: AtomicU64,
     round_trips: Histogram,
+    network_round_trip: Mutex<RoundTrip>,
     /// The term and time of the last heartbeat or append that was sent to the member.
     last_append: Mutex<Option<(u64, Instant)>>,
 }
@@ -32,6 +34,7 @@ impl Default for Traffic {
             connected: AtomicBool::new(false),
             disconnections: AtomicU64::new(0),
             round_trips: Histogram::doubling(0.000_1, 16),
+            network_round_trip: Mutex::default(),
             last_append: Mutex::new(None),
         }
     }
@@ -67,6 +70,15 @@ impl Traffic {
 
     pub(super) fn round_trip(&self, took: Duration) {
         self.round_trips.observe(took);
+    }
+
+    pub(super) fn response_received(&self, sent: Instant, received: Instant) {
+        self.network_round_trip.lock().record(sent, received);
+    }
+
+    /// `None` unless the peer has responded recently.
+    pub(crate) fn network_round_trip(&self) -> Option<Duration> {
+        self.network_round_trip.lock().estimate()
     }
 
     /// Records that a heartbeat or an append is sent. Returns the time since the previous one of the same term.

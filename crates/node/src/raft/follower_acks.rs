@@ -25,16 +25,19 @@ impl FollowerAcks {
     /// majority of every voter set in `configs`.
     pub async fn majority(&self, leader: u64, term: Term, since: Instant, configs: &[BTreeSet<u64>]) {
         let mut acks = self.0.subscribe();
-        let is_majority = |acks: &BTreeMap<u64, (Term, Instant)>| {
-            let has_acked = |id: &&u64| acks.get(*id).is_some_and(|last| last.0 == term && last.1 >= since);
-            configs.iter().all(|voters| {
-                let ack_count = voters.iter().filter(|id| **id == leader || has_acked(id)).count();
-                ack_count * 2 > voters.len()
+        let has_majority = |acks: &BTreeMap<u64, (Term, Instant)>| {
+            is_majority(configs, |id| {
+                id == leader || acks.get(&id).is_some_and(|last| last.0 == term && last.1 >= since)
             })
         };
         // Cannot fail, because `self` owns the sender.
-        let _ = acks.wait_for(is_majority).await;
+        let _ = acks.wait_for(has_majority).await;
     }
+}
+
+/// Whether `counts` holds for a majority of every voter set. A joint configuration has two.
+pub(super) fn is_majority(configs: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
+    configs.iter().all(|voters| voters.iter().filter(|id| counts(**id)).count() * 2 > voters.len())
 }
 
 #[cfg(test)]

@@ -36,6 +36,10 @@ impl FollowerMatches {
         }
     }
 
+    pub fn has_lost_entries(&self, member: u64, replication: Replication) -> bool {
+        self.0.lock().get(&member).is_some_and(|last| last.replication == replication && last.is_loss_reported)
+    }
+
     /// Logs the loss, once until the follower has those entries again.
     pub fn report_loss(&self, member: u64) {
         let mut matches = self.0.lock();

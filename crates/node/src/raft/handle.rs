@@ -4,24 +4,26 @@ use super::catalog_only::Gate;
 use super::durable_marks::DurableMarks;
 use super::fence::check_not_fenced;
 use super::follower_acks::FollowerAcks;
+use super::follower_matches::FollowerMatches;
 use super::leader_contact::LeaderContact;
 use super::log_store::LogStore;
 use super::network::{NetworkFactory, SnapshotSource};
 use super::purge::PurgeTarget;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
 use super::tick_grid::{self, TickGrid};
-use super::types::{Callback, CommittedLeaderId, EntryData, LogId, MemberNode, SnapshotMeta, Types};
+use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, Types};
 use super::{append_stream, codec};
 use crate::common::error::{Context, FatalError};
 use crate::data_dir::storage::wal_completion;
 use crate::peer::Peers;
 use bytes::Bytes;
-use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
+use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
-use openraft::{ChangeMembers, Instant, Raft, ReadPolicy, ServerState, Snapshot, SnapshotPolicy};
+use openraft::{ChangeMembers, Instant, Raft, ServerState, Snapshot, SnapshotPolicy};
+use parking_lot::Mutex;
 use quorate_core::{GroupId, Term};
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
@@ -76,17 +78,21 @@ pub(crate) enum ProposeError {
 
 /// One Raft group of this member.
 pub(crate) struct RaftGroup<H: ApplyHooks> {
-    raft: Raft<Types, StateMachine<H>>,
-    role: watch::Receiver<Role>,
+    pub(super) raft: Raft<Types, StateMachine<H>>,
+    pub(super) role: watch::Receiver<Role>,
+    pub(super) peers: Arc<Peers>,
     contact: LeaderContact,
     purge_target: Arc<PurgeTarget>,
-    followers: Arc<FollowerAcks>,
+    pub(super) followers: Arc<FollowerAcks>,
+    pub(super) matches: Arc<FollowerMatches>,
+    /// The members that confirmed the latest read.
+    pub(super) last_majority: Arc<Mutex<BTreeSet<u64>>>,
     durable: DurableMarks,
-    id: u64,
+    pub(super) id: u64,
     group: GroupId,
-    log: GroupLog,
+    pub(super) log: GroupLog,
     store: Arc<Store>,
-    election: Duration,
+    pub(super) election: Duration,
     /// The end of the local log when Raft started.
     last_index_at_start: Option<u64>,
 }
@@ -99,6 +105,9 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
             contact: self.contact.clone(),
             purge_target: self.purge_target.clone(),
             followers: self.followers.clone(),
+            matches: self.matches.clone(),
+            last_majority: self.last_majority.clone(),
+            peers: self.peers.clone(),
             durable: self.durable.clone(),
             id: self.id,
             group: self.group,
@@ -129,7 +138,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let election = options.election;
         let holder = hooks.clone();
         let source = SnapshotSource { store: store.clone(), hold_log: Arc::new(move |index| holder.hold_log(index)) };
-        let network = NetworkFactory::new(peers, source, options, purge_target.clone(), followers.clone());
+        let network = NetworkFactory::new(peers.clone(), source, options, purge_target.clone(), followers.clone());
+        let matches = network.matches.clone();
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
@@ -144,6 +154,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
             contact,
             purge_target,
             followers,
+            matches,
+            last_majority: Arc::default(),
+            peers,
             durable,
             id,
             group,
@@ -192,31 +205,25 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let _ = self.raft.write(EntryData(body)).with_leader(leader).responder(responder).await;
     }
 
-    /// Confirms leadership with a quorum and returns an entry. A read is linearizable once that entry is
-    /// applied. Leader only.
-    pub(crate) async fn read_index(&self) -> Result<LogId, ProposeError> {
-        let arrived = tokio::time::Instant::now();
-        let id = match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _applied)) => LogId::from(*read.log_id()),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => return Err(ProposeError::NotLeader),
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => return Err(ProposeError::Unknown),
-            Err(RaftError::Fatal(_)) => return Err(ProposeError::Stopped),
-        };
-        // INVARIANT(read-majority): a majority has acknowledged a request sent after the read arrived. If a newer
-        // leader had been elected by then, one of them would have voted for it and rejected the request. openraft's own
-        // check is not enough: see `follower_acks`.
-        let (me, voters) = self.voters();
-        match tokio::time::timeout(self.election, self.followers.majority(me, id.term, arrived, &voters)).await {
-            Ok(()) => Ok(id),
-            Err(_elapsed) => Err(ProposeError::Unknown),
-        }
+    /// The network's round-trip time from this member to the nearest majority of the voters.
+    pub(super) fn quorum_round_trip(&self) -> Duration {
+        let membership = self.membership();
+        let voters = || membership.membership().voter_ids();
+        let mut round_trips: Vec<_> = voters().filter_map(|id| self.peers.round_trip(id)).collect();
+        round_trips.sort_unstable();
+        round_trips.truncate(voters().count() / 2);
+        round_trips.pop().unwrap_or_default()
     }
 
-    /// This member's id and the voter sets, of which a joint configuration has two.
-    fn voters(&self) -> (u64, Vec<BTreeSet<u64>>) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        (metrics.id, metrics.membership_config.membership().get_joint_config().clone())
+    /// About how long a request of this member spends on the network if it needs the leader and a quorum. A follower
+    /// assumes that the quorum is as far from the leader as it is itself.
+    pub(crate) fn transit_time(&self) -> Duration {
+        let leader = self.role.borrow().leader;
+        match leader {
+            Some(leader) if leader == self.id => self.quorum_round_trip(),
+            Some(leader) => self.peers.round_trip(leader).unwrap_or_default() * 2,
+            None => Duration::ZERO,
+        }
     }
 
     /// All members of the latest membership in the log, committed or not.
@@ -231,7 +238,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         &self,
         reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
     ) -> mpsc::Sender<(u64, pb::Append)> {
-        let (sender, receiver) = mpsc::channel::<(u64, pb::Append)>(append_stream::INFLIGHT_MAX);
+        let (sender, receiver) = mpsc::channel::<(u64, pb::Append)>(append_stream::QUEUED_MAX);
         let gate = Gate::new(self.store.clone(), self.log.clone(), self.id);
         let stream =
             append_stream::run(self.raft.clone(), self.contact.clone(), self.store.clone(), gate, receiver, reply);

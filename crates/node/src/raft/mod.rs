@@ -15,6 +15,7 @@ mod log_store;
 mod network;
 mod offline;
 mod purge;
+mod read_quorum;
 mod reply;
 mod runtime;
 mod snapshot_sender;

@@ -11,7 +11,7 @@ use super::state_machine::SnapshotHandle;
 use super::types::{CommittedLeaderId, MemberNode, Types, Vote};
 use crate::common::error_code::{NO_REPLICA, REMOVED};
 use crate::env::blocking;
-use crate::peer::{PeerError, Peers, ResponseReceiver, Traffic, transfer_time};
+use crate::peer::{PeerError, Peers, ResponseReceiver, Traffic, extra_slots, transfer_time};
 use futures::stream::{BoxStream, StreamExt};
 use futures::{FutureExt, Stream};
 use openraft::base::BoxFuture;
@@ -36,8 +36,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum appends in flight to one follower. Deeper pipelines defeat batching.
-const APPENDS_INFLIGHT_MAX: usize = 3;
+/// Maximum appends in flight to a follower on the local network. Deeper pipelines defeat batching.
+const LOCAL_APPENDS_MAX: usize = 3;
+
+/// A distant follower gets more, up to this size. On a slow link, other requests wait behind them.
+const DISTANT_APPEND_BYTES_MAX: usize = 2 << 20;
 
 /// What snapshots are made from.
 #[derive(Clone)]
@@ -55,7 +58,7 @@ pub(super) struct NetworkFactory {
     heartbeat_interval: Duration,
     purge_target: Arc<PurgeTarget>,
     followers: Arc<FollowerAcks>,
-    matches: Arc<FollowerMatches>,
+    pub(super) matches: Arc<FollowerMatches>,
 }
 
 impl NetworkFactory {
@@ -236,6 +239,22 @@ impl Network {
         self.timeout + transfer_time(bytes + self.timed_out_bytes.load(Relaxed))
     }
 
+    /// Whether another append may follow those in flight.
+    fn has_room(&self, inflight: &VecDeque<InflightAppend>) -> bool {
+        // A catalog-only member takes only entries that follow those already in its log.
+        if inflight.back().is_some_and(|last| last.is_catalog_only) {
+            return false;
+        }
+        if inflight.len() < LOCAL_APPENDS_MAX {
+            return true;
+        }
+        let extra = extra_slots(self.traffic.network_round_trip().unwrap_or_default());
+        // Each entry can take two appends: one that carries it, and one that announces its commit.
+        let appends_max = 2 * (LOCAL_APPENDS_MAX + extra);
+        let bytes: usize = inflight.iter().map(|sent| sent.bytes).sum();
+        extra > 0 && inflight.len() < appends_max && bytes < DISTANT_APPEND_BYTES_MAX
+    }
+
     /// Whether these entries block a forced purge.
     fn is_overdue(&self, request: &AppendEntriesRequest<Types>) -> bool {
         let before = request.prev_log_id.as_ref().map_or(0, |id| id.index());
@@ -278,7 +297,7 @@ impl RaftNetworkV2<Types> for Network {
         }
     }
 
-    /// Keeps up to [`APPENDS_INFLIGHT_MAX`] requests in flight; the peer responds in order.
+    /// Keeps several requests in flight; the peer responds in order.
     ///
     /// Ends the stream with an error if the follower blocks a forced purge. openraft then runs the deferred purge and
     /// sends a snapshot.
@@ -303,10 +322,7 @@ impl RaftNetworkV2<Types> for Network {
                 if state.failed || (state.input_done && state.inflight.is_empty()) {
                     return None;
                 }
-                // A catalog-only member takes only entries that follow those already in its log.
-                let may_send = !state.input_done
-                    && state.inflight.len() < APPENDS_INFLIGHT_MAX
-                    && !state.inflight.back().is_some_and(|last| last.is_catalog_only);
+                let may_send = !state.input_done && this.has_room(&state.inflight);
                 let completed = tokio::select! {
                     biased;
                     response = async {

@@ -215,7 +215,7 @@ async fn leadership_is_not_transferred_to_a_member_that_does_not_respond() {
     group.clone().enable_elections(11).await;
     group.role().wait_for(|role| role.is_leader).await.unwrap();
     assert!(!group.transfer_leader(2).await);
-    group.read_index().await.expect("it should still serve requests");
+    group.read_index(None).await.expect("it should still serve requests");
 }
 
 #[tokio::test(flavor = "multi_thread")]

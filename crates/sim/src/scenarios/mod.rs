@@ -5,6 +5,7 @@
 mod autopilot;
 mod backup;
 mod cluster;
+mod distance;
 mod encryption;
 mod fleet;
 mod keyspaces;

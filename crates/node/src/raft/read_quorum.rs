@@ -1,0 +1,176 @@
+//! Confirms, for a linearizable read, that this member was still the leader when the read arrived.
+//!
+//! INVARIANT(read-majority): each member of a majority was in the leader's term at some moment after the read arrived.
+//! Terms never decrease, and a later leader needs the vote of one of those members. It was therefore not elected before
+//! the read arrived, and the leader's commit index covers every write that was acknowledged by then.
+//!
+//! The leader gets that evidence with term checks, which unlike openraft's heartbeats can overlap and do not wait for
+//! the follower's disk. A follower sends its own term along with its reads. With three voters, that completes the
+//! majority, so its read takes one round trip instead of two.
+
+use super::codec;
+use super::follower_acks::is_majority;
+use super::follower_matches::Replication;
+use super::handle::{ProposeError, RaftGroup};
+use super::state_machine::ApplyHooks;
+use super::types::{LogId, StoredMembership};
+use crate::peer::{PeerError, ResponseReceiver};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::ReadPolicy;
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::type_config::async_runtime::watch::WatchReceiver;
+use quorate_core::{GroupId, Term};
+use quorate_proto::peer as pb;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How much longer than a round trip the leader waits for the usual followers before it asks all.
+const HEDGE_DELAY: Duration = Duration::from_millis(2);
+
+/// The members that are known to have been in `term` after a read arrived.
+struct Evidence {
+    term: Term,
+    membership: Arc<StoredMembership>,
+    members: BTreeSet<u64>,
+}
+
+impl Evidence {
+    /// An earlier or later replica on the same member knows nothing of the listed one's votes.
+    fn add(&mut self, stated: pb::ReplicaTerm) {
+        let listed = self.membership.membership().get_node(&stated.member_id);
+        if stated.term == self.term.get() && listed.is_some_and(|node| node.replica == stated.replica_id) {
+            self.members.insert(stated.member_id);
+        }
+    }
+
+    fn is_sufficient(&self) -> bool {
+        is_majority(self.membership.membership().get_joint_config(), |id| self.members.contains(&id))
+    }
+}
+
+impl<H: ApplyHooks> RaftGroup<H> {
+    /// This replica's term. It comes from the log, which has every vote before the candidate hears of it.
+    pub(crate) fn replica_term(&self) -> Option<pb::ReplicaTerm> {
+        let vote = self.log.state().vote.filter(|_| !self.role.borrow().stopped)?;
+        let term = codec::vote_from_bytes(&vote).ok()?.leader_id().term;
+        Some(pb::ReplicaTerm { member_id: self.id, replica_id: self.log.id(), term })
+    }
+
+    /// Confirms leadership with a quorum and returns an entry. A read is linearizable once that entry is applied.
+    /// Leader only.
+    ///
+    /// If the read arrived at another member, `reader` is the term that it had afterwards.
+    pub(crate) async fn read_index(&self, reader: Option<pb::ReplicaTerm>) -> Result<LogId, ProposeError> {
+        // openraft responds at once within its lease. That only supplies the index, and confirms nothing.
+        let id = self.read_log_id(LinearizerOption::new(None, true)).await?;
+        let mut evidence = Evidence { term: id.term, membership: self.membership(), members: [self.id].into() };
+        reader.into_iter().for_each(|reader| self.add_evidence(&mut evidence, reader));
+        if evidence.is_sufficient() {
+            return Ok(id);
+        }
+        match tokio::time::timeout(self.election, self.check_terms(evidence)).await {
+            Ok(true) => Ok(id),
+            Ok(false) => Box::pin(self.read_index_by_heartbeat()).await,
+            Err(_elapsed) => Err(ProposeError::Unknown),
+        }
+    }
+
+    /// A follower that has lost entries may have lost a vote too.
+    fn add_evidence(&self, evidence: &mut Evidence, stated: pb::ReplicaTerm) {
+        let replication = Replication { term: evidence.term, replica: GroupId::new(stated.replica_id) };
+        if !self.matches.has_lost_entries(stated.member_id, replication) {
+            evidence.add(stated);
+        }
+    }
+
+    /// Asks voters for their terms, and returns whether the evidence then suffices.
+    ///
+    /// Those that completed the previous majority are asked first, so a slow or distant follower gets no checks.
+    async fn check_terms(&self, mut evidence: Evidence) -> bool {
+        let membership = evidence.membership.clone();
+        let ask = |member: u64| -> Option<ResponseReceiver> {
+            let replica = GroupId::new(membership.membership().get_node(&member)?.replica);
+            Some(self.peers.send_heartbeat(member, replica, pb::request::Kind::TermCheck(pb::TermCheck {})))
+        };
+        let missing = membership.membership().voter_ids().filter(|id| !evidence.members.contains(id));
+        let (usual, mut others): (Vec<_>, Vec<_>) = missing.partition(|id| self.last_majority.lock().contains(id));
+        let mut responses: FuturesUnordered<_> = usual.into_iter().filter_map(ask).collect();
+        let hedge_at = Instant::now() + self.quorum_round_trip() + HEDGE_DELAY;
+        while !evidence.is_sufficient() {
+            let response = if others.is_empty() {
+                responses.next().await
+            } else {
+                tokio::time::timeout_at(hedge_at, responses.next()).await.unwrap_or(None)
+            };
+            match response {
+                Some(Ok(Ok(pb::response::Kind::Term(stated)))) => self.add_evidence(&mut evidence, stated),
+                // An older version can confirm only through heartbeats, and the remaining voters may be down.
+                Some(Ok(Err(PeerError::Failed(_)))) => return false,
+                Some(_) => {}
+                None if others.is_empty() => return false,
+                None => responses.extend(others.drain(..).filter_map(ask)),
+            }
+        }
+        *self.last_majority.lock() = evidence.members;
+        true
+    }
+
+    /// Gets the evidence from acknowledged heartbeats. This also makes Raft step down if a follower has a later term.
+    async fn read_index_by_heartbeat(&self) -> Result<LogId, ProposeError> {
+        let arrived = Instant::now();
+        let id = self.read_log_id(ReadPolicy::ReadIndex.into()).await?;
+        // openraft's own check is not enough: see `follower_acks`.
+        let membership = self.membership();
+        let majority = self.followers.majority(self.id, id.term, arrived, membership.membership().get_joint_config());
+        tokio::time::timeout(self.election, majority).await.map_err(|_elapsed| ProposeError::Unknown)?;
+        Ok(id)
+    }
+
+    /// The commit index, or this leader's first entry if that is later.
+    async fn read_log_id(&self, option: LinearizerOption) -> Result<LogId, ProposeError> {
+        match self.raft.get_read_log_id(option).await {
+            Ok((read, _applied)) => Ok(LogId::from(*read.log_id())),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ProposeError::Unknown),
+            Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
+        }
+    }
+
+    /// The latest membership in the log.
+    pub(super) fn membership(&self) -> Arc<StoredMembership> {
+        self.raft.metrics().borrow_watched().membership_config.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::MemberNode;
+    use std::collections::BTreeMap;
+
+    /// Whether member 2's statement completes the majority of member 1, which leads in term 7.
+    fn suffices(voters: &[&[u64]], replica_id: u32, term: u64) -> bool {
+        let nodes: BTreeMap<_, _> = (1..=5).map(|id| (id, MemberNode::default())).collect();
+        let voters = voters.iter().map(|ids| ids.iter().copied().collect()).collect();
+        let membership = Arc::new(StoredMembership::new(None, openraft::Membership::new(voters, nodes).unwrap()));
+        let mut evidence = Evidence { term: Term::new(7), membership, members: [1].into() };
+        evidence.add(pb::ReplicaTerm { member_id: 2, replica_id, term });
+        evidence.is_sufficient()
+    }
+
+    #[test]
+    fn only_a_listed_voter_in_the_same_term_counts() {
+        assert!(suffices(&[&[1, 2, 3]], 0, 7));
+        assert!(!suffices(&[&[1, 2, 3]], 0, 8), "it has voted for another leader");
+        assert!(!suffices(&[&[1, 2, 3]], 0, 6), "it may have forgotten its votes");
+        assert!(!suffices(&[&[1, 2, 3]], 9, 7), "another replica");
+        assert!(!suffices(&[&[1, 3, 4]], 0, 7), "a learner");
+        assert!(!suffices(&[&[1, 2, 3, 4]], 0, 7), "half of the voters");
+        assert!(!suffices(&[&[1, 2, 3], &[1, 3, 4]], 0, 7), "a joint configuration");
+        assert!(!suffices(&[&[2, 3, 4]], 0, 7), "a leader that is being removed");
+    }
+}
