@@ -57,6 +57,18 @@ impl KeyspaceOptions {
         self
     }
 
+    /// Sets the keyspace's share of a member relative to other busy keyspaces, from 1 to 1,000. Default 1.
+    pub fn weight(mut self, weight: u32) -> Self {
+        self.settings.weight = Some(weight);
+        self
+    }
+
+    /// Keeps the leader in this zone while a replica there is healthy. An empty name lifts the preference.
+    pub fn leader_zone(mut self, zone: impl Into<String>) -> Self {
+        self.settings.leader_zone = Some(zone.into());
+        self
+    }
+
     /// Keeps history for this long, rounded up to whole seconds. Replaces a retention in revisions.
     pub fn retention(mut self, retention: Duration) -> Self {
         self.settings.retention_seconds =

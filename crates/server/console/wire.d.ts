@@ -117,6 +117,8 @@ interface KeyspaceSettings {
   replicas?: number;
   zones?: { names?: string[] };
   quota_bytes?: string;
+  leader_zone?: string;
+  weight?: number;
   requests_per_second?: number;
   retention_seconds?: string;
   retention_revisions?: string;

@@ -118,6 +118,8 @@ fn current_settings(settings: &KeyspaceSettings) -> Settings {
     Settings {
         replicas: Some(settings.replicas()),
         zones: Some(settings.zones.iter().flat_map(|zones| zones.names.clone()).collect()),
+        leader_zone: Some(settings.leader_zone().to_owned()),
+        weight: Some(settings.weight().max(1)),
         quota_bytes: Some(settings.quota_bytes()),
         requests_per_second: Some(settings.requests_per_second()),
         retention: Some(match settings.retention_seconds() {
@@ -129,8 +131,9 @@ fn current_settings(settings: &KeyspaceSettings) -> Settings {
 }
 
 /// The key and value of each setting. Two values have the same text exactly if they mean the same.
-fn described(settings: &Settings) -> [(&'static str, Option<String>); 6] {
-    let Settings { replicas, zones, quota_bytes, requests_per_second, retention, backup_url } = settings;
+fn described(settings: &Settings) -> [(&'static str, Option<String>); 8] {
+    let Settings { replicas, zones, leader_zone, weight, quota_bytes, requests_per_second, retention, backup_url } =
+        settings;
     let zones = zones.as_ref().map(|zones| match zones.iter().map(shown).collect::<Vec<_>>() {
         names if names.is_empty() => "all".to_owned(),
         names => format!("[{}]", names.join(", ")),
@@ -143,6 +146,11 @@ fn described(settings: &Settings) -> [(&'static str, Option<String>); 6] {
     [
         ("replicas", replicas.map(|replicas| replicas.to_string())),
         ("zones", zones),
+        (
+            "leader-zone",
+            leader_zone.as_ref().map(|zone| if zone.is_empty() { "any".to_owned() } else { format!("{zone:?}") }),
+        ),
+        ("weight", weight.map(|weight| weight.to_string())),
         ("quota", quota_bytes.map(|bytes| if bytes == 0 { "default".to_owned() } else { size(bytes) })),
         ("rate-limit", requests_per_second.map(|rate| if rate == 0 { "none".to_owned() } else { rate.to_string() })),
         ("retention", retention),

@@ -122,7 +122,7 @@ impl Keyspace {
         let read = move |view: &BoundedView<'_>| -> Result<TxnReply, Error> {
             Ok(quorate_core::reply_to_applied(view, &txn, before)??)
         };
-        let (reply, read) = long_read::try_short(&view, read).await?;
+        let (reply, read) = long_read::try_short(&view, &self.group().state.share, read).await?;
         if let Some(reply) = reply {
             return reply.map(Some);
         }

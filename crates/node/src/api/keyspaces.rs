@@ -2,6 +2,7 @@
 
 use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
+use crate::common::fair_share::{self, Bulk};
 use crate::env::ByteStream;
 use crate::fleet::{self, Fleet};
 use crate::raft::RaftMember;
@@ -30,6 +31,9 @@ const OPEN_POLL: Duration = Duration::from_millis(20);
 
 /// How long a read of the catalog waits for the leader before it uses this member's copy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A watch response costs about as much as this many keys of a list.
+const WATCH_MESSAGE_KEYS: usize = 4;
 
 impl Node {
     pub(super) fn fleet(&self) -> &Fleet {
@@ -71,6 +75,7 @@ impl Node {
         root_password: Option<PasswordHash>,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_manager()?;
+        self.fleet().check_members_allow(&settings).await?;
         let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
         let create = pb::Create { name: name.to_owned(), settings: Some(settings), root_password_hash, staged: None };
         let is_first = !self.has_named_keyspaces();
@@ -94,7 +99,8 @@ impl Node {
         let _ = tokio::time::timeout(STANDBY_TIMEOUT, changes.wait_for(|_| !has_standby())).await;
     }
 
-    /// Changes the settings that `settings` has. Replicas move afterwards, in the background.
+    /// Changes the settings that `settings` has. Replicas move afterwards, in the background. The default keyspace has
+    /// only `leader_zone`.
     ///
     /// # Errors
     /// [`KeyspaceError::NotFound`], [`KeyspaceError::Invalid`], [`KeyspaceError::Placement`]; no leader in time.
@@ -104,6 +110,7 @@ impl Node {
         settings: KeyspaceSettings,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_manager()?;
+        self.fleet().check_members_allow(&settings).await?;
         let mut request = KeyspaceUpdateRequest::default();
         (request.name, request.settings) = (name.to_owned(), Some(settings));
         self.fleet().submit(Kind::Update(request)).await?;
@@ -254,6 +261,17 @@ impl Node {
     #[doc(hidden)]
     pub fn admit_request(&self) -> bool {
         self.default.replica.rate_limit.admit()
+    }
+
+    /// Counts watch responses that the server has sent, and waits until the keyspace's share of the member allows more.
+    #[doc(hidden)]
+    pub async fn pace_watch(&self, messages: usize, bytes: usize) {
+        let share = &self.group().state.share;
+        let cost = fair_share::cost_bytes(messages * WATCH_MESSAGE_KEYS, bytes);
+        share.record(cost);
+        if let Some(turn) = share.turn(Bulk::Watch).await {
+            turn.end_with_response(cost);
+        }
     }
 
     /// Whether this handle's replica can still serve clients. It could when [`Node::in_keyspace`] returned the handle.

@@ -1,6 +1,7 @@
 //! Range reads. Large reads yield or move to another thread, so that they do not delay other requests.
 
 use crate::common::bounded_view::BoundedView;
+use crate::common::fair_share::Bulk;
 use crate::common::stages::{self, Stage};
 use crate::keyspace::long_read::{self, ReadPermit};
 use crate::keyspace::{GroupState, validate};
@@ -43,7 +44,8 @@ impl Keyspace {
             view.auth().check_read(&self.caller, &request.range)?;
             let header = self.header_at(view.revision());
             let began = Instant::now();
-            let body = long_read::range(&view, &request, &self.replica.resources.long_reads, permit).await;
+            let resources = &self.replica.resources;
+            let body = long_read::range(&view, &request, &resources.long_reads, &resources.fair_share, permit).await;
             stages::record(Stage::Engine, began.elapsed());
             if let Some(body) = body? {
                 return Ok(WithHeader { header, body });
@@ -86,7 +88,7 @@ impl Keyspace {
         self.check_running()?;
         let view = self.group().state.data_view()?;
         let began = Instant::now();
-        let (outcome, read) = long_read::try_short(&view, read).await?;
+        let (outcome, read) = long_read::try_short(&view, &self.group().state.share, read).await?;
         stages::record(Stage::Engine, began.elapsed());
         if let Some(body) = outcome {
             return Ok(WithHeader { header: self.header_at(view.revision()), body: body? });
@@ -100,6 +102,7 @@ impl Keyspace {
         read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<WithHeader<T>, Error> {
         let permit = self.replica.resources.long_reads.acquire().await?;
+        let _turn = self.group().state.share.turn(Bulk::Read).await;
         self.check_running()?;
         let view = self.group().state.data_view()?;
         let header = self.header_at(view.revision());
@@ -114,8 +117,10 @@ impl Keyspace {
         read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let began = Instant::now();
-        let work =
-            move |is_canceled: &dyn Fn() -> bool| long_read::run_to_completion(&view, &permit, is_canceled, &read);
+        let share = self.group().state.share.clone();
+        let work = move |is_canceled: &dyn Fn() -> bool| {
+            long_read::run_to_completion(&view, &permit, &share, is_canceled, &read)
+        };
         let body = self.spawn_blocking("quorate-read", work).await?;
         stages::record(Stage::Engine, began.elapsed());
         body
@@ -150,6 +155,6 @@ impl RangeReader {
     /// As [`RangeReader::next_chunk`].
     pub async fn read_chunk(&mut self, keys_max: usize, bytes_max: usize) -> Result<quorate_core::RangeChunk, Error> {
         let view = self.state.data_view()?;
-        long_read::next_chunk(&view, &mut self.cursor, keys_max, bytes_max).await
+        long_read::next_chunk_in_turn(&view, &mut self.cursor, &self.state.share, keys_max, bytes_max).await
     }
 }

@@ -122,6 +122,11 @@ impl Catalog {
         &self.header.leaving
     }
 
+    /// The zone that the default keyspace prefers for its leader.
+    pub fn default_leader_zone(&self) -> Option<&str> {
+        Some(self.header.default_leader_zone.as_str()).filter(|zone| !zone.is_empty())
+    }
+
     /// How many voters the scale-down leaves.
     pub fn voters_kept(&self) -> usize {
         self.header.voters_kept as usize
@@ -193,6 +198,10 @@ impl<'a> CatalogEdit<'a> {
     pub fn set_leaving(&mut self, members: Vec<u64>, voters_kept: usize) {
         self.header.leaving = members;
         self.header.voters_kept = voters_kept as u32;
+    }
+
+    pub fn set_default_leader_zone(&mut self, zone: String) {
+        self.header.default_leader_zone = zone;
     }
 
     /// `None` if nothing has changed.

@@ -4,6 +4,7 @@ pub(crate) mod bounded_view;
 pub(crate) mod config;
 pub(crate) mod error;
 pub(crate) mod error_code;
+pub(crate) mod fair_share;
 pub(crate) mod memory_budget;
 pub mod metrics;
 pub(crate) mod options;

@@ -156,6 +156,11 @@ pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     if is_multi_thread() { tokio::task::block_in_place(work) } else { work() }
 }
 
+/// The cores that the node can use. A simulation has one on any machine.
+pub(crate) fn cores() -> usize {
+    if is_multi_thread() { std::thread::available_parallelism().map_or(1, usize::from) } else { 1 }
+}
+
 fn is_multi_thread() -> bool {
     Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }

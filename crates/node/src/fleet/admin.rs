@@ -1,6 +1,7 @@
 //! Changes the catalog on an operator's request. Runs on the leader of the default keyspace.
 
-use super::placement::{self, Loads};
+use super::loads::Loads;
+use super::placement;
 use super::settings::{self, DEFAULT_KEYSPACE, KEYSPACES_MAX, invalid};
 use super::survey::Survey;
 use super::{Fleet, KeyspaceError};
@@ -51,6 +52,27 @@ impl Fleet {
         self.survey(Some(GroupId::DEFAULT.get())).await
     }
 
+    /// Checks a weight or a leader zone against the members. An older version would drop both from the catalog.
+    pub async fn check_members_allow(&self, settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
+        let zone = settings.leader_zone();
+        if settings.weight() <= 1 && zone.is_empty() {
+            return Ok(());
+        }
+        settings::check(settings)?;
+        let survey = self.survey_members().await?;
+        if let Some((id, _)) = survey.members.iter().find(|(_, it)| it.is_up() && !it.knows_weight_and_leader_zone) {
+            let name = survey.name(*id);
+            return invalid(format!("member {name} runs a version without weights and leader zones; upgrade it first"));
+        }
+        // The zone of a member that is down is not known.
+        if !zone.is_empty() && survey.members.values().all(|member| member.is_up() && member.zone != zone) {
+            return Err(KeyspaceError::Placement(format!(
+                "no member has --zone {zone:?}, so it cannot be the leader zone"
+            )));
+        }
+        Ok(())
+    }
+
     pub(super) async fn create(&self, Create { name, settings, root_password_hash, staged }: Create) -> Edited {
         let survey = self.survey_members().await?;
         let mut record = KeyspaceRecord { root_password_hash, ..new_record(name, settings, &survey)? };
@@ -83,6 +105,9 @@ impl Fleet {
     pub(super) async fn update(&self, request: KeyspaceUpdateRequest) -> Edited {
         let survey = self.survey_members().await?;
         self.edit(|edit| {
+            if request.name == DEFAULT_KEYSPACE {
+                return update_default(edit, request.settings.unwrap_or_default(), &survey);
+            }
             let old = named(edit.base, &request.name)?;
             let settings = old.settings.clone().unwrap_or_default();
             let settings = settings::merge(&settings, request.settings.unwrap_or_default())?;
@@ -122,6 +147,19 @@ impl Fleet {
         })
         .await
     }
+}
+
+fn update_default(edit: &mut CatalogEdit, mut update: KeyspaceSettings, survey: &Survey) -> Result<(), KeyspaceError> {
+    settings::check(&update)?;
+    let zone = update.leader_zone.take();
+    let Some(zone) = zone.filter(|_| update == KeyspaceSettings::default()) else {
+        return invalid(
+            "the default keyspace follows the members' flags, and cannot be updated except for its leader zone",
+        );
+    };
+    check_supported(edit.base, survey)?;
+    edit.set_default_leader_zone(zone);
+    Ok(())
 }
 
 /// Validates the name and the settings of a new keyspace, and fills in the defaults.

@@ -11,6 +11,7 @@ mod error;
 mod founding;
 mod group_change;
 mod host;
+pub(crate) mod loads;
 mod monitor;
 mod named_replica;
 pub(crate) mod placement;

@@ -38,7 +38,7 @@ pub(super) async fn start(
     let has_run = log.state() != LogState::default();
     let rank = founding::write_first_entry(&log, &record.founders).await?;
     let resources = fleet.default.resources.share();
-    let mut options = group_options(&config, env);
+    let mut options = group_options(&config, env, &resources);
     options.cluster_store = Some(fleet.cluster().state.store.clone());
     options.raft.ticks = Some(fleet.tick_grid());
     let launch = Launch {
@@ -75,6 +75,7 @@ pub(super) fn configure(fleet: &Fleet, replica: &Replica, record: &KeyspaceRecor
         return false;
     }
     group.space.set_quota_bytes(new.quota_bytes.or(group.options.quota_bytes));
+    group.state.share.set_weight(new.weight());
     replica.rate_limit.set(new.requests_per_second());
     let archive_bytes = Some(fleet.options.archive_log_bytes).filter(|bytes| *bytes > 0);
     let archive_bytes = new.backup_url.as_ref().map(|_| archive_bytes.unwrap_or(ARCHIVE_LOG_BYTES));

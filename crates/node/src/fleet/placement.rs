@@ -1,47 +1,10 @@
 //! Chooses the members for a keyspace's replicas: within its zones, spread over zones, and on the least loaded. Pure.
 
+use super::loads::Loads;
 use super::settings;
 use super::survey::Survey;
 use crate::cluster::catalog::Catalog;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
-use std::collections::BTreeMap;
-
-/// How many named keyspaces each member holds and leads.
-#[derive(Debug, Default)]
-pub(crate) struct Loads {
-    pub replicas: Counts,
-    pub leaders: Counts,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Counts(BTreeMap<u64, usize>);
-
-impl Counts {
-    pub fn get(&self, member: u64) -> usize {
-        self.0.get(&member).copied().unwrap_or(0)
-    }
-
-    pub fn add(&mut self, member: u64) {
-        *self.0.entry(member).or_default() += 1;
-    }
-
-    pub fn remove(&mut self, member: u64) {
-        self.0.entry(member).and_modify(|count| *count = count.saturating_sub(1));
-    }
-}
-
-impl Loads {
-    /// A keyspace whose leader is not known counts for its first replica, which is where a new one starts.
-    pub fn of(catalog: &Catalog, survey: &Survey) -> Self {
-        let mut loads = Self::default();
-        for record in catalog.keyspaces() {
-            staying(record).for_each(|replica| loads.replicas.add(replica.member_id));
-            let leader = survey.leader(record).map(|(leader, _)| leader).or(record.replicas.first());
-            leader.into_iter().for_each(|leader| loads.leaders.add(leader.member_id));
-        }
-        loads
-    }
-}
 
 pub(crate) fn staying(record: &KeyspaceRecord) -> impl Iterator<Item = &Replica> {
     record.replicas.iter().filter(|replica| replica.state() == ReplicaState::Staying)
@@ -80,6 +43,16 @@ pub(crate) fn crowding(survey: &Survey, member: u64, holders: &[u64]) -> usize {
     holders.iter().filter(|holder| **holder != member && !zone.is_empty() && survey.zone(**holder) == zone).count()
 }
 
+/// Whether `member` is in the zone that the keyspace prefers for its leader.
+pub(crate) fn is_in_leader_zone(record: &KeyspaceRecord, survey: &Survey, member: u64) -> bool {
+    record.settings.as_ref().and_then(|settings| settings.leader_zone.as_deref()) == Some(survey.zone(member))
+}
+
+/// Whether `member` is in that zone, and no other of `holders` is.
+pub(crate) fn supplies_leader_zone(record: &KeyspaceRecord, survey: &Survey, member: u64, holders: &[u64]) -> bool {
+    is_in_leader_zone(record, survey, member) && crowding(survey, member, holders) == 0
+}
+
 /// The best member for a new replica beside those on `holders`.
 pub(crate) fn best_target(
     record: &KeyspaceRecord,
@@ -90,7 +63,9 @@ pub(crate) fn best_target(
 ) -> Option<u64> {
     let is_free = |id: &u64| !holders.contains(id) && record.replicas.iter().all(|replica| replica.member_id != *id);
     let targets = eligible(record, catalog, survey).filter(is_free);
-    targets.min_by_key(|id| (crowding(survey, *id, holders), loads.replicas.get(*id)))
+    targets.min_by_key(|id| {
+        (!supplies_leader_zone(record, survey, *id, holders), crowding(survey, *id, holders), loads.replicas.get(*id))
+    })
 }
 
 /// The members for a new keyspace, starting with the one that should lead it.
@@ -99,6 +74,6 @@ pub(crate) fn founders(record: &KeyspaceRecord, catalog: &Catalog, survey: &Surv
     for _ in 0..settings::replicas_wanted(record) {
         founders.extend(best_target(record, &founders, catalog, survey, loads));
     }
-    founders.sort_by_key(|id| loads.leaders.get(*id));
+    founders.sort_by_key(|id| (!is_in_leader_zone(record, survey, *id), loads.leaders.get(*id)));
     founders
 }

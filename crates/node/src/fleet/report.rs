@@ -35,7 +35,7 @@ impl Fleet {
             ..ReplicaReport::default()
         }));
         let zone = self.options.zone.clone().unwrap_or_default();
-        Ok(MemberReport { zone, replicas, has_slow_disk: self.has_slow_disk() })
+        Ok(MemberReport { zone, replicas, has_slow_disk: self.has_slow_disk(), knows_weight_and_leader_zone: true })
     }
 
     /// The end of the log of a replica that is intact, but [may not run](disqualification).
@@ -85,6 +85,7 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         keys: metrics.keys,
         size_bytes: group.space.engine_bytes() + metrics.tail_bytes,
         disk_bytes: store.last_engine_usage().file_bytes,
+        load: group.state.share.load(),
         alarms: alarms::own(group),
         alarms_of_others: if role.is_leader { alarms::of_others(group) } else { Vec::new() },
         backups: if role.is_leader { group.archive_hold.reports() } else { Vec::new() },

@@ -11,6 +11,7 @@ const NAME_BYTES_MAX: usize = 63;
 pub(super) const KEYSPACES_MAX: usize = 4096;
 const REPLICAS_DEFAULT: usize = 3;
 const REPLICAS_MAX: u32 = 7;
+const WEIGHT_MAX: u32 = 1000;
 const ZONES_MAX: usize = 32;
 const ZONE_BYTES_MAX: usize = 128;
 /// An empty engine already uses a few pages.
@@ -64,10 +65,17 @@ pub(super) fn merge(old: &KeyspaceSettings, mut update: KeyspaceSettings) -> Res
     new.retention_seconds = update.retention_seconds.filter(|seconds| *seconds > 0);
     new.retention_revisions = update.retention_revisions.filter(|revisions| *revisions > 0);
     new.backup_url = update.backup_url.or_else(|| old.backup_url.clone()).filter(|url| !url.is_empty());
+    new.weight = update.weight.or(old.weight).filter(|weight| *weight > 1);
+    new.leader_zone = update.leader_zone.or_else(|| old.leader_zone.clone()).filter(|zone| !zone.is_empty());
+    if let (Some(zone), Some(allowed)) = (&new.leader_zone, &new.zones)
+        && !allowed.names.contains(zone)
+    {
+        return invalid(format!("the leader zone {zone:?} is not one of the keyspace's zones; change one of the two"));
+    }
     Ok(new)
 }
 
-fn check(settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
+pub(super) fn check(settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
     if settings.replicas.is_some_and(|replicas| !(1..=REPLICAS_MAX).contains(&replicas)) {
         return invalid(format!("the number of replicas must be between 1 and {REPLICAS_MAX}"));
     }
@@ -77,6 +85,12 @@ fn check(settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
         return invalid(format!(
             "give at most {ZONES_MAX} zones, each of 1 to {ZONE_BYTES_MAX} bytes without control characters"
         ));
+    }
+    if settings.leader_zone.as_ref().is_some_and(|zone| !zone.is_empty() && !is_zone(zone)) {
+        return invalid(format!("the leader zone must be at most {ZONE_BYTES_MAX} bytes without control characters"));
+    }
+    if settings.weight() > WEIGHT_MAX {
+        return invalid(format!("the weight must be between 1 and {WEIGHT_MAX}"));
     }
     if (1..QUOTA_BYTES_MIN).contains(&settings.quota_bytes()) || i64::try_from(settings.quota_bytes()).is_err() {
         return invalid("the quota must be at least 1 MiB and less than 8 EiB, or 0 for the members' quota");
@@ -158,6 +172,12 @@ mod tests {
         for update in [
             settings(|it| it.replicas = Some(0)),
             settings(|it| it.replicas = Some(8)),
+            settings(|it| it.weight = Some(1001)),
+            settings(|it| it.leader_zone = Some("a\n".into())),
+            settings(|it| {
+                it.zones = zone_list(&["a"]);
+                it.leader_zone = Some("b".into());
+            }),
             settings(|it| it.zones = zone_list(&[""])),
             settings(|it| it.quota_bytes = Some(2)),
             settings(|it| it.quota_bytes = Some(u64::MAX)),

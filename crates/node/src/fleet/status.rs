@@ -59,6 +59,7 @@ fn default_record(fleet: &Fleet, survey: &Survey) -> Result<KeyspaceRecord, Erro
     let replicas: Vec<_> = holders.map(|member_id| Replica { member_id, ..Replica::default() }).collect();
     let mut settings = KeyspaceSettings::default();
     settings.replicas = Some(replicas.len() as u32);
+    settings.leader_zone = fleet.catalog()?.default_leader_zone().map(str::to_owned);
     settings.quota_bytes = fleet.cluster().space.quota_bytes();
     Ok(KeyspaceRecord {
         name: DEFAULT_KEYSPACE.into(),

@@ -23,6 +23,7 @@ pub(crate) struct Surveyed {
     /// Its replicas by ID, or `None` if it did not respond.
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
     pub has_slow_disk: bool,
+    pub knows_weight_and_leader_zone: bool,
     /// Whether it is to be replaced, because Raft has not heard from it for too long. Only the reconciler knows.
     pub is_dead: bool,
 }
@@ -39,9 +40,17 @@ pub(crate) enum Condition {
 impl Surveyed {
     pub fn new(member: Member, report: Option<MemberReport>) -> Self {
         let has_slow_disk = report.as_ref().is_some_and(|report| report.has_slow_disk);
+        let knows_weight_and_leader_zone = report.as_ref().is_some_and(|report| report.knows_weight_and_leader_zone);
         let (zone, replicas) = report.map(|report| (report.zone, report.replicas)).unzip();
         let replicas = replicas.map(|replicas| replicas.into_iter().map(|replica| (replica.id, replica)).collect());
-        Self { member, zone: zone.unwrap_or_default(), replicas, has_slow_disk, is_dead: false }
+        Self {
+            member,
+            zone: zone.unwrap_or_default(),
+            replicas,
+            has_slow_disk,
+            knows_weight_and_leader_zone,
+            is_dead: false,
+        }
     }
 
     pub fn is_up(&self) -> bool {
@@ -72,6 +81,13 @@ impl Survey {
             Some((report.term, replica, report.leadership.as_ref().filter(|it| it.membership_index >= start.index)?))
         });
         leaders.max_by_key(|(term, ..)| *term).map(|(_, replica, leadership)| (replica, leadership))
+    }
+
+    /// Whether a replica could lead without soon giving that up.
+    pub fn is_fit_to_lead(&self, replica: &Replica) -> bool {
+        let is_fit =
+            |it: &ReplicaReport| it.is_serving && it.failure.is_empty() && it.alarms.is_empty() && it.stall.is_empty();
+        self.report(replica).is_some_and(is_fit) && !self.members[&replica.member_id].has_slow_disk
     }
 
     /// A member's name, or its ID if it has none.

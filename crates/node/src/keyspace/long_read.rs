@@ -5,6 +5,7 @@
 
 use crate::Error;
 use crate::common::bounded_view::BoundedView;
+use crate::common::fair_share::{self, Bulk, SMALL_BYTES_MAX, STEP_BYTES, Share};
 use crate::common::memory_budget::{Charge, MemoryBudget};
 use crate::common::permits::{Permit, Permits};
 use crate::env::disk_reads;
@@ -68,20 +69,26 @@ pub(crate) async fn range(
     view: &ReadView,
     request: &RangeRequest,
     reads: &Arc<LongReads>,
+    share: &Share,
     read_permit: Option<ReadPermit>,
 ) -> Result<Option<RangeReply>, Error> {
     if matches!(request.range, KeyRange::Single(_)) {
-        if let Some(reply) = in_memory(view, |view| Ok(quorate_core::range(view, request)??)) {
-            return reply.map(Some);
-        }
-        let view = view.clone();
-        let request = request.clone();
-        return Ok(Some(Box::pin(disk_reads::run(move || quorate_core::range(&view, &request))).await???));
+        let reply = one_key(view, request).await?;
+        share.record(cost_bytes(&reply.kvs));
+        return Ok(Some(reply));
     }
     let mut cursor = RangeCursor::new(view, request)?;
     let (mut reply, mut read_permit) = (RangeReply::default(), read_permit.map(Arc::new));
     loop {
-        let chunk = next_chunk(view, &mut cursor, KEYS_PER_STEP, BYTES_PER_STEP).await?;
+        let is_paced = share.is_paced();
+        let chunk = if is_paced && reply.kvs.is_empty() {
+            // The range may be a small one, which must not queue behind its keyspace's lists.
+            let chunk = next_chunk(view, &mut cursor, KEYS_PER_STEP, SMALL_BYTES_MAX).await?;
+            share.record(cost_bytes(&chunk.kvs));
+            chunk
+        } else {
+            next_chunk_in_turn(view, &mut cursor, share, KEYS_PER_STEP, BYTES_PER_STEP).await?
+        };
         // Counting takes time but no memory, so it needs no permit.
         if read_permit.is_none() && chunk.totals.is_none() && !cursor.is_counting() {
             let Some(permit) = reads.permits.try_acquire() else { return Ok(None) };
@@ -95,10 +102,13 @@ pub(crate) async fn range(
             (reply.more, reply.count) = (totals.more, totals.count);
             return Ok(Some(reply));
         }
-        if let (Some(read_permit), Ok(runtime)) = (&read_permit, Handle::try_current()) {
+        if let (Some(read_permit), Ok(runtime)) = (&read_permit, Handle::try_current())
+            && !is_paced
+        {
             let mut parts = FuturesOrdered::new();
             loop {
                 while parts.len() < PARTS_IN_FLIGHT_MAX
+                    && !share.is_paced()
                     && let Some(revs) = cursor.skip_records(view, KEYS_PER_PART)
                 {
                     let view = view.clone();
@@ -107,7 +117,10 @@ pub(crate) async fn range(
                 }
                 let Some(part) = parts.next().await else { break };
                 match part.unwrap_or(Err(Error::Stopped)).flatten() {
-                    Ok(kvs) => reply.kvs.extend(kvs),
+                    Ok(kvs) => {
+                        share.record(cost_bytes(&kvs));
+                        reply.kvs.extend(kvs);
+                    }
                     Err(error) => {
                         // The other parts share the permit, whose memory the client's next read may need.
                         while parts.next().await.is_some() {}
@@ -120,8 +133,40 @@ pub(crate) async fn range(
     }
 }
 
+async fn one_key(view: &ReadView, request: &RangeRequest) -> Result<RangeReply, Error> {
+    if let Some(reply) = in_memory(view, |view| Ok(quorate_core::range(view, request)??)) {
+        return reply;
+    }
+    let view = view.clone();
+    let request = request.clone();
+    Ok(Box::pin(disk_reads::run(move || quorate_core::range(&view, &request))).await???)
+}
+
+/// As [`next_chunk`], within the keyspace's share of the member. Cancel-safe.
+pub(crate) async fn next_chunk_in_turn(
+    view: &ReadView,
+    cursor: &mut RangeCursor,
+    share: &Share,
+    keys_max: usize,
+    bytes_max: usize,
+) -> Result<RangeChunk, Error> {
+    let turn = share.turn(Bulk::Read).await;
+    let bytes_max = if turn.is_some() { bytes_max.min(STEP_BYTES) } else { bytes_max };
+    let chunk = next_chunk(view, cursor, keys_max, bytes_max).await?;
+    let cost = cost_bytes(&chunk.kvs);
+    share.record(cost);
+    if let Some(turn) = turn {
+        turn.end_with_response(cost);
+    }
+    Ok(chunk)
+}
+
+fn cost_bytes(kvs: &[KeyValue]) -> usize {
+    fair_share::cost_bytes(kvs.len(), kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum())
+}
+
 /// [`RangeCursor::next_chunk`], without blocking the caller's thread on the disk. Cancel-safe.
-pub(crate) async fn next_chunk(
+async fn next_chunk(
     view: &ReadView,
     cursor: &mut RangeCursor,
     keys_max: usize,
@@ -168,17 +213,19 @@ fn held_bytes(kv: &KeyValue) -> usize {
 }
 
 /// Runs a read that cannot be split into steps, and hands `read` back. The result is `None` if the read exceeds one
-/// step's budget.
+/// step's budget, which is small while the keyspace is paced.
 pub(crate) async fn try_short<T: Send + 'static, R: Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static>(
     view: &ReadView,
+    share: &Arc<Share>,
     read: R,
 ) -> Result<(Option<Result<T, Error>>, R), Error> {
-    let (outcome, needs_disk) = try_step(view, &read, Source::Memory);
+    let (outcome, needs_disk) = try_step(view, share, &read, Source::Memory);
     if !needs_disk {
         return Ok((outcome, read));
     }
     let view = view.clone();
-    Box::pin(disk_reads::run(move || (try_step(&view, &read, Source::Disk).0, read))).await
+    let share = share.clone();
+    Box::pin(disk_reads::run(move || (try_step(&view, &share, &read, Source::Disk).0, read))).await
 }
 
 /// The slowest place from which a read may take records.
@@ -191,13 +238,15 @@ enum Source {
 /// Runs a read within one step's budget. Returns its result unless it was aborted, and whether it needs the disk.
 fn try_step<T>(
     view: &ReadView,
+    share: &Share,
     read: &impl Fn(&BoundedView<'_>) -> Result<T, Error>,
     source: Source,
 ) -> (Option<Result<T, Error>>, bool) {
+    let bytes_max = if share.is_paced() { STEP_BYTES } else { BYTES_PER_STEP };
     let spent = Cell::new((0, 0));
     let spend = |keys: usize, bytes: usize| {
         let (all_keys, all_bytes) = spent.get();
-        if all_keys >= KEYS_PER_STEP || all_bytes >= BYTES_PER_STEP {
+        if all_keys >= KEYS_PER_STEP || all_bytes >= bytes_max {
             // This error only aborts the read. The caller never sees it.
             return Err(Error::TooManyAnswerBytes);
         }
@@ -209,6 +258,8 @@ fn try_step<T>(
         Source::Disk => BoundedView::new(view, &spend),
     };
     let outcome = read(&view);
+    let (keys, bytes) = spent.get();
+    share.record(fair_share::cost_bytes(keys, bytes));
     let needs_disk = view.needs_disk();
     (view.into_abort().is_none().then_some(outcome), needs_disk)
 }
@@ -217,11 +268,14 @@ fn try_step<T>(
 pub(crate) fn run_to_completion<T>(
     view: &ReadView,
     read_permit: &ReadPermit,
+    share: &Share,
     is_canceled: &dyn Fn() -> bool,
     read: &impl Fn(&BoundedView<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let spend =
-        |_: usize, bytes: usize| if is_canceled() { Err(Error::Stopped) } else { read_permit.memory.add(bytes) };
+    let spend = |keys: usize, bytes: usize| {
+        share.record(fair_share::cost_bytes(keys, bytes));
+        if is_canceled() { Err(Error::Stopped) } else { read_permit.memory.add(bytes) }
+    };
     let view = BoundedView::new(view, &spend);
     let outcome = read(&view);
     view.into_abort().map_or(outcome, Err)
@@ -261,13 +315,13 @@ mod tests {
         for start in ["0000", "0001", "8749", "8750", "8751"] {
             for limit in [0, 1000, 1001, 1250, 1251, 9999, 10_000, 10_001] {
                 let request = RangeRequest { limit, ..RangeRequest::new(KeyRange::From { start: start.into() }) };
-                let reply = range(&view, &request, &reads, None).await.unwrap().unwrap();
+                let reply = range(&view, &request, &reads, &Share::new(1), None).await.unwrap().unwrap();
                 assert!(reply == quorate_core::range(&view, &request).unwrap().unwrap(), "{start}, limit {limit}");
             }
         }
         let all = RangeRequest::new(KeyRange::From { start: "0".into() });
         let small = LongReads::new(5000 * size_of::<KeyValue>());
-        let result = range(&view, &all, &small, None).await;
+        let result = range(&view, &all, &small, &Share::new(1), None).await;
         assert!(matches!(result, Err(Error::AnswerTooLarge { .. } | Error::TooManyAnswerBytes)));
         assert_eq!(small.memory.used_bytes(), 0);
     }
@@ -279,12 +333,30 @@ mod tests {
             RangeRequest { min_mod_revision: revision, ..RangeRequest::new(KeyRange::From { start: "0".into() }) };
         let read = |sort_order, limit| {
             let request = RangeRequest { sort_order, limit, ..all.clone() };
-            try_step(&store.view(), &|view| Ok(quorate_core::range(view, &request)??), Source::Memory).0
+            try_step(&store.view(), &Share::new(1), &|view| Ok(quorate_core::range(view, &request)??), Source::Memory).0
         };
         for (order, key) in [(SortOrder::Ascend, "0000"), (SortOrder::Descend, "9999")] {
             let reply = read(order, 1).expect("the read fits in one step").unwrap();
             assert_eq!((&reply.kvs[0].key[..], reply.more, reply.count), (key.as_bytes(), true, 10_000));
             assert!(read(order, 0).is_none(), "reading everything exceeds one step");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pacing_delays_only_large_ranges_and_changes_no_result() {
+        let view = store().view();
+        let reads = LongReads::new(usize::MAX);
+        let share = Share::new(1);
+        let neighbour = share.neighbour();
+        share.record(1 << 30);
+        (0..1000).for_each(|_| neighbour.record(1));
+        tokio::time::advance(std::time::Duration::from_millis(100)).await;
+        for (limit, is_delayed) in [(0, true), (10, false), (5000, true)] {
+            let request = RangeRequest { limit, ..RangeRequest::new(KeyRange::From { start: "0".into() }) };
+            let began = tokio::time::Instant::now();
+            let reply = range(&view, &request, &reads, &share, None).await.unwrap().unwrap();
+            assert!(reply == quorate_core::range(&view, &request).unwrap().unwrap(), "limit {limit}");
+            assert_eq!(!began.elapsed().is_zero(), is_delayed, "limit {limit}");
         }
     }
 }

@@ -33,6 +33,7 @@ pub(crate) use tokens::Tokens;
 
 use self::watch::{History, ProgressJitter, WatchHub, WatchOptions};
 use crate::Error;
+use crate::common::fair_share::Share;
 use crate::common::stages::{self, Stage};
 use crate::env::Env;
 use crate::env::disk_reads;
@@ -83,6 +84,7 @@ pub(crate) struct GroupOptions {
     pub watch_jitter: ProgressJitter,
     /// For a named keyspace: the default keyspace's store, which has the members' names and URLs.
     pub cluster_store: Option<Arc<Store>>,
+    pub share: Arc<Share>,
 }
 
 /// A running group.
@@ -145,6 +147,7 @@ impl Group {
             retry_sender.clone(),
             slow_apply,
             leases::time(options.raft.election),
+            options.share.clone(),
         );
         let replay = ReplayWriteBack::start(replay.as_ref(), state.clone());
         let raft =
@@ -253,7 +256,7 @@ impl Group {
         let (reply, outcome) = oneshot::channel();
         let caller = self.caller_in_log(caller);
         let needs_data = is_on_user_data(&command) && !matches!(command, Command::LeaseCheckpoint { .. });
-        if self.proposals.try_send(Proposal { caller, command, reply }).is_err() {
+        if self.proposals.try_send(Proposal { caller, command, bytes: cost as usize, reply }).is_err() {
             return Err(Error::TooManyWaiting);
         }
         let timeout = self.options.write_timeout + crate::env::large_values::extra_timeout(cost as usize);

@@ -5,8 +5,8 @@
 
 use super::state::GroupState;
 use super::waiters::{Mark, Outcome, Ready};
+use crate::common::fair_share::{Bulk, SMALL_BYTES_MAX, STEP_BYTES, Turn};
 use crate::env::large_values;
-use crate::keyspace::validate;
 use crate::peer::{PeerError, Peers, Pipeline, ResponseReceiver, Slot};
 use crate::raft::{ProposeError, RaftGroup, Role, entry_body};
 use bytes::Bytes;
@@ -38,6 +38,8 @@ const RESEND_BACKOFF: Duration = Duration::from_millis(20);
 pub(super) struct Proposal {
     pub caller: Caller,
     pub command: Command,
+    /// An upper bound on its encoded size.
+    pub bytes: usize,
     pub reply: oneshot::Sender<Outcome>,
 }
 
@@ -70,6 +72,14 @@ struct NextEntry {
     own: Vec<Ready>,
     forwarded: Vec<Forwarded>,
     bytes: usize,
+    /// The size at which it stops accepting more.
+    bytes_max: usize,
+}
+
+/// What an entry holds until it is applied or abandoned.
+struct InFlight {
+    _slot: Slot,
+    _turn: Option<Turn>,
 }
 
 impl Proposer {
@@ -84,10 +94,21 @@ impl Proposer {
             }
             // Commands accumulate while all slots are taken, which is what forms batches.
             let slot = pipeline.acquire(|| self.raft.transit_time()).await;
+            next.bytes_max = if self.state.share.is_paced() { STEP_BYTES } else { ENTRY_BYTES_MAX };
             self.collect(&mut dequeued, &mut next, own_first);
             own_first = !own_first;
-            self.send(next, slot).await;
+            let turn = self.wait_for_turn(&next).await;
+            self.send(next, InFlight { _slot: slot, _turn: turn }).await;
         }
+    }
+
+    /// Paces large entries for the sake of other keyspaces. The leader does that for the batches of all members.
+    async fn wait_for_turn(&self, next: &NextEntry) -> Option<Turn> {
+        if next.bytes <= SMALL_BYTES_MAX || !self.role.borrow().is_leader {
+            return None;
+        }
+        let turn = self.state.share.turn(Bulk::Write).await?;
+        Some(turn.excluding(self.raft.transit_time()))
     }
 
     /// Waits for work. Returns false if the group has been dropped.
@@ -110,7 +131,7 @@ impl Proposer {
         if own_first {
             self.collect_own(dequeued, next);
         }
-        while next.bytes < ENTRY_BYTES_MAX
+        while next.bytes < next.bytes_max
             && let Ok(forwarded) = self.forwarded.try_recv()
         {
             next.push_forwarded(forwarded);
@@ -121,7 +142,7 @@ impl Proposer {
     }
 
     fn collect_own(&mut self, dequeued: &mut VecDeque<Proposal>, next: &mut NextEntry) {
-        while next.bytes < ENTRY_BYTES_MAX
+        while next.bytes < next.bytes_max
             && let Ok(ready) = self.retries.try_recv()
         {
             next.push_own(ready);
@@ -131,7 +152,7 @@ impl Proposer {
         {
             dequeued.push_back(proposal);
         }
-        if let Some(ready) = self.encode(dequeued, ENTRY_BYTES_MAX.saturating_sub(next.bytes)) {
+        if let Some(ready) = self.encode(dequeued, next.bytes_max.saturating_sub(next.bytes)) {
             next.push_own(ready);
         }
     }
@@ -143,13 +164,12 @@ impl Proposer {
         if dequeued.is_empty() || bytes_max == 0 {
             return None;
         }
+        let_small_commands_overtake(dequeued, bytes_max);
         let first_seq = self.state.waiters.reserve(dequeued.len());
         let mut encoder = BatchEncoder::new(self.state.member, first_seq);
         let mut waiters = Vec::with_capacity(dequeued.len());
         while let Some(proposal) = dequeued.pop_front() {
-            large_values::run(validate::command_bytes(&proposal.command), || {
-                encoder.push(&proposal.caller, &proposal.command)
-            });
+            large_values::run(proposal.bytes, || encoder.push(&proposal.caller, &proposal.command));
             waiters.push(proposal.reply);
             if encoder.len_bytes() >= bytes_max || rarely!(SmallBatch) {
                 break;
@@ -161,7 +181,7 @@ impl Proposer {
     }
 
     /// Proposes the batches to Raft, or forwards them to the leader.
-    async fn send(&mut self, mut next: NextEntry, slot: Slot) {
+    async fn send(&mut self, mut next: NextEntry, slot: InFlight) {
         let role = self.role.borrow_and_update().clone();
         if role.is_leader {
             self.propose(next, role.term, slot).await;
@@ -186,12 +206,12 @@ impl Proposer {
     }
 
     /// Requeues the batches after a role change or a backoff.
-    fn send_later(&self, batches: Vec<Ready>, slot: Slot) {
+    fn send_later(&self, batches: Vec<Ready>, slot: InFlight) {
         let retries = Retry { sender: self.retry_sender.clone(), batches, slot };
         tokio::spawn(retries.send_on_role_change(self.role.clone()));
     }
 
-    async fn propose(&self, next: NextEntry, term: Term, slot: Slot) {
+    async fn propose(&self, next: NextEntry, term: Term, slot: InFlight) {
         let mut bodies = Vec::with_capacity(next.own.len() + next.forwarded.len());
         let mut own = Vec::with_capacity(next.own.len());
         let mut later = Vec::new();
@@ -242,7 +262,7 @@ impl Proposer {
 
     /// Forwards batches to the leader, which reports only whether they were appended to the log. Results come from
     /// applying them locally, so a client that then reads from this member sees its write.
-    fn forward(&self, own: Vec<Ready>, leader: u64, term: Term, slot: Slot) {
+    fn forward(&self, own: Vec<Ready>, leader: u64, term: Term, slot: InFlight) {
         let mut responses = Vec::with_capacity(own.len());
         let mut later = Vec::new();
         for ready in own {
@@ -260,11 +280,28 @@ impl Proposer {
     }
 }
 
+/// If the commands do not fit in one batch, moves small ones to the front, so that they do not wait for a backlog of
+/// large ones. They take at most half of the batch, so the large ones advance too. All of these commands are
+/// concurrent, so any order is linearizable.
+fn let_small_commands_overtake(queue: &mut VecDeque<Proposal>, bytes_max: usize) {
+    let is_small = |proposal: &Proposal| proposal.bytes <= SMALL_BYTES_MAX;
+    if queue.iter().all(is_small) || queue.iter().map(|proposal| proposal.bytes).sum::<usize>() <= bytes_max {
+        return;
+    }
+    let mut small_bytes = 0;
+    let overtakes = |proposal: &Proposal| {
+        small_bytes += if is_small(proposal) { proposal.bytes } else { 0 };
+        is_small(proposal) && small_bytes <= bytes_max / 2
+    };
+    let (front, back): (Vec<_>, Vec<_>) = queue.drain(..).partition(overtakes);
+    queue.extend(front.into_iter().chain(back));
+}
+
 /// Batches to requeue, and the in-flight slot that they hold until then.
 struct Retry {
     sender: mpsc::UnboundedSender<Ready>,
     batches: Vec<Ready>,
-    slot: Slot,
+    slot: InFlight,
 }
 
 impl Retry {
@@ -412,7 +449,7 @@ mod tests {
             let ready = Ready { first_seq: group.state.waiters.reserve(1), body: Bytes::new() };
             group.state.waiters.register(&ready, vec![reply], Instant::now() + proposer.give_up_after);
             let mut pipeline = Pipeline::new(1);
-            let slot = pipeline.acquire(Duration::default).await;
+            let slot = InFlight { _slot: pipeline.acquire(Duration::default).await, _turn: None };
             proposer.send(NextEntry { own: vec![ready], ..NextEntry::default() }, slot).await;
             // A pending retry holds the slot until it is queued.
             let _slot = pipeline.acquire(Duration::default).await;
@@ -435,5 +472,23 @@ mod tests {
         assert!(sender.send(Err(PeerError::Overloaded)).is_ok());
         let outcome = response_in_term(Term::new(1), response, &mut role).now_or_never();
         assert!(matches!(outcome, Some(Err(PeerError::Overloaded))), "a response that has already arrived is used");
+    }
+
+    #[test]
+    fn small_commands_overtake_a_backlog_but_do_not_starve_it() {
+        let order = |kib_max: usize| {
+            let proposal = |kib: usize| Proposal {
+                caller: Caller::Anonymous,
+                command: Command::DowngradeCancel,
+                bytes: kib << 10,
+                reply: oneshot::channel().0,
+            };
+            let mut queue = VecDeque::from([100, 1, 101, 2, 3].map(proposal));
+            let_small_commands_overtake(&mut queue, kib_max << 10);
+            queue.iter().map(|proposal| proposal.bytes >> 10).collect::<Vec<_>>()
+        };
+        assert_eq!(order(1000), [100, 1, 101, 2, 3]);
+        assert_eq!(order(100), [1, 2, 3, 100, 101]);
+        assert_eq!(order(6), [1, 2, 100, 101, 3]);
     }
 }

@@ -143,6 +143,7 @@ mod tests {
             mpsc::unbounded_channel().0,
             Duration::from_secs(1),
             AwakeTime::new(Duration::from_secs(1)),
+            crate::common::fair_share::Share::new(1),
         );
         let (_running, dropped) = oneshot::channel();
         tokio::select! {

@@ -4,12 +4,14 @@ use super::long_read::LongReads;
 use super::maintenance::IndexMemory;
 use super::watch::WatchMemory;
 use crate::Config;
+use crate::common::fair_share::Share;
 use crate::common::memory_budget::MemoryBudget;
 use crate::common::permits::Permits;
 use std::sync::Arc;
 
 /// One keyspace's access to the member's resources.
 pub(crate) struct Resources {
+    pub fair_share: Arc<Share>,
     pub full_scans: Permits,
     pub long_reads: Arc<LongReads>,
     pub watch_memory: WatchMemory,
@@ -21,6 +23,7 @@ impl Resources {
     pub fn new(config: &Config) -> Self {
         let long_reads = LongReads::new(config.answer_bytes_max);
         Self {
+            fair_share: Share::new(crate::env::cores()),
             full_scans: Permits::new(config.heavy_max),
             watch_memory: WatchMemory {
                 history: MemoryBudget::new(config.answer_bytes_max),
@@ -34,6 +37,7 @@ impl Resources {
     /// The same resources, for a named keyspace.
     pub fn share(&self) -> Self {
         Self {
+            fair_share: self.fair_share.neighbour(),
             full_scans: self.full_scans.share(),
             long_reads: self.long_reads.share(),
             watch_memory: self.watch_memory.clone(),

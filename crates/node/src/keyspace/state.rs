@@ -7,6 +7,7 @@ use super::quota::LeaderSpace;
 use super::tokens::Tokens;
 use super::waiters::{Ready, Waiters};
 use crate::Error;
+use crate::common::fair_share::{Share, cost_bytes};
 use crate::common::metrics::Histogram;
 use crate::env::Env;
 use crate::keyspace::lease_clock::{AwakeTime, LeaseClock};
@@ -38,6 +39,7 @@ pub(crate) struct GroupState {
     pub(crate) store: Arc<Store>,
     pub(crate) hub: WatchHub,
     pub(crate) tokens: Tokens,
+    pub(crate) share: Arc<Share>,
     pub(super) waiters: Waiters,
     pub(super) leader_space: LeaderSpace,
     pub(super) leases: Mutex<LeaseClock>,
@@ -133,6 +135,7 @@ impl GroupState {
         retries: mpsc::UnboundedSender<Ready>,
         slow_apply: Duration,
         lease_time: AwakeTime,
+        share: Arc<Share>,
     ) -> Arc<Self> {
         let state = Arc::new(Self {
             group,
@@ -144,6 +147,7 @@ impl GroupState {
             store,
             hub,
             tokens,
+            share,
             leases: Mutex::new(LeaseClock::new(LEASE_RETRY)),
             lease_time: Mutex::new(lease_time),
             are_leases_paused: AtomicBool::new(false),
@@ -411,6 +415,7 @@ impl GroupState {
                 put_bytes += (record.key.len() + value.len()) as u64;
             }
         }
+        self.share.record(cost_bytes(records.len(), put_bytes as usize));
         self.metrics.puts.fetch_add(puts, Ordering::Relaxed);
         self.metrics.put_bytes.fetch_add(put_bytes, Ordering::Relaxed);
         self.metrics.deletes.fetch_add(records.len() as u64 - puts, Ordering::Relaxed);

@@ -126,7 +126,7 @@ async fn start_once(
         cluster_id: identity.cluster_id,
         member,
         config: &config,
-        options: group_options(&config, &env),
+        options: group_options(&config, &env, &resources),
         env: &env,
         peers,
         wal: &wal,

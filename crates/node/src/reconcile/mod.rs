@@ -16,9 +16,10 @@ use crate::fleet::survey::Survey;
 use crate::fleet::{Fleet, KeyspaceError};
 use crate::{Autopilot, Error, NodeOptions};
 use observer::Observer;
+use quorate_proto::fleet_v1::Replica;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use voters::Step;
+use voters::{Step, View};
 
 pub(crate) struct Reconciler {
     fleet: Weak<Fleet>,
@@ -64,7 +65,8 @@ impl Reconciler {
             return Ok(false);
         }
         // Until the first keyspace, members may run a version that has no reports.
-        let mut survey = if catalog.keyspaces().len() > 0 { fleet.survey(None).await? } else { Survey::default() };
+        let needs_survey = catalog.keyspaces().len() > 0 || catalog.default_leader_zone().is_some();
+        let mut survey = if needs_survey { fleet.survey(None).await? } else { Survey::default() };
         let observer = self.observer.get_or_insert_with(|| Observer::new(role.term, self.dead_member_timeout));
         let may_rebalance = observer.observe(fleet, &mut survey)?;
         let has_changed_members = change_members(fleet, self.autopilot.as_deref(), observer, &survey).await;
@@ -72,6 +74,12 @@ impl Reconciler {
             tracing::warn!(%error, "autopilot: membership change failed");
             false
         });
+        if let Some(zone) = catalog.default_leader_zone().filter(|_| may_rebalance && !has_changed_members) {
+            let view = observer.view(fleet, self.autopilot.as_deref(), &survey)?;
+            if move_leader_to_zone(fleet, zone, &view, &survey).await {
+                return Ok(false);
+            }
+        }
         // The survey may include a member that is now gone.
         Ok(has_changed_members || replica_steps::run(fleet, &catalog, &survey, may_rebalance).await?)
     }
@@ -103,4 +111,12 @@ async fn change_members(
             voter_steps::retire(fleet, autopilot, member).await.map(|()| true)
         }
     }
+}
+
+/// Gives the default keyspace's leadership to a voter in `zone`, unless this member is there. Returns whether it did.
+async fn move_leader_to_zone(fleet: &Fleet, zone: &str, view: &View, survey: &Survey) -> bool {
+    let is_fit = |id: &u64| survey.is_fit_to_lead(&Replica { member_id: *id, ..Replica::default() });
+    let Some(transferee) = voters::transferees_in_zone(view, zone).find(is_fit) else { return false };
+    tracing::info!(to = survey.name(transferee), zone, "transferring leadership to the leader zone");
+    membership::move_leader(fleet.cluster(), transferee, membership::STEP_DOWN_TIMEOUT).await
 }

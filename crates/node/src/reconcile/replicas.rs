@@ -8,7 +8,8 @@
 mod tests;
 
 use crate::cluster::catalog::Catalog;
-use crate::fleet::placement::{self, Loads, crowding, staying};
+use crate::fleet::loads::{Footprint, Loads};
+use crate::fleet::placement::{self, crowding, is_in_leader_zone, staying, supplies_leader_zone};
 use crate::fleet::settings;
 use crate::fleet::survey::{Condition, Survey};
 use quorate_proto::fleet_v1::{GroupAction, GroupMember, KeyspaceRecord, Leadership, Replica, ReplicaState};
@@ -200,7 +201,7 @@ impl<'a> Planner<'a> {
         for led in self.catalog.keyspaces().filter_map(|record| Led::new(record, survey)) {
             match led.advance(self.catalog).or_else(|| self.repair(&led)).or_else(|| led.open_restored()) {
                 Some(step) => steps.push((led.record.id, step)),
-                None => idle.extend((rebalance && led.is_settled()).then_some(led)),
+                None => idle.extend((rebalance && led.record.is_ready && !led.is_copying()).then_some(led)),
             }
         }
         for led in idle {
@@ -232,12 +233,13 @@ impl<'a> Planner<'a> {
             let cost = |it: &&Replica| {
                 (
                     !led.is_healthy_voter(it),
+                    !supplies_leader_zone(record, self.survey, it.member_id, &holders),
                     crowding(self.survey, it.member_id, &holders),
                     self.loads.replicas.get(it.member_id),
                 )
             };
             let surplus = misplaced.or_else(|| staying(record).max_by_key(cost))?;
-            self.loads.replicas.remove(surplus.member_id);
+            self.loads.replicas.remove(surplus.member_id, Footprint::of_replica(record, self.survey));
             return Some(leave(surplus));
         }
         if count == wanted && misplaced.is_none() {
@@ -250,46 +252,57 @@ impl<'a> Planner<'a> {
         }
         let replaced = misplaced.filter(|_| count == wanted);
         let target = placement::best_target(record, &led.holders(replaced), self.catalog, self.survey, &self.loads)?;
-        (self.copies < COPIES_MAX || led.is_copying()).then(|| self.add(target, replaced))
+        (self.copies < COPIES_MAX || led.is_copying()).then(|| self.add(record, target, replaced))
     }
 
-    fn add(&mut self, member: u64, replaced: Option<&Replica>) -> Step {
+    fn add(&mut self, record: &KeyspaceRecord, member: u64, replaced: Option<&Replica>) -> Step {
+        let footprint = Footprint::of_replica(record, self.survey);
         self.copies += 1;
-        self.loads.replicas.add(member);
-        replaced.into_iter().for_each(|replica| self.loads.replicas.remove(replica.member_id));
+        self.loads.replicas.add(member, footprint);
+        replaced.into_iter().for_each(|replica| self.loads.replicas.remove(replica.member_id, footprint));
         Step::Add { member, replaces: replaced.map(|replica| replica.id) }
     }
 
-    /// Moves a replica if that spreads the keyspace over more zones, or evens out the members without undoing that.
+    /// Moves a replica to get one into the leader zone, to spread the keyspace over more zones, or to even out the
+    /// members. No move undoes one of the first two.
     fn rebalance(&mut self, led: &Led) -> Option<Step> {
-        if self.copies > 0 {
+        if self.copies > 0 || !led.is_settled() {
             return None;
         }
+        let footprint = Footprint::of_replica(led.record, self.survey);
         let moves = staying(led.record).filter_map(|from| {
             let holders = led.holders(Some(from));
             let to = placement::best_target(led.record, &holders, self.catalog, self.survey, &self.loads)?;
+            let supplies = |member| u8::from(supplies_leader_zone(led.record, self.survey, member, &holders));
+            let leader_gain = supplies(to).checked_sub(supplies(from.member_id))?;
             let crowding = |member| crowding(self.survey, member, &holders);
             let zone_gain = crowding(from.member_id).checked_sub(crowding(to))?;
-            let load_gain = self.loads.replicas.get(from.member_id).saturating_sub(self.loads.replicas.get(to) + 1);
-            (zone_gain > 0 || load_gain > 0).then_some(((zone_gain, load_gain), from, to))
+            let gain = (leader_gain, zone_gain, self.loads.replicas.gain(from.member_id, to, footprint));
+            (gain > (0, 0, 0)).then_some((gain, from, to))
         });
         let (_, from, to) = moves.max_by_key(|(gain, ..)| *gain)?;
-        Some(self.add(to, Some(from)))
+        Some(self.add(led.record, to, Some(from)))
     }
 
+    /// Moves the leadership into the leader zone, or else to even out the members without leaving that zone.
     fn balance_leaders(&mut self, led: &Led) -> Option<Step> {
         let leaders = &mut self.loads.leaders;
-        let has_slow_disk = |it: &Replica| led.survey.members.get(&it.member_id).is_some_and(|it| it.has_slow_disk);
+        let is_preferred = |it: &Replica| is_in_leader_zone(led.record, led.survey, it.member_id);
         let transferee = staying(led.record)
-            .filter(|it| led.is_serving(it) && !has_slow_disk(it))
-            .min_by_key(|it| leaders.get(it.member_id))?;
-        if self.transfers >= TRANSFERS_MAX || leaders.get(led.leader.member_id) <= leaders.get(transferee.member_id) + 1
-        {
+            .filter(|it| led.is_healthy_voter(it) && led.survey.is_fit_to_lead(it))
+            .min_by_key(|it| (!is_preferred(it), leaders.get(it.member_id)))?;
+        let footprint = Footprint::of_leader(led.record, led.survey);
+        let is_better = if is_preferred(transferee) == is_preferred(led.leader) {
+            led.is_settled() && leaders.gain(led.leader.member_id, transferee.member_id, footprint) > 0
+        } else {
+            is_preferred(transferee)
+        };
+        if !is_better || self.transfers >= TRANSFERS_MAX {
             return None;
         }
         self.transfers += 1;
-        leaders.remove(led.leader.member_id);
-        leaders.add(transferee.member_id);
+        leaders.remove(led.leader.member_id, footprint);
+        leaders.add(transferee.member_id, footprint);
         Some(Step::Group(GroupAction::TransferLeadership, *transferee))
     }
 }

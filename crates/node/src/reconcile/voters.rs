@@ -143,6 +143,15 @@ pub(super) fn next_step(view: &View) -> Option<Step> {
     }
 }
 
+/// The voters that could take the leadership into `zone`. There are none if it is there already.
+pub(super) fn transferees_in_zone(view: &View, zone: &str) -> impl Iterator<Item = u64> {
+    let in_zone = view.members.iter().filter(move |member| member.zone == zone);
+    let is_needed = in_zone.clone().all(|member| member.role != Role::Leader);
+    let is_ready =
+        |it: &MemberView| it.role == Role::Follower && it.health == Health::Stable && it.intent == Intent::Stay;
+    in_zone.filter(move |member| is_needed && is_ready(member)).map(|member| member.id)
+}
+
 fn has_quorum(voters: &[&MemberView]) -> bool {
     voters.iter().filter(|voter| voter.is_reachable()).count() > voters.len() / 2
 }

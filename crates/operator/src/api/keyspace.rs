@@ -11,6 +11,8 @@ pub struct KeyspaceSpec {
     pub cluster: String,
     pub replicas: Option<u32>,
     pub zones: Vec<String>,
+    pub leader_zone: Option<String>,
+    pub weight: Option<u32>,
     pub quota: Option<String>,
     pub rate_limit: Option<u32>,
     pub retention: Option<String>,

@@ -19,6 +19,8 @@ pub fn replicas(keyspace: &Keyspace, cluster: &QuorateCluster) -> u32 {
 pub struct Settings {
     replicas: u32,
     zones: Vec<String>,
+    leader_zone: String,
+    weight: u32,
     quota_bytes: u64,
     requests_per_second: u32,
     retention_seconds: u64,
@@ -34,6 +36,8 @@ impl Settings {
         Ok(Self {
             replicas: replicas(keyspace, cluster),
             zones: sorted(spec.zones.clone()),
+            leader_zone: spec.leader_zone.clone().unwrap_or_default(),
+            weight: spec.weight.unwrap_or(1),
             quota_bytes: spec.quota.as_deref().map_or(Ok(0), parse_size).map_err(|_| invalid("quota"))?,
             requests_per_second: spec.rate_limit.unwrap_or(0),
             retention_seconds: spec
@@ -50,6 +54,8 @@ impl Settings {
         Self {
             replicas: settings.replicas.unwrap_or(0),
             zones: sorted(settings.zones.map(|zones| zones.names).unwrap_or_default()),
+            leader_zone: settings.leader_zone.unwrap_or_default(),
+            weight: settings.weight.unwrap_or(1),
             quota_bytes: settings.quota_bytes.unwrap_or(0),
             requests_per_second: settings.requests_per_second.unwrap_or(0),
             retention_seconds: settings.retention_seconds.unwrap_or(0),
@@ -62,6 +68,8 @@ impl Settings {
         let options = KeyspaceOptions::new()
             .replicas(self.replicas)
             .zones(&self.zones)
+            .leader_zone(&self.leader_zone)
+            .weight(self.weight)
             .quota_bytes(self.quota_bytes)
             .requests_per_second(self.requests_per_second)
             .backup_url(&self.backup_url);
@@ -93,7 +101,9 @@ mod tests {
 
         settings.quota_bytes = Some(2 << 30);
         settings.retention_seconds = Some(5400);
-        let spec = json!({ "quota": "2Gi", "retention": "1h30m" });
+        settings.weight = Some(4);
+        settings.leader_zone = Some("a".into());
+        let spec = json!({ "quota": "2Gi", "retention": "1h30m", "weight": 4, "leaderZone": "a" });
         assert_eq!(Settings::wanted(&keyspace(spec), &cluster).unwrap(), Settings::actual(settings));
     }
 }

@@ -50,6 +50,7 @@ fn every_setting_is_set_kept_and_reset() {
     let site = Site::mutual_tls(&["--zone=z1"]);
     let url = format!("file://{}/backup", site.dir.path().display());
     let all = format!("replicas: 1, zones: [z1], quota: 5MB, rate-limit: 8, retention: 90m, backup-url: '{url}'");
+    let all = format!("{all}, leader-zone: z1, weight: 7");
     // The rate limit also applies to the requests that create these users.
     site.apply(&format!("keyspaces: [{{name: a, {all}, users: [{{name: x}}]}}]"), "");
     assert_eq!(site.apply("keyspaces: [{name: a}]", "--prune"), "No changes.\n");

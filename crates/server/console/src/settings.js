@@ -18,6 +18,8 @@ const isChanged = (input) => input.value !== input.defaultValue;
 export function settingsForm(current) {
   const replicas = numberInput(current.replicas, { min: "1", max: "7", required: Boolean(current.replicas) });
   const zones = h("input", { value: current.zones?.names?.join(", ") ?? "", spellcheck: "false" });
+  const leaderZone = h("input", { value: current.leader_zone ?? "", spellcheck: "false" });
+  const weight = numberInput(current.weight, { min: "1", max: "1000" });
   const quota = numberInput(Number(current.quota_bytes ?? 0) / MIB, { step: "any" });
   const rate = numberInput(current.requests_per_second);
   const [seconds, revisions] = [numberInput(current.retention_seconds), numberInput(current.retention_revisions)];
@@ -28,6 +30,8 @@ export function settingsForm(current) {
     const settings = {};
     if (isChanged(replicas)) settings.replicas = Number(replicas.value);
     if (isChanged(zones)) settings.zones = { names: zones.value.split(",").flatMap((zone) => zone.trim() || []) };
+    if (isChanged(leaderZone)) settings.leader_zone = leaderZone.value.trim();
+    if (isChanged(weight)) settings.weight = Number(weight.value);
     if (isChanged(quota)) settings.quota_bytes = String(Math.ceil(Number(quota.value) * MIB));
     if (isChanged(rate)) settings.requests_per_second = Number(rate.value);
     if (isChanged(backup)) settings.backup_url = backup.value.trim();
@@ -44,6 +48,8 @@ export function settingsForm(current) {
     { class: "columns" },
     field("Replicas", replicas, "From 1 to 7. The default is 3, or one per member if there are fewer."),
     field("Zones", zones, "Separated by commas. Data is stored only there. Empty for all zones."),
+    field("Leader zone", leaderZone, "Where the leader should be. Empty for any zone."),
+    field("Weight", weight, "Its share of a member relative to other busy keyspaces. The default is 1."),
     field("Quota in MiB", quota, "Empty for each member's own quota."),
     field("Rate limit", rate, "Calls per second for each replica. Empty for no limit."),
     field("Retention in seconds", seconds, "How long history is kept."),

@@ -71,6 +71,15 @@ spec:
                   description: The size at which the keyspace raises its NOSPACE alarm, such as 2Gi.
                   type: string
                   pattern: '^[1-9][0-9]{0,6}[MGT]i?$'
+                leaderZone:
+                  description: The zone in which the leader should be. The default is any.
+                  type: string
+                  maxLength: 63
+                weight:
+                  description: The share of a member relative to other busy keyspaces. The default is 1.
+                  type: integer
+                  minimum: 1
+                  maximum: 1000
                 rateLimit:
                   description: The calls per second that each replica accepts.
                   type: integer

@@ -24,6 +24,8 @@ pub(super) struct Keyspace {
     pub name: Text,
     pub replicas: Option<Spanned<u32>>,
     pub zones: Option<Vec<Text>>,
+    pub leader_zone: Option<Text>,
+    pub weight: Option<Spanned<u32>>,
     pub quota: Option<Spanned<Quantity>>,
     pub rate_limit: Option<u32>,
     pub retention: Option<Spanned<Quantity>>,

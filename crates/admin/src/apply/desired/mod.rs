@@ -172,6 +172,8 @@ pub(super) struct Keyspace {
 pub(super) struct Settings {
     pub replicas: Option<u32>,
     pub zones: Option<BTreeSet<String>>,
+    pub leader_zone: Option<String>,
+    pub weight: Option<u32>,
     pub quota_bytes: Option<u64>,
     pub requests_per_second: Option<u32>,
     pub retention: Option<Retention>,
@@ -195,6 +197,12 @@ impl Settings {
         }
         if let Some(bytes) = self.quota_bytes {
             options = options.quota_bytes(bytes);
+        }
+        if let Some(weight) = self.weight {
+            options = options.weight(weight);
+        }
+        if let Some(zone) = &self.leader_zone {
+            options = options.leader_zone(zone);
         }
         if let Some(requests) = self.requests_per_second {
             options = options.requests_per_second(requests);

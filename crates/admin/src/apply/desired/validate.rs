@@ -22,6 +22,7 @@ const NAME_BYTES_MAX: usize = 1024;
 const KEYSPACE_NAME_BYTES_MAX: usize = 63;
 const KEYSPACES_MAX: usize = 4096;
 const REPLICAS_MAX: u32 = 7;
+const WEIGHT_MAX: u32 = 1000;
 const ZONES_MAX: usize = 32;
 const ZONE_BYTES_MAX: usize = 128;
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
@@ -215,7 +216,19 @@ impl Validator<'_> {
         if let Some(replicas) = keyspace.replicas.as_ref().filter(|it| !(1..=REPLICAS_MAX).contains(&it.value)) {
             self.problem(replicas, format_args!("replicas must be between 1 and {REPLICAS_MAX}"));
         }
+        if let Some(weight) = keyspace.weight.as_ref().filter(|it| !(1..=WEIGHT_MAX).contains(&it.value)) {
+            self.problem(weight, format_args!("weight must be between 1 and {WEIGHT_MAX}"));
+        }
+        if let Some(zone) = keyspace.leader_zone.as_ref().filter(|zone| !zone.value.is_empty()) {
+            self.zones(std::slice::from_ref(zone));
+            let allowed = keyspace.zones.as_deref().unwrap_or_default();
+            if !allowed.is_empty() && allowed.iter().all(|it| it.value != zone.value) {
+                self.problem(zone, "leader-zone must be one of the keyspace's zones");
+            }
+        }
         Settings {
+            leader_zone: keyspace.leader_zone.as_ref().map(|zone| zone.value.clone()),
+            weight: keyspace.weight.as_ref().map(|weight| weight.value),
             replicas: keyspace.replicas.as_ref().map(|replicas| replicas.value),
             zones: keyspace.zones.as_ref().map(|zones| self.zones(zones)),
             quota_bytes: keyspace.quota.as_ref().and_then(|quota| self.check(quota, parse_quota(&quota.value))),

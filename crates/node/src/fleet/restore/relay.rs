@@ -2,7 +2,8 @@
 //! it is the one chosen for the first replica.
 
 use crate::fleet::admin::{check_available, new_record};
-use crate::fleet::placement::{self, Loads};
+use crate::fleet::loads::Loads;
+use crate::fleet::placement;
 use crate::fleet::survey::{Condition, Survey};
 use crate::fleet::{Fleet, KeyspaceError, settings, statuses};
 use crate::peer::{Connection, fleet_call};
@@ -76,6 +77,7 @@ impl Relay {
     pub async fn begin(fleet: Arc<Fleet>, mut request: UploadBegin) -> Result<Self, KeyspaceError> {
         fleet.cluster().linearize().await?;
         let (catalog, survey) = (fleet.catalog()?, fleet.survey_members().await?);
+        fleet.check_members_allow(&request.settings.clone().unwrap_or_default()).await?;
         let record = new_record(request.name.clone(), request.settings.take(), &survey)?;
         check_available(&record.name, &catalog, &survey)?;
         placement::check(&record, &catalog, &survey).map_err(KeyspaceError::Placement)?;

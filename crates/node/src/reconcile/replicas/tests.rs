@@ -19,6 +19,9 @@ struct Model {
     /// Each keyspace's leader, as a replica ID, and its members.
     groups: BTreeMap<u32, (u32, Vec<GroupMember>)>,
     copies: usize,
+    /// By the keyspace's ID.
+    size_bytes: BTreeMap<u32, u64>,
+    loads: BTreeMap<u32, u64>,
 }
 
 fn group_member(replica: &Replica, is_voter: bool) -> GroupMember {
@@ -66,6 +69,18 @@ impl Model {
         self.catalog = self.catalog.edited(|edit| edit.put(&record));
     }
 
+    fn set_leader_zone(&mut self, id: u32, zone: &str) {
+        let mut record = self.record(id).clone();
+        record.settings.as_mut().unwrap().leader_zone = Some(zone.into());
+        self.catalog = self.catalog.edited(|edit| edit.put(&record));
+    }
+
+    /// Settles, and returns the member that leads the keyspace.
+    fn leader(&mut self, id: u32) -> u64 {
+        self.settle();
+        self.survey().leader(self.record(id)).unwrap().0.member_id
+    }
+
     fn set_draining(&mut self, member: u64, is_draining: bool) {
         self.catalog = self.catalog.edited(|edit| {
             edit.allocate().unwrap();
@@ -100,6 +115,8 @@ impl Model {
             failure: if self.failed_replicas.contains(&replica.id) { "corrupt".into() } else { String::new() },
             is_voter,
             is_serving: is_voter && replica.state() != ReplicaState::Retired,
+            size_bytes: self.size_bytes.get(&record.id).copied().unwrap_or(0),
+            load: self.loads.get(&record.id).copied().unwrap_or(0),
             leadership: leads.then(|| Leadership { members: members.collect(), ..Leadership::default() }),
             ..ReplicaReport::default()
         }
@@ -110,7 +127,7 @@ impl Model {
             let replicas = self.catalog.keyspaces().filter_map(|record| {
                 Some(self.report(record, record.replicas.iter().find(|replica| replica.member_id == id)?))
             });
-            let report = MemberReport { zone: zone.clone(), replicas: replicas.collect(), has_slow_disk: false };
+            let report = MemberReport { zone: zone.clone(), replicas: replicas.collect(), ..MemberReport::default() };
             let (name, peer_urls, client_urls) = Default::default();
             let member = Member { id: MemberId::new(id), name, peer_urls, client_urls, is_learner: false };
             let surveyed = Surveyed::new(member, Some(report).filter(|_| !self.down.contains(&id)));
@@ -279,4 +296,58 @@ fn new_members_get_an_even_share_without_needless_copies() {
         assert!((2..=5).contains(&loads.leaders.get(member)), "{loads:?}");
     }
     assert_eq!(model.copies, 60);
+}
+
+#[test]
+fn leaders_go_to_their_zone_and_are_balanced_within_it() {
+    let mut model = Model::new("abc");
+    let ids = [(); 6].map(|()| model.create(3, ""));
+    model.zones.extend([(4, "d".into()), (5, "d".into())]);
+    ids.iter().for_each(|id| model.set_leader_zone(*id, "d"));
+    let mut leaders = ids.map(|id| model.leader(id));
+    leaders.sort_unstable();
+    assert_eq!(leaders, [4, 4, 4, 5, 5, 5]);
+}
+
+#[test]
+fn a_leader_zone_is_only_a_preference_and_applies_while_another_member_is_down() {
+    let mut model = Model::new("abc");
+    let id = model.create(3, "");
+    model.set_leader_zone(id, "c");
+    model.down = [3].into();
+    assert_eq!(model.leader(id), 1);
+    model.down = [2].into();
+    assert_eq!(model.leader(id), 3);
+}
+
+#[test]
+fn large_or_busy_keyspaces_move_apart_and_then_stay_despite_fluctuation() {
+    for is_large in [true, false] {
+        let mut model = Model::new("aa");
+        let ids = [(); 8].map(|()| model.create(1, ""));
+        let heavy = [ids[0], ids[2]];
+        assert_eq!(model.holders(heavy[0]), model.holders(heavy[1]));
+        let weigh = |model: &mut Model, percents: [u64; 2]| {
+            let (figures, unit) =
+                if is_large { (&mut model.size_bytes, 100 << 20) } else { (&mut model.loads, 200 << 10) };
+            figures.extend(heavy.into_iter().zip(percents.map(|percent| percent * unit)));
+            model.settle();
+        };
+        weigh(&mut model, [100, 100]);
+        assert_ne!(model.holders(heavy[0]), model.holders(heavy[1]));
+        let copies = model.copies;
+        for percents in [[110, 90], [90, 110], [110, 90]] {
+            weigh(&mut model, percents);
+        }
+        assert_eq!(model.copies, copies);
+    }
+}
+
+#[test]
+fn busy_keyspaces_get_different_leaders() {
+    let mut model = Model::new("abc");
+    let ids = [(); 6].map(|()| model.create(3, ""));
+    assert_eq!(model.leader(ids[0]), model.leader(ids[3]));
+    model.loads = [(ids[0], 10 << 20), (ids[3], 10 << 20)].into();
+    assert_ne!(model.leader(ids[0]), model.leader(ids[3]));
 }

@@ -149,7 +149,7 @@ fn zones(settings: &KeyspaceSettings) -> &[String] {
 }
 
 /// `backups` is the number of backups that the keyspace's leader runs.
-fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static str, String); 6] {
+fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static str, String); 8] {
     let or = |number: u64, text: String, unset: &str| if number == 0 { unset.to_owned() } else { text };
     let (replicas, quota, rate) = (settings.replicas(), settings.quota_bytes(), settings.requests_per_second());
     let retention = match (settings.retention_seconds(), settings.retention_revisions()) {
@@ -166,6 +166,8 @@ fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static 
     [
         ("Replicas", or(replicas.into(), replicas.to_string(), "default")),
         ("Zones", if zones(settings).is_empty() { "all".to_owned() } else { zones(settings).join(",") }),
+        ("Leader zone", settings.leader_zone.clone().unwrap_or_else(|| "any".to_owned())),
+        ("Weight", settings.weight().max(1).to_string()),
         ("Quota", or(quota, BinaryBytes(quota).to_string(), "member default")),
         ("Rate limit", or(rate.into(), format!("{rate}/s per replica"), "none")),
         ("Retention", retention),
@@ -199,6 +201,8 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
         "settings": {
             "replicas": settings.replicas(),
             "zones": zones(&settings),
+            "leader_zone": settings.leader_zone(),
+            "weight": settings.weight().max(1),
             "quota_bytes": settings.quota_bytes(),
             "requests_per_second": settings.requests_per_second(),
             "retention_seconds": settings.retention_seconds(),

@@ -18,6 +18,14 @@ pub struct SettingArgs {
     #[arg(long, value_name = "ZONES", value_parser = parse_zones)]
     zones: Option<Zones>,
 
+    /// Zone in which the leader should be; "" for any
+    #[arg(long, value_name = "ZONE")]
+    leader_zone: Option<String>,
+
+    /// Share of a member relative to other busy keyspaces, from 1 (the default) to 1000
+    #[arg(long, value_name = "NUMBER")]
+    weight: Option<u32>,
+
     /// Size at which NOSPACE is raised, such as 2GiB or 500MB; 0 for each member's --quota-backend-bytes
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     quota: Option<Size>,
@@ -59,6 +67,12 @@ impl SettingArgs {
         }
         if let Some(Size { bytes }) = self.quota {
             options = options.quota_bytes(bytes);
+        }
+        if let Some(weight) = self.weight {
+            options = options.weight(weight);
+        }
+        if let Some(zone) = self.leader_zone {
+            options = options.leader_zone(zone);
         }
         if let Some(requests) = self.rate_limit {
             options = options.requests_per_second(requests);

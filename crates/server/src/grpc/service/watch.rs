@@ -31,6 +31,7 @@ pub fn watch(session: Session) -> Body {
         creates: VecDeque::new(),
         fragmenting: HashSet::new(),
         requests_closed: false,
+        unpaced: None,
     })
 }
 
@@ -44,6 +45,8 @@ struct WatchResponses {
     fragmenting: HashSet<i64>,
     /// The client has closed its side. Its watchers keep running.
     requests_closed: bool,
+    /// The messages and bytes of the previous batch. They delay the next one, so that no batch waits in memory.
+    unpaced: Option<(usize, usize)>,
 }
 
 /// A create request awaiting its response.
@@ -67,6 +70,9 @@ impl ResponseStream for WatchResponses {
     }
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
+        if let Some((messages, bytes)) = self.unpaced.take() {
+            self.session.ctx.system.pace_watch(messages, bytes).await;
+        }
         while out.messages == 0 {
             // Clients expect nothing between the fragments of a response, and a request can be denied at once.
             let takes_requests = !self.requests_closed && !self.stream.details().is_fragment;
@@ -95,6 +101,7 @@ impl ResponseStream for WatchResponses {
         {
             self.send(message, out);
         }
+        self.unpaced = Some((out.messages as usize, out.bytes()));
         Ok(true)
     }
 }
