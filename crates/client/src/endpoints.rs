@@ -48,12 +48,15 @@ pub(crate) struct Backend {
 struct Health {
     consecutive_failures: u32,
     ejected_until: Option<Instant>,
+    /// Whether its member has said that it leads the keyspace, and has not failed since.
+    is_leader: bool,
 }
 
 impl Health {
     fn failed(&mut self) {
         let ejection = EJECTION_MAX.min(EJECTION_MIN * (1 << self.consecutive_failures.min(10)));
         self.consecutive_failures += 1;
+        self.is_leader = false;
         self.ejected_until = Some(Instant::now() + ejection);
     }
 }
@@ -94,7 +97,12 @@ impl Backend {
     }
 
     pub(crate) fn succeeded(&self) {
-        *self.health.lock() = Health::default();
+        let mut health = self.health.lock();
+        *health = Health { is_leader: health.is_leader, ..Health::default() };
+    }
+
+    pub(crate) fn set_leader(&self, is_leader: bool) {
+        self.health.lock().is_leader = is_leader;
     }
 
     /// Ejects the endpoint for a period that doubles with each consecutive failure.
@@ -241,6 +249,15 @@ impl Endpoints {
             (backend.ejected_until(), is_failed_replica)
         });
         candidates
+    }
+}
+
+/// Moves the leader to the front, unless that would take a call out of the client's zone. A follower there is as fast.
+pub(crate) fn prefer_leader(candidates: &mut [Arc<Backend>]) {
+    let stays_local = candidates.first().is_some_and(|first| first.is_local());
+    let is_preferred = |it: &Arc<Backend>| it.health.lock().is_leader && (it.is_local() || !stays_local);
+    if let Some(position) = candidates.iter().position(is_preferred) {
+        candidates[..=position].rotate_right(1);
     }
 }
 

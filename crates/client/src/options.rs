@@ -122,11 +122,12 @@ impl ConnectOptions {
         self
     }
 
-    /// Sets whether a client of a named keyspace prefers the members that hold its replicas, which saves a hop. Default
-    /// true.
+    /// Sets whether calls avoid hops between members. Default true.
     ///
-    /// The client connects to their advertised URLs in the background, and looks them up again every 30 s and after a
-    /// failure. It uses the configured endpoints while no replica is connected, and always for maintenance calls.
+    /// Writes and linearizable reads then go to the leader, unless that would take them out of the client's
+    /// [zone](Self::zone). A client of a named keyspace also prefers the members that hold its replicas. It connects to
+    /// their advertised URLs in the background, and looks them up again every 30 s and after a failure. It uses the
+    /// configured endpoints while no replica is connected, and always for maintenance calls.
     pub fn direct(mut self, direct: bool) -> Self {
         self.direct = direct;
         self

@@ -20,7 +20,7 @@ use tonic_prost::ProstCodec;
 use crate::auth::{Auth, Token, TokenBackoff};
 use crate::codec::UnaryCodec;
 use crate::connector::Tls;
-use crate::endpoints::{self, Backend, Endpoints, connect_any};
+use crate::endpoints::{self, Backend, Endpoints, connect_any, prefer_leader};
 use crate::error::{Verdict, classify, is_retryable_read, is_tls_rejection, is_token_error};
 use crate::placement::{Placement, PlacementLookup};
 use crate::selection::{Selection, UnsupportedEndpoints, is_unsupported};
@@ -31,6 +31,10 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// The minimum time that a read attempt gets before the next endpoint is tried.
 const ATTEMPT_MIN: Duration = Duration::from_millis(200);
+
+/// Request metadata that a member repeats in its response if it is the leader. Calls rotate over the endpoints until
+/// one does, so finding the leader takes no calls of its own.
+const LEADER_METADATA: &str = "quorate-leader";
 
 /// Whether a call is safe to repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +55,12 @@ pub(crate) struct Method {
 }
 
 impl Method {
+    /// Whether a follower would have to ask the leader.
+    fn is_faster_at_leader(self) -> bool {
+        const PATHS: [&str; 3] = ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/quorate.v1.Browse/"];
+        self.needs_leader && PATHS.iter().any(|prefix| self.path.starts_with(prefix))
+    }
+
     /// Whether the call concerns the member that receives it, so that it must go to a configured endpoint.
     fn targets_member(self) -> bool {
         const PATHS: [&str; 3] =
@@ -210,12 +220,19 @@ impl Transport {
         loop {
             let (endpoint, channel) = attempts.next().await?;
             let until = attempts.attempt_deadline();
-            let request = self.request(method, request.clone(), token, K::SENDS_DEADLINE.then_some(until));
+            let mut request = self.request(method, request.clone(), token, K::SENDS_DEADLINE.then_some(until));
+            if attempts.seeks_leader {
+                request.metadata_mut().insert(LEADER_METADATA, MetadataValue::from_static("true"));
+            }
             let attempt = async {
                 let grpc = grpc(channel).await?;
                 K::send(grpc, request, path(method.path)).await
             };
             let result = timeout_at(until, attempt).await.unwrap_or_else(|_| Err(timed_out(&endpoint)));
+            if attempts.seeks_leader {
+                // After any rejection the others get calls again, because this member alone may be at a limit.
+                endpoint.set_leader(result.as_ref().is_ok_and(|it| it.metadata().contains_key(LEADER_METADATA)));
+            }
             if let Some(result) = attempts.handle_result(&endpoint, result) {
                 return result.map(Response::into_inner);
             }
@@ -415,6 +432,7 @@ struct Attempts<'a> {
     transport: &'a Transport,
     endpoints: Arc<Endpoints>,
     method: Method,
+    seeks_leader: bool,
     deadline: Instant,
     /// The endpoints tried in this round. After a round the call backs off, and then tries all endpoints again.
     tried: Vec<Arc<Backend>>,
@@ -446,6 +464,7 @@ impl<'a> Attempts<'a> {
             transport,
             endpoints: transport.endpoints_for(method),
             method,
+            seeks_leader: transport.options.direct && method.is_faster_at_leader(),
             deadline,
             tried: Vec::new(),
             failed: Vec::new(),
@@ -462,7 +481,10 @@ impl<'a> Attempts<'a> {
                 // The replicas may have moved.
                 self.endpoints = self.transport.endpoints_for(self.method);
             }
-            let candidates = self.endpoints.candidates(&self.tried);
+            let mut candidates = self.endpoints.candidates(&self.tried);
+            if self.seeks_leader {
+                prefer_leader(&mut candidates);
+            }
             // Endpoints that failed earlier in this round may recover before a pending connection opens.
             let until = self.deadline.min(Instant::now() + BACKOFF_MAX);
             match timeout_at(until, connect_any(&candidates, |backend| Ok(backend.open()))).await {

@@ -1,9 +1,9 @@
-//! The Rust client prefers the members of its own zone.
+//! The Rust client prefers the members of its own zone and the leader, and a leader prefers its keyspace's zone.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, ConnectOptions};
+use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_testkit::Server;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
@@ -35,7 +35,8 @@ async fn wait_until_served_by(client: &Client, members: &[u64]) {
 }
 
 async fn connect(cluster: &Cluster, zone: &str) -> Client {
-    let options = ConnectOptions::new().zone(zone).timeout(WAIT_TIMEOUT).connect_timeout(Duration::from_secs(5));
+    let options =
+        ConnectOptions::new().direct(false).zone(zone).timeout(WAIT_TIMEOUT).connect_timeout(Duration::from_secs(5));
     Client::connect(cluster.endpoints(), options).await.unwrap()
 }
 
@@ -76,4 +77,31 @@ async fn a_client_with_a_zone_works_with_etcd() {
     let client = connect(&cluster, "a").await;
     assert_eq!(serving(&client).await.len(), 1);
     assert_eq!(client.member_zone(&cluster.endpoint(0)).await, Ok(None));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_moves_to_its_zone_and_clients_follow_it() {
+    let Some(_) = Quorate::find() else { return };
+    let spec = ClusterSpec { zones: ["a", "b", "c"].map(String::from).to_vec(), ..ClusterSpec::new(3) };
+    let Some(cluster) = Cluster::start(spec).await else { return };
+    let id = async |member| [cluster.member_id(0, member).await.unwrap()];
+    let in_zone = |zone| KeyspaceOptions::new().leader_zone(zone);
+    let admin = connect(&cluster, "").await;
+    for keyspace in ["default", "shop"] {
+        if keyspace != "default" {
+            admin.keyspace_create(keyspace, in_zone("b"), None).await.unwrap();
+        }
+        let options = ConnectOptions::new().keyspace(keyspace).timeout(WAIT_TIMEOUT);
+        let client = Client::connect(cluster.endpoints(), options.clone()).await.unwrap();
+        for (member, zone) in [(1, "b"), (2, "c")] {
+            admin.keyspace_update(keyspace, in_zone(zone)).await.unwrap();
+            wait_until_served_by(&client, &id(member).await).await;
+        }
+        let of_other_zone = Client::connect(cluster.endpoints(), options.zone("a")).await.unwrap();
+        wait_until_served_by(&of_other_zone, &id(0).await).await;
+        let typo = admin.keyspace_update(keyspace, in_zone("C")).await.unwrap_err();
+        assert!(typo.to_string().contains("no member has --zone \"C\""), "{typo}");
+    }
+    assert!(admin.keyspace_update("default", in_zone("a").weight(2)).await.is_err());
+    assert_eq!(admin.keyspace_status("default").await.unwrap().settings.unwrap().leader_zone(), "c");
 }

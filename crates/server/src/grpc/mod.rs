@@ -62,6 +62,7 @@ pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Respon
 }
 
 async fn serve_locally(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
+    let announces_leader = routing::announces_leader(&shared, &request);
     let service = ServiceBuilder::new()
         .layer_fn(layer::admission)
         .layer_fn(layer::deadline)
@@ -69,7 +70,13 @@ async fn serve_locally(shared: Arc<SharedState>, request: Request<Source>) -> Re
         .layer_fn(layer::authorization)
         .service(service_fn(dispatch));
     match service.oneshot((shared, request)).await {
-        Ok(body) => ok_response(body),
+        Ok(body) => {
+            let mut response = ok_response(body);
+            if announces_leader {
+                response.headers_mut().insert(relay::LEADER_HEADER, HeaderValue::from_static("true"));
+            }
+            response
+        }
         Err(failure) => error_response(&failure),
     }
 }

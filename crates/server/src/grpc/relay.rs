@@ -2,16 +2,20 @@
 
 use bytes::Bytes;
 use futures::{Stream, stream};
-use http::{HeaderMap, Response};
+use http::{HeaderMap, HeaderName, Response};
 use http_body::Frame;
 use http_body_util::BodyExt;
 use tonic::{Code, Status};
+
+/// In a request, asks whether the member that the client has dialed leads the keyspace. In a response, says that it does.
+pub const LEADER_HEADER: HeaderName = HeaderName::from_static("quorate-leader");
 
 /// Removes the headers that no longer apply, because messages are passed on uncompressed and may grow.
 pub fn relayed_headers(mut headers: HeaderMap) -> HeaderMap {
     for name in ["grpc-encoding", "grpc-accept-encoding", "content-length", "host"] {
         headers.remove(name);
     }
+    headers.remove(LEADER_HEADER);
     headers
 }
 

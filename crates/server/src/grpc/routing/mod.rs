@@ -11,6 +11,7 @@ pub use origin::{DialedAuthority, KEYSPACE_HEADER, selected_keyspace};
 pub use probe::{Probed, probe};
 pub use tunnels::Tunnels;
 
+use super::relay::LEADER_HEADER;
 use super::{SharedState, Source, error_response, serve_locally};
 use crate::connection::{Connection, Scope};
 use crate::limits::rate_limit_rejection;
@@ -47,6 +48,12 @@ pub struct Selected {
 pub fn has_selection(request: &Request<Source>) -> bool {
     request.headers().contains_key(KEYSPACE_HEADER)
         || request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.scope != Scope::Any)
+}
+
+/// Whether the client is looking for the leader of the request's keyspace, and has found it.
+pub fn announces_leader(shared: &SharedState, request: &Request<Source>) -> bool {
+    request.headers().contains_key(LEADER_HEADER)
+        && request.extensions().get::<Selected>().map_or(&shared.system, |selected| &selected.system).leads()
 }
 
 /// Serves a request that selects a keyspace, or any request on a catalog-only member.
