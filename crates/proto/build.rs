@@ -24,6 +24,7 @@ const FILES: &[&str] = &[
     "quorate/v1/diagnostics.proto",
     "quorate/v1/browse.proto",
     "quorate/v1/overview.proto",
+    "quorate/v1/activity.proto",
     "quorate/v1/keyspaces.proto",
     "quorate/v1/peer.proto",
     "quorate/v1/autopilot.proto",
@@ -38,6 +39,7 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "quorate/v1/diagnostics.proto",
     "quorate/v1/browse.proto",
     "quorate/v1/overview.proto",
+    "quorate/v1/activity.proto",
     "quorate/v1/keyspaces.proto",
 ];
 
@@ -68,6 +70,8 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("Request", "term_check"),
     ("Response", "term"),
     ("ReadIndex", "reader"),
+    ("StatusRequest", "with_activity"),
+    ("MemberStatus", "activity"),
 ];
 
 /// Messages that only those fields use.

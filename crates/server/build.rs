@@ -18,6 +18,7 @@ const FILES: &[&str] = &[
     "quorate/v1/diagnostics.proto",
     "quorate/v1/browse.proto",
     "quorate/v1/overview.proto",
+    "quorate/v1/activity.proto",
     "quorate/v1/keyspaces.proto",
 ];
 

@@ -364,6 +364,13 @@ def test_a_prefix_is_paged_counted_and_deleted_by_keyboard(page, member):
     assert member.cli("ls").stdout == "jobs0\n"
 
 
+def test_the_load_view_names_prefixes_as_text(page, member):
+    visit(page, member, "load/")
+    put(member, "<b>jobs/1", "v")
+    expect(page.get_by_role("cell", name="<b>jobs/")).to_be_visible()
+    expect(page.get_by_role("cell", name="127.0.0.1")).to_be_visible()
+
+
 def test_a_keyspace_is_created_changed_and_deleted(page, member):
     visit(page, member, "keyspaces/")
     link(page, "New keyspace").click()

@@ -331,6 +331,14 @@ service! {
 }
 
 service! {
+    /// The sources of the load on the whole cluster, from any one member.
+    Activity at "quorate.v1.Activity" {
+        /// Returns the busiest keyspaces, users, clients and key prefixes of the last seconds.
+        top = "Top" read_anywhere (qpb::TopRequest) -> qpb::TopResponse;
+    }
+}
+
+service! {
     /// Keyspace management, for clients of the default keyspace.
     Keyspaces at "quorate.v1.Keyspaces" {
         /// Creates a keyspace. This can take 20 s; see [`Client::with_timeout`].
@@ -399,6 +407,8 @@ accessors! {
     browse -> Browse;
     /// Returns the raw Overview service.
     overview -> Overview;
+    /// Returns the raw Activity service.
+    activity -> Activity;
     /// Returns the raw Keyspaces service.
     keyspaces -> Keyspaces;
     /// Returns the raw Fleet service.

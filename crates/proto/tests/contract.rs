@@ -291,6 +291,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             ListRequest ListResponse ListEntry HistoryRequest HistoryResponse DiffRequest DiffResponse KeyChange
             UsageRequest UsageResponse PrefixUsage PutWithTtlRequest PutWithTtlResponse
             ClusterOverviewRequest ClusterOverviewResponse MemberOverview ActiveAlarm HealthFinding
+            TopRequest TopResponse LoadSource
             KeyspaceSettings ZoneList KeyspaceCreateRequest KeyspaceCreateResponse KeyspaceUpdateRequest
             KeyspaceUpdateResponse KeyspaceDeleteRequest KeyspaceDeleteResponse KeyspaceListRequest KeyspaceListResponse
             KeyspaceStatus KeyspaceAlarm ReplicaStatus MemberDrainRequest MemberDrainResponse

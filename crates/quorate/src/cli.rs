@@ -42,6 +42,7 @@ use crate::commands::put::PutArgs;
 use crate::commands::role::RoleCommand;
 use crate::commands::snapshot::SnapshotCommand;
 use crate::commands::status::StatusArgs;
+use crate::commands::top::TopArgs;
 use crate::commands::txn::TxnArgs;
 use crate::commands::ui::UiArgs;
 use crate::commands::user::UserCommand;
@@ -91,7 +92,7 @@ enum Commands {
     },
 
     /// Validate or print a server configuration
-    // This alias, and those of `import` and `user`, keep abbreviations working that newer commands made ambiguous.
+    // This alias, and those of `import`, `txn` and `user`, keep abbreviations that newer commands made ambiguous.
     #[command(subcommand, alias = "con")]
     Config(ConfigCommand),
 
@@ -112,6 +113,12 @@ enum Commands {
     #[command(after_help = "Exits with 1 if a problem is critical. For monitoring, use `quorate check \
                       health`.\n\nExamples:\n  quorate status --wait 1m\n  quorate status -w json")]
     Status(StatusArgs),
+
+    /// Show which keyspaces, users, clients and key prefixes cause the load
+    #[command(after_help = "Adds up what all members served in the last 5 to 10 seconds, until interrupted. Time is \
+                            the total latency of the calls.\n\nExamples:\n  quorate top\n  quorate top --once \
+                            --sort-by bytes --keyspace team-a")]
+    Top(TopArgs),
 
     /// Open the web console with this command line's endpoints and credentials
     #[command(after_help = "Serves the console on 127.0.0.1 until interrupted, and prints a link that signs one \
@@ -177,6 +184,7 @@ enum Commands {
 
     /// Execute requests atomically in a conditional transaction
     #[command(
+        alias = "t",
         override_usage = "quorate txn [OPTIONS]",
         after_help = "Reads three sections from standard input, each ended by an empty line: the conditions, the \
                       requests to execute if all of them hold, and the requests to execute otherwise.\n\n  condition  \
@@ -600,6 +608,7 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
         Commands::Ls(args) => args.run(context).await,
         Commands::History(args) => args.run(context).await,
         Commands::Diff(args) => args.run(context).await,
+        Commands::Top(args) => args.run(context).await,
         Commands::Du(args) => args.run(context).await,
         Commands::Txn(args) => args.run(context).await,
         Commands::Watch(args) => args.run(context).await,

@@ -113,6 +113,22 @@ interface Overview {
   findings?: Finding[];
 }
 
+interface LoadSource {
+  keyspace: string;
+  name?: string;
+  millirequests_per_second?: string;
+  bytes_per_second?: string;
+  micros_per_second?: string;
+}
+
+interface Top {
+  keyspaces?: LoadSource[];
+  users?: LoadSource[];
+  clients?: LoadSource[];
+  prefixes?: LoadSource[];
+  problems?: string[];
+}
+
 interface KeyspaceSettings {
   replicas?: number;
   zones?: { names?: string[] };
@@ -166,5 +182,6 @@ interface Responses {
   "quorate/keyspace/update": object;
   "quorate/list": { entries?: ListEntry[]; next?: string };
   "quorate/overview": Overview;
+  "quorate/top": Top;
   "quorate/usage": { revision: string; prefixes?: { prefix?: string; keys: string; bytes: string }[]; next?: string };
 }

@@ -119,6 +119,7 @@ methods! {
     MemberZone Unary "/quorate.v1.Diagnostics/MemberZone";
     MemberReport Unary "/quorate.v1.Diagnostics/MemberReport";
     ClusterOverview Unary "/quorate.v1.Overview/ClusterOverview";
+    Top Unary "/quorate.v1.Activity/Top";
     List Unary "/quorate.v1.Browse/List";
     History Unary "/quorate.v1.Browse/History";
     Diff Unary "/quorate.v1.Browse/Diff";

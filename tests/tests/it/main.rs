@@ -68,6 +68,7 @@ mod software;
 mod space;
 mod starting;
 mod tls;
+mod top;
 mod transport;
 mod tutorial;
 mod verify;

@@ -190,21 +190,35 @@ impl Node {
     /// # Errors
     /// [`Error::Fatal`] if this member does not know its own membership.
     pub async fn cluster_health(&self) -> Result<Vec<MemberHealth>, Error> {
-        let members = health::query_all(self.group(), self.config(), false).await?;
+        let members = health::query_all(self.group(), self.config(), pb::StatusRequest::default()).await?;
         Ok(members.into_iter().map(|(health, _)| health).collect())
     }
 
     /// As [`Node::cluster_health`], with what each other member's [reporter](Node::set_reporter) returned.
     #[doc(hidden)]
     pub async fn cluster_reports(&self) -> Result<Vec<(MemberHealth, Option<bytes::Bytes>)>, Error> {
-        health::query_all(self.group(), self.config(), true).await
+        health::query_all(self.group(), self.config(), pb::StatusRequest { with_report: true, with_activity: false })
+            .await
+    }
+
+    /// As [`Node::cluster_reports`], for the [activity reporters](Node::set_activity_reporter).
+    #[doc(hidden)]
+    pub async fn cluster_activity(&self) -> Result<Vec<(MemberHealth, Option<bytes::Bytes>)>, Error> {
+        health::query_all(self.group(), self.config(), pb::StatusRequest { with_report: false, with_activity: true })
+            .await
+    }
+
+    /// As [`Node::set_reporter`], for the load that the server's clients cause.
+    #[doc(hidden)]
+    pub fn set_activity_reporter(&self, reporter: impl Fn(&str) -> bytes::Bytes + Send + Sync + 'static) {
+        self.default.running.reporter.activity.get_or_init(|| Box::new(reporter));
     }
 
     /// Lets the server describe itself to the other members. `reporter` gets the name of the keyspace, and may block.
     /// Only the first call has an effect.
     #[doc(hidden)]
     pub fn set_reporter(&self, reporter: impl Fn(&str) -> bytes::Bytes + Send + Sync + 'static) {
-        self.default.running.reporter.get_or_init(|| Box::new(reporter));
+        self.default.running.reporter.health.get_or_init(|| Box::new(reporter));
     }
 
     /// Validates, starts or cancels a downgrade. Returns the current cluster version.

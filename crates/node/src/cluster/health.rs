@@ -16,8 +16,14 @@ use std::time::Duration;
 /// Timeout for a member's status response.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Produces this member's report on a keyspace, for peers that request one. The node does not interpret it.
-pub(crate) type Reporter = OnceLock<Box<dyn Fn(&str) -> Bytes + Send + Sync>>;
+/// Produce this member's reports on a keyspace, for peers that request one. The node does not interpret them.
+#[derive(Default)]
+pub(crate) struct Reporter {
+    pub health: OnceLock<Report>,
+    pub activity: OnceLock<Report>,
+}
+
+type Report = Box<dyn Fn(&str) -> Bytes + Send + Sync>;
 
 /// The health of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +100,7 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         api_major: API_VERSION.major,
         api_minor: API_VERSION.minor,
         report: Bytes::new(),
+        activity: None,
         compression: Some(group.peers().compression().describe()),
     }
 }
@@ -112,26 +119,28 @@ fn state(status: pb::MemberStatus) -> MemberState {
     }
 }
 
-/// Queries all members concurrently. The result is sorted by member id. With `with_reports`, it includes the report of
-/// each other member that has one.
+/// Queries all members concurrently. The result is sorted by member id. If `request` asks for one of the reports,
+/// it includes that of each other member that has it.
 pub(crate) async fn query_all(
     group: &Group,
     config: &Config,
-    with_reports: bool,
+    request: pb::StatusRequest,
 ) -> Result<Vec<(MemberHealth, Option<Bytes>)>, Error> {
     let me = group.state.member;
     let queries = membership::members(group)?.into_iter().map(|member| async move {
         let status = if member.id == me {
             Ok(local(group, config))
         } else {
-            let request = PeerRequest::Status(pb::StatusRequest { with_report: with_reports });
+            let request = PeerRequest::Status(request);
             match group.peers().call(member.id.get(), group.state.group, request, TIMEOUT).await {
                 Ok(PeerResponse::Status(status)) => Ok(status),
                 Ok(_) => Err("unexpected response from member".into()),
                 Err(error) => Err(error.to_string()),
             }
         };
-        let report = status.as_ref().ok().map(|status| status.report.clone()).filter(|report| !report.is_empty());
+        let report = status.as_ref().ok().and_then(|status| {
+            if status.report.is_empty() { status.activity.clone() } else { Some(status.report.clone()) }
+        });
         let state = status.map(state);
         (MemberHealth { id: member.id, name: member.name, is_learner: member.is_learner, state }, report)
     });

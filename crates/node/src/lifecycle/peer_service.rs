@@ -148,8 +148,10 @@ impl Service {
             PeerRequest::Fleet(request) => Box::pin(self.fleet.serve(request)).await.map(PeerResponse::Fleet),
             // The report asks the file system for its size, which can block, and that must not stall Raft.
             PeerRequest::Status(request) => Ok(PeerResponse::Status(blocking(|| {
-                let report = self.reporter.get().filter(|_| request.with_report).map(|it| it(&replica.keyspace));
-                pb::MemberStatus { report: report.unwrap_or_default(), ..health::local(group, &self.config) }
+                let Reporter { health, activity } = &*self.reporter;
+                let report = health.get().filter(|_| request.with_report).map(|it| it(&replica.keyspace));
+                let activity = activity.get().filter(|_| request.with_activity).map(|it| it(&replica.keyspace));
+                pb::MemberStatus { report: report.unwrap_or_default(), activity, ..health::local(group, &self.config) }
             }))),
             PeerRequest::Rebuild(request) => {
                 let rebuild_permit =

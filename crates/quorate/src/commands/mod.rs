@@ -39,6 +39,7 @@ mod snapshot_encoding;
 mod snapshot_offline;
 mod snapshot_url;
 pub mod status;
+pub mod top;
 pub mod txn;
 pub mod ui;
 pub mod user;

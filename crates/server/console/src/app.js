@@ -16,6 +16,7 @@ import { keyView } from "./views/key.js";
 import { keysView } from "./views/keys.js";
 import { keyspacesView, keyspaceView, newKeyspaceView } from "./views/keyspaces.js";
 import { leasesView } from "./views/leases.js";
+import { loadView } from "./views/load.js";
 import { login } from "./views/login.js";
 import { searchView } from "./views/search.js";
 import { usageView } from "./views/usage.js";
@@ -32,6 +33,7 @@ const VIEWS = new Map([
   ["changes", [changesView, "History"]],
   ["leases", [leasesView, "Leases"]],
   ["usage", [usageView, "Usage"]],
+  ["load", [loadView, "Load"]],
   ["backup", [backupView, "Backup"]],
   ["keyspaces", [keyspacesView, "Keyspaces"]],
   ["keyspace", [keyspaceView, "Keyspaces"]],

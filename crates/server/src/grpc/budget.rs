@@ -3,11 +3,14 @@
 use crate::auth::Passwords;
 use crate::config::Limits;
 use crate::limits::Limiter;
+use crate::telemetry::activity::{self, Activity};
 use crate::telemetry::metrics::Traffic;
 use parking_lot::RwLock;
 use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError, Node};
+use quorate_proto::quorate_v1::TopResponse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The limits that a client's calls count against.
 pub struct Budget {
@@ -23,6 +26,8 @@ pub struct Budget {
     pub passwords: Passwords,
     /// The calls that this member has served, if the budget is a named keyspace's.
     pub traffic: Traffic,
+    /// The sources of the calls that this member has served recently.
+    pub activity: Activity,
 }
 
 impl Budget {
@@ -34,6 +39,7 @@ impl Budget {
             response_bytes: self.response_bytes.share(),
             passwords: self.passwords.share(),
             traffic: Traffic::default(),
+            activity: Activity::default(),
         })
     }
 }
@@ -56,6 +62,7 @@ impl Budgets {
             response_bytes: Arc::new(Limiter::new(limits.answer_bytes_max)),
             passwords,
             traffic: Traffic::default(),
+            activity: Activity::default(),
         });
         Self { node, default: total.share(), total, named: RwLock::default() }
     }
@@ -85,6 +92,27 @@ impl Budgets {
             named.retain(|name, _| exists(name));
         }
         Some(Arc::clone(named.entry(keyspace.to_owned()).or_insert_with(|| self.total.share())))
+    }
+
+    /// This member's recent load in a named keyspace, or in all keyspaces if `keyspace` is the default.
+    pub fn activity(&self, keyspace: &str) -> TopResponse {
+        let mut response = TopResponse::default();
+        let now = Instant::now();
+        let is_default = keyspace == DEFAULT_KEYSPACE;
+        if is_default {
+            // Its calls use either budget, depending on whether there were named keyspaces when they started.
+            for budget in [&self.total, &self.default] {
+                budget.activity.report(self.node.cluster_id(), DEFAULT_KEYSPACE, now, &mut response);
+            }
+        }
+        for (_, replica) in self.node.local_replicas() {
+            let name = replica.keyspace_name();
+            if let Some(budget) = self.named.read().get(name).filter(|_| is_default || name == keyspace) {
+                budget.activity.report(replica.cluster_id(), name, now, &mut response);
+            }
+        }
+        activity::combine(&mut response);
+        response
     }
 
     /// Whether a response may be rejected although it is no larger than those that wait to be sent. That begins at half

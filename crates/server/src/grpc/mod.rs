@@ -12,6 +12,7 @@ mod member_urls;
 mod message;
 pub mod relay;
 pub mod report;
+mod request_keys;
 mod response_memory;
 mod routing;
 mod rule;

@@ -31,7 +31,7 @@ pub fn redact(ctx: &RequestContext, mut report: pb::MemberReportResponse) -> pb:
     report
 }
 
-/// Lets the other members request the report over the peer network.
+/// Lets the other members request the report, and the recent load, over the peer network.
 pub fn share_with_peers(shared: &Arc<SharedState>) {
     // The state owns the node, so a strong reference would be a cycle.
     let weak = Arc::downgrade(shared);
@@ -44,6 +44,10 @@ pub fn share_with_peers(shared: &Arc<SharedState>) {
             Some(report(&shared, &node).encode_to_vec())
         });
         encoded.unwrap_or_default().into()
+    });
+    let weak = Arc::downgrade(shared);
+    shared.system.set_activity_reporter(move |keyspace| {
+        weak.upgrade().map(|shared| shared.budgets.activity(keyspace)).unwrap_or_default().encode_to_vec().into()
     });
 }
 

@@ -48,7 +48,7 @@ impl Method {
             Self::UserGet | Self::RoleGet => Rule::Own,
             Self::Compact | Self::Defragment | Self::Hash | Self::HashKv | Self::Snapshot => Rule::Root,
             Self::MemberAdd | Self::MemberRemove | Self::MemberUpdate | Self::MemberPromote => Rule::Root,
-            Self::MoveLeader | Self::Downgrade => Rule::Root,
+            Self::MoveLeader | Self::Downgrade | Self::Top => Rule::Root,
             Self::KeyspaceCreate | Self::KeyspaceUpdate | Self::KeyspaceDelete => Rule::Root,
             Self::KeyspaceRestore | Self::KeyspaceList | Self::MemberDrain => Rule::Root,
             Self::KeyspaceRecover | Self::ScaleDown => Rule::Root,

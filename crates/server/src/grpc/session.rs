@@ -7,7 +7,6 @@ use super::tracker::CallTracker;
 use super::{MessageReader, SharedState};
 use crate::limits::{Limit, Limiter, Reservation};
 use crate::status::status;
-use crate::telemetry::audit::Requester;
 use bytes::Bytes;
 use quorate_node::{DEFAULT_KEYSPACE, Node};
 use std::sync::Arc;
@@ -23,8 +22,6 @@ pub struct Session {
     pub requests: MessageReader<Arc<Limiter>>,
     /// Conditions under which the server ends the stream.
     pub end: StreamEnd,
-    /// For the audit log.
-    pub requester: Requester,
     /// Records the call's metrics.
     pub tracker: CallTracker<Arc<SharedState>>,
     _permit: Reservation<Arc<Limiter>>,
@@ -36,7 +33,7 @@ impl Session {
     /// # Errors
     /// Fails if the call requires a leader and there is none, or at the request limit.
     pub fn open(mut call: Call) -> Result<Self, Status> {
-        let mut tracker = CallTracker::start(Arc::clone(call.ctx.shared()), call.method, call.span.take());
+        let mut tracker = CallTracker::start(Arc::clone(call.ctx.shared()), &mut call);
         // The stream outlives the permit that admitted the call, so it needs its own.
         let permit = call.check_leader().and_then(|()| {
             Limiter::try_reserve(Arc::clone(&call.ctx.budget.requests), 1).ok_or_else(|| Limit::Requests.rejection())
@@ -46,7 +43,6 @@ impl Session {
                 requests: call.reader(),
                 end: StreamEnd::new(&call.ctx, call.requires_leader, call.deadline),
                 ctx: call.ctx,
-                requester: call.requester,
                 tracker,
                 _permit: permit,
             }),

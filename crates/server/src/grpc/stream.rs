@@ -109,7 +109,7 @@ where
     let message = session.requests.only().await;
     let audit = shared.audit_log(method).zip(message.as_ref().ok().cloned());
     let request = message.and_then(|message| {
-        session.tracker.received(message.len());
+        session.tracker.received(&message);
         decode(message)
     });
     let result = match request {

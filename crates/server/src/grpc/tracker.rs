@@ -1,11 +1,18 @@
-//! Tracks a call from start to finish, for metrics and the slow-request log.
+//! Tracks a call from start to finish, for metrics, `quorate top` and the slow-request log.
 
-use crate::grpc::SharedState;
+use super::call::Call;
+use super::request_keys::RequestKeys;
+use crate::grpc::{Budget, SharedState};
 use crate::method::{Kind, Method};
+use crate::telemetry::activity::Usage;
+use crate::telemetry::audit::Requester;
 use crate::telemetry::traces::CallSpan;
+use quorate_core::ClusterId;
+use quorate_node::DEFAULT_KEYSPACE;
 use quorate_node::stages::{self, Stages};
 use std::fmt::Write;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
@@ -13,6 +20,11 @@ use tonic::{Code, Status};
 pub struct CallTracker<S: Deref<Target = SharedState>> {
     shared: S,
     method: Method,
+    budget: Arc<Budget>,
+    keyspace: ClusterId,
+    pub requester: Requester,
+    /// Those of the latest request, or of a watch's latest event.
+    pub keys: RequestKeys,
     start: Instant,
     received_bytes: usize,
     sent_bytes: usize,
@@ -23,9 +35,21 @@ pub struct CallTracker<S: Deref<Target = SharedState>> {
 
 impl<S: Deref<Target = SharedState>> CallTracker<S> {
     /// Records the start of a call.
-    pub fn start(shared: S, method: Method, span: Option<CallSpan>) -> Self {
-        shared.metrics.method(method).started.increment();
-        Self { shared, method, start: Instant::now(), received_bytes: 0, sent_bytes: 0, ended: false, span }
+    pub fn start(shared: S, call: &mut Call) -> Self {
+        shared.metrics.method(call.method).started.increment();
+        Self {
+            shared,
+            method: call.method,
+            budget: Arc::clone(&call.ctx.budget),
+            keyspace: call.ctx.system.cluster_id(),
+            requester: call.requester.clone(),
+            keys: RequestKeys::default(),
+            start: Instant::now(),
+            received_bytes: 0,
+            sent_bytes: 0,
+            ended: false,
+            span: call.span.take(),
+        }
     }
 
     /// The time since the call started.
@@ -34,7 +58,10 @@ impl<S: Deref<Target = SharedState>> CallTracker<S> {
     }
 
     /// Counts a message from the client.
-    pub fn received(&mut self, bytes: usize) {
+    pub fn received(&mut self, message: &[u8]) {
+        let bytes = message.len();
+        self.keys = RequestKeys::of(self.method, message);
+        self.record_stream_activity(1, bytes);
         self.received_bytes += bytes;
         self.shared.metrics.method(self.method).received.increment();
         self.shared.metrics.received_bytes.add(bytes as u64);
@@ -42,9 +69,21 @@ impl<S: Deref<Target = SharedState>> CallTracker<S> {
 
     /// Counts messages to the client.
     pub fn sent(&mut self, messages: u64, bytes: usize) {
+        self.record_stream_activity(0, bytes);
         self.sent_bytes += bytes;
         self.shared.metrics.method(self.method).sent.add(messages);
         self.shared.metrics.sent_bytes.add(bytes as u64);
+    }
+
+    /// A stream's messages are counted as they pass, and a unary call is counted once, at its end.
+    fn record_stream_activity(&self, requests: u64, bytes: usize) {
+        if self.method.kind() != Kind::Unary {
+            self.record_activity(Usage { requests, bytes: bytes as u64, micros: 0 }, Instant::now());
+        }
+    }
+
+    fn record_activity(&self, usage: Usage, now: Instant) {
+        self.budget.activity.record(self.keyspace, &self.requester, &self.keys.key, usage, now);
     }
 
     /// Ends the call with a failure, and counts the rejection if a limit caused it.
@@ -69,12 +108,23 @@ impl<S: Deref<Target = SharedState>> CallTracker<S> {
             span.end(code, &stages, self.received_bytes, self.sent_bytes);
         }
         let is_expected = self.method.kind() != Kind::Unary || self.method.waits_for_clients();
+        if self.method.kind() == Kind::Unary {
+            let bytes = (self.received_bytes + self.sent_bytes) as u64;
+            let micros = if is_expected { 0 } else { took.as_micros() as u64 };
+            self.record_activity(Usage { requests: 1, bytes, micros }, self.start + took);
+        }
         if took > self.shared.slow_request && !is_expected {
+            let escaped = |key: &[u8]| (!key.is_empty()).then(|| key.escape_ascii().to_string());
             self.shared.metrics.slow_requests.increment();
             let (slow_stage, stages) = describe(&stages, took);
             tracing::warn!(
                 request = self.shared.next_slow_request(),
                 method = self.method.path(),
+                keyspace = self.requester.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE),
+                user = self.requester.user,
+                remote = self.requester.connection.as_ref().map(|connection| connection.remote.to_string()),
+                key = escaped(&self.keys.key),
+                range_end = escaped(&self.keys.range_end),
                 took_ms = took.as_secs_f64() * 1e3,
                 expected_ms = self.shared.slow_request.as_secs_f64() * 1e3,
                 slow_stage,

@@ -12,10 +12,10 @@ use tonic::Status;
 const SMALL_BYTES: usize = 4 * (TXN_DEPTH_MAX - 1);
 
 /// Field numbers of `TxnRequest` (compare, success, failure) and `RequestOp` (request_txn).
-const COMPARE: u32 = 1;
-const SUCCESS: u32 = 2;
-const FAILURE: u32 = 3;
-const REQUEST_TXN: u32 = 4;
+pub(super) const COMPARE: u32 = 1;
+pub(super) const SUCCESS: u32 = 2;
+pub(super) const FAILURE: u32 = 3;
+pub(super) const REQUEST_TXN: u32 = 4;
 
 /// Rejects a `Txn` request that has too many operations to decode safely, even for the audit log.
 pub fn check_txn_ops(method: Method, request: &[u8], ops_max: usize) -> Result<(), Status> {
@@ -65,7 +65,7 @@ fn scan_op(mut op: &[u8], ops_max: usize, depth: usize) -> Option<bool> {
 }
 
 /// The next field and, if it is length-delimited, its content.
-fn next_field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
+pub(super) fn next_field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
     let (field, wire_type) = decode_key(bytes).ok()?;
     let length = match wire_type {
         WireType::Varint => {

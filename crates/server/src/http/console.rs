@@ -50,6 +50,7 @@ const FILES: &[(&str, &str)] = files![
     "views/keys.js",
     "views/keyspaces.js",
     "views/leases.js",
+    "views/load.js",
     "views/login.js",
     "views/search.js",
     "views/usage.js",

@@ -1,5 +1,6 @@
 //! Metrics, logs, traces and the audit log.
 
+pub mod activity;
 pub mod audit;
 pub mod close;
 pub mod health_checks;

@@ -166,7 +166,7 @@ fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static 
     [
         ("Replicas", or(replicas.into(), replicas.to_string(), "default")),
         ("Zones", if zones(settings).is_empty() { "all".to_owned() } else { zones(settings).join(",") }),
-        ("Leader zone", settings.leader_zone.clone().unwrap_or_else(|| "any".to_owned())),
+        ("Leader in", settings.leader_zone.clone().unwrap_or_else(|| "any zone".to_owned())),
         ("Weight", settings.weight().max(1).to_string()),
         ("Quota", or(quota, BinaryBytes(quota).to_string(), "member default")),
         ("Rate limit", or(rate.into(), format!("{rate}/s per replica"), "none")),

@@ -34,7 +34,7 @@ async fn reject(mut call: Box<Call>, failure: Status) -> Status {
     let (shared, method) = (Arc::clone(call.ctx.shared()), call.method);
     // In etcd these services fail on their internal KV requests, so the code is `Unknown`.
     let failure = if method.is_concurrency_api() { unknown(failure) } else { failure };
-    CallTracker::start(&*shared, method, call.span.take()).fail(&failure);
+    CallTracker::start(&*shared, &mut call).fail(&failure);
     let mut reader = call.reader();
     if let Some(audit) = shared.audit_log(method) {
         let message = match method.kind() {

@@ -15,7 +15,7 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
         // The scope is still active when a canceled future drops its tracker.
         stages::scope(async move {
             let (shared, method) = (Arc::clone(call.ctx.shared()), call.method);
-            let mut tracker = CallTracker::start(&*shared, method, call.span.take());
+            let mut tracker = CallTracker::start(&*shared, &mut call);
             // The reader holds the request's memory reservation until the call ends.
             let mut reader = call.reader();
             let message = match call.check_leader() {
@@ -24,7 +24,7 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
             };
             reader.take_body().drain_in_background(call.executor.as_ref());
             let message = message.and_then(|message| {
-                tracker.received(message.len());
+                tracker.received(&message);
                 check_txn_ops(method, &message, shared.txn_ops_max).map(|()| message)
             });
             let named_budget = call.requester.keyspace.is_some().then(|| Arc::clone(&call.ctx.budget));

@@ -124,9 +124,12 @@ async fn execute(
     mut request: Request<Source>,
 ) -> Response<Body> {
     if origin.keyspace != DEFAULT_KEYSPACE {
-        // Clients use these to connect and to check their endpoints.
+        // Clients use these to connect, to check their endpoints, and to find out what exceeds the limit.
         let is_exempt = Method::from_path(request.uri().path()).is_some_and(|method| {
-            matches!(method, Method::HealthCheck | Method::AuthStatus | Method::MemberList | Method::Status)
+            matches!(
+                method,
+                Method::HealthCheck | Method::AuthStatus | Method::MemberList | Method::Status | Method::Top
+            )
         });
         if !is_exempt && !system.admit_request() {
             return reject(request, &rate_limit_rejection());

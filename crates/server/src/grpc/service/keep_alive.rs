@@ -43,7 +43,7 @@ impl KeepAlives {
     fn enqueue(&mut self, request: Result<Option<Bytes>, Status>) {
         match request {
             Ok(Some(message)) => {
-                self.session.tracker.received(message.len());
+                self.session.tracker.received(&message);
                 match decode::<pb::LeaseKeepAliveRequest>(message) {
                     Ok(request) => self.queued.push(LeaseId::new(request.id)),
                     Err(failure) => self.end = Some(Err(failure)),

@@ -40,7 +40,7 @@ impl Restore {
     async fn next_message(&mut self) -> Result<Bytes, Status> {
         let message = self.session.next_request().await?;
         let message = message.ok_or_else(|| Status::invalid_argument("quorate: the upload ended before `is_last`"))?;
-        self.session.tracker.received(message.len());
+        self.session.tracker.received(&message);
         Ok(message)
     }
 
@@ -89,7 +89,7 @@ impl ResponseStream for Restore {
     }
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
-        let (shared, requester) = (Arc::clone(self.session.ctx.shared()), self.session.requester.clone());
+        let (shared, requester) = (Arc::clone(self.session.ctx.shared()), self.session.tracker.requester.clone());
         let audit = shared.audit_log(Method::KeyspaceRestore);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Starting => {

@@ -3,6 +3,7 @@
 //! tonic's service traits are implemented on [`RequestContext`](super::context::RequestContext), so a handler's `self`
 //! is the authorized client.
 
+mod activity;
 mod auth;
 mod browse;
 mod cluster;
@@ -76,6 +77,7 @@ pub async fn call(UnaryCall { ctx, method, message, .. }: UnaryCall) -> Result<R
         stubs::diagnostics_server::SERVICE_NAME => call!(diagnostics_server::DiagnosticsServer),
         stubs::browse_server::SERVICE_NAME => call!(browse_server::BrowseServer),
         stubs::overview_server::SERVICE_NAME => call!(overview_server::OverviewServer),
+        stubs::activity_server::SERVICE_NAME => call!(activity_server::ActivityServer),
         stubs::keyspaces_server::SERVICE_NAME => call!(keyspaces_server::KeyspacesServer),
         stubs::fleet_server::SERVICE_NAME => call!(fleet_server::FleetServer),
         _ => return Err(Status::unimplemented(unknown_method(method.path()))),

@@ -46,7 +46,7 @@ impl ResponseStream for Reflection {
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
         let Some(message) = self.session.next_request().await? else { return Ok(false) };
-        self.session.tracker.received(message.len());
+        self.session.tracker.received(&message);
         if message.len() > REQUEST_BYTES_MAX {
             return Err(Status::invalid_argument(format!("reflection request is over {REQUEST_BYTES_MAX} bytes")));
         }

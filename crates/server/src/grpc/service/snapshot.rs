@@ -39,7 +39,7 @@ pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, 
     };
     let download = Download {
         ctx: session.ctx.clone(),
-        remote: session.requester.connection.as_ref().map(|connection| connection.remote),
+        remote: session.tracker.requester.connection.as_ref().map(|connection| connection.remote),
         reader,
         compacted,
     };

@@ -1,6 +1,7 @@
 //! The Watch service. Each client stream maps to one watch stream of the node. Events are not buffered here: the node's
 //! queue is limited, and the next message is pulled only after the client has taken the previous one.
 
+use crate::grpc::request_keys::RequestKeys;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
 use crate::grpc::{OVERHEAD_BYTES, convert, decode};
@@ -109,15 +110,15 @@ impl ResponseStream for WatchResponses {
 impl WatchResponses {
     /// Audits a watcher's creation, even if it was denied. Opening the stream is audited separately.
     async fn audit(&self, create: Bytes, authorized: &Result<(), Status>) {
-        let Session { ctx, requester, .. } = &self.session;
+        let Session { ctx, tracker, .. } = &self.session;
         if let Some(audit) = ctx.audit_log(Method::Watch) {
-            audit.record(requester, Method::Watch, Some(create), outcome(authorized)).await;
+            audit.record(&tracker.requester, Method::Watch, Some(create), outcome(authorized)).await;
         }
     }
 
     async fn request(&mut self, message: Bytes, out: &mut Outbox) -> Result<(), Status> {
         use pb::watch_request::RequestUnion;
-        self.session.tracker.received(message.len());
+        self.session.tracker.received(&message);
         let request: pb::WatchRequest = decode(message.clone())?;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
@@ -158,9 +159,9 @@ impl WatchResponses {
     /// of the log to look it up.
     async fn authorize(&mut self, create: &WatchCreate) -> Result<(), Status> {
         // Opening the stream needs no authentication, so the user is identified only now.
-        self.session.requester.user = None;
+        self.session.tracker.requester.user = None;
         let ctx = self.session.ctx.reauthenticate().await?;
-        self.session.requester.user = ctx.user().map(str::to_owned);
+        self.session.tracker.requester.user = ctx.user().map(str::to_owned);
         ctx.execute(create.range.clone(), |node, range| ready(node.check_read(&range).map_err(Error::Rejected))).await
     }
 
@@ -240,12 +241,17 @@ impl WatchResponses {
         )
     }
 
-    fn send_events(&self, watch_id: i64, revision: Revision, events: Vec<WatchEvent>, out: &mut Outbox) {
+    fn send_events(&mut self, watch_id: i64, revision: Revision, events: Vec<WatchEvent>, out: &mut Outbox) {
         let details = self.stream.details();
         // As in etcd, a watcher that is catching up sees the store's revision. Clients resume after their last event.
         let revision = details.store_revision.unwrap_or(revision);
         let events = events.into_iter().map(convert::event).collect();
         let response = pb::WatchResponse { events, fragment: details.is_fragment, ..self.response(watch_id, revision) };
+        if out.messages == 0
+            && let Some(kv) = response.events.first().and_then(|event| event.kv.as_ref())
+        {
+            self.session.tracker.keys = RequestKeys::new(&kv.key, &[]);
+        }
         let bytes_max = self.session.ctx.request_bytes_max + OVERHEAD_BYTES;
         if self.fragmenting.contains(&watch_id) && response.encoded_len() >= bytes_max {
             for fragment in fragments(response, bytes_max) {

@@ -76,6 +76,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("/quorate/diff", "/quorate.v1.Browse/Diff"),
     ("/quorate/usage", "/quorate.v1.Browse/Usage"),
     ("/quorate/put-with-ttl", "/quorate.v1.Browse/PutWithTtl"),
+    ("/quorate/top", "/quorate.v1.Activity/Top"),
     ("/quorate/overview", "/quorate.v1.Overview/ClusterOverview"),
     ("/quorate/keyspace/create", "/quorate.v1.Keyspaces/KeyspaceCreate"),
     ("/quorate/keyspace/update", "/quorate.v1.Keyspaces/KeyspaceUpdate"),

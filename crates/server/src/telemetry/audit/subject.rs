@@ -46,6 +46,7 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::MemberZone
         | Method::MemberReport
         | Method::ClusterOverview
+        | Method::Top
         | Method::List
         | Method::History
         | Method::Diff
@@ -257,6 +258,7 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         | Method::MemberZone
         | Method::MemberReport
         | Method::ClusterOverview
+        | Method::Top
         | Method::KeyspaceList => {}
     }
     Ok(())
