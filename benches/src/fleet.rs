@@ -39,7 +39,7 @@ struct Usage {
 }
 
 /// The outcome of a client's puts.
-struct Puts {
+pub(crate) struct Puts {
     latencies: Histogram<u64>,
     errors: u64,
 }
@@ -57,7 +57,7 @@ impl Fleet {
         KeyspacesClient::with_origin(self.connections[0].clone(), self.connections[0].origin())
     }
 
-    async fn create(&self, name: String, requests_per_second: u32) -> Result<()> {
+    pub(crate) async fn create(&self, name: String, requests_per_second: u32) -> Result<()> {
         let (mut request, mut settings) = (KeyspaceCreateRequest::default(), KeyspaceSettings::default());
         settings.requests_per_second = Some(requests_per_second);
         (request.name, request.settings) = (name, Some(settings));
@@ -71,7 +71,7 @@ impl Fleet {
     }
 
     /// Waits until all are healthy, and returns a connection to the leader of each named keyspace, ordered by name.
-    async fn leaders(&self) -> Result<Vec<Connection>> {
+    pub(crate) async fn leaders(&self) -> Result<Vec<Connection>> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             let keyspaces = self.admin().keyspace_list(KeyspaceListRequest::default()).await?.into_inner().keyspaces;
@@ -128,6 +128,25 @@ impl Fleet {
         println!("  threads per member     {} before, {} after", before.threads / members, after.threads / members);
         let wal_mib = |usage: &Usage| mib(usage.wal_bytes as f64) / members as f64;
         println!("  WAL per member         {:.0} MiB before, {:.0} MiB after", wal_mib(&before), wal_mib(&after));
+        self.measure_light_load(before.cpu_percent, length).await
+    }
+
+    /// Prints the CPU usage beyond `base_percent` while each keyspace gets about five writes a second.
+    async fn measure_light_load(&self, base_percent: f64, length: Duration) -> Result<()> {
+        let leaders = self.leaders().await?;
+        let pause = Duration::from_millis(200);
+        let before = self.cluster.cpu_time()?;
+        let clients = leaders.iter().map(async |leader| {
+            sleep(pause.mul_f64(rand::random())).await;
+            put_for(leader, length, pause).await.latencies.len()
+        });
+        let puts: u64 = join_all(clients).await.into_iter().sum();
+        let percent = self.cluster.cpu_time()?.since(before).div_duration_f64(length) * 100.0 - base_percent;
+        println!(
+            "  CPU per 100 replicas   {:.1}% of a core with {:.1} writes a second in each keyspace",
+            percent * 100.0 / (leaders.len() * 3) as f64,
+            puts as f64 / length.as_secs_f64() / leaders.len() as f64
+        );
         Ok(())
     }
 
@@ -163,19 +182,28 @@ impl Fleet {
         let per_second = |count: u64| count as f64 / length.as_secs_f64();
         let accepted = per_second(noise.iter().map(|puts| puts.latencies.len()).sum());
         let rejected = per_second(noise.iter().map(|puts| puts.errors).sum());
-        let [p99_alone, p99_beside] = [&alone, &beside].map(|puts| puts.latencies.value_at_quantile(0.99) as f64 / 1e3);
         println!("neighbour limited to {rate_limit}/s: {accepted:.0}/s accepted, {rejected:.0}/s rejected");
-        println!(
-            "quiet keyspace's p99: {p99_alone:.2} ms alone, {p99_beside:.2} ms beside it ({:.1} times), {} errors",
-            p99_beside / p99_alone,
-            alone.errors + beside.errors
-        );
+        beside.print_comparison(&alone);
         Ok(())
     }
 }
 
+impl Puts {
+    /// Compares a quiet keyspace's puts beside a neighbour with those without it.
+    pub(crate) fn print_comparison(&self, alone: &Puts) {
+        let [p99_alone, p99_beside] = [alone, self].map(|puts| puts.latencies.value_at_quantile(0.99) as f64 / 1e3);
+        println!(
+            "quiet keyspace's p99: {p99_alone:.2} ms alone, {p99_beside:.2} ms beside it ({:.1} times), slowest {:.0} ms, \
+             {} errors",
+            p99_beside / p99_alone,
+            self.latencies.max() as f64 / 1e3,
+            alone.errors + self.errors
+        );
+    }
+}
+
 /// Puts one key after another, and records the latencies of those that succeed, in microseconds.
-async fn put_for(connection: &Connection, length: Duration, pause: Duration) -> Puts {
+pub(crate) async fn put_for(connection: &Connection, length: Duration, pause: Duration) -> Puts {
     let (mut kv, end) = (connection.kv(), Instant::now() + length);
     let mut puts = Puts { latencies: Histogram::new(2).expect("a valid precision"), errors: 0 };
     while Instant::now() < end {

@@ -18,6 +18,7 @@ pub mod costs;
 pub mod cpu_limit;
 pub mod data;
 pub mod fleet;
+pub mod floods;
 pub mod kubernetes;
 pub mod load;
 pub mod pods;

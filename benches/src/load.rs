@@ -131,9 +131,14 @@ pub struct Measurement {
 /// # Errors
 /// If a member has exited or the clients cannot be opened. Failed calls are only counted.
 pub fn run(load: &Load, cluster: &Cluster) -> Result<Measurement> {
+    run_at(load, cluster, cluster.client_ports())
+}
+
+/// As [`run`], with connections only to the members at `ports`.
+pub fn run_at(load: &Load, cluster: &Cluster, ports: &[u16]) -> Result<Measurement> {
     cluster.check_alive()?;
     let mut threads = Vec::new();
-    for share in shares(load, cluster.client_ports()) {
+    for share in shares(load, ports) {
         let (ready_sender, ready) = oneshot::channel();
         let (start, start_receiver) = oneshot::channel();
         let (load, credentials) = (load.clone(), cluster.credentials.clone());

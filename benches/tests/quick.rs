@@ -115,7 +115,7 @@ fn every_scenario_reports_its_figures_for_both_systems() {
     assert_eq!(
         counts.join(", "),
         "catch-up 2, cold 6, compaction 8, delete 4, floor 6, kubernetes 5, lists 13, memory 4, multiplex 14, \
-         restart 2, revoke 4, snapshot 2, soak 9, tls 15, txn 5, wan 21"
+         restart 2, revoke 4, snapshot 2, soak 9, tls 15, txn 5, wan 36"
     );
 
     let find = |scenario: &str, name: &str| {

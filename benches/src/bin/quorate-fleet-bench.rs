@@ -7,6 +7,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use quorate_benches::cluster::System;
 use quorate_benches::fleet::Fleet;
+use quorate_benches::floods::Flood;
 use quorate_testkit::scratch_dir;
 
 /// Measure named keyspaces.
@@ -25,7 +26,7 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Measurement {
-    /// Memory, CPU, threads and WAL size with idle keyspaces
+    /// Memory, CPU, threads and WAL size with idle keyspaces, and CPU with five writes a second in each
     Idle { keyspaces: usize, members: usize },
     /// Puts per second on 3 and on 9 members that have the same share of a core; needs root
     Scale {
@@ -34,6 +35,8 @@ enum Measurement {
         #[arg(default_value_t = 32)]
         clients_per_keyspace: usize,
     },
+    /// A quiet keyspace's latency beside one that has no rate limit
+    Flood { kind: Flood },
     /// A quiet keyspace's latency beside one that is over its rate limit
     Neighbour {
         #[arg(default_value_t = 500)]
@@ -56,6 +59,7 @@ async fn main() -> Result<()> {
             println!("9 members sustain {:.2} times the writes of 3", nine / three);
             Ok(())
         }
+        Measurement::Flood { kind } => kind.measure(&start(3).await?, length).await,
         Measurement::Neighbour { rate_limit, clients } => {
             start(3).await?.measure_neighbour(clients, rate_limit, length).await
         }

@@ -116,7 +116,9 @@ impl Scenario {
                 requests::puts_and_gets(fixture)
             }
             Scenario::Wan => {
-                Ok([block_on(runtime, floor::measure(fixture))?, requests::puts_and_gets(fixture)?].concat())
+                let floor = block_on(runtime, floor::measure(fixture))?;
+                let leader = block_on(runtime, fixture.connect_to_leader())?;
+                Ok([floor, requests::between_zones(fixture, &leader)?].concat())
             }
             Scenario::Soak => soak::measure(runtime, fixture),
         }

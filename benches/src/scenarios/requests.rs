@@ -4,11 +4,15 @@ use anyhow::Result;
 
 use super::figure::Figure;
 use super::fixture::Fixture;
+use crate::connection::Connection;
 use crate::load::{self, Load, Measurement};
 use crate::workload::Workload;
 
 /// Few enough to stay cached, so that the connection is what limits the multiplex scenario.
 const HOT_KEYS: u64 = 1000;
+
+/// Requests per second. Between zones, they overlap without keeping a member busy.
+const STEADY_RATE: f64 = 300.0;
 
 /// A closed loop with one connection for each member.
 pub fn load(fixture: &Fixture, workload: Workload, clients: usize) -> Load {
@@ -35,6 +39,25 @@ pub fn kubernetes(fixture: &Fixture) -> Result<Vec<Figure>> {
 
 pub fn puts_and_gets(fixture: &Fixture) -> Result<Vec<Figure>> {
     run(fixture, &[(Workload::Put, 64), (Workload::GetLinearizable, 1), (Workload::GetLinearizable, 64)])
+}
+
+/// Latency at a steady rate, at the leader and at a follower, and then the throughput of puts.
+pub fn between_zones(fixture: &Fixture, leader: &Connection) -> Result<Vec<Figure>> {
+    let mut ports = fixture.cluster.client_ports().to_vec();
+    ports.sort_by_key(|port| Some(*port) != leader.origin().port_u16());
+    let mut all = Vec::new();
+    for (member, port) in [("the leader", ports[0]), ("a follower", ports[1])] {
+        for workload in [Workload::Put, Workload::GetLinearizable] {
+            let load = Load { rate: Some(STEADY_RATE), ..load(fixture, workload, 256) };
+            let name = format!("{} at {member}, {STEADY_RATE}/s", workload.name());
+            all.extend(figures(&name, &load::run_at(&load, &fixture.cluster, &[port])?));
+        }
+    }
+    for clients in [64, 1000] {
+        let measured = load::run(&load(fixture, Workload::Put, clients), &fixture.cluster)?;
+        all.extend(figures(&format!("put, {clients} clients"), &measured));
+    }
+    Ok(all)
 }
 
 /// Shows whether one connection can use as many of the server's cores as several can.
