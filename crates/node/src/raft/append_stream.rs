@@ -8,7 +8,7 @@ use super::state_machine::{ApplyHooks, StateMachine};
 use super::types::Types;
 use futures::StreamExt;
 use openraft::Raft;
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use quorate_proto::peer as pb;
 use quorate_storage::Store;
@@ -54,12 +54,12 @@ pub(super) async fn run<H: ApplyHooks>(
                             let matching = pb::Matching { log_id: log_id.as_ref().map(codec::log_id_to_pb) };
                             reply(id, Ok(append_reply(pb::append_reply::Result::Matching(matching))));
                         }
-                        Some(Ok(Err(StreamAppendError::Conflict(log_id)))) => {
+                        Some(Ok(Err(AppendError::Conflict { log_id, hint: _ }))) => {
                             let conflict = codec::log_id_to_pb(&log_id);
                             reply(id, Ok(append_reply(pb::append_reply::Result::Conflict(conflict))));
                             break false;
                         }
-                        Some(Ok(Err(StreamAppendError::HigherVote(vote)))) => {
+                        Some(Ok(Err(AppendError::HigherVote(vote)))) => {
                             let vote = codec::vote_to_pb(&vote);
                             reply(id, Ok(append_reply(pb::append_reply::Result::HigherVote(vote))));
                             break false;

@@ -287,14 +287,17 @@ pub(super) fn vote_request_to_pb(request: &VoteRequest<Types>) -> pb::VoteReques
     pb::VoteRequest {
         vote: Some(vote_to_pb(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id_to_pb),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(super) fn vote_request_from_pb(message: pb::VoteRequest) -> io::Result<VoteRequest<Types>> {
+/// openraft wants to know which leader has authorized a transfer. That is the one of the term before the candidate's,
+/// so it is the one that this member follows if `own_vote` is of that term.
+pub(super) fn vote_request_from_pb(message: pb::VoteRequest, own_vote: Vote) -> io::Result<VoteRequest<Types>> {
     let vote = vote_from_pb(message.vote.ok_or_else(|| invalid("vote request has no vote"))?);
     let mut request = VoteRequest::new(vote, message.last_log_id.map(log_id_from_pb));
-    request.leadership_transfer = message.leadership_transfer;
+    let is_next_term = vote.leader_id().term == own_vote.leader_id().term + 1;
+    request.leadership_transfer_from = (message.leadership_transfer && is_next_term).then_some(own_vote);
     Ok(request)
 }
 

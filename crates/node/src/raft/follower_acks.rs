@@ -1,7 +1,7 @@
-//! Tracks when each follower last acknowledged this leader, to confirm leadership for reads.
+//! Tracks when each follower last acknowledged this leader, before a leadership transfer and for reads beside members
+//! that have no [term check](super::read_quorum).
 //!
-//! openraft tracks this too, but counts one response for every request that ends at the same entry, including requests
-//! sent after the follower responded. By then the follower may have switched to another leader.
+//! openraft tracks this too, but has to guess which request a response belongs to. The peer protocol has request IDs.
 
 use quorate_core::Term;
 use std::collections::{BTreeMap, BTreeSet};

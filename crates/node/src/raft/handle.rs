@@ -10,7 +10,7 @@ use super::log_store::LogStore;
 use super::network::{NetworkFactory, SnapshotSource};
 use super::purge::PurgeTarget;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
-use super::tick_grid::{self, TickGrid};
+use super::tick_grid::TickGrid;
 use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, Types};
 use super::{append_stream, codec};
 use crate::common::error::{Context, FatalError};
@@ -140,15 +140,15 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let source = SnapshotSource { store: store.clone(), hold_log: Arc::new(move |index| holder.hold_log(index)) };
         let network = NetworkFactory::new(peers.clone(), source, options, purge_target.clone(), followers.clone());
         let matches = network.matches.clone();
+        let leadership_ended = network.leadership_ended.clone();
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
         let raft = Raft::new(id, config, network, LogStore::new(log.clone(), durable.clone()), state_machine);
-        let raft =
-            tick_grid::scope(options.ticks, raft).await.context(format_args!("cannot start Raft for group {group}"))?;
+        let raft = raft.await.context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
-        let role = watch_role(&raft, group, replica, contact.clone());
-        Ok(Self {
+        let role = watch_role(&raft, group, replica, contact.clone(), leadership_ended);
+        let started = Self {
             raft,
             role,
             contact,
@@ -164,7 +164,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
             store,
             election,
             last_index_at_start,
-        })
+        };
+        if let Some(grid) = options.ticks {
+            tokio::spawn(grid.drive(started.clone()));
+        }
+        Ok(started)
     }
 
     /// Subscribes to leadership changes.
@@ -257,7 +261,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// Handles a vote or pre-vote request.
     pub(crate) async fn vote(&self, request: pb::VoteRequest, pre_vote: bool) -> Result<pb::VoteReply, FatalError> {
         check_not_fenced(&self.store, request.last_log_id.map_or(0, |last| last.index))?;
-        let request = codec::vote_request_from_pb(request)?;
+        let own_vote = self.raft.server_metrics().borrow_watched().vote;
+        let request = codec::vote_request_from_pb(request, own_vote)?;
         let response = if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         Ok(codec::vote_response_to_pb(&response.map_err(io::Error::other)?))
     }
@@ -407,7 +412,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// Starts a leadership transfer to `to`, once it has responded to a new request. Returns false, and changes
     /// nothing, if it does not do so within the election timeout.
     ///
-    /// openraft never abandons a transfer. It rejects writes and stops its heartbeats until another member is elected.
+    /// During a transfer, openraft rejects writes and stops its heartbeats. If that fails, it takes an election.
     pub(crate) async fn transfer_leader(&self, to: u64) -> bool {
         let role = self.role.borrow().clone();
         let asked = tokio::time::Instant::now();
@@ -516,9 +521,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Stops Raft.
     pub(crate) async fn shutdown(&self) {
-        // If openraft's shutdown is canceled, every later call panics.
-        let raft = self.raft.clone();
-        if let Err(error) = tokio::spawn(async move { raft.shutdown().await }).await.flatten() {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(group = self.group.get(), %error, "raft did not stop cleanly");
         }
     }
@@ -533,9 +536,9 @@ const ELECTION_MAX_PERCENT: u64 = 65;
 pub(super) fn raft_config(options: &RaftOptions) -> openraft::Config {
     let election_ms = options.election.as_millis() as u64;
     let heartbeat_ms = (options.heartbeat.as_millis() as u64).max(1);
-    // openraft rejects an election timeout within its longest gap between heartbeats: the suppression after an append,
-    // the interval and one tick. With timeouts of a few milliseconds, rounding would get there.
-    let heartbeat_gap_ms = heartbeat_ms / 2 + heartbeat_ms + (heartbeat_ms * 13 / 64).max(1);
+    // openraft rejects an election timeout within its longest gap between heartbeats: the suppression after an append
+    // and the interval. With timeouts of a few milliseconds, rounding would get there.
+    let heartbeat_gap_ms = heartbeat_ms / 2 + heartbeat_ms;
     let election_min_ms = (election_ms * ELECTION_MIN_PERCENT / 100).max(heartbeat_gap_ms + 1);
     let election_max_ms = (election_ms * ELECTION_MAX_PERCENT / 100).max(election_min_ms + 1);
     openraft::Config {
@@ -545,9 +548,10 @@ pub(super) fn raft_config(options: &RaftOptions) -> openraft::Config {
         election_timeout_max: election_max_ms,
         heartbeat_min_interval: Some(heartbeat_ms / 2),
         max_payload_entries: 1024,
-        api_batch_linger_ms: 0,
+        api_batch_linger_ms: Some(0),
+        enable_tick: options.ticks.is_none(),
         enable_pre_vote: Some(options.pre_vote),
-        // A restarted leader that resumes its old term could serve stale state.
+        // A restarted leader would campaign at once, before its replica has been checked.
         enable_leader_restore: Some(false),
         // Without this, an old leader's heartbeats can prevent a connected quorum from electing a new one.
         quorum_loss_probe_interval: Some(election_max_ms * 3),
@@ -557,7 +561,7 @@ pub(super) fn raft_config(options: &RaftOptions) -> openraft::Config {
         // a crash would lose the entries in between. Only `purge` may drop entries.
         max_in_snapshot_log_to_keep: u64::MAX,
         install_snapshot_timeout: 600_000,
-        backoff: "50ms".into(),
+        backoff: Some("50ms".into()),
         ..openraft::Config::default()
     }
 }
@@ -585,10 +589,11 @@ fn watch_role<H: ApplyHooks>(
     group: GroupId,
     replica: u32,
     contact: LeaderContact,
+    leadership_ended: watch::Sender<()>,
 ) -> watch::Receiver<Role> {
     let metrics = raft.server_metrics();
     let (sender, receiver) = watch::channel(read_role(&metrics.borrow_watched(), replica));
-    tokio::spawn(RoleWatcher { metrics, sender, group, replica, contact }.run().in_current_span());
+    tokio::spawn(RoleWatcher { metrics, sender, group, replica, contact, leadership_ended }.run().in_current_span());
     receiver
 }
 
@@ -599,6 +604,7 @@ struct RoleWatcher {
     group: GroupId,
     replica: u32,
     contact: LeaderContact,
+    leadership_ended: watch::Sender<()>,
 }
 
 impl RoleWatcher {
@@ -610,11 +616,15 @@ impl RoleWatcher {
                 if changed && role.leader.is_some() {
                     self.contact.record();
                 }
+                if current.is_leader && (!role.is_leader || role.term != current.term) {
+                    self.leadership_ended.send_replace(());
+                }
                 log_role_change(self.group, current, &role);
                 *current = role;
                 changed
             });
             if self.metrics.changed().await.is_err() {
+                self.leadership_ended.send_replace(());
                 self.sender.send_modify(|role| {
                     role.is_leader = false;
                     role.leader = None;

@@ -7,21 +7,22 @@ use super::follower_matches::{FollowerMatches, Replication};
 use super::handle::RaftOptions;
 use super::purge::PurgeTarget;
 use super::snapshot_sender::{END_TIMEOUT, SendError, SnapshotSender};
-use super::state_machine::SnapshotHandle;
-use super::types::{CommittedLeaderId, MemberNode, Types, Vote};
+use super::state_machine::{SmSnapshot, SnapshotHandle};
+use super::types::{MemberNode, Types, Vote};
 use crate::common::error_code::{NO_REPLICA, REMOVED};
 use crate::env::blocking;
 use crate::peer::{PeerError, Peers, ResponseReceiver, Traffic, extra_slots, transfer_time};
+use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt};
 use futures::{FutureExt, Stream};
+use openraft::OptionalSend;
 use openraft::base::BoxFuture;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, Snapshot};
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
@@ -34,6 +35,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Maximum appends in flight to a follower on the local network. Deeper pipelines defeat batching.
@@ -59,6 +61,8 @@ pub(super) struct NetworkFactory {
     purge_target: Arc<PurgeTarget>,
     followers: Arc<FollowerAcks>,
     pub(super) matches: Arc<FollowerMatches>,
+    /// Ends the streams that are open.
+    pub(super) leadership_ended: watch::Sender<()>,
 }
 
 impl NetworkFactory {
@@ -70,7 +74,16 @@ impl NetworkFactory {
         followers: Arc<FollowerAcks>,
     ) -> Self {
         let (timeout, heartbeat_interval) = (options.election, options.heartbeat);
-        Self { peers, source, timeout, heartbeat_interval, purge_target, followers, matches: Arc::default() }
+        Self {
+            peers,
+            source,
+            timeout,
+            heartbeat_interval,
+            purge_target,
+            followers,
+            matches: Arc::default(),
+            leadership_ended: watch::Sender::default(),
+        }
     }
 
     fn client(&self, target: u64, node: &MemberNode, is_heartbeat: bool) -> Network {
@@ -91,6 +104,7 @@ impl NetworkFactory {
             purge_target: self.purge_target.clone(),
             followers: self.followers.clone(),
             matches: self.matches.clone(),
+            leadership_ended: self.leadership_ended.clone(),
             is_heartbeat,
             timed_out_bytes: AtomicUsize::default(),
         }
@@ -122,6 +136,7 @@ pub(super) struct Network {
     purge_target: Arc<PurgeTarget>,
     followers: Arc<FollowerAcks>,
     matches: Arc<FollowerMatches>,
+    leadership_ended: watch::Sender<()>,
     /// Whether this client sends only heartbeats.
     is_heartbeat: bool,
     /// Bytes of appends that timed out. They may still be queued on the link, ahead of new requests.
@@ -151,9 +166,8 @@ impl Network {
     }
 
     fn encode_append(&self, request: &AppendEntriesRequest<Types>) -> Result<pb::Append, RPCError<Types>> {
-        // openraft checks its leadership and only then reads the commit index (its issue 2245). A deposed leader can
-        // thus pair its old entries with a newer leader's commit, and the follower would apply entries that were
-        // overwritten.
+        // If a deposed leader paired its old entries with a newer leader's commit, the follower would apply entries
+        // that were overwritten. openraft has had that bug (its issue 2245).
         let term = request.vote.leader_id().term;
         if request.leader_commit.as_ref().is_some_and(|commit| commit.committed_leader_id().term > term) {
             return Err(RPCError::Unreachable(Unreachable::from_string("a later leader has committed entries")));
@@ -192,33 +206,31 @@ impl Network {
     fn check_match(
         &self,
         sent: &InflightAppend,
-        result: StreamAppendResult<Types>,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+        result: AppendResult<Types>,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         match &result {
             Ok(Some(id)) => self.matches.record(self.target, self.replication(sent.vote), id.index()),
-            Err(StreamAppendError::Conflict(id)) if Some(id.index()) <= sent.matched => {
+            Err(AppendError::Conflict { log_id: id, .. }) if Some(id.index()) <= sent.matched => {
                 self.matches.report_loss(self.target);
                 return Err(RPCError::Unreachable(Unreachable::from_string("follower has lost acknowledged entries")));
             }
-            Ok(None) | Err(StreamAppendError::Conflict(_) | StreamAppendError::HigherVote(_)) => {}
+            Ok(None) | Err(AppendError::Conflict { .. } | AppendError::HigherVote(_)) => {}
         }
         Ok(result)
     }
 
     /// Interprets the response to an append. If the follower needs a snapshot instead, sends one and then fails, so
     /// that openraft repeats the append. openraft itself sends snapshots only in place of purged entries.
-    async fn append_result(
-        &self,
-        vote: Vote,
-        response: PeerResponse,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+    async fn append_result(&self, vote: Vote, response: PeerResponse) -> Result<AppendResult<Types>, RPCError<Types>> {
         let PeerResponse::Append(pb::AppendReply { result: Some(result) }) = response else {
             return Err(self.unexpected_response("an append"));
         };
         Ok(match result {
             pb::append_reply::Result::Matching(m) => Ok(m.log_id.map(codec::log_id_from_pb)),
-            pb::append_reply::Result::Conflict(id) => Err(StreamAppendError::Conflict(codec::log_id_from_pb(id))),
-            pb::append_reply::Result::HigherVote(v) => Err(StreamAppendError::HigherVote(codec::vote_from_pb(v))),
+            pb::append_reply::Result::Conflict(id) => {
+                Err(AppendError::Conflict { log_id: codec::log_id_from_pb(id), hint: None })
+            }
+            pb::append_reply::Result::HigherVote(v) => Err(AppendError::HigherVote(codec::vote_from_pb(v))),
             pb::append_reply::Result::NeedsSnapshot(index) => {
                 let applied = codec::last_of(self.source.store.applied()).unwrap_or_default();
                 if applied.index >= index && applied.term.get() == vote.leader_id().term {
@@ -266,6 +278,75 @@ impl Network {
     }
 }
 
+/// One stream of pipelined appends.
+struct Appends<'a, S> {
+    network: &'a Network,
+    /// `None` once it has ended.
+    input: Option<S>,
+    inflight: VecDeque<InflightAppend>,
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Appends<'_, S> {
+    /// Sends requests until the oldest has its response. Returns `None` after the last.
+    async fn next_result(&mut self) -> Option<Result<AppendResult<Types>, RPCError<Types>>> {
+        let network = self.network;
+        let mut deadline = None;
+        loop {
+            let input = self.input.as_mut().filter(|_| network.has_room(&self.inflight));
+            let request = OptionFuture::from(input.map(StreamExt::next));
+            let response = OptionFuture::from(self.inflight.front_mut().map(|oldest| {
+                let deadline = *deadline.get_or_insert_with(|| Instant::now() + network.append_timeout(oldest.bytes));
+                tokio::time::timeout_at(deadline, &mut oldest.response)
+            }));
+            tokio::select! {
+                biased;
+                Some(response) = response => {
+                    let sent = self.inflight.pop_front()?;
+                    let response = response.map_or(Err(PeerError::Timeout), |it| it.unwrap_or(Err(PeerError::Lost)));
+                    return Some(self.complete(&sent, response).await);
+                }
+                Some(request) = request => match request.map(|request| self.send(&request)) {
+                    Some(Ok(())) => {}
+                    Some(Err(error)) => return Some(Err(error)),
+                    None => self.input = None,
+                },
+                else => return None,
+            }
+        }
+    }
+
+    fn send(&mut self, request: &AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {
+        if self.network.is_overdue(request) {
+            let to = format!("{:x}", self.network.target);
+            tracing::warn!(to, "follower is blocking log purge; sending it a snapshot");
+            return Err(network_error("follower needs a snapshot".into()));
+        }
+        self.inflight.push_back(self.network.send_append(request)?);
+        Ok(())
+    }
+
+    async fn complete(
+        &mut self,
+        sent: &InflightAppend,
+        response: Result<PeerResponse, PeerError>,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let network = self.network;
+        if matches!(response, Err(PeerError::Timeout)) {
+            let bytes = sent.bytes + self.inflight.iter().map(|later| later.bytes).sum::<usize>();
+            network.timed_out_bytes.fetch_add(bytes, Relaxed);
+        } else {
+            // Earlier requests have either arrived too or been lost with the connection.
+            network.timed_out_bytes.store(0, Relaxed);
+        }
+        let result = network.append_result(sent.vote, response.map_err(rpc_error)?).await?;
+        let result = network.check_match(sent, result)?;
+        if let Ok(_) | Err(AppendError::Conflict { .. }) = &result {
+            network.followers.record(network.target, Term::new(sent.vote.leader_id().term), sent.at);
+        }
+        Ok(result)
+    }
+}
+
 fn network_error(text: String) -> RPCError<Types> {
     RPCError::Network(NetworkError::from_string(text))
 }
@@ -288,13 +369,9 @@ impl RaftNetworkV2<Types> for Network {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let response = self.call(PeerRequest::Append(self.encode_append(&request)?), self.timeout).await?;
-        match self.append_result(request.vote, response).await? {
-            Ok(_) => Ok(AppendEntriesResponse::Success),
-            Err(StreamAppendError::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
-            Err(StreamAppendError::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
-        }
+        self.append_result(request.vote, response).await
     }
 
     /// Keeps several requests in flight; the peer responds in order.
@@ -305,74 +382,23 @@ impl RaftNetworkV2<Types> for Network {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        struct State<S> {
-            input: S,
-            input_done: bool,
-            inflight: VecDeque<InflightAppend>,
-            failed: bool,
-        }
-        let this = &*self;
-        let state = State { input, input_done: false, inflight: VecDeque::new(), failed: false };
-        let stream = futures::stream::unfold(state, move |mut state| async move {
-            loop {
-                if state.failed || (state.input_done && state.inflight.is_empty()) {
-                    return None;
-                }
-                let may_send = !state.input_done && this.has_room(&state.inflight);
-                let completed = tokio::select! {
-                    biased;
-                    response = async {
-                        match state.inflight.front_mut() {
-                            Some(first) => {
-                                tokio::time::timeout(this.append_timeout(first.bytes), &mut first.response).await
-                            }
-                            None => std::future::pending().await,
-                        }
-                    } => Some(response),
-                    request = state.input.next(), if may_send => {
-                        match request {
-                            Some(request) if this.is_overdue(&request) => {
-                                let to = format!("{:x}", this.target);
-                                tracing::warn!(to, "follower is blocking log purge; sending it a snapshot");
-                                state.failed = true;
-                                return Some((Err(network_error("follower needs a snapshot".into())), state));
-                            }
-                            Some(request) => match this.send_append(&request) {
-                                Ok(sent) => state.inflight.push_back(sent),
-                                Err(error) => return Some((Err(error), State { failed: true, ..state })),
-                            },
-                            None => state.input_done = true,
-                        }
-                        None
-                    }
-                };
-                let Some(response) = completed else { continue };
-                let sent = state.inflight.pop_front()?;
-                if response.is_err() {
-                    let bytes = sent.bytes + state.inflight.iter().map(|sent| sent.bytes).sum::<usize>();
-                    this.timed_out_bytes.fetch_add(bytes, Relaxed);
-                } else {
-                    // Earlier requests have either arrived too or been lost with the connection.
-                    this.timed_out_bytes.store(0, Relaxed);
-                }
-                let result = match response {
-                    Err(_elapsed) => Err(rpc_error(PeerError::Timeout)),
-                    Ok(Err(_dropped)) => Err(rpc_error(PeerError::Lost)),
-                    Ok(Ok(Err(error))) => Err(rpc_error(error)),
-                    Ok(Ok(Ok(response))) => this.append_result(sent.vote, response).await,
-                };
-                let result = result.and_then(|result| this.check_match(&sent, result));
-                if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = &result {
-                    this.followers.record(this.target, Term::new(sent.vote.leader_id().term), sent.at);
-                }
-                // After a rejection or an error, the rest of the pipeline is rejected too, so end the stream.
-                state.failed = !matches!(result, Ok(Ok(_)));
-                return Some((result, state));
-            }
+        let ended = self.leadership_ended.subscribe();
+        let appends = Appends { network: self, input: Some(input), inflight: VecDeque::new() };
+        let stream = futures::stream::unfold(Some((appends, ended)), |state| async move {
+            let (mut appends, mut ended) = state?;
+            // openraft polls a stream to its end even after it has stopped, which would keep the store open.
+            let result = tokio::select! {
+                biased;
+                result = appends.next_result() => result?,
+                _ = ended.changed() => Err(network_error("this member is no longer the leader".into())),
+            };
+            // After a rejection or an error, the rest of the pipeline is rejected too, so end the stream.
+            let next = matches!(result, Ok(Ok(_))).then_some((appends, ended));
+            Some((result, next))
         });
         async move { Ok(stream.boxed()) }.boxed()
     }
@@ -400,7 +426,7 @@ impl RaftNetworkV2<Types> for Network {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderId, u64, MemberNode, SnapshotHandle>,
+        snapshot: SmSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
@@ -614,7 +640,8 @@ mod tests {
         for (sent, index, is_loss) in
             [(send(1), 5, true), (send(1), 6, false), (send(2), 5, false), (earlier, 5, false)]
         {
-            let result = network.check_match(&sent, Err(StreamAppendError::Conflict(codec::log_id(1, index))));
+            let result =
+                network.check_match(&sent, Err(AppendError::Conflict { log_id: codec::log_id(1, index), hint: None }));
             assert_eq!(result.is_err(), is_loss, "{index} with {}", sent.vote);
         }
     }

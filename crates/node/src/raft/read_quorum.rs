@@ -123,7 +123,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
     async fn read_index_by_heartbeat(&self) -> Result<LogId, ProposeError> {
         let arrived = Instant::now();
         let id = self.read_log_id(ReadPolicy::ReadIndex.into()).await?;
-        // openraft's own check is not enough: see `follower_acks`.
         let membership = self.membership();
         let majority = self.followers.majority(self.id, id.term, arrived, membership.membership().get_joint_config());
         tokio::time::timeout(self.election, majority).await.map_err(|_elapsed| ProposeError::Unknown)?;

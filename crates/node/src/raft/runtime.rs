@@ -1,7 +1,6 @@
-//! openraft's async runtime: tokio with a seedable random generator, longer RPC timeouts and shared ticks.
+//! openraft's async runtime: tokio with a seedable random generator and longer RPC timeouts.
 
-use super::tick_grid;
-use openraft_rt::{AsyncRuntime, Instant, OptionalSend};
+use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
 use rand10::SeedableRng;
 use rand10::rngs::SmallRng;
@@ -37,7 +36,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(tick_grid::scope(tick_grid::current(), future.in_current_span()))
+        TokioRuntime::spawn(future.in_current_span())
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -45,10 +44,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        match tick_grid::current() {
-            Some(grid) => TokioRuntime::sleep(grid.extend(deadline.saturating_duration_since(Self::Instant::now()))),
-            None => TokioRuntime::sleep_until(deadline),
-        }
+        TokioRuntime::sleep_until(deadline)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {

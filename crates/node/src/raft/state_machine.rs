@@ -6,7 +6,7 @@
 use super::codec;
 use super::durable_marks::DurableMarks;
 use super::reply::{AppliedReply, ReplyBuilder};
-use super::types::{CommittedLeaderId, Entry, LogId, RaftLogId, SnapshotMeta, StoredMembership, Types};
+use super::types::{CommittedLeaderId, Entry, LogId, Membership, RaftLogId, SnapshotMeta, StoredMembership, Types};
 use crate::common::DISK_FULL_BACKOFF;
 use crate::env::blocking;
 use futures::{Stream, TryStreamExt};
@@ -296,7 +296,8 @@ fn has_range(txn: &Txn) -> bool {
         })
 }
 
-type SmSnapshot = Snapshot<CommittedLeaderId, u64, super::MemberNode, SnapshotHandle>;
+pub(super) type SmSnapshot = Snapshot<CommittedLeaderId, Membership, SnapshotHandle>;
+
 impl<H: ApplyHooks> RaftSnapshotBuilder<Types> for StateMachine<H> {
     type SnapshotData = SnapshotHandle;
 

@@ -23,7 +23,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<LeaderId>;
-    type Payload = openraft::EntryPayload<EntryData, u64, MemberNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, MemberNode>;
+    type Payload = openraft::EntryPayload<EntryData, Membership>;
     type Entry = openraft::Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
