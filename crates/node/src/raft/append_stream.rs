@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 /// Maximum appends per stream that Raft has received but not yet responded to.
 const INFLIGHT_MAX: usize = 16;
 
-/// Maximum appends per stream that wait for Raft. A distant leader's whole pipeline arrives at once after a lost packet.
+/// Maximum appends per stream that wait for Raft. A distant leader's pipeline arrives at once after a lost packet.
 pub(super) const QUEUED_MAX: usize = 128;
 
 const LOST_ENTRIES: &str = "the leader lacks entries that this replica has applied, so another member's disk must \

@@ -22,7 +22,7 @@ use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
-use openraft::{ChangeMembers, Instant, Raft, ServerState, Snapshot, SnapshotPolicy};
+use openraft::{Instant, Raft, ServerState, Snapshot, SnapshotPolicy};
 use parking_lot::Mutex;
 use quorate_core::{GroupId, Term};
 use quorate_proto::peer as pb;
@@ -339,74 +339,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         (metrics.snapshot.as_ref().map_or(0, |l| l.index()), metrics.purged.as_ref().map_or(0, |l| l.index()))
-    }
-
-    /// Adds or updates learners.
-    pub(crate) async fn set_nodes(&self, nodes: BTreeMap<u64, MemberNode>, new: bool) -> Result<u64, ProposeError> {
-        self.change(if new { ChangeMembers::AddNodes(nodes) } else { ChangeMembers::SetNodes(nodes) }).await
-    }
-
-    /// Promotes learners to voters.
-    pub(crate) async fn add_voters(&self, ids: BTreeSet<u64>) -> Result<u64, ProposeError> {
-        self.change(ChangeMembers::AddVoterIds(ids)).await
-    }
-
-    /// Removes a member, voter or learner.
-    pub(crate) async fn remove(&self, id: u64, voter: bool) -> Result<u64, ProposeError> {
-        if voter {
-            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
-        } else {
-            self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
-        }
-    }
-
-    /// Replaces `voter` with `learner` in one joint change. The old voter stays as the learner `demoted`, or is
-    /// removed.
-    pub(crate) async fn swap_voter(
-        &self,
-        voter: u64,
-        learner: u64,
-        demoted: Option<MemberNode>,
-    ) -> Result<u64, ProposeError> {
-        let retain = demoted.is_some();
-        let mut changes =
-            vec![ChangeMembers::AddVoterIds([learner].into()), ChangeMembers::RemoveVoters([voter].into())];
-        changes.extend(demoted.map(|node| ChangeMembers::SetNodes([(voter, node)].into())));
-        self.change_retaining(ChangeMembers::Batch(changes), retain).await
-    }
-
-    /// Makes a voter the learner `demoted`.
-    pub(crate) async fn demote(&self, voter: u64, demoted: MemberNode) -> Result<u64, ProposeError> {
-        let changes = [ChangeMembers::RemoveVoters([voter].into()), ChangeMembers::SetNodes([(voter, demoted)].into())];
-        self.change_retaining(ChangeMembers::Batch(changes.into()), true).await
-    }
-
-    /// Leaves a joint configuration, keeping only the new voters.
-    pub(crate) async fn end_joint(&self) -> Result<u64, ProposeError> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await
-    }
-
-    async fn change(&self, change: ChangeMembers<u64, MemberNode>) -> Result<u64, ProposeError> {
-        // Do not retain former voters as learners. Any change also completes a pending joint configuration, which may
-        // be a removal that an earlier leader started.
-        self.change_retaining(change, false).await
-    }
-
-    async fn change_retaining(
-        &self,
-        change: ChangeMembers<u64, MemberNode>,
-        retain: bool,
-    ) -> Result<u64, ProposeError> {
-        match self.raft.change_membership(change, retain).await {
-            Ok(response) => Ok(response.log_id.index()),
-            Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),
-            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(ProposeError::Unknown),
-            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                openraft::errors::ChangeMembershipError::InProgress(_),
-            ))) => Err(ProposeError::ChangeInProgress),
-            Err(RaftError::APIError(error)) => Err(ProposeError::BadChange(error.to_string())),
-        }
     }
 
     /// Starts a leadership transfer to `to`, once it has responded to a new request. Returns false, and changes

@@ -12,6 +12,7 @@ mod follower_matches;
 mod handle;
 mod leader_contact;
 mod log_store;
+mod membership;
 mod network;
 mod offline;
 mod purge;
