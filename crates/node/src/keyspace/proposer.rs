@@ -3,8 +3,9 @@
 //! Queued commands form one batch, and the leader combines the batches of all members into one log entry. There is no
 //! timer: commands that arrive while entries are in flight form the next entry.
 
+use super::proposal::{Proposal, let_small_commands_overtake};
 use super::state::GroupState;
-use super::waiters::{Mark, Outcome, Ready};
+use super::waiters::{Mark, Ready};
 use crate::common::fair_share::{Bulk, SMALL_BYTES_MAX, STEP_BYTES, Turn};
 use crate::env::large_values;
 use crate::peer::{PeerError, Peers, Pipeline, ResponseReceiver, Slot};
@@ -12,8 +13,8 @@ use crate::raft::{ProposeError, RaftGroup, Role, entry_body};
 use bytes::Bytes;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
+use quorate_core::Term;
 use quorate_core::codec::BatchEncoder;
-use quorate_core::{Caller, Command, Term};
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use std::collections::VecDeque;
@@ -33,15 +34,6 @@ const BATCH_COMMANDS_MAX: usize = 4096;
 
 /// The delay before retrying a batch that was not proposed.
 const RESEND_BACKOFF: Duration = Duration::from_millis(20);
-
-/// A command from a local client.
-pub(super) struct Proposal {
-    pub caller: Caller,
-    pub command: Command,
-    /// An upper bound on its encoded size.
-    pub bytes: usize,
-    pub reply: oneshot::Sender<Outcome>,
-}
 
 /// A batch forwarded by another member.
 pub(super) struct Forwarded {
@@ -280,23 +272,6 @@ impl Proposer {
     }
 }
 
-/// If the commands do not fit in one batch, moves small ones to the front, so that they do not wait for a backlog of
-/// large ones. They take at most half of the batch, so the large ones advance too. All of these commands are
-/// concurrent, so any order is linearizable.
-fn let_small_commands_overtake(queue: &mut VecDeque<Proposal>, bytes_max: usize) {
-    let is_small = |proposal: &Proposal| proposal.bytes <= SMALL_BYTES_MAX;
-    if queue.iter().all(is_small) || queue.iter().map(|proposal| proposal.bytes).sum::<usize>() <= bytes_max {
-        return;
-    }
-    let mut small_bytes = 0;
-    let overtakes = |proposal: &Proposal| {
-        small_bytes += if is_small(proposal) { proposal.bytes } else { 0 };
-        is_small(proposal) && small_bytes <= bytes_max / 2
-    };
-    let (front, back): (Vec<_>, Vec<_>) = queue.drain(..).partition(overtakes);
-    queue.extend(front.into_iter().chain(back));
-}
-
 /// Batches to requeue, and the in-flight slot that they hold until then.
 struct Retry {
     sender: mpsc::UnboundedSender<Ready>,
@@ -398,7 +373,7 @@ mod tests {
     use crate::{Config, Node};
     use futures::FutureExt;
     use futures::future::{join, join_all};
-    use quorate_core::{MemberId, Op, Put, Txn};
+    use quorate_core::{Caller, Command, MemberId, Op, Put, Txn};
 
     fn put(value: Vec<u8>) -> Put {
         Put { key: "key".into(), value: value.into(), ..Put::default() }
@@ -472,23 +447,5 @@ mod tests {
         assert!(sender.send(Err(PeerError::Overloaded)).is_ok());
         let outcome = response_in_term(Term::new(1), response, &mut role).now_or_never();
         assert!(matches!(outcome, Some(Err(PeerError::Overloaded))), "a response that has already arrived is used");
-    }
-
-    #[test]
-    fn small_commands_overtake_a_backlog_but_do_not_starve_it() {
-        let order = |kib_max: usize| {
-            let proposal = |kib: usize| Proposal {
-                caller: Caller::Anonymous,
-                command: Command::DowngradeCancel,
-                bytes: kib << 10,
-                reply: oneshot::channel().0,
-            };
-            let mut queue = VecDeque::from([100, 1, 101, 2, 3].map(proposal));
-            let_small_commands_overtake(&mut queue, kib_max << 10);
-            queue.iter().map(|proposal| proposal.bytes >> 10).collect::<Vec<_>>()
-        };
-        assert_eq!(order(1000), [100, 1, 101, 2, 3]);
-        assert_eq!(order(100), [1, 2, 3, 100, 101]);
-        assert_eq!(order(6), [1, 2, 100, 101, 3]);
     }
 }

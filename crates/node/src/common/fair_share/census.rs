@@ -18,8 +18,9 @@ const BUSY_COST_BYTES: f64 = (2 << 20) as f64;
 /// One request raises the recent rate to 2 a second, so a health probe does not make an idle keyspace count as quiet.
 const QUIET_REQUESTS: f64 = 2.1;
 
-/// What the busy keyspaces get together beside a quiet one. Their steps cause further work later, such as write-back.
-const CONCURRENCY_PER_CORE: f64 = 0.25;
+/// What the busy keyspaces get together beside a quiet one, for each kind of [`Bulk`](super::Bulk) work. Writes get
+/// half as much, because their write-back later costs about as much again.
+const CONCURRENCY_PER_CORE: [f64; 3] = [0.125, 0.25, 0.25];
 
 /// What they get at least if none is quiet. With less, writes could not overlap their fsyncs.
 const CONCURRENCY_MIN: f64 = 3.0;
@@ -86,14 +87,15 @@ impl Census {
     fn divide(&self) {
         let busy = || self.meters.iter().filter(|meter| meter.is_busy());
         let total = if self.meters.iter().any(Meter::is_quiet) {
-            Some(self.cores * CONCURRENCY_PER_CORE)
+            Some(CONCURRENCY_PER_CORE.map(|per_core| per_core * self.cores))
         } else {
-            (busy().count() > 1).then_some(self.cores.max(CONCURRENCY_MIN))
+            (busy().count() > 1).then_some([self.cores.max(CONCURRENCY_MIN); 3])
         };
         let weights: f64 = busy().map(|meter| meter.weight).sum();
         for meter in &self.meters {
             let Some(share) = meter.share.upgrade() else { continue };
-            let concurrency = total.filter(|_| meter.is_busy()).map(|total| total * meter.weight / weights);
+            let concurrency =
+                total.filter(|_| meter.is_busy()).map(|lanes| lanes.map(|total| total * meter.weight / weights));
             *share.standing.lock() = Standing { concurrency, load: meter.load };
         }
     }

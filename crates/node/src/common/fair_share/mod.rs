@@ -1,6 +1,6 @@
 //! Shares a member between its keyspaces, by pacing the bulk work of the busy ones.
 //!
-//! The [`census`] decides which keyspaces are busy, and how many steps of bulk work each may have in progress on average.
+//! The [`census`] decides which keyspaces are busy, and how many steps of bulk work each may have in progress.
 //! A [`lane`] spaces the starts of those steps accordingly. Small requests, heartbeats and committed entries are never
 //! paced, and neither is a keyspace whose neighbours are idle.
 //!
@@ -51,7 +51,7 @@ pub(crate) struct Share {
 #[derive(Clone, Copy, Default)]
 struct Standing {
     /// The average number of steps in progress that each lane allows. `None` for any number.
-    concurrency: Option<f64>,
+    concurrency: Option<[f64; 3]>,
     /// The cost per second over the last minutes.
     load: f64,
 }
@@ -104,7 +104,7 @@ impl Share {
     /// Waits until the next step may start. Hold the result until the step has ended. Cancel-safe.
     pub async fn turn(&self, kind: Bulk) -> Option<Turn> {
         self.standing().concurrency?;
-        Box::pin(self.lanes[kind as usize].turn(|| self.standing().concurrency)).await
+        Box::pin(self.lanes[kind as usize].turn(|| Some(self.standing().concurrency?[kind as usize]))).await
     }
 
     /// The cost per second over the last minutes.

@@ -47,7 +47,7 @@ async fn a_flood_is_paced_only_while_a_neighbour_has_clients() {
     let busy = Share::new(2);
     let neighbour = busy.neighbour();
     let ((), beside_clients) = tokio::join!(trickle(&neighbour, Duration::from_millis(10)), write_flood(&busy));
-    assert_near(beside_clients, 0.5);
+    assert_near(beside_clients, 0.25);
     let ((), beside_probes) = tokio::join!(trickle(&neighbour, Duration::from_secs(5)), write_flood(&busy));
     assert_near(beside_probes, 16.0);
 }
@@ -76,7 +76,7 @@ async fn neither_distance_nor_own_lists_nor_a_stuck_step_reduce_a_share() {
         flood(&busy, Bulk::Read, Duration::ZERO),
         stuck
     );
-    assert_near(writes, 0.5);
+    assert_near(writes, 0.25);
     assert_near(reads, 0.5);
 }
 
