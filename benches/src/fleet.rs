@@ -193,8 +193,8 @@ impl Puts {
     pub(crate) fn print_comparison(&self, alone: &Puts) {
         let [p99_alone, p99_beside] = [alone, self].map(|puts| puts.latencies.value_at_quantile(0.99) as f64 / 1e3);
         println!(
-            "quiet keyspace's p99: {p99_alone:.2} ms alone, {p99_beside:.2} ms beside it ({:.1} times), slowest {:.0} ms, \
-             {} errors",
+            "quiet keyspace's p99: {p99_alone:.2} ms alone, {p99_beside:.2} ms beside it ({:.1} times), \
+             slowest {:.0} ms, {} errors",
             p99_beside / p99_alone,
             self.latencies.max() as f64 / 1e3,
             alone.errors + self.errors

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use clap::ValueEnum;
 use futures::future::try_join_all;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
@@ -95,7 +95,7 @@ impl Flood {
         };
         let began = Instant::now();
         tokio::select! {
-            failure = try_join_all((0..CLIENTS).map(client)) => Err(failure.err().unwrap_or(anyhow!("the flood ended"))),
+            failure = try_join_all((0..CLIENTS).map(client)) => Err(failure.err().context("the flood ended")?),
             () = sleep(length) => Ok(handled.get() as f64 / began.elapsed().as_secs_f64()),
         }
     }
