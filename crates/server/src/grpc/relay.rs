@@ -7,7 +7,7 @@ use http_body::Frame;
 use http_body_util::BodyExt;
 use tonic::{Code, Status};
 
-/// In a request, asks whether the member that the client has dialed leads the keyspace. In a response, says that it does.
+/// In a request, asks whether the dialed member leads the keyspace. In a response, says that it does.
 pub const LEADER_HEADER: HeaderName = HeaderName::from_static("quorate-leader");
 
 /// Removes the headers that no longer apply, because messages are passed on uncompressed and may grow.

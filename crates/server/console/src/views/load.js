@@ -48,7 +48,8 @@ function sections({ keyspaces = [], users = [], clients = [], prefixes = [], pro
 
 /** @type {(title: string, sources: LoadSource[], rate: Rate) => HTMLElement} */
 function ranking(title, sources, rate) {
-  const list = table({ Keyspace: "", [title]: "wide", "Requests/s": "number", "Bytes/s": "number", "Time/s": "number" });
+  const rates = { "Requests/s": "number", "Bytes/s": "number", "Time/s": "number" };
+  const list = table({ Keyspace: "", [title]: "wide", ...rates });
   const largest = [...sources].sort((a, b) => Number(b[rate] ?? 0) - Number(a[rate] ?? 0)).slice(0, ROWS);
   for (const source of largest) {
     const unnamed = title === "User" && h("span", { class: "muted" }, "No user");
