@@ -23,11 +23,13 @@ pub(super) const READ_BYTES_MAX: u64 = 512 << 10;
 pub(super) struct LogStore {
     log: GroupLog,
     durable: DurableMarks,
+    /// Counts appends. Clones only read.
+    appends: u64,
 }
 
 impl LogStore {
     pub(super) fn new(log: GroupLog, durable: DurableMarks) -> Self {
-        Self { log, durable }
+        Self { log, durable, appends: 0 }
     }
 
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
@@ -112,9 +114,11 @@ impl RaftLogStorage<Types> for LogStore {
             })
             .collect();
         let (last, durable) = (entries.last().map(|entry| entry.index), self.durable.clone());
+        self.appends += 1;
+        let append = self.appends;
         let completion = Completion::new(move |result| {
             if let (Ok(()), Some(last)) = (&result, last) {
-                durable.mark(last);
+                durable.mark(append, last);
             }
             callback.io_completed(result.map_err(io::Error::other));
         });
