@@ -57,8 +57,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     async fn change(&self, change: ChangeMembers<u64, MemberNode>) -> Result<u64, ProposeError> {
         // Do not retain former voters as learners. Any change also completes a pending joint configuration, which may
-        // be a removal that an earlier leader started.
-        self.change_retaining(change, false).await
+        // be a removal that an earlier leader started. openraft does that only for a change of the voters.
+        self.change_retaining(ChangeMembers::Batch(vec![ChangeMembers::AddVoterIds(BTreeSet::new()), change]), false)
+            .await
     }
 
     async fn change_retaining(
