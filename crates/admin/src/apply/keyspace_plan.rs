@@ -1,5 +1,6 @@
 //! Plans the creation, settings and deletion of keyspaces. Does no I/O.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_client::{KeyspaceSettings, KeyspaceStatus};
@@ -14,6 +15,8 @@ use super::{DEFAULT_KEYSPACE, Error, Prune};
 /// What the plan of a keyspace depends on in the rest of the cluster.
 pub(super) struct Surroundings {
     pub members: usize,
+    /// The zones of all members, if they are known and needed.
+    pub zones: Option<BTreeSet<String>>,
     /// Whether the default keyspace has authentication on once its own steps are done.
     pub is_auth_on: bool,
     /// Whether a certificate is how the caller logs in, which shows that `root@KEYSPACE` can too.
@@ -28,6 +31,7 @@ fn change(action: Action, name: &str, detail: String) -> Change {
 pub(super) fn create<'a>(keyspace: &'a Keyspace, cluster: &Surroundings, steps: &mut Steps<'a>) -> Result<bool, Error> {
     let Keyspace { name, settings, scope } = keyspace;
     check_replicas(keyspace, cluster)?;
+    check_leader_zone(keyspace, cluster)?;
     // With a password, the keyspace is protected from its first moment.
     let root_password = scope.root_password().filter(|_| cluster.is_auth_on || scope.auth == Some(true));
     if cluster.is_auth_on && root_password.is_none() && scope.root_certificate.is_none() {
@@ -65,6 +69,7 @@ pub(super) fn update<'a>(
             .extend(old.zip(new).filter(|(old, new)| old != new).map(|(old, new)| format!("{key} {old} -> {new}")));
     }
     if !differences.is_empty() {
+        check_leader_zone(keyspace, cluster)?;
         steps.push(change(Action::Update, &keyspace.name, differences.join(", ")), Operation::UpdateKeyspace(keyspace));
     }
     Ok(())
@@ -102,6 +107,17 @@ pub(super) fn delete(
         }
     }
     if refusals.is_empty() { Ok(()) } else { Err(Error::Refused(refusals.join("\n"))) }
+}
+
+fn check_leader_zone(keyspace: &Keyspace, cluster: &Surroundings) -> Result<(), Error> {
+    let zone = keyspace.settings.leader_zone.as_deref().unwrap_or_default();
+    if !zone.is_empty() && cluster.zones.as_ref().is_some_and(|zones| !zones.contains(zone)) {
+        return Err(Error::Refused(format!(
+            "keyspace {} has leader-zone {zone:?}, but no member is there",
+            keyspace.name
+        )));
+    }
+    Ok(())
 }
 
 fn check_replicas(keyspace: &Keyspace, cluster: &Surroundings) -> Result<(), Error> {

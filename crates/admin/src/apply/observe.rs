@@ -121,6 +121,13 @@ pub(super) async fn keyspaces(client: &Client) -> Result<Vec<KeyspaceStatus>, Er
     member.keyspace_list().await.map_err(failed())
 }
 
+/// The zones of all members. `None` if one does not respond.
+pub(super) async fn zones(client: &Client) -> Result<Option<BTreeSet<String>>, Error> {
+    let overview = client.overview().cluster_overview(Default::default()).await;
+    let members = overview.map_err(Error::during("cannot look up the members' zones"))?.members;
+    Ok(members.into_iter().map(|member| Some(member.report?.zone)).collect())
+}
+
 async fn catch_up(member: Client) -> Result<Client, ClientError> {
     member.auth().auth_status(AuthStatusRequest {}).await?;
     Ok(member)

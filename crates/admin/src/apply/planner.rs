@@ -142,7 +142,9 @@ impl<'a> Planner<'a> {
         let session = self.cluster.log_in(keyspace, top).await?;
         let existing = observe::keyspaces(&session.client).await?;
         let members = session.client.cluster().member_list(MemberListRequest { linearizable: true }).await;
+        let needs_zones = declared.iter().any(|keyspace| keyspace.settings.leader_zone.is_some());
         let surroundings = Surroundings {
+            zones: if needs_zones { observe::zones(&session.client).await? } else { None },
             members: members.map_err(Error::during("cannot list the members"))?.members.len(),
             is_auth_on: top.auth.unwrap_or(was_auth_on),
             uses_certificates: if was_auth_on { session.user.is_none() } else { top.root_password().is_none() },

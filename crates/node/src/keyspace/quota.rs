@@ -306,11 +306,13 @@ impl Group {
         if self.state.store.alarms().contains(&alarm) {
             return;
         }
+        let span = &self.state.span;
         match exceeded_at {
             Some(used) => {
-                tracing::error!(used, quota = self.space.quota_bytes(), "space quota exceeded; raising NOSPACE")
+                let quota = self.space.quota_bytes();
+                tracing::error!(parent: span, used, quota, "space quota exceeded; raising NOSPACE")
             }
-            None => tracing::error!("this member's disk has no free space; raising NOSPACE"),
+            None => tracing::error!(parent: span, "this member's disk has no free space; raising NOSPACE"),
         }
         self.space.claim_alarm(exceeded_at);
         let group = self.clone();
@@ -319,7 +321,7 @@ impl Group {
             group.write(Command::AlarmActivate(alarm)).await
         });
         if let Ok(Err(error)) = raised.await {
-            tracing::warn!(%error, "failed to raise the NOSPACE alarm");
+            tracing::warn!(parent: span, %error, "failed to raise the NOSPACE alarm");
         }
     }
 

@@ -64,6 +64,8 @@ fn every_setting_is_set_kept_and_reset() {
 
     let error = site.refused("roles: [{name: r}]\nkeyspaces: [{name: b, replicas: 3}]", "", 1);
     assert!(error.contains("needs 3 members"), "{error}");
+    let error = site.refused("roles: [{name: r}]\nkeyspaces: [{name: a, leader-zone: zz}]", "", 1);
+    assert!(error.contains("no member is there"), "{error}");
     assert_eq!(site.ok("role list"), "");
     site.write("cluster.yaml", "roles: [{name: r}]\nkeyspaces: [{name: b, zones: [nowhere]}]");
     let output = site.run("apply -f cluster.yaml -w json");

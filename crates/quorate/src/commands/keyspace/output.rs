@@ -104,7 +104,9 @@ impl Output {
         ];
         let settings = describe_settings(&keyspace.settings.clone().unwrap_or_default(), keyspace.backups.len());
         let problems = keyspace.problems.iter().map(|problem| ("Problem", problem.clone()));
-        for (label, value) in state.into_iter().chain(settings).chain(problems) {
+        for (label, value) in
+            state.into_iter().chain(settings).chain(problems).chain(unmet_leader_zone(keyspace).map(|it| ("Note", it)))
+        {
             print_line(format_args!("{:<12}{}", format!("{label}:"), printable(&value)))?;
         }
         print_line("")?;
@@ -137,6 +139,20 @@ impl Output {
 
 fn warn_of_problems(keyspace: &KeyspaceStatus) {
     keyspace.problems.iter().for_each(|problem| eprintln!("Warning: {}: {}", keyspace.name, printable(problem)));
+    if let Some(note) = unmet_leader_zone(keyspace) {
+        eprintln!("Note: {}: {}", keyspace.name, printable(&note));
+    }
+}
+
+/// The zone is only a preference, so this is not among the keyspace's problems.
+fn unmet_leader_zone(keyspace: &KeyspaceStatus) -> Option<String> {
+    let zone = keyspace.settings.as_ref()?.leader_zone.as_ref()?;
+    let has_there = |role: &str| keyspace.replicas.iter().any(|replica| replica.zone == *zone && replica.role == role);
+    if has_there("leader") {
+        return None;
+    }
+    let reason = if has_there("follower") { " yet" } else { ", because no voter there is up" };
+    Some(format!("the leader is not in {zone}{reason}"))
 }
 
 /// A member that has never started has no name.
@@ -166,7 +182,7 @@ fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static 
     [
         ("Replicas", or(replicas.into(), replicas.to_string(), "default")),
         ("Zones", if zones(settings).is_empty() { "all".to_owned() } else { zones(settings).join(",") }),
-        ("Leader in", settings.leader_zone.clone().unwrap_or_else(|| "any zone".to_owned())),
+        ("Leader", settings.leader_zone.as_ref().map_or("in any zone".into(), |zone| format!("preferably in {zone}"))),
         ("Weight", settings.weight().max(1).to_string()),
         ("Quota", or(quota, BinaryBytes(quota).to_string(), "member default")),
         ("Rate limit", or(rate.into(), format!("{rate}/s per replica"), "none")),

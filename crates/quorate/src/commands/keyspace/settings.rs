@@ -23,8 +23,8 @@ pub struct SettingArgs {
     leader_zone: Option<String>,
 
     /// Share of a member relative to other busy keyspaces, from 1 (the default) to 1000
-    #[arg(long, value_name = "NUMBER")]
-    weight: Option<u32>,
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    weight: Option<u16>,
 
     /// Size at which NOSPACE is raised, such as 2GiB or 500MB; 0 for each member's --quota-backend-bytes
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
@@ -69,7 +69,7 @@ impl SettingArgs {
             options = options.quota_bytes(bytes);
         }
         if let Some(weight) = self.weight {
-            options = options.weight(weight);
+            options = options.weight(weight.into());
         }
         if let Some(zone) = self.leader_zone {
             options = options.leader_zone(zone);

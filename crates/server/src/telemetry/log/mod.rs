@@ -109,10 +109,12 @@ fn start_with(outputs: Vec<Output>, level: Level, format: Format) -> Result<Flus
 
 fn install(level: Level, format: Format) {
     // Dependencies stay at `warn` because the network stack is very verbose at debug level. openraft's warnings are
-    // aimed at its developers; the node itself logs what an operator needs to know.
+    // aimed at its developers; the node itself logs what an operator needs to know. Two of its modules log an error
+    // for each request that a normal shutdown interrupts.
     let level = level.as_str().to_ascii_lowercase();
     let filter = EnvFilter::new(format!(
-        "warn,openraft=error,quorate={level},quorate_server={level},quorate_node={level},\
+        "warn,openraft=error,openraft::raft::stream_append=off,openraft::raft::raft_inner=off,\
+         quorate={level},quorate_server={level},quorate_node={level},\
          quorate_storage={level},quorate_wal={level},quorate_tls={level}"
     ));
     let lines = tracing_subscriber::fmt::layer().with_writer(|| FanOut).with_ansi(false);
