@@ -223,8 +223,9 @@ pub fn peak_rss_bytes(process: &Process) -> Result<u64> {
 /// Starts a relay to `target` that adds about `round_trip`, and returns it with its own address.
 pub fn delay(target: String, round_trip: Duration) -> Result<(Relay, String)> {
     let (address, one_way) = (free_address(), Delay::default());
-    // The relay's timer fires about a millisecond late.
-    one_way.set((round_trip / 2).saturating_sub(Duration::from_millis(1)));
+    // The relay's timer fires about a millisecond late. With a delay of zero, it would use no timer at all.
+    let shortest = round_trip.min(Duration::from_micros(100));
+    one_way.set((round_trip / 2).saturating_sub(Duration::from_millis(1)).max(shortest));
     Ok((Relay::start(&address, target, one_way)?, address))
 }
 
