@@ -80,8 +80,7 @@ pub(crate) async fn range(
     let mut cursor = RangeCursor::new(view, request)?;
     let (mut reply, mut read_permit) = (RangeReply::default(), read_permit.map(Arc::new));
     loop {
-        let is_paced = share.is_paced();
-        let chunk = if is_paced && reply.kvs.is_empty() {
+        let chunk = if reply.kvs.is_empty() && share.is_paced() {
             // The range may be a small one, which must not queue behind its keyspace's lists.
             let chunk = next_chunk(view, &mut cursor, KEYS_PER_STEP, SMALL_BYTES_MAX).await?;
             share.record(cost_bytes(&chunk.kvs));
@@ -102,9 +101,7 @@ pub(crate) async fn range(
             (reply.more, reply.count) = (totals.more, totals.count);
             return Ok(Some(reply));
         }
-        if let (Some(read_permit), Ok(runtime)) = (&read_permit, Handle::try_current())
-            && !is_paced
-        {
+        if let (Some(read_permit), Ok(runtime)) = (&read_permit, Handle::try_current()) {
             let mut parts = FuturesOrdered::new();
             loop {
                 while parts.len() < PARTS_IN_FLIGHT_MAX

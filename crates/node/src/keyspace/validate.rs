@@ -58,7 +58,7 @@ fn drop_iteratively(txn: Txn) {
     }
 }
 
-pub(crate) fn command_bytes(command: &Command) -> usize {
+fn command_bytes(command: &Command) -> usize {
     match command {
         Command::Txn(txn) => txn_bytes(txn, ITEM_OVERHEAD_BYTES),
         Command::LeaseCheckpoint { remaining } => remaining.len() * ITEM_OVERHEAD_BYTES,

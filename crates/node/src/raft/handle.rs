@@ -11,7 +11,7 @@ use super::network::{NetworkFactory, SnapshotSource};
 use super::purge::PurgeTarget;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
 use super::tick_grid::TickGrid;
-use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, Types};
+use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, StoredMembership, Types};
 use super::{append_stream, codec};
 use crate::common::error::{Context, FatalError};
 use crate::data_dir::storage::wal_completion;
@@ -230,11 +230,14 @@ impl<H: ApplyHooks> RaftGroup<H> {
         }
     }
 
+    /// The latest membership in the log.
+    pub(super) fn membership(&self) -> Arc<StoredMembership> {
+        self.raft.metrics().borrow_watched().membership_config.clone()
+    }
+
     /// All members of the latest membership in the log, committed or not.
     pub(crate) fn members_in_log(&self) -> BTreeSet<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
+        self.membership().nodes().map(|(id, _)| *id).collect()
     }
 
     /// Opens a stream for appends from a leader. Raft's replies are delivered in request order.
@@ -398,8 +401,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Whether the group has at most one voter, so that a leader is a quorum by itself.
     pub(crate) fn is_sole_voter(&self) -> bool {
-        let metrics = self.raft.metrics();
-        metrics.borrow_watched().membership_config.membership().voter_ids().count() <= 1
+        self.membership().voter_ids().count() <= 1
     }
 
     /// The time since a quorum last acknowledged this leader. `None` if none has, or if this member is not the leader.

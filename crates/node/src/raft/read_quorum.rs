@@ -20,7 +20,6 @@ use futures::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
-use openraft::type_config::async_runtime::watch::WatchReceiver;
 use quorate_core::{GroupId, Term};
 use quorate_proto::peer as pb;
 use std::collections::BTreeSet;
@@ -137,11 +136,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ProposeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
         }
-    }
-
-    /// The latest membership in the log.
-    pub(super) fn membership(&self) -> Arc<StoredMembership> {
-        self.raft.metrics().borrow_watched().membership_config.clone()
     }
 }
 

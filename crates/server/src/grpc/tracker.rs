@@ -52,9 +52,11 @@ impl<S: Deref<Target = SharedState>> CallTracker<S> {
         }
     }
 
-    /// The time since the call started.
-    pub fn elapsed(&self) -> Duration {
-        self.start.elapsed()
+    /// Records the time since the call started in the metrics of its keyspace, if that is a named one.
+    pub fn observe_keyspace_latency(&self) {
+        if self.requester.keyspace.is_some() {
+            self.budget.traffic.observe(self.method, self.start.elapsed());
+        }
     }
 
     /// Counts a message from the client.

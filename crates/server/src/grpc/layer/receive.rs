@@ -27,12 +27,9 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
                 tracker.received(&message);
                 check_txn_ops(method, &message, shared.txn_ops_max).map(|()| message)
             });
-            let named_budget = call.requester.keyspace.is_some().then(|| Arc::clone(&call.ctx.budget));
             let call = UnaryCall { ctx: Arc::new(call.ctx), method, requester: call.requester, message };
             let result = inner.oneshot(call).await;
-            if let Some(budget) = named_budget {
-                budget.traffic.observe(method, tracker.elapsed());
-            }
+            tracker.observe_keyspace_latency();
             match &result {
                 Ok(frame) => {
                     tracker.sent(1, frame.len());

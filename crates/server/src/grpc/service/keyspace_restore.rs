@@ -89,7 +89,8 @@ impl ResponseStream for Restore {
     }
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
-        let (shared, requester) = (Arc::clone(self.session.ctx.shared()), self.session.tracker.requester.clone());
+        let shared = Arc::clone(self.session.ctx.shared());
+        let requester = self.session.tracker.requester.clone();
         let audit = shared.audit_log(Method::KeyspaceRestore);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Starting => {
