@@ -1,7 +1,7 @@
 //! Batches writes and proposes them to Raft.
 //!
-//! Queued commands form one batch, and the leader combines the batches of all members into one log entry. There is no
-//! timer: commands that arrive while entries are in flight form the next entry.
+//! Queued commands form one batch, and the leader combines the batches of all members into one log entry. Commands that
+//! arrive while the pipeline has no room, or while the keyspace waits for its turn, form the next entry.
 
 use super::proposal::{Proposal, let_small_commands_overtake};
 use super::state::GroupState;

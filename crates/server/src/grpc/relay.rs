@@ -15,6 +15,7 @@ pub fn relayed_headers(mut headers: HeaderMap) -> HeaderMap {
     for name in ["grpc-encoding", "grpc-accept-encoding", "content-length", "host"] {
         headers.remove(name);
     }
+    // The client would take the relaying member for the leader.
     headers.remove(LEADER_HEADER);
     headers
 }

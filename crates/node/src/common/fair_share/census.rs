@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 const RECENT: Duration = Duration::from_millis(500);
 const LONG_TERM: Duration = Duration::from_secs(300);
 
-/// A keyspace is never paced below this cost per second, however many neighbours it has.
+/// The cost per second from which a keyspace counts as busy.
 const BUSY_COST_BYTES: f64 = (2 << 20) as f64;
 
 /// One request raises the recent rate to 2 a second, so a health probe does not make an idle keyspace count as quiet.
@@ -60,7 +60,7 @@ impl Census {
         self.meters.push(Meter { share: Arc::downgrade(share), ..Meter::default() });
     }
 
-    /// There is no timer, so an idle member takes no census.
+    /// Whoever asks for a standing takes the census, so it needs no timer.
     pub fn update_if_due(&mut self) {
         let elapsed = self.updated.elapsed();
         if elapsed >= INTERVAL {
