@@ -104,7 +104,11 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
             let end = node.stopped().await;
             let outcome = if matches!(end, Error::Fatal(_)) { Err(end) } else { outcome };
             return outcome.map_err(|reason| {
-                tracing::error!(%reason, "the node stopped unexpectedly");
+                if matches!(reason, Error::Removed(_)) {
+                    tracing::warn!(%reason, "the node stopped because it is no longer a member");
+                } else {
+                    tracing::error!(%reason, "the node stopped unexpectedly");
+                }
                 let retired = matches!(reason, Error::Removed(_)) && options.node.autopilot.is_some() && !rejoins;
                 if retired { StartError::retired() } else { StartError::Node(reason) }
             });
