@@ -122,7 +122,7 @@ impl Fleet {
             mib(after.rss_bytes as f64 - before.rss_bytes as f64) / replicas
         );
         println!(
-            "  CPU per 100 replicas   {:.1}% of a core",
+            "  CPU per 100 replicas   {:.2}% of a core",
             (after.cpu_percent - before.cpu_percent) * 100.0 / replicas
         );
         println!("  threads per member     {} before, {} after", before.threads / members, after.threads / members);

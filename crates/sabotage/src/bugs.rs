@@ -187,4 +187,6 @@ pub enum Rare {
 pub enum Failpoint {
     /// Leaves the reply to a transaction for its caller to build.
     DeferredReply = Rare::FlushAfterCompaction as u16 + 1,
+    /// Quiesces a group without waiting for it to be idle.
+    EarlyQuiescence,
 }

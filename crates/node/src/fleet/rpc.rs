@@ -29,6 +29,9 @@ impl Fleet {
             Kind::Report(request) => {
                 return Ok(pb::Response { report: Some(self.report(request.keyspace_id)?), ..Default::default() });
             }
+            Kind::Pulse(pulse) => {
+                return Ok(pb::Response { accepted: self.accept_pulse(&pulse), ..Default::default() });
+            }
             Kind::GroupChange(change) => return self.change_group(change).await.map(|()| pb::Response::default()),
             Kind::Upload(upload) => {
                 return Ok(match self.upload(upload).await {

@@ -13,7 +13,7 @@ const SHARES_MIN: usize = 4;
 const CACHE_BYTES_MIN: usize = 128 << 10;
 const WRITE_BUFFER_BYTES_MIN: usize = 1 << 20;
 
-/// An idle group's cost is mostly its ticks and heartbeats. With fewer, one lost heartbeat would end the leader's lease.
+/// A quiet group's cost is mostly its ticks and heartbeats. With fewer, one lost heartbeat would end the leader's lease.
 const TICKS_PER_ELECTION: u32 = 5;
 
 /// Replicas that tick together share wake-ups and socket writes, but delay requests while they run.
@@ -43,7 +43,7 @@ impl Fleet {
         }
     }
 
-    fn tick_period(&self) -> Duration {
+    pub(super) fn tick_period(&self) -> Duration {
         self.config.election_timeout / TICKS_PER_ELECTION
     }
 

@@ -195,6 +195,9 @@ impl Group {
     }
 }
 
+/// How long a quiescent replica sleeps if it has no lease to expire. A grant or a change of its role wakes it sooner.
+const QUIESCENT_TICKS: u32 = 60;
+
 /// Starts and stops the lease clock as leadership changes, and proposes the revocation of expired leases.
 pub(super) struct Driver {
     group: Weak<Group>,
@@ -298,10 +301,11 @@ impl Driver {
 
     async fn sleep(&mut self, role: &Role) {
         let now = self.state.lease_now();
-        let mut delay = self.tick;
+        let is_quiescent = self.group.upgrade().is_some_and(|group| group.raft.is_quiescent());
+        let mut delay = if is_quiescent { self.tick * QUIESCENT_TICKS } else { self.tick };
         if self.running.is_some() {
             if let Some(deadline) = self.state.leases.lock().next_deadline() {
-                delay = delay.min(deadline.saturating_sub(now).max(Duration::from_millis(1)));
+                delay = self.tick.min(deadline.saturating_sub(now).max(Duration::from_millis(1)));
             }
         } else if role.is_leader {
             // Waiting for the first entry of our term to be applied, or for a quorum.

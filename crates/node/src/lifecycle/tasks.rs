@@ -12,7 +12,7 @@ use crate::cluster::removal_probe::RemovalProbe;
 use crate::cluster::versions::{VersionMonitor, wait_for_compression_support};
 use crate::common::stop_signal::stop;
 use crate::env::{BoxFuture, Env};
-use crate::fleet::{Fleet, Host, Monitor};
+use crate::fleet::{Fleet, Host, Monitor, send_pulses};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
 use crate::integrity::scrub::{NamedGroups, Scrub};
 use crate::keyspace::Group;
@@ -54,6 +54,7 @@ impl Running {
         tasks.extend(autopilot.clone().map(|agent| tokio::spawn(agent.announce())));
         tasks.push(tokio::spawn(Host::new(fleet).run()));
         tasks.push(tokio::spawn(Monitor::new(fleet).run()));
+        tasks.push(tokio::spawn(send_pulses(Arc::downgrade(fleet))));
         tasks.push(tokio::spawn(Reconciler::new(fleet, options, autopilot.clone()).run()));
         let files = FileMonitor::new(weak(), wal.clone(), &config.data_dir, env.as_ref(), stopped.clone());
         env.spawn_dedicated("quorate-files", Box::pin(files.run()));

@@ -9,6 +9,8 @@ use super::leader_contact::LeaderContact;
 use super::log_store::LogStore;
 use super::network::{NetworkFactory, SnapshotSource};
 use super::purge::PurgeTarget;
+use super::quiescence::Quiescence;
+use super::role::{Role, is_listed, watch_role};
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
 use super::tick_grid::TickGrid;
 use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, StoredMembership, Types};
@@ -20,9 +22,8 @@ use bytes::Bytes;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::raft::TransferLeaderRequest;
-use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
-use openraft::{Instant, Raft, ServerState, Snapshot, SnapshotPolicy};
+use openraft::{Instant, Raft, Snapshot, SnapshotPolicy};
 use parking_lot::Mutex;
 use quorate_core::{GroupId, Term};
 use quorate_proto::peer as pb;
@@ -34,7 +35,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tracing::Instrument;
 
 /// Raft's timing and election settings.
 #[derive(Clone, Debug)]
@@ -42,23 +42,9 @@ pub(crate) struct RaftOptions {
     pub heartbeat: Duration,
     pub election: Duration,
     pub pre_vote: bool,
-    /// With a grid, its period replaces `heartbeat` as the interval between heartbeats.
+    /// With a grid, its period replaces `heartbeat` as the interval between heartbeats, and the group quiesces when
+    /// it is idle.
     pub ticks: Option<TickGrid>,
-}
-
-/// This member's view of the group's leadership.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Role {
-    /// The leader, if known.
-    pub leader: Option<u64>,
-    /// The current term.
-    pub term: Term,
-    /// Whether this member believes it is the leader. It may have been deposed, so reads confirm with a quorum.
-    pub is_leader: bool,
-    /// Whether this member is a learner (or in no membership at all).
-    pub is_learner: bool,
-    /// Whether Raft has stopped.
-    pub stopped: bool,
 }
 
 /// Why a proposal or a membership change failed.
@@ -81,7 +67,8 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     pub(super) raft: Raft<Types, StateMachine<H>>,
     pub(super) role: watch::Receiver<Role>,
     pub(super) peers: Arc<Peers>,
-    contact: LeaderContact,
+    pub(super) contact: LeaderContact,
+    pub(super) quiescence: Arc<Quiescence>,
     purge_target: Arc<PurgeTarget>,
     pub(super) followers: Arc<FollowerAcks>,
     pub(super) matches: Arc<FollowerMatches>,
@@ -103,6 +90,7 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
             raft: self.raft.clone(),
             role: self.role.clone(),
             contact: self.contact.clone(),
+            quiescence: self.quiescence.clone(),
             purge_target: self.purge_target.clone(),
             followers: self.followers.clone(),
             matches: self.matches.clone(),
@@ -141,6 +129,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let network = NetworkFactory::new(peers.clone(), source, options, purge_target.clone(), followers.clone());
         let matches = network.matches.clone();
         let leadership_ended = network.leadership_ended.clone();
+        let is_muted = network.is_muted.clone();
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
@@ -152,6 +141,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             raft,
             role,
             contact,
+            quiescence: Arc::default(),
             purge_target,
             followers,
             matches,
@@ -166,7 +156,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             last_index_at_start,
         };
         if let Some(grid) = options.ticks {
-            tokio::spawn(grid.drive(started.clone()));
+            tokio::spawn(grid.drive(started.clone(), is_muted));
         }
         Ok(started)
     }
@@ -197,6 +187,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         term: Term,
         done: impl FnOnce(Result<(), ProposeError>) + Send + 'static,
     ) {
+        self.wake().await;
         let responder = Callback::new(move |result: openraft::raft::ClientWriteResult<Types>| {
             done(match result {
                 Ok(_) => Ok(()),
@@ -265,6 +256,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
     pub(crate) async fn vote(&self, request: pb::VoteRequest, pre_vote: bool) -> Result<pb::VoteReply, FatalError> {
         check_not_fenced(&self.store, request.last_log_id.map_or(0, |last| last.index))?;
         let own_vote = self.raft.server_metrics().borrow_watched().vote;
+        if pre_vote && self.has_recent_pulse() {
+            return Ok(pb::VoteReply { vote: Some(codec::vote_to_pb(&own_vote)), granted: false, last_log_id: None });
+        }
         let request = codec::vote_request_from_pb(request, own_vote)?;
         let response = if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         Ok(codec::vote_response_to_pb(&response.map_err(io::Error::other)?))
@@ -275,6 +269,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let from = codec::vote_from_pb(
             request.from_leader.ok_or_else(|| codec::invalid("leadership transfer request has no vote"))?,
         );
+        self.contact.record_transfer(Term::new(from.leader_id().term));
         let request =
             TransferLeaderRequest::new(from, request.to_node_id, request.last_log_id.map(codec::log_id_from_pb));
         match self.raft.handle_transfer_leader(request).await {
@@ -354,12 +349,16 @@ impl<H: ApplyHooks> RaftGroup<H> {
         if !role.is_leader {
             return false;
         }
+        self.wake().await;
         // An error means that Raft has stopped, so no response arrives.
         let _ = self.raft.trigger().heartbeat().await;
         let transferee = [BTreeSet::from([to])];
         let responded = self.followers.majority(self.id, role.term, asked, &transferee);
-        tokio::time::timeout(self.election, responded).await.is_ok()
-            && self.raft.trigger().transfer_leader(to).await.is_ok()
+        if tokio::time::timeout(self.election, responded).await.is_err() {
+            return false;
+        }
+        self.contact.record_transfer(role.term);
+        self.raft.trigger().transfer_leader(to).await.is_ok()
     }
 
     /// The match index of each member. Leader only.
@@ -406,9 +405,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// The time since a quorum last acknowledged this leader. `None` if none has, or if this member is not the leader.
     pub(crate) fn since_quorum_ack(&self) -> Option<Duration> {
-        let metrics = self.raft.metrics();
-        let acked = metrics.borrow_watched().last_quorum_acked?;
-        Some(acked.elapsed())
+        let acked = self.raft.metrics().borrow_watched().last_quorum_acked?;
+        Some(acked.elapsed().min(self.quiescence.since_quorum_ack().unwrap_or(Duration::MAX)))
     }
 
     /// The time since each peer last responded, omitting peers that never have. Leader only.
@@ -416,7 +414,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let responses = metrics.heartbeat.iter().flatten();
-        responses.filter_map(|(id, at)| Some((*id, at.as_ref()?.elapsed()))).collect()
+        let since_pulse = |id| self.quiescence.since_response(id).unwrap_or(Duration::MAX);
+        responses.filter_map(|(id, at)| Some((*id, at.as_ref()?.elapsed().min(since_pulse(*id))))).collect()
     }
 
     /// Waits until the state is at least what it was before the restart. Returns false if Raft stops first.
@@ -450,7 +449,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
                 return;
             }
         }
-        self.raft.runtime_config().elect(true);
+        self.allow_campaigns();
     }
 
     /// Stops Raft.
@@ -466,6 +465,15 @@ impl<H: ApplyHooks> RaftGroup<H> {
 /// replaced after 1 to 1.3 times that timeout, which is no slower than etcd.
 const ELECTION_MIN_PERCENT: u64 = 35;
 const ELECTION_MAX_PERCENT: u64 = 65;
+
+/// A leader without a quorum sends nothing for this many leases, then tries for as long, and so on. Otherwise its
+/// heartbeats could prevent a connected quorum from electing another.
+pub(super) const MUTED_LEASES: u32 = 3;
+
+/// How long after hearing from a leader a member refuses to support another.
+pub(super) fn leader_lease(election: Duration) -> Duration {
+    election * ELECTION_MAX_PERCENT as u32 / 100
+}
 
 pub(super) fn raft_config(options: &RaftOptions) -> openraft::Config {
     let election_ms = options.election.as_millis() as u64;
@@ -487,8 +495,8 @@ pub(super) fn raft_config(options: &RaftOptions) -> openraft::Config {
         enable_pre_vote: Some(options.pre_vote),
         // A restarted leader would campaign at once, before its replica has been checked.
         enable_leader_restore: Some(false),
-        // Without this, an old leader's heartbeats can prevent a connected quorum from electing a new one.
-        quorum_loss_probe_interval: Some(election_max_ms * 3),
+        // openraft would take quiescence for a lost quorum, so the grid mutes its own groups.
+        quorum_loss_probe_interval: options.ticks.is_none().then_some(election_max_ms * u64::from(MUTED_LEASES)),
         // `purge` triggers snapshots, based on the log's size in bytes.
         snapshot_policy: SnapshotPolicy::Never,
         // A snapshot covers applied state, which is ahead of the engine's durable state. If taking one purged the log,
@@ -497,104 +505,5 @@ pub(super) fn raft_config(options: &RaftOptions) -> openraft::Config {
         install_snapshot_timeout: 600_000,
         backoff: Some("50ms".into()),
         ..openraft::Config::default()
-    }
-}
-
-/// Whether the effective membership has this replica, or `None` if it does not have this member at all.
-///
-/// Raft identifies nodes by member. While a new replica receives the log, it passes through memberships that list an
-/// earlier replica on its member. Campaigning in one of those would split the group.
-fn is_listed(metrics: &RaftServerMetrics<Types>, replica: u32) -> Option<bool> {
-    metrics.membership_config.membership().get_node(&metrics.id).map(|node| node.replica == replica)
-}
-
-fn read_role(metrics: &RaftServerMetrics<Types>, replica: u32) -> Role {
-    Role {
-        leader: metrics.current_leader,
-        term: Term::new(metrics.vote.leader_id().term),
-        is_leader: metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id),
-        is_learner: metrics.state == ServerState::Learner || is_listed(metrics, replica) == Some(false),
-        stopped: metrics.state == ServerState::Shutdown,
-    }
-}
-
-fn watch_role<H: ApplyHooks>(
-    raft: &Raft<Types, StateMachine<H>>,
-    group: GroupId,
-    replica: u32,
-    contact: LeaderContact,
-    leadership_ended: watch::Sender<()>,
-) -> watch::Receiver<Role> {
-    let metrics = raft.server_metrics();
-    let (sender, receiver) = watch::channel(read_role(&metrics.borrow_watched(), replica));
-    tokio::spawn(RoleWatcher { metrics, sender, group, replica, contact, leadership_ended }.run().in_current_span());
-    receiver
-}
-
-/// Publishes role changes while Raft runs, and a final `stopped` role when it ends.
-struct RoleWatcher {
-    metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
-    sender: watch::Sender<Role>,
-    group: GroupId,
-    replica: u32,
-    contact: LeaderContact,
-    leadership_ended: watch::Sender<()>,
-}
-
-impl RoleWatcher {
-    async fn run(mut self) {
-        loop {
-            let role = read_role(&self.metrics.borrow_watched(), self.replica);
-            self.sender.send_if_modified(|current| {
-                let changed = *current != role;
-                if changed && role.leader.is_some() {
-                    self.contact.record();
-                }
-                if current.is_leader && (!role.is_leader || role.term != current.term) {
-                    self.leadership_ended.send_replace(());
-                }
-                log_role_change(self.group, current, &role);
-                *current = role;
-                changed
-            });
-            if self.metrics.changed().await.is_err() {
-                self.leadership_ended.send_replace(());
-                self.sender.send_modify(|role| {
-                    role.is_leader = false;
-                    role.leader = None;
-                    role.stopped = true;
-                });
-                return;
-            }
-        }
-    }
-}
-
-/// Logs leader changes, which operators check first when investigating an outage. The first leader logged after a
-/// restart may be the one from before it.
-fn log_role_change(group: GroupId, before: &Role, now: &Role) {
-    let keyspace_id = (group != GroupId::DEFAULT).then_some(group.get());
-    match (before.leader, now.leader) {
-        (None, None) => {}
-        (Some(lost), None) => {
-            tracing::warn!(
-                lost = format!("{lost:x}"),
-                term = now.term.get(),
-                keyspace_id,
-                "lost the leader; waiting for an election"
-            );
-        }
-        (_, Some(leader)) => {
-            if (before.leader, before.term) != (now.leader, now.term) {
-                let me = now.is_leader;
-                tracing::info!(
-                    leader = format!("{leader:x}"),
-                    term = now.term.get(),
-                    me,
-                    keyspace_id,
-                    "there is a leader"
-                );
-            }
-        }
     }
 }

@@ -3,6 +3,7 @@
 //! Raft's state does not show this. With pre-vote, a member that loses its leader campaigns without raising its term,
 //! and keeps reporting the old leader until a peer responds.
 
+use quorate_core::Term;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,11 +17,18 @@ pub(super) struct LeaderContact {
     last: Arc<AtomicU64>,
     /// The highest commit index in a leader's messages. Raft's own is limited to the entries that this member has.
     commit_index: Arc<AtomicU64>,
+    /// The latest term whose leader has begun to transfer its leadership.
+    transferred_term: Arc<AtomicU64>,
 }
 
 impl LeaderContact {
     pub fn new() -> Self {
-        Self { start: Instant::now(), last: Arc::default(), commit_index: Arc::default() }
+        Self {
+            start: Instant::now(),
+            last: Arc::default(),
+            commit_index: Arc::default(),
+            transferred_term: Arc::default(),
+        }
     }
 
     /// Records that this member heard from a leader or became the leader.
@@ -34,6 +42,14 @@ impl LeaderContact {
 
     pub fn commit_index(&self) -> u64 {
         self.commit_index.load(Ordering::Relaxed)
+    }
+
+    pub fn record_transfer(&self, term: Term) {
+        self.transferred_term.fetch_max(term.get(), Ordering::Relaxed);
+    }
+
+    pub fn is_transferring(&self, term: Term) -> bool {
+        self.transferred_term.load(Ordering::Relaxed) == term.get()
     }
 
     /// The time since the last contact, or `None` if there was none.

@@ -67,6 +67,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         change: ChangeMembers<u64, MemberNode>,
         retain: bool,
     ) -> Result<u64, ProposeError> {
+        self.wake().await;
         Ok(self.raft.change_membership(change, retain).await.map_err(change_error)?.log_id.index())
     }
 
@@ -75,6 +76,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// openraft skips that step for a single voter. The removal would then need no majority of the old voters, so a
     /// leader could remove its only follower without that ever hearing of it.
     async fn begin_removal(&self, leaving: u64) -> Result<(), ProposeError> {
+        self.wake().await;
         let current = self.membership();
         let [voters] = current.membership().get_joint_config().as_slice() else { return Ok(()) };
         let remaining = voters - &BTreeSet::from([leaving]);

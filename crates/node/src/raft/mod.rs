@@ -16,8 +16,10 @@ mod membership;
 mod network;
 mod offline;
 mod purge;
+mod quiescence;
 mod read_quorum;
 mod reply;
+mod role;
 mod runtime;
 mod snapshot_sender;
 mod state_machine;
@@ -32,9 +34,11 @@ pub(crate) use codec::{
     members_of, membership_body, membership_index, sole_voter_membership, vote_of,
 };
 pub(crate) use fence::{check_not_fenced, new_group_start};
-pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions, Role};
+pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions};
 pub(crate) use offline::{apply_whole_log, apply_whole_log_in_memory, raise_term};
+pub(crate) use quiescence::Quiescence;
 pub(crate) use reply::{AppliedReply, DeferredReply};
+pub(crate) use role::Role;
 pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes};
 pub(crate) use tick_grid::TickGrid;
 pub(crate) use types::{LogId, MemberNode};

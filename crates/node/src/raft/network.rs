@@ -33,7 +33,7 @@ use quorate_storage::Store;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -63,6 +63,8 @@ pub(super) struct NetworkFactory {
     pub(super) matches: Arc<FollowerMatches>,
     /// Ends the streams that are open.
     pub(super) leadership_ended: watch::Sender<()>,
+    /// Fails all appends while it is set; see [`MUTED_LEASES`](super::handle::MUTED_LEASES).
+    pub(super) is_muted: Arc<AtomicBool>,
 }
 
 impl NetworkFactory {
@@ -83,6 +85,7 @@ impl NetworkFactory {
             followers,
             matches: Arc::default(),
             leadership_ended: watch::Sender::default(),
+            is_muted: Arc::default(),
         }
     }
 
@@ -105,6 +108,7 @@ impl NetworkFactory {
             followers: self.followers.clone(),
             matches: self.matches.clone(),
             leadership_ended: self.leadership_ended.clone(),
+            is_muted: self.is_muted.clone(),
             is_heartbeat,
             timed_out_bytes: AtomicUsize::default(),
         }
@@ -137,6 +141,7 @@ pub(super) struct Network {
     followers: Arc<FollowerAcks>,
     matches: Arc<FollowerMatches>,
     leadership_ended: watch::Sender<()>,
+    is_muted: Arc<AtomicBool>,
     /// Whether this client sends only heartbeats.
     is_heartbeat: bool,
     /// Bytes of appends that timed out. They may still be queued on the link, ahead of new requests.
@@ -166,6 +171,9 @@ impl Network {
     }
 
     fn encode_append(&self, request: &AppendEntriesRequest<Types>) -> Result<pb::Append, RPCError<Types>> {
+        if self.is_muted.load(Relaxed) {
+            return Err(RPCError::Unreachable(Unreachable::from_string("this leader has lost its quorum")));
+        }
         // If a deposed leader paired its old entries with a newer leader's commit, the follower would apply entries
         // that were overwritten. openraft has had that bug (its issue 2245).
         let term = request.vote.leader_id().term;
@@ -387,7 +395,8 @@ impl RaftNetworkV2<Types> for Network {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let ended = self.leadership_ended.subscribe();
-        let appends = Appends { network: self, input: Some(input), inflight: VecDeque::new() };
+        // Boxed, because the stream moves its state for every result.
+        let appends = Box::new(Appends { network: self, input: Some(input), inflight: VecDeque::new() });
         let stream = futures::stream::unfold(Some((appends, ended)), |state| async move {
             let (mut appends, mut ended) = state?;
             // openraft polls a stream to its end even after it has stopped, which would keep the store open.

@@ -64,6 +64,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ///
     /// If the read arrived at another member, `reader` is the term that it had afterwards.
     pub(crate) async fn read_index(&self, reader: Option<pb::ReplicaTerm>) -> Result<LogId, ProposeError> {
+        self.wake().await;
         // openraft responds at once within its lease. That only supplies the index, and confirms nothing.
         let id = self.read_log_id(LinearizerOption::new(None, true)).await?;
         let mut evidence = Evidence { term: id.term, membership: self.membership(), members: [self.id].into() };
@@ -129,7 +130,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     }
 
     /// The commit index, or this leader's first entry if that is later.
-    async fn read_log_id(&self, option: LinearizerOption) -> Result<LogId, ProposeError> {
+    pub(super) async fn read_log_id(&self, option: LinearizerOption) -> Result<LogId, ProposeError> {
         match self.raft.get_read_log_id(option).await {
             Ok((read, _applied)) => Ok(LogId::from(*read.log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 const TICK: Duration = Duration::from_millis(5);
 /// Several ticks, so that a script can act while a message is in flight.
-const LINK_DELAY_MS: u64 = 15;
+pub const LINK_DELAY_MS: u64 = 15;
 /// In simulated time.
 const TIMEOUT: Duration = Duration::from_secs(30);
 

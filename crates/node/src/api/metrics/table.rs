@@ -28,6 +28,9 @@ pub(super) const ROWS: &[Row] = &[
     })
     .unlabelled("quorate_is_stalled")
     .for_every_replica(),
+    gauge("is_quiescent", "Whether the keyspace is idle and has stopped its own heartbeats.", |it| {
+        it.group.raft.is_quiescent().to_f64()
+    }),
     counter("leader_changes_total", "Leader changes seen.", |it| it.counters.leader_changes.to_f64())
         .unlabelled("etcd_server_leader_changes_seen_total")
         .for_every_replica(),

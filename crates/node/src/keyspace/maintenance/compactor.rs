@@ -27,18 +27,32 @@ pub(super) struct Compactor {
     next_step: Instant,
     /// The store's compacted revision at the last run.
     compacted: Revision,
+    /// Whether the last step found work.
+    is_busy: bool,
 }
 
 impl Compactor {
     pub(super) fn new(store: Arc<Store>, options: &MaintenanceOptions, now: Instant) -> Self {
         let (batch_size, step_interval) = (options.compaction_batch, options.compaction_pause);
         let defragmenter = Defragmenter::new(store.clone());
-        Self { store, defragmenter, batch_size, step_interval, next_step: now, compacted: Revision::ZERO }
+        Self {
+            store,
+            defragmenter,
+            batch_size,
+            step_interval,
+            next_step: now,
+            compacted: Revision::ZERO,
+            is_busy: true,
+        }
     }
 
     /// How long the maintenance loop may sleep.
     pub(super) fn delay(&self) -> Duration {
         self.next_step.saturating_duration_since(Instant::now()).clamp(Duration::from_millis(1), IDLE_INTERVAL)
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.is_busy || !self.store.compaction_done(self.store.compacted())
     }
 
     /// A new compaction is due at once, because a caller may be waiting for it.
@@ -67,6 +81,7 @@ impl Compactor {
                 write_back.record_background_work(step_began.elapsed());
             }
             if !busy || late <= self.step_interval || began.elapsed() >= COMPACTION_TIME_MAX {
+                self.is_busy = busy;
                 self.next_step = step_began + if busy { self.step_interval } else { IDLE_INTERVAL };
                 return Ok(());
             }

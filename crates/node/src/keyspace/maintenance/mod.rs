@@ -17,6 +17,7 @@ pub(super) use write_back::WRITE_BACK_BYTES;
 use crate::common::DISK_FULL_BACKOFF;
 use crate::common::config::FsyncObserver;
 use crate::keyspace::{Group, GroupState};
+use crate::raft::TickGrid;
 use compactor::Compactor;
 use compressor::Compressor;
 use quorate_storage::StorageError;
@@ -33,6 +34,10 @@ const WRITE_BACK_DELAY: Duration = Duration::from_millis(50);
 
 /// How often maintenance runs when idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A quiescent replica runs only once in this many intervals, because asking the engine and the file system for their
+/// sizes would be most of its cost.
+const QUIESCENT_INTERVALS: u32 = 30;
 
 /// Maintenance intervals and limits.
 #[derive(Clone, Debug)]
@@ -101,7 +106,7 @@ impl Maintenance {
                     }
                     false
                 }
-                () = tokio::time::sleep(self.compactor.delay()) => false,
+                () = self.sleep() => false,
             };
             let result = if stopping { self.write_back.flush().map(|_| ()) } else { self.step().await };
             if let Err(error) = &result
@@ -132,6 +137,30 @@ impl Maintenance {
                 return;
             }
         }
+    }
+
+    /// Waits until the next step is due, if nothing is applied meanwhile.
+    async fn sleep(&self) {
+        if self.grid_if_resting().is_none() {
+            return tokio::time::sleep(self.compactor.delay()).await;
+        }
+        for _ in 0..QUIESCENT_INTERVALS {
+            let Some(grid) = self.grid_if_resting() else { return };
+            tokio::time::sleep_until(grid.next_after(Instant::now())).await;
+        }
+    }
+
+    /// If this replica is quiescent and nothing waits for its maintenance, the instants at which to check that again.
+    /// Replicas share them, so that the thread wakes once for many.
+    fn grid_if_resting(&self) -> Option<TickGrid> {
+        let group = self.group.upgrade()?;
+        let grid = group.options.raft.ticks.filter(|_| group.raft.is_quiescent())?;
+        let is_needed = self.compactor.has_work()
+            || self.write_back.is_dirty()
+            || self.space.is_low()
+            || !self.state.store.alarms().is_empty()
+            || group.log.last_pinning(self.wal_keep_bytes).is_some();
+        (!is_needed).then_some(TickGrid { period: IDLE_INTERVAL, ..grid })
     }
 
     async fn step(&mut self) -> Result<(), StorageError> {

@@ -57,6 +57,10 @@ impl WriteBack {
         self.unflushed_work += took;
     }
 
+    pub(super) fn is_dirty(&self) -> bool {
+        self.dirty
+    }
+
     /// Writes back, and flushes if due. After a flush, returns the last log index that is durable in the engine.
     pub(super) fn step(&mut self, space: &SpaceMonitor) -> Result<Option<u64>, StorageError> {
         let applied = self.state.applied().index;

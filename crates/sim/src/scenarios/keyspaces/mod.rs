@@ -1,9 +1,11 @@
-//! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members and [`incidents`].
+//! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, [`incidents`] and
+//! [`quiescence`].
 
 mod catalog_only;
 mod convergence;
 mod failures;
 mod incidents;
+mod quiescence;
 mod scripted;
 
 use super::fleet::Fleet;

@@ -1,0 +1,133 @@
+//! Idle keyspaces stop their heartbeats, and still notice every failure as soon as they would with them.
+
+use super::scripted::{assert_value, put, start};
+use super::settings;
+use crate::scenarios::cluster::LINK_DELAY_MS;
+use crate::scenarios::fleet::Fleet;
+use quorate_node::Node;
+use std::time::Duration;
+
+const NAME: &str = "idle";
+
+const ROUND_TRIP: Duration = Duration::from_millis(2 * LINK_DELAY_MS);
+
+/// A keyspace that has quiesced on three machines.
+struct Idle {
+    fleet: Fleet,
+    leader: usize,
+    followers: [usize; 2],
+    election: Duration,
+}
+
+impl Idle {
+    fn start() -> Self {
+        let mut fleet = start("abc", 3, |_| {});
+        fleet.create_keyspace(NAME, settings(3, ""));
+        fleet.wait_healthy();
+        put(&mut fleet, NAME, "first");
+        let election = fleet.cluster.machines[0].config_mut().election_timeout;
+        let mut idle = Self { fleet, leader: 0, followers: [1, 2], election };
+        idle.quiesce();
+        idle
+    }
+
+    #[track_caller]
+    fn quiesce(&mut self) {
+        self.fleet.run_for(self.election * 8);
+        assert_eq!([0, 1, 2].map(|machine| self.metric(machine, "is_quiescent")), [1; 3]);
+        self.leader = (0..3).find(|machine| self.replica(*machine).leads()).unwrap();
+        self.followers = [(self.leader + 1) % 3, (self.leader + 2) % 3];
+    }
+
+    fn replica(&self, machine: usize) -> Node {
+        let replicas = self.fleet.cluster.handles[machine].node().unwrap().local_replicas();
+        replicas.into_iter().map(|(_, replica)| replica).find(|replica| replica.keyspace_name() == NAME).unwrap()
+    }
+
+    fn metric(&mut self, machine: usize, name: &str) -> u64 {
+        let series = format!("quorate_keyspace_{name}{{keyspace=\"{NAME}\"}} ");
+        // Only the machine's own runtime has its clock.
+        let text = self.fleet.cluster.call(machine, |node| async move { node.metrics_text() });
+        text.lines().find_map(|line| line.strip_prefix(&series)).unwrap().parse().unwrap()
+    }
+
+    fn term(&self) -> u64 {
+        self.replica(self.leader).header().raft_term.get()
+    }
+
+    fn block(&self, from: usize, to: usize) {
+        self.fleet.cluster.network.set_link(from, to, |link| link.blocked = true);
+    }
+
+    fn a_follower_leads(&self) -> bool {
+        self.followers.iter().any(|machine| self.replica(*machine).leads())
+    }
+}
+
+#[test]
+fn a_quiescent_keyspace_stays_healthy_and_serves_at_once_under_the_same_leader() {
+    let mut idle = Idle::start();
+    let term = idle.term();
+    idle.fleet.run_for(Duration::from_secs(12));
+    idle.fleet.check_healthy().unwrap();
+    for request in [put, assert_value] {
+        idle.quiesce();
+        let began = idle.fleet.cluster.now;
+        request(&mut idle.fleet, NAME, "second");
+        let took = idle.fleet.cluster.now - began;
+        // To the leader, its heartbeats, and its quorum.
+        assert!(took < ROUND_TRIP * 7 / 2, "{took:?} of simulated time");
+        assert_eq!(idle.metric(idle.leader, "is_quiescent"), 0);
+    }
+    assert_eq!(idle.term(), term);
+}
+
+#[test]
+fn a_dead_leader_is_replaced_without_any_request() {
+    let mut idle = Idle::start();
+    idle.fleet.cluster.machines[idle.leader].kill();
+    idle.fleet.run_for(idle.election * 3 / 2);
+    assert!(idle.a_follower_leads());
+    assert_value(&mut idle.fleet, NAME, "first");
+}
+
+#[test]
+fn a_leader_that_can_send_but_not_receive_is_replaced_and_reports_no_quorum() {
+    let mut idle = Idle::start();
+    idle.followers.into_iter().for_each(|follower| idle.block(follower, idle.leader));
+    idle.fleet.run_for(idle.election * 11 / 10);
+    assert_eq!(idle.metric(idle.leader, "has_leader"), 0);
+    idle.fleet.run_for(idle.election);
+    assert!(idle.a_follower_leads());
+}
+
+#[test]
+fn a_follower_that_loses_its_link_to_the_leader_does_not_depose_it() {
+    let mut idle = Idle::start();
+    let term = idle.term();
+    idle.block(idle.leader, idle.followers[0]);
+    idle.fleet.run_for(idle.election * 3);
+    assert_eq!(idle.followers.map(|machine| idle.metric(machine, "has_leader")), [0, 1]);
+    assert_eq!(idle.term(), term);
+}
+
+#[test]
+fn a_follower_that_restarts_between_two_pulses_serves_again() {
+    let mut idle = Idle::start();
+    let term = idle.term();
+    idle.fleet.cluster.machines[idle.followers[0]].kill();
+    idle.fleet.boot(&[idle.followers[0]]);
+    idle.fleet.wait_healthy();
+    idle.quiesce();
+    assert_eq!(idle.term(), term);
+}
+
+#[test]
+fn leadership_moves_without_waiting_for_an_election_timeout() {
+    let mut idle = Idle::start();
+    let leader = idle.replica(idle.leader);
+    let transferee = idle.replica(idle.followers[0]).member_id();
+    let began = idle.fleet.cluster.now;
+    idle.fleet.cluster.call(idle.leader, move |_| async move { leader.move_leader(transferee).await }).unwrap();
+    assert!(idle.fleet.cluster.now - began < idle.election / 5);
+}
