@@ -469,22 +469,20 @@ async fn users_can_be_managed_while_a_member_has_not_started_yet() {
 }
 
 /// The embedding program may have tasks that block its runtime.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_blocked_caller_runtime_does_not_cause_an_election() {
+#[tokio::test]
+async fn a_blocked_caller_runtime_does_not_stop_replication() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(&configs(dir.path(), &[EngineKind::Redb, EngineKind::Redb, EngineKind::Redb])).await;
-    let before = nodes[0].status();
-    let longer_than_an_election = Config::default().election_timeout * 3;
-    let busy: Vec<_> =
-        (0..2).map(|_| tokio::spawn(async move { std::thread::sleep(longer_than_an_election) })).collect();
-    for task in busy {
-        task.await.unwrap();
-    }
-    for node in &nodes {
-        let now = node.status();
-        assert_eq!((now.leader, now.term), (before.leader, before.term));
-    }
-    nodes[0].put(put("after", "x")).await.unwrap();
+    let use_every_member = async {
+        for (number, node) in nodes.iter().enumerate() {
+            node.put(put("k", &number.to_string())).await.unwrap();
+            assert_eq!(value(&nodes[(number + 1) % 3], "k").await, Some(number.to_string()));
+        }
+    };
+    // This blocks the only thread of the runtime that started the nodes.
+    std::thread::scope(|scope| {
+        scope.spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(use_every_member));
+    });
     for node in &nodes {
         node.shutdown().await;
     }

@@ -112,8 +112,11 @@ async fn the_leader_detects_a_diverged_member() {
         .quorate_flag("--experimental-initial-corrupt-check=false")
         .quorate_flag("--corrupt-check-time=1s");
     let Some(mut cluster) = start(spec).await else { return };
-    // Several checks have run by now, without a false alarm.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !(0..3).any(|member| cluster.log(member).contains("corruption check passed")) {
+        assert!(Instant::now() < deadline, "no check has passed");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     assert_eq!(corrupt_alarms(&cluster.client(0)).await, [0; 0]);
     corrupt_member(&mut cluster, 0).await;
     cluster.wait_serving().await;
@@ -358,7 +361,7 @@ async fn a_single_member_reports_corruption_and_serves_no_wrong_value() {
 
 /// Waits until the index checkpoint is complete. Startup then reads no records, so corruption is detected only by the
 /// first read.
-async fn wait_checkpoint(cluster: &Cluster, member: usize) {
+pub async fn wait_checkpoint(cluster: &Cluster, member: usize) {
     let (address, deadline) = (cluster.endpoint(member).replace("http://", ""), Instant::now() + WAIT_TIMEOUT);
     loop {
         let page = http::request(&address, "GET /metrics").await.expect("metrics").body;

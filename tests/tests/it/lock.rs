@@ -2,7 +2,7 @@
 //! eventually acquires it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
@@ -11,8 +11,6 @@ use quorate_tests::client::{Client, bytes};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 
 const CLIENTS: usize = 8;
-/// How many times each client acquires the lock.
-const ROUNDS: usize = 12;
 /// The timeout for the whole test, including one election per kill.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -45,14 +43,14 @@ impl Worker {
         }
     }
 
-    async fn run(mut self, holders: Arc<AtomicUsize>, newest: Arc<AtomicI64>) {
+    async fn run(mut self, holders: Arc<AtomicUsize>, newest: Arc<AtomicI64>, is_done: Arc<AtomicBool>) {
         let grant = LeaseGrantRequest { ttl: 600, id: 0 };
         self.lease = self
             .retry("grant", move |client, _| async move {
                 client.with_deadline(client.lease().lease_grant(grant)).await.map(|granted| granted.id)
             })
             .await;
-        for _ in 0..ROUNDS {
+        while !is_done.load(Ordering::SeqCst) {
             let held = self
                 .retry("lock", |client, lease| async move {
                     let request = LockRequest { name: bytes("l"), lease };
@@ -78,19 +76,29 @@ async fn the_lock_is_exclusive_while_leaders_are_killed() {
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
     let (holders, newest) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicI64::new(0)));
     let deadline = Instant::now() + WAIT_TIMEOUT;
+    let is_done = Arc::new(AtomicBool::new(false));
     let mut workers = tokio::task::JoinSet::new();
     for endpoint_index in 0..CLIENTS {
         let worker = Worker { endpoints: cluster.endpoints(), endpoint_index, lease: 0, deadline };
-        workers.spawn(worker.run(holders.clone(), newest.clone()));
+        workers.spawn(worker.run(holders.clone(), newest.clone(), is_done.clone()));
     }
+    // Each turn at the lock takes two revisions.
+    let wait_for_turns = async || {
+        let target = newest.load(Ordering::SeqCst) + 4 * CLIENTS as i64;
+        while newest.load(Ordering::SeqCst) < target {
+            assert!(Instant::now() < deadline, "the lock has stopped changing hands");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
     for _ in 0..2 {
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        wait_for_turns().await;
         let leader = cluster.wait_leader().await;
         cluster.kill9(leader);
-        tokio::time::sleep(Duration::from_millis(1500)).await;
+        wait_for_turns().await;
         cluster.restart(leader);
         cluster.wait_member_serving(leader).await;
     }
+    is_done.store(true, Ordering::SeqCst);
     while let Some(outcome) = workers.join_next().await {
         outcome.expect("every client acquires the lock");
     }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
@@ -60,7 +59,7 @@ async fn a_flipped_bit_is_found_in_every_kind_of_file(engines: Engines) {
     let (code, printed) = quorate.run_failing(&verify);
     assert!(code == Some(1) && printed.contains("in use by another process"), "{printed}");
     // An idle member checkpoints its index to the engine.
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    crate::corruption::wait_checkpoint(&cluster, 0).await;
     cluster.terminate(0).await;
 
     let before = files(&dir);
