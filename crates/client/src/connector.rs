@@ -1,8 +1,8 @@
 //! Opens one HTTP/2 connection: the socket, TLS, the exchange of SETTINGS, and the check for keyspace support.
 
 use std::future::{Ready, ready};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
@@ -10,7 +10,7 @@ use std::{fmt, io};
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use quorate_endpoint::{Endpoint, Stream};
+use quorate_endpoint::{Endpoint, Stream, TlsClient};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint as Settings};
@@ -18,47 +18,14 @@ use tower_service::Service;
 
 use crate::handshake::{HandshakeError, ObservedStream};
 use crate::selection::Selection;
-use crate::{ConnectOptions, Error, TlsOptions};
+use crate::tls::Tls;
+use crate::{ConnectOptions, Error};
 
 /// The prefix of the error for a plaintext connection to a TLS server.
 pub(crate) const SPEAKS_TLS: &str = "the server speaks TLS";
 
 /// See [`ConnectOptions::dialer`].
 pub(crate) type Dialer = dyn Fn(&Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync;
-
-/// The TLS configuration shared by all endpoints of a client.
-#[derive(Debug)]
-pub(crate) struct Tls {
-    options: Option<TlsOptions>,
-    client: OnceLock<quorate_tls::Client>,
-}
-
-impl Tls {
-    /// With options, loads the files immediately, so that a bad file is reported even if no endpoint uses TLS. Without
-    /// options, the system's root certificates are loaded on first use.
-    pub(crate) fn new(options: Option<TlsOptions>) -> Result<Self, Error> {
-        let tls = Tls { options, client: OnceLock::new() };
-        if tls.is_configured() {
-            tls.client()?;
-        }
-        Ok(tls)
-    }
-
-    /// Whether endpoints without a scheme use TLS.
-    pub(crate) fn is_configured(&self) -> bool {
-        self.options.is_some()
-    }
-
-    fn client(&self) -> Result<quorate_tls::Client, Error> {
-        if let Some(client) = self.client.get() {
-            return Ok(client.clone());
-        }
-        let options = self.options.clone().unwrap_or_default().into_inner();
-        let client = quorate_tls::Client::new("servers", options)
-            .map_err(|error| Error::InvalidArgument(format!("TLS cannot be set up: {error}")))?;
-        Ok(self.client.get_or_init(|| client).clone())
-    }
-}
 
 /// A connection on which the server's SETTINGS have arrived.
 #[derive(Debug, Clone)]
@@ -78,7 +45,7 @@ impl Established {
 pub(crate) struct Connector {
     endpoint: Endpoint,
     settings: Settings,
-    tls: Option<quorate_tls::Client>,
+    tls: Option<TlsClient>,
     dialer: Option<Arc<Dialer>>,
     named_keyspace: Option<Selection>,
     timeout: Duration,
@@ -128,7 +95,7 @@ impl Connector {
         self.establish(self.tls.as_ref()).await
     }
 
-    async fn establish(&self, tls: Option<&quorate_tls::Client>) -> io::Result<Established> {
+    async fn establish(&self, tls: Option<&TlsClient>) -> io::Result<Established> {
         let stream = match &self.dialer {
             Some(dialer) => dialer(&self.endpoint).await?,
             None => self.endpoint.dial(tls, |socket| socket.set_nodelay(true)).await?,

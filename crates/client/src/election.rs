@@ -8,6 +8,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::error::text;
 use crate::session::{QueueEntry, Session};
+use crate::store::Store;
 use crate::{Client, Compare, Error, Op, PutOptions, Txn};
 
 /// The delay before an observer reopens a failed stream.
@@ -67,7 +68,7 @@ impl Leadership {
         let session = self.entry.session();
         let put = PutOptions::new().lease(session.lease());
         let txn = Txn::new().when([self.is_held()]).then([Op::put(self.key(), value, put)]);
-        if session.client.txn(txn).await?.succeeded { Ok(()) } else { Err(self.entry.deleted_error()) }
+        if session.store.txn(txn).await?.succeeded { Ok(()) } else { Err(self.entry.deleted_error()) }
     }
 
     /// Waits until the session is lost, which ends the leadership, and returns the reason.

@@ -16,7 +16,8 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint as Settings};
 
 use crate::connection::{Connection, State};
-use crate::connector::{Connector, Tls};
+use crate::connector::Connector;
+use crate::tls::Tls;
 use crate::{ConnectOptions, Error};
 
 const EJECTION_MIN: Duration = Duration::from_millis(250);
@@ -281,7 +282,7 @@ mod tests {
     use super::*;
 
     fn endpoints(n: usize) -> Endpoints {
-        let (options, tls) = (ConnectOptions::new(), Tls::new(None).unwrap());
+        let (options, tls) = (ConnectOptions::new(), Tls::new(&ConnectOptions::new()).unwrap());
         let list = (0..n).map(|i| Arc::new(Backend::new(&format!("host{i}:1"), &options, &tls).unwrap())).collect();
         let endpoints = Endpoints::new(list).unwrap();
         endpoints.next_index.store(0, Ordering::Relaxed);
@@ -319,7 +320,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connected_replicas_share_all_calls_while_one_is_healthy() {
-        let tls = Tls::new(None).unwrap();
+        let tls = Tls::new(&ConnectOptions::new()).unwrap();
         let backend = |address, options| Arc::new(Backend::new(address, options, &tls).unwrap());
         let (unopened, open) = (ConnectOptions::new(), ConnectOptions::new().connector(|to| Ok(to.connect_lazy())));
         let (both, replica) = (backend("host1:1", &open), backend("host2:1", &open));

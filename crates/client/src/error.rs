@@ -86,6 +86,16 @@ pub enum Error {
         /// Why the lease was lost.
         reason: String,
     },
+
+    /// A typed value could not be decoded or encoded. Nothing was written.
+    #[error("invalid value for key {:?}: {reason}", String::from_utf8_lossy(.key))]
+    #[non_exhaustive]
+    InvalidValue {
+        /// The key.
+        key: Vec<u8>,
+        /// What is wrong, and where in the value.
+        reason: String,
+    },
 }
 
 impl Error {
@@ -96,7 +106,10 @@ impl Error {
                 Some(*code)
             }
             Error::WatchCompacted { .. } => Some(Code::OutOfRange),
-            Error::InvalidArgument(_) | Error::WatchCanceled { .. } | Error::LeaseLost { .. } => None,
+            Error::InvalidArgument(_)
+            | Error::WatchCanceled { .. }
+            | Error::LeaseLost { .. }
+            | Error::InvalidValue { .. } => None,
         }
     }
 
@@ -286,7 +299,7 @@ fn is_unprocessed_stream(source: &(dyn StdError + 'static)) -> bool {
 
 /// Whether an error message means that the server rejected the TLS handshake or expected one.
 pub(crate) fn is_tls_rejection(text: &str) -> bool {
-    text.contains(quorate_tls::REFUSED) || text.contains(SPEAKS_TLS)
+    crate::tls::is_refusal(text) || text.contains(SPEAKS_TLS)
 }
 
 /// Appends the innermost cause to the status message, which is often just "transport error".

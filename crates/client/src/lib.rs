@@ -20,6 +20,8 @@
 //! # }
 //! ```
 //!
+//! The [`store`] module adds typed values, `update` and mirrors, in a trait that an embedded keyspace implements too.
+//!
 //! # Behaviour
 //!
 //! - **Load balancing.** Calls go to the endpoints in round-robin order. An endpoint that fails is skipped for a period
@@ -67,6 +69,8 @@ pub mod raw;
 mod selection;
 mod session;
 mod span;
+pub mod store;
+#[cfg_attr(not(feature = "tls"), path = "without_tls.rs")]
 mod tls;
 mod transport;
 mod txn;
@@ -94,6 +98,7 @@ pub use quorate_proto::quorate_v1::{
 };
 pub use quorate_proto::v3electionpb::LeaderResponse;
 pub use session::Session;
+#[cfg(feature = "tls")]
 pub use tls::TlsOptions;
 pub use tonic::Code;
 pub use txn::{Compare, Is, Op, OpResponse, Txn, TxnResponse};

@@ -7,9 +7,11 @@ use std::{fmt, io};
 use quorate_endpoint::Stream;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::Error;
+#[cfg(feature = "tls")]
+use crate::TlsOptions;
 use crate::connector::Dialer;
 use crate::selection::Selection;
-use crate::{Error, TlsOptions};
 
 type Connector = dyn Fn(Endpoint) -> Result<Channel, tonic::transport::Error> + Send + Sync;
 
@@ -33,6 +35,7 @@ pub struct ConnectOptions {
     pub(crate) zone: Option<String>,
     pub(crate) keyspace: Option<String>,
     pub(crate) direct: bool,
+    #[cfg(feature = "tls")]
     pub(crate) tls: Option<TlsOptions>,
     pub(crate) connector: Option<Arc<Connector>>,
     pub(crate) dialer: Option<Arc<Dialer>>,
@@ -53,6 +56,7 @@ impl ConnectOptions {
             zone: None,
             keyspace: None,
             direct: true,
+            #[cfg(feature = "tls")]
             tls: None,
             connector: None,
             dialer: None,
@@ -135,6 +139,7 @@ impl ConnectOptions {
 
     /// Sets the TLS options, and enables TLS for endpoints without a scheme. `http` endpoints stay plaintext. `https`
     /// endpoints always use TLS, by default with [`TlsOptions::new`].
+    #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: TlsOptions) -> Self {
         self.tls = Some(tls);
         self

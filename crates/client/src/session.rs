@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::text;
 use crate::lease::{KeepAlive, lost};
+use crate::store::{AnyStore, Store};
 use crate::{Client, Compare, Error, Is, Op, OpResponse, PutOptions, Txn, TxnResponse, WatchOptions};
 
 /// The delay before retrying a request after a timeout or an unavailable cluster.
@@ -52,22 +53,11 @@ impl Client {
     /// # Errors
     /// As for [`lease_grant`](Client::lease_grant) and [`lease_keep_alive`](Client::lease_keep_alive).
     pub async fn session(&self, ttl_seconds: i64) -> Result<Session, Error> {
-        let lease = self.lease_grant(ttl_seconds).await?.id;
-        let keep_alive = self.lease_keep_alive(lease).await?;
-        let state = keep_alive.state();
-        let shared = Shared {
-            client: self.clone(),
-            runtime: Handle::current(),
-            keep_alive,
-            state,
-            key_count: AtomicU64::new(0),
-            closed: AtomicBool::new(false),
-        };
-        Ok(Session { shared: Arc::new(shared) })
+        Session::start(self.to_any(), ttl_seconds).await
     }
 }
 
-/// A lease that is kept alive for locks and elections. Created by [`Client::session`].
+/// A lease that is kept alive for locks and elections. Created by [`Client::session`] or [`Store::session`].
 ///
 /// Clones, lock guards and leaderships all keep the session alive. When the last of them is dropped, the lease is
 /// revoked in the background, which deletes the session's keys. Call [`Session::close`] to wait for the revocation.
@@ -77,7 +67,7 @@ pub struct Session {
 }
 
 pub(crate) struct Shared {
-    pub(crate) client: Client,
+    pub(crate) store: AnyStore,
     /// Runs the cleanup after a drop, which may happen on a thread outside the runtime.
     runtime: Handle,
     keep_alive: KeepAlive,
@@ -94,6 +84,21 @@ impl fmt::Debug for Shared {
 }
 
 impl Session {
+    pub(crate) async fn start(store: AnyStore, ttl_seconds: i64) -> Result<Self, Error> {
+        let lease = store.lease_grant(ttl_seconds).await?.id;
+        let keep_alive = store.lease_keep_alive(lease).await?;
+        let state = keep_alive.state();
+        let shared = Shared {
+            store,
+            runtime: Handle::current(),
+            keep_alive,
+            state,
+            key_count: AtomicU64::new(0),
+            closed: AtomicBool::new(false),
+        };
+        Ok(Session { shared: Arc::new(shared) })
+    }
+
     /// The lease id.
     pub fn lease(&self) -> i64 {
         self.shared.keep_alive.id()
@@ -117,7 +122,7 @@ impl Session {
         self.shared.closed.store(true, Ordering::Relaxed);
         // Stop renewing first, so that a remaining lock guard cannot keep the lease alive if the revoke fails.
         self.shared.keep_alive.stop();
-        match self.shared.client.lease_revoke(self.lease()).await {
+        match self.shared.store.lease_revoke(self.lease()).await {
             // An earlier attempt may have revoked it.
             Err(error) if error.is_lease_lost() => Ok(()),
             outcome => outcome,
@@ -144,9 +149,9 @@ impl Drop for Shared {
         if self.closed.load(Ordering::Relaxed) || self.keep_alive.is_stopped() {
             return;
         }
-        let (client, lease) = (self.client.clone(), self.lease());
+        let (store, lease) = (self.store.clone(), self.lease());
         self.runtime.spawn(async move {
-            if let Err(error) = client.lease_revoke(lease).await {
+            if let Err(error) = store.lease_revoke(lease).await {
                 tracing::debug!(lease, %error, "failed to revoke session lease; leaving it to expire");
             }
         });
@@ -169,7 +174,7 @@ impl QueueEntry {
     /// Joins the queue and waits until this entry is the oldest.
     pub(crate) async fn acquire(session: &Arc<Shared>, name: Vec<u8>, value: Vec<u8>) -> Result<Self, Error> {
         let number = session.key_count.fetch_add(1, Ordering::Relaxed);
-        let prefix = [&name[..], b"/"].concat();
+        let prefix = queue_prefix(&name);
         let mut key = [&prefix[..], format!("{:x}", session.lease()).as_bytes()].concat();
         // The first key is named as in etcd's clients, which use one key per session and name.
         if number > 0 {
@@ -186,7 +191,7 @@ impl QueueEntry {
     }
 
     async fn enqueue_and_wait(&mut self, prefix: Vec<u8>, value: Vec<u8>) -> Result<(), Error> {
-        let client = &self.session.client.clone();
+        let store = &self.session.store.clone();
         let put = PutOptions::new().lease(self.session.lease());
         // Idempotent: a retry finds the key and reads it.
         let txn = Txn::new()
@@ -196,7 +201,7 @@ impl QueueEntry {
         let response = loop {
             // Count the put first, because this future may be dropped during the call.
             self.unresolved_puts += 1;
-            let outcome = client.txn(txn.clone()).await;
+            let outcome = store.txn(txn.clone()).await;
             if !matches!(outcome, Err(Error::UnknownOutcome { .. })) {
                 self.unresolved_puts -= 1;
             }
@@ -208,10 +213,9 @@ impl QueueEntry {
         let revision = create_revision_of(&response);
         self.revision = Some(revision);
         while let Some((predecessor, seen)) = self.predecessor(&prefix, revision).await? {
-            wait_for_delete(client, predecessor, seen).await?;
+            wait_for_delete(store, predecessor, seen).await?;
         }
-        let kvs = retry_until_available(|| client.get(&self.key[..], None)).await?.kvs;
-        match kvs.first() {
+        match retry_until_available(|| store.get(self.key.clone())).await? {
             Some(kv) if kv.create_revision == revision => Ok(()),
             Some(_) | None => Err(self.deleted_error()),
         }
@@ -230,10 +234,8 @@ impl QueueEntry {
             keys_only: true,
             ..RangeRequest::default()
         };
-        let kv = self.session.client.kv();
-        let response = retry_until_available(|| kv.range(request.clone())).await?;
-        let seen = response.header.map_or(0, |header| header.revision);
-        Ok(response.kvs.into_iter().next().map(|kv| (kv.key, seen)))
+        let response = retry_until_available(|| self.session.store.clone().send_range(request.clone())).await?;
+        Ok(response.kvs.into_iter().next().map(|kv| (kv.key, response.revision)))
     }
 
     fn map_lease_error(&self, error: Error) -> Error {
@@ -263,9 +265,9 @@ impl QueueEntry {
 
     /// Deletes the key. Returns when the delete completes or the session is lost.
     pub(crate) async fn release(mut self) -> Result<(), Error> {
-        let (client, key) = (self.session.client.clone(), self.key.clone());
+        let (store, key) = (self.session.store.clone(), self.key.clone());
         let outcome = tokio::select! {
-            outcome = retry_until_available(|| client.delete(&key[..], None)) => outcome.map(drop),
+            outcome = retry_until_available(|| store.delete(key.clone())) => outcome.map(drop),
             // The key is deleted with its lease.
             _ = self.session.lost() => Ok(()),
         };
@@ -281,16 +283,16 @@ impl Drop for QueueEntry {
         if self.released || (!confirmed && unresolved_puts == 0) || self.session.keep_alive.is_stopped() {
             return;
         }
-        let (client, state) = (self.session.client.clone(), self.session.state.clone());
+        let (store, state) = (self.session.store.clone(), self.session.state.clone());
         self.session
             .runtime
-            .spawn(KeyCleanup { client, state, key: self.key.clone(), confirmed, unresolved_puts }.run());
+            .spawn(KeyCleanup { store, state, key: self.key.clone(), confirmed, unresolved_puts }.run());
     }
 }
 
 /// Deletes the key of a dropped entry. Stops when the session ends, and does not keep the session alive.
 struct KeyCleanup {
-    client: Client,
+    store: AnyStore,
     /// The session's keep-alive state.
     state: watch::Receiver<Option<Error>>,
     key: Vec<u8>,
@@ -301,11 +303,11 @@ struct KeyCleanup {
 
 impl KeyCleanup {
     async fn run(self) {
-        let Self { client, mut state, key, confirmed, unresolved_puts } = self;
+        let Self { store, mut state, key, confirmed, unresolved_puts } = self;
         let started = Instant::now();
         let delete = async {
             loop {
-                match retry_until_available(|| client.delete(&key[..], None)).await.map(|response| response.deleted) {
+                match retry_until_available(|| store.delete(key.clone())).await.map(|response| response.deleted) {
                     Ok(deleted) => {
                         let applied_puts = if confirmed { 0 } else { deleted };
                         if applied_puts >= unresolved_puts || started.elapsed() >= ABANDONED_PUT_TIMEOUT {
@@ -333,6 +335,11 @@ impl KeyCleanup {
     }
 }
 
+/// The prefix of the keys of all waiters for `name`.
+pub(crate) fn queue_prefix(name: &[u8]) -> Vec<u8> {
+    [name, b"/"].concat()
+}
+
 /// Retries an idempotent call while the cluster is unavailable. Waiting for a lock has no timeout, so it outlasts
 /// outages.
 async fn retry_until_available<T, F: Future<Output = Result<T, Error>>>(
@@ -355,9 +362,9 @@ fn create_revision_of(response: &TxnResponse) -> i64 {
 }
 
 /// Waits until `key` is deleted after revision `seen`. Also returns on compaction, which may hide the delete.
-async fn wait_for_delete(client: &Client, key: Bytes, seen: i64) -> Result<(), Error> {
+async fn wait_for_delete(store: &AnyStore, key: Bytes, seen: i64) -> Result<(), Error> {
     let options = WatchOptions::new().no_puts().start_revision(seen + 1);
-    let mut watch = match retry_until_available(|| client.watch(&key[..], options.clone())).await {
+    let mut watch = match retry_until_available(|| store.watch(key.clone(), options.clone())).await {
         Err(error) if error.is_compacted() => return Ok(()),
         outcome => outcome?,
     };

@@ -1,10 +1,13 @@
 //! Client TLS options.
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use quorate_tls::{ClientOptions, KeyPair, Trust};
 
-/// TLS options for [`ConnectOptions::tls`](crate::ConnectOptions::tls).
+use crate::{ConnectOptions, Error};
+
+/// TLS options for [`ConnectOptions::tls`].
 ///
 /// Files are in PEM format. They are loaded when the client is created and reloaded when they change. A reload affects
 /// only new connections.
@@ -50,14 +53,49 @@ impl TlsOptions {
         self.inner.trust = Trust::Anybody;
         self
     }
-
-    pub(crate) fn into_inner(self) -> ClientOptions {
-        self.inner
-    }
 }
 
 impl Default for TlsOptions {
     fn default() -> Self {
         Self::new()
     }
+}
+
+/// The TLS configuration shared by all endpoints of a client.
+#[derive(Debug)]
+pub(crate) struct Tls {
+    options: Option<TlsOptions>,
+    client: OnceLock<quorate_tls::Client>,
+}
+
+impl Tls {
+    /// With options, loads the files immediately, so that a bad file is reported even if no endpoint uses TLS. Without
+    /// options, the system's root certificates are loaded on first use.
+    pub(crate) fn new(options: &ConnectOptions) -> Result<Self, Error> {
+        let tls = Tls { options: options.tls.clone(), client: OnceLock::new() };
+        if tls.is_configured() {
+            tls.client()?;
+        }
+        Ok(tls)
+    }
+
+    /// Whether endpoints without a scheme use TLS.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.options.is_some()
+    }
+
+    pub(crate) fn client(&self) -> Result<quorate_tls::Client, Error> {
+        if let Some(client) = self.client.get() {
+            return Ok(client.clone());
+        }
+        let options = self.options.clone().unwrap_or_default().inner;
+        let client = quorate_tls::Client::new("servers", options)
+            .map_err(|error| Error::InvalidArgument(format!("TLS cannot be set up: {error}")))?;
+        Ok(self.client.get_or_init(|| client).clone())
+    }
+}
+
+/// Whether an error message says that the server rejected the handshake.
+pub(crate) fn is_refusal(text: &str) -> bool {
+    text.contains(quorate_tls::REFUSED)
 }

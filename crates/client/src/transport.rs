@@ -19,11 +19,11 @@ use tonic_prost::ProstCodec;
 
 use crate::auth::{Auth, Token, TokenBackoff};
 use crate::codec::UnaryCodec;
-use crate::connector::Tls;
 use crate::endpoints::{self, Backend, Endpoints, connect_any, prefer_leader};
 use crate::error::{Verdict, classify, is_retryable_read, is_tls_rejection, is_token_error};
 use crate::placement::{Placement, PlacementLookup};
 use crate::selection::{Selection, UnsupportedEndpoints, is_unsupported};
+use crate::tls::Tls;
 use crate::{ConnectOptions, Error};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -88,7 +88,7 @@ impl Transport {
             let reason = "a custom connector hides reconnects, so keyspace support cannot be checked; use a dialer";
             return Err(Error::InvalidArgument(reason.into()));
         }
-        let tls = Arc::new(Tls::new(options.tls.clone())?);
+        let tls = Arc::new(Tls::new(&options)?);
         let list = addresses.iter().map(|address| Backend::new(address.as_ref(), &options, &tls).map(Arc::new));
         let endpoints = Arc::new(Endpoints::new(list.collect::<Result<_, _>>()?)?);
         let auth = Arc::new(Auth::new(options.user.clone()));

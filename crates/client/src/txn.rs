@@ -7,6 +7,7 @@ use quorate_proto::etcdserverpb::{request_op, response_op};
 
 use crate::kv::revision_of;
 use crate::span::{Span, span_methods};
+use crate::store::{AnyStore, Store};
 use crate::{Client, DeleteOptions, DeleteResponse, Error, GetOptions, GetResponse, PutOptions, PutResponse};
 
 impl Client {
@@ -30,18 +31,7 @@ impl Client {
     /// As for [`put`](Client::put). A read-only transaction is retried like [`get`](Client::get) and never returns
     /// [`Error::UnknownOutcome`].
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        let mut request = txn.request;
-        let only_conditions = request.success.is_empty() && request.failure.is_empty();
-        if only_conditions && let Some(condition) = request.compare.first() {
-            // Servers evaluate a transaction without operations against local state, which may be stale. Adding a read
-            // makes it linearizable.
-            request.success.push(Op::get(condition.key.to_vec(), GetOptions::new().keys_only()).request);
-        }
-        let mut response = TxnResponse::from(self.kv().txn(request).await?);
-        if only_conditions {
-            response.responses.clear();
-        }
-        Ok(response)
+        txn.execute(self.to_any()).await
     }
 }
 
@@ -82,6 +72,21 @@ impl Txn {
     pub fn or_else(mut self, operations: impl IntoIterator<Item = Op>) -> Self {
         self.request.failure.extend(operations.into_iter().map(|op| op.request));
         self
+    }
+
+    pub(crate) async fn execute(self, store: AnyStore) -> Result<TxnResponse, Error> {
+        let mut request = self.request;
+        let only_conditions = request.success.is_empty() && request.failure.is_empty();
+        if only_conditions && let Some(condition) = request.compare.first() {
+            // Servers evaluate a transaction without operations against local state, which may be stale. Adding a read
+            // makes it linearizable.
+            request.success.push(Op::get(condition.key.to_vec(), GetOptions::new().keys_only()).request);
+        }
+        let mut response = store.send_txn(request).await?;
+        if only_conditions {
+            response.responses.clear();
+        }
+        Ok(response)
     }
 }
 

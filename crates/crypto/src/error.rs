@@ -49,6 +49,7 @@ impl CryptoError {
         }
     }
 
+    #[cfg(feature = "ciphers")]
     pub(crate) fn corrupt(problem: impl Into<String>) -> Self {
         Self::Corrupt(problem.into())
     }

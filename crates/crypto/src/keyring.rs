@@ -1,6 +1,6 @@
 //! The current master key and its predecessors, and the data keys that they wrap.
 
-use crate::{CryptoError, DataKey, KEY_BYTES, KeyId, MasterKey, TAG_BYTES};
+use crate::{CryptoError, DataKey, KEY_BYTES, KeyId, MasterKey, TAG_BYTES, WrappedKey};
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
@@ -48,34 +48,7 @@ impl Keyring {
     }
 }
 
-/// A data key that is encrypted with a master key, and that master key's id. Store it with a checksum, because a
-/// corrupt id is indistinguishable from a wrong key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WrappedKey {
-    id: KeyId,
-    sealed: [u8; KEY_BYTES + TAG_BYTES],
-}
-
 impl WrappedKey {
-    /// The encoded size.
-    pub const BYTES: usize = 8 + KEY_BYTES + TAG_BYTES;
-
-    /// The master key that is needed to open it.
-    pub fn key_id(&self) -> KeyId {
-        self.id
-    }
-
-    /// The id, followed by the encrypted key.
-    pub fn to_bytes(&self) -> Vec<u8> {
-        [self.id.0.as_slice(), &self.sealed].concat()
-    }
-
-    /// The inverse of [`to_bytes`](Self::to_bytes). Returns `None` unless there are exactly [`Self::BYTES`] bytes.
-    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (id, sealed) = bytes.split_first_chunk()?;
-        Some(Self { id: KeyId(*id), sealed: sealed.try_into().ok()? })
-    }
-
     /// Decrypts the data key.
     ///
     /// # Errors

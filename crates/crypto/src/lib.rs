@@ -22,23 +22,42 @@
 //! # }
 //! ```
 
+#[cfg(feature = "ciphers")]
 mod data_key;
 mod error;
+#[cfg(feature = "ciphers")]
 mod keyring;
+#[cfg(feature = "ciphers")]
 mod master_key;
+#[cfg(feature = "ciphers")]
 mod record;
+mod stored;
+#[cfg(feature = "ciphers")]
 mod stream;
+#[cfg(feature = "ciphers")]
 mod subkeys;
 
+#[cfg(feature = "ciphers")]
 pub use data_key::DataKey;
 pub use error::CryptoError;
-pub use keyring::{Keyring, WrappedKey};
-pub use master_key::{KeyId, MasterKey};
+#[cfg(feature = "ciphers")]
+pub use keyring::Keyring;
+#[cfg(feature = "ciphers")]
+pub use master_key::MasterKey;
+#[cfg(feature = "ciphers")]
 pub use record::{NameCipher, RecordCipher};
-pub use stream::{CHUNK_BYTES, Decryptor, Encryptor, HEADER_BYTES, MAGIC, STORED_CHUNK_BYTES, StreamKey, is_encrypted};
+pub use stored::{KeyId, MAGIC, WrappedKey, is_encrypted};
+#[cfg(feature = "ciphers")]
+pub use stream::{CHUNK_BYTES, Decryptor, Encryptor, HEADER_BYTES, STORED_CHUNK_BYTES, StreamKey};
 
 /// The size of master keys and data keys.
 pub const KEY_BYTES: usize = 32;
 
 /// The size of an authentication tag.
 const TAG_BYTES: usize = 16;
+
+/// Without the `ciphers` feature this has no values, so an `Option<Keyring>` is always `None`.
+#[cfg(not(feature = "ciphers"))]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Keyring {}

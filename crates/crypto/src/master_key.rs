@@ -1,28 +1,12 @@
 //! Parses and identifies master keys.
 
-use crate::{CryptoError, DataKey, KEY_BYTES, NameCipher};
+use crate::{CryptoError, DataKey, KEY_BYTES, KeyId, NameCipher};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use std::fmt;
 use zeroize::Zeroizing;
 
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
-
-/// Identifies a master key without revealing anything about it.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct KeyId(pub(crate) [u8; 8]);
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", u64::from_be_bytes(self.0))
-    }
-}
-
-impl fmt::Debug for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 /// The operator's 256-bit key. It wraps data keys and encrypts nothing else.
 pub struct MasterKey {

@@ -9,12 +9,10 @@
 //! [`CHUNK_BYTES`] except the last, which holds fewer and may be empty, so a truncated stream lacks a valid last chunk.
 
 use crate::record::{open_onto, seal_onto};
-use crate::{CryptoError, DataKey, Keyring, TAG_BYTES, WrappedKey};
+use crate::{CryptoError, DataKey, Keyring, MAGIC, TAG_BYTES, WrappedKey};
 use aws_lc_rs::aead::{AES_256_GCM, LessSafeKey, NONCE_LEN};
 use aws_lc_rs::digest::{SHA256, digest};
 
-/// The first bytes of every encrypted stream.
-pub const MAGIC: &[u8; 8] = b"QRTECRYP";
 /// The size of a stream's header. Chunk `n` starts `n * STORED_CHUNK_BYTES` after it.
 pub const HEADER_BYTES: usize = KEY_OFFSET + WrappedKey::BYTES + CHECKSUM_BYTES;
 /// The plaintext in each chunk but the last.
@@ -28,11 +26,6 @@ const CHUNKS_MAX: u64 = 1 << 32;
 const VERSION: u32 = 1;
 const KEY_OFFSET: usize = MAGIC.len() + 4;
 const CHECKSUM_BYTES: usize = 4;
-
-/// Whether `prefix`, the start of a file, is that of an encrypted stream.
-pub fn is_encrypted(prefix: &[u8]) -> bool {
-    prefix.starts_with(MAGIC)
-}
 
 fn checksum(header: &[u8]) -> Vec<u8> {
     digest(&SHA256, header).as_ref()[..CHECKSUM_BYTES].to_vec()
@@ -212,6 +205,7 @@ impl Decryptor {
 mod tests {
     use super::*;
     use crate::MasterKey;
+    use crate::is_encrypted;
 
     fn keyring(byte: u8) -> Keyring {
         Keyring::new(MasterKey::new([byte; 32]))

@@ -14,7 +14,7 @@ mod net;
 mod parse;
 
 pub use compare::same_endpoints;
-pub use net::{Stream, socket_path};
+pub use net::{Stream, TlsClient, socket_path};
 pub use parse::{ParseError, normalize_advertised};
 
 use std::fmt;

@@ -11,6 +11,16 @@ use tokio::net::{TcpStream, UnixStream, lookup_host};
 
 use crate::{Endpoint, without_zone};
 
+/// What secures a dialed connection.
+#[cfg(feature = "tls")]
+pub type TlsClient = quorate_tls::Client;
+
+/// Without the `tls` feature this has no values, so every connection is plaintext.
+#[cfg(not(feature = "tls"))]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum TlsClient {}
+
 /// A connection over any transport.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -44,7 +54,7 @@ impl Endpoint {
     /// The connection or the TLS handshake fails.
     pub async fn dial(
         &self,
-        tls: Option<&quorate_tls::Client>,
+        tls: Option<&TlsClient>,
         configure: fn(&TcpStream) -> io::Result<()>,
     ) -> io::Result<Box<dyn Stream>> {
         match self {
@@ -68,7 +78,7 @@ impl Endpoint {
     pub async fn dial_address(
         &self,
         address: SocketAddr,
-        tls: Option<&quorate_tls::Client>,
+        tls: Option<&TlsClient>,
         configure: fn(&TcpStream) -> io::Result<()>,
     ) -> io::Result<Box<dyn Stream>> {
         dial_tcp(address, self.host().unwrap_or("localhost"), tls, configure).await
@@ -79,7 +89,7 @@ impl Endpoint {
 async fn dial_tcp(
     target: impl tokio::net::ToSocketAddrs,
     name: &str,
-    tls: Option<&quorate_tls::Client>,
+    tls: Option<&TlsClient>,
     configure: fn(&TcpStream) -> io::Result<()>,
 ) -> io::Result<Box<dyn Stream>> {
     let stream = TcpStream::connect(target).await?;
@@ -87,14 +97,14 @@ async fn dial_tcp(
     secure(stream, tls, name).await
 }
 
-async fn secure(
-    stream: impl Stream + 'static,
-    tls: Option<&quorate_tls::Client>,
-    name: &str,
-) -> io::Result<Box<dyn Stream>> {
+#[cfg_attr(not(feature = "tls"), expect(unused_variables))]
+async fn secure(stream: impl Stream + 'static, tls: Option<&TlsClient>, name: &str) -> io::Result<Box<dyn Stream>> {
     Ok(match tls {
         None => Box::new(stream),
+        #[cfg(feature = "tls")]
         Some(tls) => Box::new(tls.connect(stream, name).await?),
+        #[cfg(not(feature = "tls"))]
+        Some(tls) => match *tls {},
     })
 }
 

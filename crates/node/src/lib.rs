@@ -18,6 +18,9 @@
 //! [`Node`] is the process: write-ahead log, peers, membership and maintenance. [`Keyspace`] is the data: keys,
 //! transactions, watches and leases. [`NodeBuilder`] configures a node, and [`kv`] has the request options.
 //!
+//! A keyspace also implements `store::Store`, as the remote client does. That trait adds typed values, `update`, mirrors,
+//! locks and elections, and code that uses it runs both ways.
+//!
 //! # Data paths
 //!
 //! A write passes from [`Keyspace::execute`] through the proposer, Raft and the write-ahead log, and returns once it is
@@ -29,7 +32,7 @@
 //!
 //! | Folder | Contents |
 //! |---|---|
-//! | `api` | `Node`, its builder and `Keyspace` |
+//! | `api` | `Node`, its builder and `Keyspace`, with its local and forwarded calls |
 //! | `lifecycle` | Bootstrap, recovery, background tasks, peer request dispatch |
 //! | `reconcile` | The leader's control loop for voters, replicas, drains and scale-down |
 //! | `fleet` | This member's replicas, and the catalog's operations |
@@ -44,6 +47,7 @@
 //! | `common` | Configuration, errors and other shared types |
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+#![cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only a scrape reads the counters"))]
 
 mod api;
 mod cluster;
@@ -63,6 +67,8 @@ mod reconcile;
 mod replica;
 mod snapshot;
 
+#[doc(hidden)]
+pub use api::wire;
 pub use api::{
     Downgrade, Header, Keyspace, KeyspaceRestore, KeyspaceUpload, LeaseRenewer, LeaseTimeToLive, MaintenanceProgress,
     Node, NodeBuilder, QuotaUsage, RangeReader, RestoredKeyspace, Status, WithHeader, archive, kv,
@@ -71,10 +77,12 @@ pub use cluster::Member;
 pub use cluster::health::{MemberHealth, MemberState};
 pub use common::config::{Config, EngineKind, FsyncObserver, InitialClusterState, REQUEST_BYTES_MAX};
 pub use common::error::Error;
+#[cfg(feature = "metrics")]
+pub use common::metrics;
 pub use common::options::{Autopilot, NodeOptions};
 pub use common::start_stage::{StartProgress, StartStage};
 pub use common::version::{API_VERSION, ETCD_SERVER, version_json};
-pub use common::{metrics, stages, urls};
+pub use common::{stages, urls};
 pub use data_dir::encryption::check_key;
 pub use data_dir::identity::{is_unclaimed, member_id};
 pub use data_dir::replicas::KEYSPACES_DIR;
@@ -85,8 +93,12 @@ pub use integrity::rebuild::SUSPECT_FILE;
 pub use integrity::verify::{DiskFault, Verified, VerifiedReplica, Verify, verify, verify_keyspaces, verify_with};
 pub use keyspace::watch::{WatchControl, WatchCreate, WatchEvent, WatchMessage, WatchStream};
 pub use keyspace::{lease_clock, watch};
+#[cfg(feature = "metrics")]
 pub use prometheus;
+#[cfg(feature = "store")]
+pub use quorate_client::store;
 pub use quorate_core as core;
+#[cfg(feature = "encryption")]
 pub use quorate_crypto::{CryptoError, KeyId, Keyring, MasterKey};
 pub use quorate_proto::quorate_v1::{
     KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceSettings, KeyspaceStatus, MemberDrainResponse,

@@ -1,4 +1,4 @@
-//! Protobuf messages and gRPC services, generated from `proto/` at build time.
+//! Protobuf messages and gRPC services, generated from `proto/` by `tests/generated.rs`.
 //!
 //! The etcd messages use etcd's field numbers, names and paths (see `tests/etcd_contract.txt`). Every `bytes` field is
 //! a [`bytes::Bytes`], so keys and values are shared instead of copied. Validation, defaults and limits are left to the
@@ -15,75 +15,64 @@ pub use nested::decode;
 pub use span::Span;
 
 macro_rules! generated {
-    ($(#[$doc:meta])* $module:ident, $file:literal) => {
+    ($(#[$doc:meta])* $module:ident) => {
         $(#[$doc])*
         #[allow(missing_docs, clippy::all, unused_qualifications)]
         pub mod $module {
-            include!(concat!(env!("OUT_DIR"), "/", $file, ".rs"));
+            include!(concat!("../generated/", stringify!($module), ".rs"));
         }
     };
 }
 
 generated!(
     /// etcd's services, requests and responses.
-    etcdserverpb,
-    "released/etcdserverpb"
+    etcdserverpb
 );
 generated!(
     /// Keys, values and events.
-    mvccpb,
-    "released/mvccpb"
+    mvccpb
 );
 generated!(
     /// Users, roles and permissions.
-    authpb,
-    "released/authpb"
+    authpb
 );
 generated!(
     /// The lock service of etcd.
-    v3lockpb,
-    "released/v3lockpb"
+    v3lockpb
 );
 generated!(
     /// The election service of etcd.
-    v3electionpb,
-    "released/v3electionpb"
+    v3electionpb
 );
 generated!(
     /// The standard gRPC health service.
-    health,
-    "released/grpc.health.v1"
+    health
 );
 generated!(
     /// Quorate's extensions to the etcd API.
-    quorate_v1,
-    "current/quorate.v1"
+    quorate_v1
 );
 generated!(
     /// The peer protocol between members, without the optional fields that were added after 0.1.0.
-    peer_v1,
-    "released/quorate.peer.v1"
+    peer_v1
 );
 generated!(
     /// The peer protocol between members. Internal: these types may gain fields in any release.
     #[doc(hidden)]
-    peer,
-    "current/quorate.peer.v1"
+    peer
 );
 generated!(
     /// The protocol between members that run autopilot. Internal: these types may gain fields in any release.
     #[doc(hidden)]
-    autopilot_v1,
-    "current/quorate.autopilot.v1"
+    autopilot_v1
 );
 generated!(
     /// The catalog of keyspaces and the protocol that places them. Internal: these types may change in any release.
     #[doc(hidden)]
-    fleet_v1,
-    "fleet/quorate.fleet.v1"
+    fleet_v1
 );
 
 /// Encoded `google.protobuf.FileDescriptorSet` of everything in this crate, imports included and comments left out.
 ///
 /// It uses the field names from the `.proto` files (`peerURLs`), even where the Rust name differs (`peer_urls`).
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/descriptors.bin");

@@ -3,7 +3,7 @@
 
 use crate::limits::Limit;
 use quorate_core::Rejection;
-use quorate_node::{Error, KeyspaceError};
+use quorate_node::{Error, KeyspaceError, wire};
 use std::borrow::Borrow;
 use tonic::{Code, Status};
 
@@ -12,24 +12,6 @@ pub fn status(error: impl Borrow<Error>) -> Status {
     let error = error.borrow();
     let code = match error {
         Error::Rejected(rejection) => return rejected(*rejection),
-        Error::NoLeader
-        | Error::LeaderChanged
-        | Error::Timeout
-        | Error::TimeoutLeaderFailure
-        | Error::TimeoutConnectionLost
-        | Error::TimeoutWaitAppliedIndex
-        | Error::Stopped
-        | Error::UnhealthyCluster => Code::Unavailable,
-        Error::NotLeader
-        | Error::NotSupportedForLearner
-        | Error::MemberExists
-        | Error::PeerUrlExists
-        | Error::NotEnoughStartedMembers
-        | Error::MemberNotLearner
-        | Error::LearnerNotReady
-        | Error::TooManyLearners
-        | Error::BadLeaderTransferee
-        | Error::NotCapable => Code::FailedPrecondition,
         Error::TooManyWaiting => return Limit::Waiting.rejection(),
         Error::TooManyHeavy => return Limit::Heavy.rejection(),
         Error::TooManyProposalBytes => return Limit::ProposalBytes.rejection(),
@@ -37,12 +19,9 @@ pub fn status(error: impl Borrow<Error>) -> Status {
         Error::AnswerTooLarge { .. } => {
             return Limit::ResponseBytes.annotate(Status::resource_exhausted(error.to_string()));
         }
-        Error::MemberBadUrls => Code::InvalidArgument,
-        Error::MemberNotFound => Code::NotFound,
-        Error::LeaderTransferTimeout => Code::Unknown,
-        Error::Rebuild(_) => Code::Unavailable,
         // The details belong in the log. The client only needs to know that it should try another member.
         Error::Removed(_) | Error::Fatal(_) => return Status::new(Code::Unavailable, Error::Stopped.to_string()),
+        other => wire::status_code(other),
     };
     Status::new(code, error.to_string())
 }
@@ -75,45 +54,7 @@ pub fn unknown(inner: Status) -> Status {
 
 /// The status for a request rejected by validation or by the state machine.
 pub fn rejected(rejection: Rejection) -> Status {
-    let code = match rejection {
-        Rejection::EmptyKey
-        | Rejection::KeyNotFound
-        | Rejection::ValueProvided
-        | Rejection::LeaseProvided
-        | Rejection::TooManyOps
-        | Rejection::DuplicateKey
-        | Rejection::InvalidSortOption
-        | Rejection::RequestTooLarge
-        | Rejection::DowngradeTarget
-        | Rejection::UserEmpty
-        | Rejection::RoleEmpty
-        | Rejection::AuthFailed
-        | Rejection::PermissionNotGiven
-        | Rejection::InvalidAuthManagement
-        | Rejection::AuthOldRevision => Code::InvalidArgument,
-        Rejection::Compacted | Rejection::FutureRevision | Rejection::LeaseTtlTooLarge => Code::OutOfRange,
-        Rejection::NoSpace => Code::ResourceExhausted,
-        Rejection::Corrupt => Code::DataLoss,
-        Rejection::LeaseNotFound => Code::NotFound,
-        Rejection::LeaseExists
-        | Rejection::VersionUnknown
-        | Rejection::DowngradeInProcess
-        | Rejection::NoDowngrade
-        | Rejection::RootUserNotExist
-        | Rejection::RootRoleNotExist
-        | Rejection::UserAlreadyExists
-        | Rejection::UserNotFound
-        | Rejection::RoleAlreadyExists
-        | Rejection::RoleNotFound
-        | Rejection::RoleNotGranted
-        | Rejection::PermissionNotGranted
-        | Rejection::AuthNotEnabled => Code::FailedPrecondition,
-        Rejection::PermissionDenied => Code::PermissionDenied,
-        Rejection::InvalidAuthToken => Code::Unauthenticated,
-        // Missing from etcd's error table.
-        Rejection::NoPasswordUser => Code::Unknown,
-    };
-    let status = Status::new(code, rejection.to_string());
+    let status = Status::new(wire::status_code(&rejection.into()), rejection.to_string());
     let limits = [(Rejection::RequestTooLarge, Limit::RequestBytes), (Rejection::TooManyOps, Limit::TxnOps)];
     match limits.into_iter().find(|(cause, _)| *cause == rejection) {
         Some((_, limit)) => limit.annotate(status),

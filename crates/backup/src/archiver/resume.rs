@@ -75,7 +75,7 @@ pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
 pub(super) async fn continues(context: &Context, segment: &Segment) -> Result<bool> {
     let source = &context.source;
     // Everything in the archive is committed, so after this the member has applied all of it.
-    context.node.keyspace().catch_up().await?;
+    context.node.catch_up().await?;
     if segment.next > source.next_index() {
         return Ok(false);
     }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveResponse};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
 pub(crate) use self::stream::SharedStream;
-use crate::transport::Transport;
+use crate::store::provider::Renewals;
+use crate::store::{AnyStore, Store};
 use crate::{Client, Error};
 
 /// The minimum time that a renewal gets before the next endpoint is tried.
@@ -46,10 +47,7 @@ impl Client {
     /// # Errors
     /// As for [`get`](Client::get).
     pub async fn lease_time_to_live(&self, id: i64) -> Result<Option<LeaseInfo>, Error> {
-        let response = self.lease().lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).await?;
-        let keys = response.keys.into_iter().map(Into::into).collect();
-        let info = LeaseInfo { remaining_seconds: response.ttl, granted_seconds: response.granted_ttl, keys };
-        Ok((response.ttl >= 0).then_some(info))
+        Store::lease_time_to_live(self, id).await
     }
 
     /// Returns the ids of all leases.
@@ -82,34 +80,7 @@ impl Client {
     /// [`Error::LeaseLost`] if the lease does not exist, [`Error::Unavailable`] if no endpoint responds before the
     /// timeout, or [`Error::Rejected`] if the user lacks write permission for one of the lease's keys.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<KeepAlive, Error> {
-        let deadline = Instant::now() + self.timeout;
-        let (state, watched) = watch::channel(None);
-        let (alive, handle) = oneshot::channel();
-        let attempt_timeout = self.timeout / 2;
-        let valid_until = Arc::new(Mutex::new(Instant::now()));
-        let transport = self.transport.clone();
-        let mut renewer = Renewer {
-            id,
-            transport,
-            state,
-            valid_until: valid_until.clone(),
-            attempt_timeout,
-            stream: self.keep_alives.clone(),
-        };
-        let (expires, interval) = loop {
-            match timeout_at(deadline, renewer.renew()).await {
-                Ok(Ok(renewed)) => break renewed,
-                Ok(Err(Failure::Lost(error))) => return Err(error),
-                Ok(Err(Failure::Denied(status))) => return Err(Error::rejected(&status)),
-                Ok(Err(Failure::Retry(status))) if Instant::now() + RETRY_DELAY >= deadline => {
-                    return Err(Error::unavailable(&status));
-                }
-                Ok(Err(Failure::Retry(_))) => sleep(RETRY_DELAY).await,
-                Err(_) => return Err(Error::unavailable(&Status::deadline_exceeded("lease renewal timed out"))),
-            }
-        };
-        tokio::spawn(renewer.run(expires, interval, handle));
-        Ok(KeepAlive { id, state: watched, valid_until, alive: Mutex::new(Some(alive)) })
+        KeepAlive::start(self.to_any(), id).await
     }
 }
 
@@ -133,6 +104,14 @@ pub struct LeaseInfo {
     pub keys: Vec<Vec<u8>>,
 }
 
+impl LeaseInfo {
+    pub(crate) fn from_wire(response: LeaseTimeToLiveResponse) -> Option<Self> {
+        let keys = response.keys.into_iter().map(Into::into).collect();
+        let info = LeaseInfo { remaining_seconds: response.ttl, granted_seconds: response.granted_ttl, keys };
+        (response.ttl >= 0).then_some(info)
+    }
+}
+
 /// Keeps a lease alive. Created by [`Client::lease_keep_alive`].
 ///
 /// Dropping it stops the renewals, and the lease then expires at the end of its TTL. To end the lease immediately, call
@@ -147,6 +126,31 @@ pub struct KeepAlive {
 }
 
 impl KeepAlive {
+    /// Returns after the first renewal.
+    pub(crate) async fn start(store: AnyStore, id: i64) -> Result<Self, Error> {
+        let deadline = Instant::now() + store.0.timeout();
+        let (state, watched) = watch::channel(None);
+        let (alive, handle) = oneshot::channel();
+        let attempt_timeout = store.0.timeout() / 2;
+        let valid_until = Arc::new(Mutex::new(Instant::now()));
+        let mut renewer =
+            Renewer { id, state, valid_until: valid_until.clone(), attempt_timeout, renewals: store.0.renewals() };
+        let (expires, interval) = loop {
+            match timeout_at(deadline, renewer.renew()).await {
+                Ok(Ok(renewed)) => break renewed,
+                Ok(Err(Failure::Lost(error))) => return Err(error),
+                Ok(Err(Failure::Denied(status))) => return Err(Error::rejected(&status)),
+                Ok(Err(Failure::Retry(status))) if Instant::now() + RETRY_DELAY >= deadline => {
+                    return Err(Error::unavailable(&status));
+                }
+                Ok(Err(Failure::Retry(_))) => sleep(RETRY_DELAY).await,
+                Err(_) => return Err(Error::unavailable(&Status::deadline_exceeded("lease renewal timed out"))),
+            }
+        };
+        tokio::spawn(renewer.run(expires, interval, handle));
+        Ok(KeepAlive { id, state: watched, valid_until, alive: Mutex::new(Some(alive)) })
+    }
+
     /// The lease id.
     pub fn id(&self) -> i64 {
         self.id
@@ -186,13 +190,12 @@ impl KeepAlive {
 /// The task that renews one lease. Ends when the lease is lost or its handle is dropped.
 struct Renewer {
     id: i64,
-    transport: Arc<Transport>,
     state: watch::Sender<Option<Error>>,
     /// The earliest time at which the lease can expire without another renewal.
     valid_until: Arc<Mutex<Instant>>,
     /// The timeout for one attempt. Several attempts must fit into the TTL that remains when a renewal is due.
     attempt_timeout: Duration,
-    stream: SharedStream,
+    renewals: Box<dyn Renewals>,
 }
 
 enum Failure {
@@ -238,7 +241,7 @@ impl Renewer {
     async fn renew(&mut self) -> Result<(Instant, Duration), Failure> {
         // Count the TTL from before the request is sent, so that it ends here no later than on the server.
         let sent = Instant::now();
-        let ttl_seconds = match self.stream.renew(&self.transport, self.id, sent + self.attempt_timeout).await {
+        let ttl_seconds = match self.renewals.renew(self.id, sent + self.attempt_timeout).await {
             Ok(ttl_seconds) => ttl_seconds,
             Err(status) if status.code() == Code::PermissionDenied => return Err(Failure::Denied(status)),
             Err(status) => return Err(Failure::Retry(status)),

@@ -41,7 +41,7 @@ struct Renewal {
 
 impl SharedStream {
     /// Renews a lease and returns its TTL in seconds. After an error, the next renewal opens a new stream.
-    pub(super) async fn renew(
+    pub(crate) async fn renew(
         &mut self,
         transport: &Arc<Transport>,
         id: i64,

@@ -4,6 +4,7 @@
 //! event exactly once and in order.
 
 mod cursor;
+pub(crate) mod feed;
 mod hub;
 
 use std::pin::Pin;
@@ -58,7 +59,10 @@ impl Client {
         key: impl Into<Vec<u8>>,
         options: impl Into<Option<WatchOptions>>,
     ) -> Result<Watch, Error> {
-        let request = options.into().unwrap_or_default().request(key.into());
+        self.open_watch(options.into().unwrap_or_default().request(key.into())).await
+    }
+
+    pub(crate) async fn open_watch(&self, request: WatchCreateRequest) -> Result<Watch, Error> {
         let (batches, receiver) = mpsc::channel(self.transport.options.watch_buffer_batches);
         let end = Arc::new(Mutex::new(None));
         let (confirm, confirmed) = oneshot::channel();
@@ -137,7 +141,7 @@ impl WatchOptions {
         self
     }
 
-    fn request(self, key: Vec<u8>) -> WatchCreateRequest {
+    pub(crate) fn request(self, key: Vec<u8>) -> WatchCreateRequest {
         let (key, range_end) = self.span.bounds(key);
         // Fragmentation limits the size of a batch. The cursor can resume in the middle of a fragmented revision.
         WatchCreateRequest { key, range_end, fragment: true, ..self.request }

@@ -2,6 +2,7 @@
 
 use crate::env::{Env, OsEnv};
 use crate::{Config, EngineKind, Error, InitialClusterState, Node, NodeOptions};
+#[cfg(feature = "encryption")]
 use quorate_crypto::Keyring;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -104,6 +105,7 @@ impl NodeBuilder {
     /// # Ok(())
     /// # }
     /// ```
+    #[cfg(feature = "encryption")]
     pub fn encryption(mut self, keyring: Keyring) -> Self {
         self.options.encryption = Some(keyring);
         self

@@ -1,4 +1,4 @@
-//! The data methods of [`Node`], which delegate to the default keyspace.
+//! The data methods of [`Node`], which use this member's replica and never forward.
 
 use crate::keyspace::watch::{WatchControl, WatchStream};
 #[cfg(doc)]
@@ -57,7 +57,7 @@ impl Node {
         }
     }
 
-    /// Calls [`Keyspace::range`] on the default keyspace.
+    /// As [`Keyspace::range`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::range`].
@@ -65,7 +65,7 @@ impl Node {
         self.default.range(request).await
     }
 
-    /// Calls [`Keyspace::range_chunks`] on the default keyspace.
+    /// As [`Keyspace::range_chunks`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::range_chunks`].
@@ -73,17 +73,17 @@ impl Node {
         self.default.range_chunks(request).await
     }
 
-    /// Calls [`Keyspace::header`] on the default keyspace.
+    /// As [`Keyspace::header`], but only on this member's replica.
     pub fn header(&self) -> Header {
         self.default.header()
     }
 
-    /// Calls [`Keyspace::header_at`] on the default keyspace.
+    /// As [`Keyspace::header_at`], but only on this member's replica.
     pub fn header_at(&self, revision: Revision) -> Header {
         self.default.header_at(revision)
     }
 
-    /// Calls [`Keyspace::catch_up`] on the default keyspace.
+    /// As [`Keyspace::catch_up`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::catch_up`].
@@ -91,7 +91,7 @@ impl Node {
         self.default.catch_up().await
     }
 
-    /// Calls [`Keyspace::compact`] on the default keyspace.
+    /// As [`Keyspace::compact`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::compact`].
@@ -99,12 +99,12 @@ impl Node {
         self.default.compact(revision, physical).await
     }
 
-    /// Calls [`Keyspace::watch_stream`] on the default keyspace.
+    /// As [`Keyspace::watch_stream`], but only on this member's replica.
     pub fn watch_stream(&self) -> (WatchControl, WatchStream) {
         self.default.watch_stream()
     }
 
-    /// Calls [`Keyspace::lease_grant`] on the default keyspace.
+    /// As [`Keyspace::lease_grant`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::lease_grant`].
@@ -112,7 +112,7 @@ impl Node {
         self.default.lease_grant(id, ttl_seconds).await
     }
 
-    /// Calls [`Keyspace::lease_revoke`] on the default keyspace.
+    /// As [`Keyspace::lease_revoke`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::lease_revoke`].
@@ -120,7 +120,7 @@ impl Node {
         self.default.lease_revoke(id).await
     }
 
-    /// Calls [`Keyspace::lease_time_to_live`] on the default keyspace.
+    /// As [`Keyspace::lease_time_to_live`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::lease_time_to_live`].
@@ -128,7 +128,7 @@ impl Node {
         self.default.lease_time_to_live(id, keys).await
     }
 
-    /// Calls [`Keyspace::lease_count`] on the default keyspace.
+    /// As [`Keyspace::lease_count`], but only on this member's replica.
     pub fn lease_count(&self) -> usize {
         self.default.lease_count()
     }
@@ -139,7 +139,7 @@ impl Node {
         self.default.reject_on_learner() == Err(Error::NotSupportedForLearner)
     }
 
-    /// Calls [`Keyspace::lease_renewer`] on the default keyspace.
+    /// As [`Keyspace::lease_renewer`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::lease_renewer`].
@@ -147,7 +147,7 @@ impl Node {
         self.default.lease_renewer()
     }
 
-    /// Calls [`Keyspace::lease_keep_alive`] on the default keyspace.
+    /// As [`Keyspace::lease_keep_alive`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::lease_keep_alive`].
@@ -155,7 +155,7 @@ impl Node {
         self.default.lease_keep_alive(id).await
     }
 
-    /// Calls [`Keyspace::leases`] on the default keyspace.
+    /// As [`Keyspace::leases`], but only on this member's replica.
     ///
     /// # Errors
     /// See [`Keyspace::leases`].

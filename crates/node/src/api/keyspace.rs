@@ -1,30 +1,34 @@
-//! [`Keyspace`]: the handle for reading and writing data.
-//!
-//! Every request is validated here or below, so gRPC, JSON and embedded callers get the same checks.
+//! [`Keyspace`]: the handle for reading and writing data. It finds the replica for each call.
 
-#[cfg(doc)]
-use crate::Node;
-use crate::cluster::catalog::has_keyspaces;
+use super::forward::{Effect, codec};
+use super::local::LocalKeyspace;
+use super::unexpected_reply;
 use crate::cluster::membership;
-use crate::common::stages::{self, Stage};
+use crate::data_dir::identity::keyspace_cluster_id;
+use crate::keyspace::validate;
 use crate::keyspace::watch::{WatchControl, WatchStream};
-use crate::keyspace::{Group, Written};
 use crate::lifecycle::Running;
-use crate::replica::Replica;
-use crate::{Error, Header, WithHeader};
-use quorate_core::{AuthState, Caller, Command, Rejection, Revision};
+#[cfg(doc)]
+use crate::{Config, Node};
+use crate::{Error, Header, KeyspaceError, RangeReader, WithHeader};
+#[cfg(doc)]
+use quorate_core::Rejection;
+use quorate_core::{Caller, GroupId, Op, OpReply, RangeReply, RangeRequest, Revision, Term, Txn, TxnReply};
+use quorate_proto::etcdserverpb::CompactionRequest;
+use quorate_proto::fleet_v1::call::Kind;
+use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
-
-/// How often to check whether a physical compaction has finished.
-const COMPACTION_POLL: Duration = Duration::from_millis(10);
 
 /// A keyspace: keys, revisions, transactions, watches and leases. Get one from [`Node::keyspace`] or
 /// [`Node::open_keyspace`].
 ///
 /// Clones are cheap and share the keyspace. The handle has the permissions of the [`Node`] handle that it came from.
 /// The [`kv`](crate::kv) module has the options, and examples of transactions and watches.
+///
+/// A call uses this member's replica if it has one that serves, and is otherwise forwarded to another member. The handle
+/// therefore works on any member, and while replicas move. It fails with [`Error::Stopped`] once the keyspace is deleted.
+///
+/// For typed values, locks, elections and code that also runs against a remote cluster, see the `store` module.
 ///
 /// ```
 /// # #[tokio::main]
@@ -42,166 +46,186 @@ const COMPACTION_POLL: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub struct Keyspace {
     pub(super) running: Arc<Running>,
-    pub(super) replica: Arc<Replica>,
+    /// A keyspace that is created again under the same name has another.
+    pub(super) id: GroupId,
+    pub(super) name: Arc<str>,
     pub(super) caller: Caller,
 }
 
-impl Keyspace {
-    pub(super) fn group(&self) -> &Arc<Group> {
-        &self.replica.group
+impl fmt::Debug for Keyspace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keyspace").field("name", &self.name).finish_non_exhaustive()
     }
+}
 
+impl Keyspace {
     /// The keyspace's name.
     pub fn name(&self) -> &str {
-        &self.replica.keyspace
+        &self.name
     }
 
-    pub(super) fn with_caller(&self, caller: Caller) -> Self {
-        Self { running: self.running.clone(), replica: self.replica.clone(), caller }
+    /// Whether this member has a replica that serves. Otherwise, calls are forwarded.
+    pub fn is_local(&self) -> bool {
+        self.local().is_some()
     }
 
     /// A response header for the current revision.
+    ///
+    /// The revision and the term are 0 if this member has no replica.
     pub fn header(&self) -> Header {
-        self.header_at(self.group().state.store.revision())
+        self.running_replica().map_or_else(|| self.header_at(Revision::ZERO), |local| local.header())
     }
 
     /// A response header for `revision`.
     pub fn header_at(&self, revision: Revision) -> Header {
+        if let Some(local) = self.running_replica() {
+            return local.header_at(revision);
+        }
         Header {
-            cluster_id: self.replica.cluster_id,
-            member_id: self.group().state.member,
+            cluster_id: keyspace_cluster_id(self.running.identity.cluster_id, self.id.get()),
+            member_id: self.running.group.state.member,
             revision,
-            raft_term: self.group().role().term,
+            raft_term: Term::new(0),
         }
     }
 
     /// Waits until this member has applied every write acknowledged before this call. Also works on a learner.
     ///
+    /// Without a replica here, this only confirms that the keyspace has a quorum.
+    ///
     /// # Errors
     /// No leader or no quorum in time.
     pub async fn catch_up(&self) -> Result<(), Error> {
-        self.check_running()?;
-        self.group().linearize().await
+        match self.running_replica() {
+            Some(local) => local.catch_up().await,
+            None => self.with_caller(Caller::System).forward_txn(Txn::default()).await.map(drop),
+        }
     }
 
-    /// Discards history older than `revision`. With `physical`, waits until this member has deleted the old data.
+    /// Runs a transaction in the form that the state machine takes. A read-only one does not go through the log.
+    /// [`Keyspace::txn`] is the more convenient form.
+    ///
+    /// # Errors
+    /// Rejections of [`quorate_core::check_embedded_txn`] (with [`Config::txn_ops_max`]) and of
+    /// [`quorate_core::apply`]; [`Rejection::RequestTooLarge`] if a write exceeds [`Config::request_bytes_max`];
+    /// [`Error::AnswerTooLarge`], with nothing changed, if the reply would exceed [`Config::answer_bytes_max`] or the
+    /// deleted keys do not fit beside the index in [`Config::index_bytes_max`]. Some errors leave the outcome unknown;
+    /// see [`Error`]. A write whose reply outgrew the limit while it was in flight fails with [`Error::Timeout`].
+    pub async fn execute(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
+        match self.local() {
+            Some(local) => local.execute(txn).await,
+            None => self.forward_txn(txn).await,
+        }
+    }
+
+    /// Reads a range from a single revision. The read is linearizable unless `request.serializable` is set. A large
+    /// range is read in steps or on a dedicated thread, so that it does not delay other requests. Only a few large
+    /// reads run at a time; the rest wait.
+    ///
+    /// # Errors
+    /// Rejections of [`quorate_core::range`]; [`Error::AnswerTooLarge`], [`Error::TooManyAnswerBytes`];
+    /// no leader or no quorum in time.
+    pub async fn range(&self, request: RangeRequest) -> Result<WithHeader<RangeReply>, Error> {
+        if let Some(local) = self.local_for_read(request.serializable) {
+            return local.range(request).await;
+        }
+        let WithHeader { header, mut body } = self.forward_txn(Txn::of(Op::Range(request))).await?;
+        match body.responses.pop() {
+            Some(OpReply::Range { reply, .. }) => Ok(WithHeader { header, body: reply }),
+            other => Err(unexpected_reply(&other)),
+        }
+    }
+
+    /// Opens a range for reading in chunks, all from one revision. For ranges that do not fit in memory.
+    ///
+    /// # Errors
+    /// As [`Keyspace::range`]. This is not forwarded, and fails with [`Error::NotSupportedForLearner`] unless the keyspace
+    /// [is local](Keyspace::is_local).
+    pub async fn range_chunks(&self, request: RangeRequest) -> Result<RangeReader, Error> {
+        self.holders()?;
+        self.local_for_read(request.serializable).ok_or(Error::NotSupportedForLearner)?.range_chunks(request).await
+    }
+
+    /// Discards history older than `revision`. With `physical`, waits until one replica has deleted the old data.
     ///
     /// # Errors
     /// [`Rejection::Compacted`], [`Rejection::FutureRevision`]; as [`Keyspace::execute`].
     pub async fn compact(&self, revision: Revision, physical: bool) -> Result<WithHeader<()>, Error> {
-        self.check_serves_data()?;
-        let written = self.write(Command::Compact { revision }).await?;
-        let began = Instant::now();
-        while physical && !self.group().state.store.compaction_done(revision) {
-            self.check_running()?;
-            tokio::time::sleep(COMPACTION_POLL).await;
+        if let Some(local) = self.local() {
+            return local.compact(revision, physical).await;
         }
-        if physical {
-            // The next status must show the freed space. Maintenance reports a failure to measure it.
-            let store = self.group().state.store.clone();
-            crate::env::disk_reads::run(move || drop(store.engine_usage())).await?;
-            stages::record(Stage::Engine, began.elapsed());
-        }
-        Ok(WithHeader { header: self.header_at(written.revision), body: () })
+        let call = Kind::Compact(CompactionRequest { revision: revision.get(), physical });
+        Ok(WithHeader { header: self.forward(call, Effect::Write).await?.header, body: () })
     }
 
     /// Opens a watch stream, which delivers the messages of many watchers in a single order.
+    ///
+    /// Unlike [`Keyspace::watch`], this is not forwarded: the stream ends when this member has no replica.
     pub fn watch_stream(&self) -> (WatchControl, WatchStream) {
-        let (control, mut stream) = self.group().state.hub.stream();
-        stream.limit_memory(self.replica.resources.watch_memory.clone());
+        if let Some(local) = self.running_replica() {
+            return local.watch_stream();
+        }
+        let (control, mut stream) = self.running.group.state.hub.stream();
+        stream.end();
         (control, stream)
     }
 
-    pub(super) async fn write(&self, command: Command) -> Result<Written, Error> {
-        self.check_running()?;
-        self.group().write_as(&self.caller, command).await
+    pub(super) async fn forward_txn(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
+        let txn = validate::txn(txn, &self.running.config)?;
+        let effect = if txn.is_read_only() { Effect::Idempotent } else { Effect::Write };
+        let WithHeader { header, body } = Box::pin(self.forward(Kind::Txn(codec::txn_to_pb(txn)), effect)).await?;
+        Ok(WithHeader { header, body: codec::txn_reply(body.txn)? })
     }
 
-    /// Writes a command on users, roles or alarms that adds `cost` bytes to the quota's usage.
-    pub(super) async fn write_system_rows(&self, command: Command, cost: usize) -> Result<Written, Error> {
-        if cost == 0 {
-            return self.write(command).await;
-        }
-        self.check_running()?;
-        // Apply checks this too, but by then an unauthorized caller could have raised the alarm.
-        self.check_root()?;
-        let _reservation = self.group().admit_system_rows(cost).await?;
-        self.write(command).await
+    pub(super) fn with_caller(&self, caller: Caller) -> Self {
+        Self { caller, ..self.clone() }
     }
 
-    pub(super) fn reject_on_learner(&self) -> Result<(), Error> {
-        let me = self.group().state.member.get();
-        // A member awaiting automatic promotion serves like a voter. Its reads get their index from the leader as
-        // usual.
-        let learner = self.group().role().is_learner
-            && !self.serves_as_learner()
-            && membership::members(self.group())?.iter().any(|m| m.id.get() == me && m.is_learner);
-        if learner { Err(Error::NotSupportedForLearner) } else { Ok(()) }
-    }
-
-    /// Fails unless this member serves requests on keys and leases.
-    pub(super) fn check_serves_data(&self) -> Result<(), Error> {
-        self.group().state.check_has_data()?;
-        self.reject_on_learner()
-    }
-
-    /// Once there are named keyspaces, autopilot's members beyond the voters are no longer standbys, and clients may
-    /// send them any request.
-    pub(super) fn serves_as_learner(&self) -> bool {
-        self.group().state.is_catalog_only()
-            || self.running.autopilot.is_some() && has_keyspaces(&self.running.group.state.store)
-    }
-
-    /// Fails if the group has stopped or this member is quarantined.
-    pub(super) fn check_running(&self) -> Result<(), Error> {
-        if let Some(error) = self.group().state.failure() {
-            return Err(error);
-        }
-        self.out_of_service().map_or(Ok(()), |reason| Err(Error::Rebuild(reason)))
-    }
-
-    /// If this member rejects clients until it has been rebuilt from its peers, returns the reason.
-    pub(super) fn out_of_service(&self) -> Option<String> {
-        let reason = self.group().state.quarantine_reason()?;
-        Some(format!("etcdserver: the member is out of service until it has rebuilt itself: {reason}"))
-    }
-
-    pub(super) fn auth(&self) -> Arc<AuthState> {
-        self.group().state.store.auth()
-    }
-
-    /// Checks that the caller has the root role, according to this member's state.
-    pub(super) fn check_root(&self) -> Result<(), Rejection> {
-        self.auth().check_root(&self.caller)
-    }
-
-    /// Runs a scan of the whole store on a dedicated thread. Fails if too many such scans are running.
-    pub(super) async fn spawn_full_scan<T: Send + 'static>(
-        &self,
-        name: &'static str,
-        work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        let permit = self.replica.resources.full_scans.try_acquire().ok_or(Error::TooManyHeavy)?;
-        let work = move |is_canceled: &dyn Fn() -> bool| {
-            let _permit = permit;
-            work(is_canceled)
+    /// This member's replica of the keyspace `id`, if it serves writes and linearizable reads.
+    pub(super) fn find_serving(running: &Arc<Running>, id: GroupId, caller: Caller) -> Option<LocalKeyspace> {
+        let fleet = &running.fleet;
+        let replica = match id {
+            GroupId::DEFAULT => fleet.default.clone(),
+            named => fleet.serving_replica(fleet.catalog().ok()?.get(named.get())?)?,
         };
-        self.spawn_blocking(name, work).await
+        Some(LocalKeyspace { running: running.clone(), replica, caller }).filter(|it| it.check_serves_data().is_ok())
     }
 
-    /// Runs long blocking work on a dedicated thread. `work` receives a function that reports whether it was canceled.
-    pub(super) async fn spawn_blocking<T: Send + 'static>(
-        &self,
-        name: &'static str,
-        work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let task = async move {
-            let outcome = work(&|| sender.is_closed());
-            // The caller may have given up.
-            let _ = sender.send(outcome);
-        };
-        self.running.env.spawn_dedicated(name, Box::pin(task));
-        receiver.await.map_err(|_| Error::Stopped)
+    pub(super) fn local(&self) -> Option<LocalKeyspace> {
+        Self::find_serving(&self.running, self.id, self.caller.clone())
+    }
+
+    /// A learner of the default keyspace serves serializable reads, if it stores the data.
+    pub(super) fn local_for_read(&self, is_serializable: bool) -> Option<LocalKeyspace> {
+        let has_default_data = self.id == GroupId::DEFAULT && !self.running.group.state.is_catalog_only();
+        if is_serializable && has_default_data { self.running_replica() } else { self.local() }
+    }
+
+    /// This member's replica, whether it serves or not.
+    pub(super) fn running_replica(&self) -> Option<LocalKeyspace> {
+        let replica = self.running.fleet.replica(self.id)?;
+        Some(LocalKeyspace { running: self.running.clone(), replica, caller: self.caller.clone() })
+    }
+
+    /// Fails if the node has stopped or the keyspace was deleted.
+    pub(super) fn check_open(&self) -> Result<(), KeyspaceError> {
+        if let Some(reason) = self.running.stopped.borrow().clone() {
+            return Err(reason.into());
+        }
+        let exists = self.id == GroupId::DEFAULT || self.running.fleet.catalog()?.get(self.id.get()).is_some();
+        if exists { Ok(()) } else { Err(KeyspaceError::NotFound(self.name.to_string())) }
+    }
+
+    /// The members that should serve the keyspace.
+    pub(super) fn holders(&self) -> Result<Vec<u64>, Error> {
+        self.check_open()
+            .map_err(|error| if let KeyspaceError::Node(reason) = error { reason } else { Error::Stopped })?;
+        if self.id == GroupId::DEFAULT {
+            let members = membership::raft_members(&self.running.group)?;
+            return Ok(members.into_iter().filter(|member| member.voter).map(|member| member.id).collect());
+        }
+        let catalog = self.running.fleet.catalog()?;
+        let record = catalog.get(self.id.get()).ok_or(Error::Stopped)?;
+        Ok(crate::fleet::active_replicas(record).map(|replica| replica.member_id).collect())
     }
 }

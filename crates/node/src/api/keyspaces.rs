@@ -1,17 +1,19 @@
 //! Selects and manages named keyspaces.
 
+use super::local::LocalKeyspace;
 use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::common::fair_share::{self, Bulk};
 use crate::env::ByteStream;
+use crate::fleet::placement::staying;
 use crate::fleet::{self, Fleet};
 use crate::raft::RaftMember;
 use crate::replica::Replica;
 use crate::{DEFAULT_KEYSPACE, Error, Keyspace, KeyspaceError, KeyspaceSettings, KeyspaceStatus, Node};
 use quorate_core::auth::PasswordHash;
 use quorate_core::{Caller, GroupId, MemberId};
+use quorate_proto::fleet_v1 as pb;
 use quorate_proto::fleet_v1::request::Kind;
-use quorate_proto::fleet_v1::{self as pb, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse};
 use std::collections::BTreeMap;
 use std::io;
@@ -168,25 +170,29 @@ impl Node {
         Ok(progress)
     }
 
-    /// Opens a keyspace that has a replica on this member, and waits a while for that replica to be ready.
+    /// Opens a keyspace, on any member. If it has a replica here, this waits a while for that to be ready.
     ///
-    /// The handle fails with [`Error::Stopped`] once the replica has moved away. To keep a keyspace on every member,
-    /// give it as many replicas as there are members. After an [`Error::Fatal`], drop the handle and open the keyspace
-    /// again: the replica cannot restart while the old handle keeps its engine open.
+    /// A user of one keyspace is anonymous in any other.
     ///
     /// # Errors
-    /// As [`Node::in_keyspace`].
+    /// [`KeyspaceError::NotFound`].
     pub async fn open_keyspace(&self, name: &str) -> Result<Keyspace, KeyspaceError> {
+        if name == DEFAULT_KEYSPACE {
+            return Ok(self.with_replica(self.fleet().default.clone()).keyspace());
+        }
         if self.in_keyspace(name).is_err() {
             self.refresh_catalog().await;
         }
-        let (deadline, me) = (Instant::now() + OPEN_TIMEOUT, self.member_id().get());
+        let deadline = Instant::now() + OPEN_TIMEOUT;
         loop {
-            let opened = self.in_keyspace(name);
-            let record = self.fleet().catalog()?.find(name).cloned();
-            let is_here = record.is_some_and(|record| record.replicas.iter().any(|it| it.member_id == me));
-            if opened.is_ok() || !is_here || Instant::now() >= deadline {
-                return opened.map(|node| node.default);
+            let catalog = self.fleet().catalog()?;
+            let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
+            let id = GroupId::new(record.id);
+            let running = self.default.running.clone();
+            let keyspace = Keyspace { running, id, name: name.into(), caller: self.caller_in(id) };
+            let is_expected_here = staying(record).any(|replica| replica.member_id == self.member_id().get());
+            if keyspace.is_local() || !is_expected_here || Instant::now() >= deadline {
+                return Ok(keyspace);
             }
             tokio::time::sleep(OPEN_POLL).await;
         }
@@ -210,19 +216,17 @@ impl Node {
         }
         let catalog = self.fleet().catalog()?;
         let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
-        let active = || record.replicas.iter().filter(|it| record.is_ready && it.state() != ReplicaState::Retired);
-        let me = self.member_id().get();
-        let local = active().find(|it| it.member_id == me).and_then(|it| self.fleet().replica(GroupId::new(it.id)));
-        if let Some(replica) = local.filter(|replica| replica.can_serve()) {
+        if let Some(replica) = self.fleet().serving_replica(record) {
             return Ok(self.with_replica(replica));
         }
-        let members = active().filter(|it| it.member_id != me).map(|it| MemberId::new(it.member_id)).collect();
+        let holders = fleet::active_replicas(record).map(|replica| MemberId::new(replica.member_id));
+        let members = holders.filter(|member| *member != self.member_id()).collect();
         Err(KeyspaceError::NotServedHere { name: name.to_owned(), members })
     }
 
-    /// Whether this member stores none of the default keyspace's keys and leases, and fails requests on those with
-    /// [`Error::NotSupportedForLearner`]. [Autopilot](crate::Autopilot)'s learners become catalog-only once the cluster
-    /// has a named keyspace.
+    /// Whether this member stores none of the default keyspace's keys and leases. A [`Keyspace`] then forwards requests on
+    /// those, and a `Node` fails them with [`Error::NotSupportedForLearner`]. [Autopilot](crate::Autopilot)'s learners
+    /// become catalog-only once the cluster has a named keyspace.
     pub fn is_catalog_only(&self) -> bool {
         self.running().group.state.is_catalog_only()
     }
@@ -233,9 +237,13 @@ impl Node {
     }
 
     fn with_replica(&self, replica: Arc<Replica>) -> Self {
-        let keeps_caller = *self.caller() == Caller::System || Arc::ptr_eq(&replica, &self.default.replica);
-        let caller = if keeps_caller { self.caller().clone() } else { Caller::Anonymous };
-        Self { default: Keyspace { running: self.default.running.clone(), replica, caller } }
+        let caller = self.caller_in(replica.group.state.group);
+        Self { default: LocalKeyspace { running: self.default.running.clone(), replica, caller } }
+    }
+
+    fn caller_in(&self, keyspace: GroupId) -> Caller {
+        let keeps_caller = *self.caller() == Caller::System || keyspace == self.group().state.group;
+        if keeps_caller { self.caller().clone() } else { Caller::Anonymous }
     }
 
     /// Brings this member's copy of the catalog up to date, if the default keyspace has a leader that responds soon.

@@ -1,17 +1,15 @@
-//! Leases. To renew or list a lease, the caller needs permission on its keys.
+//! The lease methods of [`Keyspace`].
 
+use super::forward::Effect;
+use super::local::LocalKeyspace;
 use super::unexpected_reply;
-use crate::keyspace::{LEASE_BYTES, Written};
-use crate::raft::AppliedReply;
 use crate::{Error, Keyspace, LeaseTimeToLive, WithHeader};
-use quorate_core::{Caller, Command, KeyRange, LEASE_TTL_SECONDS_MAX, LeaseId, Rejection, Reply, View};
-use std::collections::BTreeSet;
-use std::time::Duration;
-use tokio::task::coop::consume_budget;
-
-/// How long a renewal waits for the latest permissions. After that this member's state decides, as it always does in
-/// etcd, so that a lagging follower does not cost its clients their leases.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+use quorate_core::LeaseId;
+#[cfg(doc)]
+use quorate_core::Rejection;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use quorate_proto::fleet_v1::LeaseIds;
+use quorate_proto::fleet_v1::call::Kind;
 
 /// Renews leases in batches for one caller, like a keep-alive stream.
 ///
@@ -28,7 +26,14 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// ```
 #[derive(Clone)]
 pub struct LeaseRenewer {
-    keyspace: Keyspace,
+    pub(super) target: Target,
+}
+
+#[derive(Clone)]
+pub(super) enum Target {
+    /// For a [`Node`](crate::Node), which does not forward.
+    Replica(LocalKeyspace),
+    Keyspace(Keyspace),
 }
 
 impl LeaseRenewer {
@@ -42,35 +47,10 @@ impl LeaseRenewer {
     /// The error for the first lease: [`Rejection::PermissionDenied`] if the caller may not write all of its keys;
     /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
     pub async fn renew(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
-        self.keyspace.check_serves_data()?;
-        let ids = self.permitted_prefix(&ids[..ids.len().min(Self::BATCH_MAX)]).await?;
-        let header = self.keyspace.header();
-        let body = if ids.is_empty() { Vec::new() } else { self.keyspace.group().lease_renew(ids).await? };
-        Ok(WithHeader { header, body })
-    }
-
-    async fn permitted_prefix<'a>(&self, ids: &'a [LeaseId]) -> Result<&'a [LeaseId], Error> {
-        if self.keyspace.check_root().is_ok() {
-            return Ok(ids);
+        match &self.target {
+            Target::Replica(local) => local.renew_leases(ids).await,
+            Target::Keyspace(keyspace) => Box::pin(keyspace.renew_leases(ids)).await,
         }
-        // Another member may just have acknowledged a change to the keys or the permissions.
-        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.keyspace.group().linearize()).await;
-        let view = self.keyspace.group().state.data_view()?;
-        let (auth, caller) = (view.auth(), &self.keyspace.caller);
-        // An anonymous renewer predates authentication. It stays open, with no permission on any key.
-        if *caller != Caller::Anonymous {
-            auth.check_user(caller)?;
-        }
-        let mut checked = BTreeSet::new();
-        for (index, &id) in ids.iter().enumerate() {
-            if checked.insert(id)
-                && let Err(rejection) = auth.check_lease_renew(&view, caller, id)
-            {
-                return if index == 0 { Err(rejection.into()) } else { Ok(&ids[..index]) };
-            }
-            consume_budget().await;
-        }
-        Ok(ids)
     }
 }
 
@@ -81,26 +61,13 @@ impl Keyspace {
     /// # Errors
     /// [`Rejection::LeaseExists`], [`Rejection::LeaseTtlTooLarge`]; as [`Keyspace::execute`].
     pub async fn lease_grant(&self, id: LeaseId, ttl_seconds: i64) -> Result<WithHeader<(LeaseId, i64)>, Error> {
-        self.check_serves_data()?;
-        if ttl_seconds > LEASE_TTL_SECONDS_MAX {
-            return Err(Error::Rejected(Rejection::LeaseTtlTooLarge));
+        if let Some(local) = self.local() {
+            return local.lease_grant(id, ttl_seconds).await;
         }
-        self.group().admit_space(LEASE_BYTES).await?;
-        let election_ms = self.running.config.election_timeout.as_millis() as i64;
-        let ttl_seconds = ttl_seconds.max((election_ms * 3 / 2 + 999) / 1000);
-        loop {
-            let chosen = if id.is_some() { id } else { LeaseId::new(self.random_id()) };
-            let result = self.write(Command::LeaseGrant { id: chosen, ttl_seconds }).await;
-            match result {
-                // The random id collided with an existing lease. Retry with another.
-                Err(Error::Rejected(Rejection::LeaseExists)) if !id.is_some() => {}
-                Err(error) => return Err(error),
-                Ok(Written { reply: AppliedReply::Ready(Reply::LeaseGrant { id, ttl_seconds }), revision, .. }) => {
-                    return Ok(WithHeader { header: self.header_at(revision), body: (id, ttl_seconds) });
-                }
-                Ok(Written { reply, .. }) => return Err(unexpected_reply(&reply.into_ready()?)),
-            }
-        }
+        let call = Kind::LeaseGrant(LeaseGrantRequest { id: id.get(), ttl: ttl_seconds });
+        let WithHeader { header, body } = self.forward(call, Effect::Write).await?;
+        let lease = body.lease.unwrap_or_default();
+        Ok(WithHeader { header, body: (LeaseId::new(lease.id), lease.ttl) })
     }
 
     /// Revokes a lease and deletes its keys, in one revision.
@@ -108,9 +75,11 @@ impl Keyspace {
     /// # Errors
     /// [`Rejection::LeaseNotFound`]; as [`Keyspace::execute`].
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<WithHeader<()>, Error> {
-        self.check_serves_data()?;
-        let written = self.write(Command::LeaseRevoke { id }).await?;
-        Ok(WithHeader { header: self.header_at(written.revision), body: () })
+        if let Some(local) = self.local() {
+            return local.lease_revoke(id).await;
+        }
+        let call = Kind::LeaseRevoke(LeaseRevokeRequest { id: id.get() });
+        Ok(WithHeader { header: self.forward(call, Effect::Write).await?.header, body: () })
     }
 
     /// The lease's remaining TTL and, if requested, its keys.
@@ -118,29 +87,20 @@ impl Keyspace {
     /// # Errors
     /// No leader, or no response in time.
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<WithHeader<LeaseTimeToLive>, Error> {
-        self.check_serves_data()?;
-        let ttl_seconds = self.group().lease_remaining_seconds(id).await?;
-        self.group().linearize().await?;
-        let view = self.group().state.data_view()?;
-        let auth = view.auth();
-        auth.check_user(&self.caller)?;
-        let keys = if keys { view.lease_keys(id) } else { Vec::new() };
-        for key in &keys {
-            auth.check_read(&self.caller, &KeyRange::Single(key.clone()))?;
+        if let Some(local) = self.local() {
+            return local.lease_time_to_live(id, keys).await;
         }
-        let header = self.header_at(view.revision());
-        let body = match view.lease(id) {
-            Some(lease) if ttl_seconds >= 0 => {
-                LeaseTimeToLive { id, ttl_seconds, granted_ttl_seconds: lease.ttl_seconds, keys }
-            }
-            Some(_) | None => LeaseTimeToLive { id, ttl_seconds: -1, granted_ttl_seconds: 0, keys: Vec::new() },
-        };
+        let call = Kind::LeaseTimeToLive(LeaseTimeToLiveRequest { id: id.get(), keys });
+        let WithHeader { header, body } = self.forward(call, Effect::Idempotent).await?;
+        let lease = body.lease.unwrap_or_default();
+        let body =
+            LeaseTimeToLive { id, ttl_seconds: lease.ttl, granted_ttl_seconds: lease.granted_ttl, keys: lease.keys };
         Ok(WithHeader { header, body })
     }
 
-    /// The number of leases in this member's applied state.
+    /// The number of leases in this member's applied state, which is 0 if it has no replica.
     pub fn lease_count(&self) -> usize {
-        self.group().state.store.lease_count()
+        self.running_replica().map_or(0, |local| local.lease_count())
     }
 
     /// Returns a handle that renews many leases per quorum round.
@@ -148,8 +108,10 @@ impl Keyspace {
     /// # Errors
     /// Authentication is enabled and the caller is not a valid user.
     pub fn lease_renewer(&self) -> Result<LeaseRenewer, Error> {
-        self.auth().check_user(&self.caller)?;
-        Ok(LeaseRenewer { keyspace: self.clone() })
+        if let Some(local) = self.local() {
+            local.auth().check_user(&self.caller)?;
+        }
+        Ok(LeaseRenewer { target: Target::Keyspace(self.clone()) })
     }
 
     /// Renews a lease. Returns its TTL in seconds, 0 if there is no such lease. The header is from before the renewal.
@@ -158,7 +120,7 @@ impl Keyspace {
     /// As [`Keyspace::lease_renewer`] and [`LeaseRenewer::renew`].
     pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<WithHeader<i64>, Error> {
         let WithHeader { header, body } = self.lease_renewer()?.renew(&[id]).await?;
-        Ok(WithHeader { header, body: body[0] })
+        Ok(WithHeader { header, body: *body.first().ok_or_else(|| unexpected_reply(&body))? })
     }
 
     /// All leases, in order of expiry.
@@ -167,23 +129,19 @@ impl Keyspace {
     /// [`Rejection::PermissionDenied`] unless the caller may read every key that has a lease; no leader or no quorum in
     /// time.
     pub async fn leases(&self) -> Result<WithHeader<Vec<LeaseId>>, Error> {
-        self.check_serves_data()?;
-        self.auth().check_user(&self.caller)?;
-        let leases = self.group().lease_list().await?;
-        if self.check_root().is_err() {
-            // The list is the leader's, so this member may not have the keys yet.
-            self.group().linearize().await?;
-            let view = self.group().state.data_view()?;
-            let auth = view.auth();
-            for &id in &leases {
-                auth.check_lease_list(&view, &self.caller, id)?;
-                consume_budget().await;
-            }
+        if let Some(local) = self.local() {
+            return local.leases().await;
         }
-        Ok(WithHeader { header: self.header(), body: leases })
+        let WithHeader { header, body } = self.forward(Kind::Leases(LeaseLeasesRequest {}), Effect::Idempotent).await?;
+        Ok(WithHeader { header, body: body.lease_ids.into_iter().map(LeaseId::new).collect() })
     }
 
-    fn random_id(&self) -> i64 {
-        ((self.running.env.random_u64() >> 1) as i64).max(1)
+    async fn renew_leases(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
+        if let Some(local) = self.local() {
+            return local.renew_leases(ids).await;
+        }
+        let ids = ids.iter().take(LeaseRenewer::BATCH_MAX).map(|id| id.get()).collect();
+        let WithHeader { header, body } = self.forward(Kind::LeaseRenew(LeaseIds { ids }), Effect::Idempotent).await?;
+        Ok(WithHeader { header, body: body.ttl_seconds })
     }
 }

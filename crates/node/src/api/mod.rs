@@ -4,8 +4,8 @@ pub mod archive;
 mod auth;
 mod builder;
 mod default_keyspace;
-mod execute;
 mod fleet;
+mod forward;
 mod keyspace;
 mod keyspace_delete;
 mod keyspace_restore;
@@ -13,21 +13,26 @@ mod keyspace_urls;
 mod keyspaces;
 pub mod kv;
 mod leases;
+mod local;
 mod maintenance;
 mod membership;
+#[cfg(feature = "metrics")]
 mod metrics;
 mod node;
-mod read;
+#[cfg(feature = "store")]
+mod store;
 mod types;
 mod usage;
+#[doc(hidden)]
+pub mod wire;
 
 pub use builder::NodeBuilder;
 pub use keyspace::Keyspace;
 pub use keyspace_restore::{KeyspaceRestore, KeyspaceUpload, RestoredKeyspace};
 pub use leases::LeaseRenewer;
+pub use local::RangeReader;
 pub use membership::Downgrade;
 pub use node::Node;
-pub use read::RangeReader;
 pub use types::{Header, LeaseTimeToLive, MaintenanceProgress, Status, WithHeader};
 pub use usage::QuotaUsage;
 

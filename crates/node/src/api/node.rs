@@ -1,5 +1,6 @@
 //! [`Node`]: starting, observing and stopping a member.
 
+use super::local::LocalKeyspace;
 use crate::cluster::membership;
 use crate::env::{Env, OsEnv};
 use crate::keyspace::Group;
@@ -22,7 +23,7 @@ use tokio::runtime::RuntimeMetrics;
 #[derive(Clone)]
 pub struct Node {
     /// The default keyspace, unless [`Node::in_keyspace`] has selected another.
-    pub(super) default: Keyspace,
+    pub(super) default: LocalKeyspace,
 }
 
 impl Node {
@@ -53,12 +54,14 @@ impl Node {
     /// treat that as [`Node::should_rejoin`].
     pub async fn start_with(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Self, Error> {
         let running = lifecycle::start(config, options, env).await?;
-        Ok(Self { default: Keyspace { replica: running.fleet.default.clone(), running, caller: Caller::System } })
+        super::forward::accept_calls(&running);
+        Ok(Self { default: LocalKeyspace { replica: running.fleet.default.clone(), running, caller: Caller::System } })
     }
 
     /// The default keyspace, or the one [selected](Node::in_keyspace), with the permissions of this handle's caller.
     pub fn keyspace(&self) -> Keyspace {
-        self.default.clone()
+        let LocalKeyspace { running, replica, caller } = self.default.clone();
+        Keyspace { running, id: replica.group.state.group, name: replica.keyspace.as_str().into(), caller }
     }
 
     /// Returns a handle to the same node that has the permissions of `caller`.

@@ -9,10 +9,14 @@
 pub(crate) mod disk_reads;
 pub(crate) mod large_values;
 mod os;
+#[cfg_attr(not(feature = "tls"), path = "without_peer_tls.rs")]
+mod peer_tls;
 
 #[doc(hidden)]
 pub use disk_reads::allow_handoff;
-pub use os::{OsEnv, PeerTls, bind, bind_path, make_new_files_private};
+pub use os::{OsEnv, bind, bind_path, make_new_files_private};
+#[cfg(feature = "tls")]
+pub use peer_tls::PeerTls;
 
 use quorate_endpoint::Endpoint;
 use quorate_storage::{Engine, EngineConfig, EngineError, EngineKind, open_engine};

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is the real environment")]
 
+use super::peer_tls::{self, PeerTls, TlsServer};
 use super::{Accepted, BoxFuture, ByteStream, Env, Listener};
 use crate::common::urls;
 use fs4::fs_std::FileExt;
@@ -21,15 +22,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, ToSocketAddrs, UnixListener, lookup_host};
 use tokio::runtime::{Builder, Handle, Runtime};
-
-/// TLS between members.
-#[derive(Clone, Debug)]
-pub struct PeerTls {
-    /// Accepts peer connections. `None` if no server certificate is configured.
-    pub server: Option<quorate_tls::Server>,
-    /// Dials members.
-    pub client: quorate_tls::Client,
-}
 
 /// The operating system as an [`Env`].
 pub struct OsEnv {
@@ -55,6 +47,7 @@ impl OsEnv {
     }
 
     /// Enables TLS for `https` peer URLs.
+    #[cfg(feature = "tls")]
     pub fn with_peer_tls(self, tls: PeerTls) -> Self {
         Self { peer_tls: Some(tls), ..self }
     }
@@ -201,10 +194,7 @@ impl Env for OsEnv {
     }
 
     fn authenticates_peers(&self) -> bool {
-        self.peer_tls
-            .as_ref()
-            .and_then(|tls| tls.server.as_ref())
-            .is_some_and(quorate_tls::Server::requires_certificates)
+        self.peer_tls.as_ref().and_then(|tls| tls.server.as_ref()).is_some_and(TlsServer::requires_certificates)
     }
 
     fn resolve(&self, endpoint: Endpoint) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
@@ -266,6 +256,7 @@ pub fn make_new_files_private() {
 ///
 /// # Errors
 /// Another process is listening on the path, or it cannot be bound.
+#[allow(clippy::unnecessary_cast, reason = "a mode has 16 bits on macOS")]
 pub fn bind_path(path: &Path) -> io::Result<UnixListener> {
     let path = &socket_path(path);
     if path.exists() && std::os::unix::net::UnixStream::connect(path).is_err() {
@@ -274,7 +265,7 @@ pub fn bind_path(path: &Path) -> io::Result<UnixListener> {
     let listener = UnixListener::bind(path)?;
     // An abstract socket has no file.
     if let Some(umask) = INHERITED_UMASK.get().filter(|_| path.exists()) {
-        std::fs::set_permissions(path, Permissions::from_mode(0o777 & !umask.bits()))?;
+        std::fs::set_permissions(path, Permissions::from_mode(0o777 & !umask.bits() as u32))?;
     }
     Ok(listener)
 }
@@ -282,12 +273,8 @@ pub fn bind_path(path: &Path) -> io::Result<UnixListener> {
 /// Parses a peer URL, and keeps `tls` only if the URL needs it.
 fn endpoint_with_tls<T>(url: &str, tls: Option<T>) -> io::Result<(Endpoint, Option<T>)> {
     let endpoint = urls::parse(url).map_err(io::Error::other)?;
-    let tls = endpoint.is_tls().then(|| tls.ok_or_else(no_tls)).transpose()?;
+    let tls = endpoint.is_tls().then(|| tls.ok_or_else(|| io::Error::other(peer_tls::NOT_CONFIGURED))).transpose()?;
     Ok((endpoint, tls))
-}
-
-fn no_tls() -> io::Error {
-    io::Error::other("peer TLS is not configured (--peer-cert-file, --peer-key-file, --peer-trusted-ca-file)")
 }
 
 /// Idle time before TCP keepalive probes start.
@@ -304,27 +291,26 @@ fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_IDLE / 2)?;
-    sockopt::set_tcp_user_timeout(stream, KEEPALIVE_TIMEOUT.as_millis() as u32)?;
-    Ok(())
+    quorate_os::set_unresponsive_timeout(stream, KEEPALIVE_TIMEOUT)
 }
 
 /// Performs the TLS handshake on an accepted stream, if TLS is configured. `from` is the remote address, if any.
 fn opening<S: ByteStream + 'static>(
     stream: S,
-    tls: Option<quorate_tls::Server>,
+    tls: Option<TlsServer>,
     from: Option<SocketAddr>,
 ) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
     Box::pin(async move {
         Ok(match tls {
             None => Box::new(stream) as Box<dyn ByteStream>,
-            Some(tls) => Box::new(tls.accept(stream, from).await.map_err(io::Error::other)?.0),
+            Some(tls) => peer_tls::accept(tls, stream, from).await?,
         })
     })
 }
 
 struct Tcp {
     listener: TcpListener,
-    tls: Option<quorate_tls::Server>,
+    tls: Option<TlsServer>,
 }
 
 impl Listener for Tcp {
@@ -343,11 +329,11 @@ impl Listener for Tcp {
 struct Unix {
     listener: UnixListener,
     path: PathBuf,
-    tls: Option<quorate_tls::Server>,
+    tls: Option<TlsServer>,
 }
 
 impl Unix {
-    fn bind(path: PathBuf, tls: Option<quorate_tls::Server>) -> io::Result<Self> {
+    fn bind(path: PathBuf, tls: Option<TlsServer>) -> io::Result<Self> {
         Ok(Self { listener: bind_path(&path)?, path, tls })
     }
 }

@@ -8,6 +8,7 @@
 mod admin;
 mod alarms;
 mod error;
+mod forwarded_calls;
 mod founding;
 mod group_change;
 mod host;
@@ -45,8 +46,10 @@ use crate::env::Env;
 use crate::keyspace::Group;
 use crate::replica::{Replica, StartChecks};
 use crate::{Config, Error, NodeOptions};
+use forwarded_calls::ForwardedCalls;
 use parking_lot::{Mutex, RwLock};
 use quorate_core::GroupId;
+use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, ReplicaState};
 use quorate_wal::Wal;
 use restore::Uploads;
 use std::collections::BTreeMap;
@@ -78,6 +81,7 @@ pub(crate) struct Fleet {
     /// Wakes the reconciler.
     pub(crate) edited: Arc<Notify>,
     uploads: Uploads,
+    pub(crate) forwarded_calls: ForwardedCalls,
     /// When a replica last gave up its leadership because of the disk.
     slow_disk_at: Mutex<Option<Instant>>,
     started: Instant,
@@ -98,6 +102,7 @@ impl Fleet {
     ) -> Arc<Self> {
         Arc::new(Self {
             uploads: Uploads::new(&config, default.group.state.env.as_ref()),
+            forwarded_calls: ForwardedCalls::new(default.group.state.member.get(), config.waiting_max),
             start_checks: StartChecks::new(config.clone()),
             config,
             options,
@@ -146,6 +151,12 @@ impl Fleet {
         if id == GroupId::DEFAULT { Some(self.default.clone()) } else { self.replicas.read().get(&id.get()).cloned() }
     }
 
+    /// This member's replica of a named keyspace, if it serves clients.
+    pub fn serving_replica(&self, record: &KeyspaceRecord) -> Option<Arc<Replica>> {
+        let listed = active_replicas(record).find(|replica| replica.member_id == self.me())?;
+        self.replica(GroupId::new(listed.id)).filter(|replica| replica.can_serve())
+    }
+
     /// The running replicas of named keyspaces.
     pub fn named_replicas(&self) -> Vec<Arc<Replica>> {
         self.replicas.read().iter().filter(|(id, replica)| **id == replica.id).map(|(_, it)| it.clone()).collect()
@@ -166,4 +177,9 @@ impl Fleet {
     pub fn watch_changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
+}
+
+/// The replicas to which the catalog lets clients go.
+pub(crate) fn active_replicas(record: &KeyspaceRecord) -> impl Iterator<Item = &pb::Replica> {
+    record.replicas.iter().filter(|replica| record.is_ready && replica.state() != ReplicaState::Retired)
 }

@@ -32,6 +32,10 @@ impl Fleet {
             Kind::Pulse(pulse) => {
                 return Ok(pb::Response { accepted: self.accept_pulse(&pulse), ..Default::default() });
             }
+            Kind::Call(call) => {
+                let reply = self.forwarded_calls.serve(*call).await;
+                return Ok(pb::Response { call: reply.map(Box::new), ..Default::default() });
+            }
             Kind::GroupChange(change) => return self.change_group(change).await.map(|()| pb::Response::default()),
             Kind::Upload(upload) => {
                 return Ok(match self.upload(upload).await {

@@ -1,6 +1,8 @@
 //! `etcd_server_apply_duration_seconds`: how long the state machine takes for each kind of command.
 
-use crate::common::metrics::{Histogram, Scrape};
+use crate::common::metrics::Histogram;
+#[cfg(feature = "metrics")]
+use crate::common::metrics::Scrape;
 use quorate_core::{AuthCommand, Command, Op};
 use std::time::Duration;
 
@@ -75,6 +77,7 @@ impl ApplyDurations {
     }
 
     /// As in etcd, a series appears with its first observation.
+    #[cfg(feature = "metrics")]
     pub(crate) fn scrape(&self, out: &mut Scrape) {
         let help = "Time to apply one command; a single-operation transaction counts as that operation.";
         let mut family = out.histogram_vec("etcd_server_apply_duration_seconds", help, &["op", "success", "version"]);

@@ -114,8 +114,8 @@ pub(super) async fn stage(
     wal: &Wal,
     default: &Arc<Store>,
 ) -> Result<(), Error> {
-    tracing::info!(key_id = %keyring.current_id(), "encrypting the data directory");
-    let ciphers = Ciphers::generate(keyring);
+    let ciphers = Ciphers::generate(keyring)?;
+    tracing::info!(key_id = %ciphers.data_key.key_id(), "encrypting the data directory");
     if let Err(cause) = copy_all(config, env, wal, default, &ciphers).await {
         if let Err(error) = discard_staged(config, env) {
             tracing::warn!(%error, "cannot remove the partial encrypted copy");

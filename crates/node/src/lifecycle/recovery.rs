@@ -61,7 +61,7 @@ pub(super) async fn recover(
     let ciphers = if fresh {
         // Test the listeners before storing the identity, which would outlive a correction of the flags.
         drop(open_listeners(config, env.as_ref()).await?);
-        keyring.map(Ciphers::generate).inspect(|ciphers| identity.data_key = Some(ciphers.data_key))
+        keyring.map(Ciphers::generate).transpose()?.inspect(|ciphers| identity.data_key = Some(ciphers.data_key))
     } else {
         let ciphers = encryption::unlock(config, env.as_ref(), &mut identity, keyring).await?;
         bootstrap::reject_missing_wal(env.as_ref(), &wal_dir)?;

@@ -36,6 +36,7 @@ use tracing::Instrument;
 pub(crate) async fn start(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Arc<Running>, Error> {
     let mut config = config.normalized()?;
     check_config(&config)?;
+    check_features(&config, &options)?;
     options.check(&config, env.authenticates_peers())?;
     if options.autopilot.is_some() {
         config.initial_cluster.clear();
@@ -46,6 +47,18 @@ pub(crate) async fn start(config: Config, options: NodeOptions, env: Arc<dyn Env
     let mut starting = JoinSet::new();
     starting.spawn_on(start_with_rebuild(config, options, env), &runtime);
     starting.join_next().await.ok_or(Error::Stopped)?.context("node startup failed")?
+}
+
+/// Fails before anything is written if the configuration needs a Cargo feature that this build lacks.
+fn check_features(config: &Config, options: &NodeOptions) -> Result<(), Error> {
+    let missing = if !config.engine.is_available() {
+        config.engine.name()
+    } else if options.encryption.is_some() && !cfg!(feature = "encryption") {
+        "encryption"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Fatal(format!("this build has no {missing}; enable the `{missing}` feature of quorate-node")))
 }
 
 /// Restarts the startup whenever it schedules a rebuild.

@@ -78,14 +78,15 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::{Peer, pb};
+    use crate::peer::pb;
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_peer_gets_one_window_and_the_caller_gets_the_first_responses() {
         let timeout = Duration::from_secs(60);
         let peers = Peers::for_test(timeout);
         let (queue, mut sent) = tokio::sync::mpsc::channel(QUEUE_MAX);
-        peers.members.lock().insert(2, Peer { urls: Arc::default(), heartbeats: queue.clone(), queue });
+        peers.set_urls(2, Vec::new());
+        peers.members.lock().get_mut(&2).unwrap().queue = queue;
         let peer = async {
             for _ in 0..CHUNK {
                 sent.recv().await.unwrap().responder.send(Ok(PeerResponse::LeaseRenew(Default::default()))).unwrap();

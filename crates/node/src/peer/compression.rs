@@ -36,7 +36,8 @@ impl CompressedFrames {
 impl Compression {
     pub fn new(options: &NodeOptions) -> Self {
         let zone = options.zone.clone().unwrap_or_default();
-        Self { is_wanted: !options.disable_compression, zone, is_supported_by_all: AtomicBool::new(false) }
+        let is_wanted = cfg!(feature = "compression") && !options.disable_compression;
+        Self { is_wanted, zone, is_supported_by_all: AtomicBool::new(false) }
     }
 
     pub fn is_wanted(&self) -> bool {

@@ -6,6 +6,7 @@
 
 mod autopilot;
 mod bulk;
+mod client_calls;
 mod compression;
 mod connection;
 pub(crate) mod fleet_call;
@@ -29,6 +30,7 @@ pub(crate) use server::{PeerService, no_replica, serve};
 pub(crate) use traffic::Traffic;
 pub(crate) use witness::Witness;
 
+#[cfg(feature = "metrics")]
 use crate::common::metrics::Scrape;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{ByteStream, Env};
@@ -169,6 +171,10 @@ struct Peer {
     urls: Arc<Mutex<PeerUrls>>,
     queue: mpsc::Sender<Outgoing>,
     heartbeats: mpsc::Sender<Outgoing>,
+    /// For [`Peers::call_for_client`], which starts it from `link`. Most members never need it.
+    client_calls: Option<mpsc::Sender<Outgoing>>,
+    link: connection::Link,
+    runtime: tokio::runtime::Handle,
 }
 
 impl Peers {
@@ -216,8 +222,9 @@ impl Peers {
                 let (queue, requests) = mpsc::channel(QUEUE_MAX);
                 tokio::spawn(link.clone().run(requests));
                 let (heartbeats, receiver) = mpsc::channel(QUEUE_MAX);
-                tokio::spawn(link.run(receiver));
-                members.insert(member, Peer { urls, queue, heartbeats });
+                tokio::spawn(link.clone().run(receiver));
+                let runtime = tokio::runtime::Handle::current();
+                members.insert(member, Peer { urls, queue, heartbeats, client_calls: None, link, runtime });
             }
         }
     }
@@ -257,6 +264,7 @@ impl Peers {
     }
 
     /// Adds the traffic metrics of all members.
+    #[cfg(feature = "metrics")]
     pub(crate) fn scrape(&self, out: &mut Scrape) {
         traffic::scrape(out, self.identity.member_id, &self.traffic.lock());
     }

@@ -1,7 +1,9 @@
 //! Per-peer traffic metrics, under the names that etcd's dashboards and alerts use.
 
 use super::round_trip::RoundTrip;
-use crate::common::metrics::{Histogram, Scrape};
+use crate::common::metrics::Histogram;
+#[cfg(feature = "metrics")]
+use crate::common::metrics::Scrape;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,6 +91,7 @@ impl Traffic {
 }
 
 /// Adds the metrics of all peers. `local` is this member's id.
+#[cfg(feature = "metrics")]
 pub(super) fn scrape(out: &mut Scrape, local: u64, members: &BTreeMap<u64, Arc<Traffic>>) {
     let local = format!("{local:x}");
     let peers: Vec<_> = members.iter().map(|(id, traffic)| (format!("{id:x}"), traffic)).collect();

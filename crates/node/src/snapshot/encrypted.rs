@@ -1,13 +1,11 @@
 //! Reads an encrypted snapshot file at any offset, so that its plaintext never has to be written to disk.
 
+use super::SNAPSHOT_CONTEXT;
 use parking_lot::Mutex;
 use quorate_crypto::{CHUNK_BYTES, HEADER_BYTES, Keyring, STORED_CHUNK_BYTES, StreamKey, is_encrypted};
 use quorate_wal::DiskFile;
 use std::io;
 use std::sync::Arc;
-
-/// The context with which a snapshot file is [encrypted](quorate_crypto::Encryptor::new).
-pub const SNAPSHOT_CONTEXT: &[u8] = b"quorate snapshot";
 
 /// Returns a read-only view of the plaintext if `file` is encrypted, and otherwise `file` itself.
 pub(super) fn decrypted(file: Arc<dyn DiskFile>, keyring: Option<&Keyring>) -> io::Result<Arc<dyn DiskFile>> {

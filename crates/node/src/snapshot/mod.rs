@@ -7,6 +7,7 @@
 
 mod blocks;
 mod database;
+#[cfg_attr(not(feature = "encryption"), path = "without_encryption.rs")]
 mod encrypted;
 mod etcd;
 mod etcd_wal;
@@ -21,7 +22,6 @@ mod tests;
 
 pub use blocks::SNAPSHOT_MAGIC;
 pub use database::etcd_members;
-pub use encrypted::SNAPSHOT_CONTEXT;
 pub(crate) use etcd::member_json;
 pub use etcd_wal::EtcdRestoreLog;
 pub(crate) use file::{HashCheck, Opened, SnapshotFile};
@@ -61,3 +61,6 @@ impl RegionSums {
         }
     }
 }
+
+/// The context with which a snapshot file is [encrypted](quorate_crypto::Encryptor::new).
+pub const SNAPSHOT_CONTEXT: &[u8] = b"quorate snapshot";

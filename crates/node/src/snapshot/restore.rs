@@ -202,7 +202,7 @@ impl NewStore {
 
 /// Creates an empty store. With a `keyring`, it is encrypted under a new data key, which only [`finish`] saves.
 pub(crate) fn create_store(config: &Config, env: &dyn Env, keyring: Option<&Keyring>) -> Result<NewStore, Error> {
-    NewStore::create(config, env, keyring.map(Ciphers::generate))
+    NewStore::create(config, env, keyring.map(Ciphers::generate).transpose()?)
 }
 
 /// Writes the log and the identity once the store, and those of the named keyspaces' `replicas`, are complete.

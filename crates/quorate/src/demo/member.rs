@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions};
 use quorate_proto::etcdserverpb::StatusRequest;
-use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, getppid, kill_process};
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -36,8 +36,7 @@ const PARENT_VARIABLE: &str = "QUORATE_DEMO_PARENT";
 pub fn exit_with_parent() -> Result<(), String> {
     let Some(parent) = std::env::var_os(PARENT_VARIABLE) else { return Ok(()) };
     // SIGKILL loses no data, and a graceful shutdown could be slow.
-    set_parent_process_death_signal(Some(Signal::KILL))
-        .map_err(|error| format!("cannot set the parent death signal: {error}"))?;
+    quorate_os::exit_with_parent().map_err(|error| format!("cannot watch for the demo's exit: {error}"))?;
     let actual = getppid().map_or(0, Pid::as_raw_pid);
     match parent.to_str() == Some(actual.to_string().as_str()) {
         true => Ok(()),

@@ -5,6 +5,7 @@ use super::urls;
 use crate::error::StartError;
 use quorate_endpoint::Endpoint;
 use quorate_node::Autopilot;
+use quorate_os::host_name;
 use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
@@ -126,11 +127,6 @@ fn own_address(join: &[Endpoint]) -> Option<IpAddr> {
         let own = (host_name()?, 0).to_socket_addrs().ok()?;
         best(own.map(|address| address.ip()).filter(|ip| !ip.is_loopback()).collect())
     })
-}
-
-fn host_name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

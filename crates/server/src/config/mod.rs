@@ -24,7 +24,6 @@ mod urls;
 mod yaml;
 
 use crate::error::StartError;
-use crate::os::memory;
 pub use access::{Access, Allowed};
 pub use discovery::{Discovery, Registry};
 pub use dump::{DumpFormat, dump, masked_arguments};
@@ -465,7 +464,8 @@ const KEY_INDEX_SHARE: MemoryShare = MemoryShare { divisor: 2, max: usize::MAX }
 
 impl MemoryShare {
     fn bytes(self) -> usize {
-        let bytes = memory::allowed_bytes().map(|bytes| usize::try_from(bytes / self.divisor).unwrap_or(usize::MAX));
+        let bytes =
+            quorate_os::allowed_memory_bytes().map(|bytes| usize::try_from(bytes / self.divisor).unwrap_or(usize::MAX));
         bytes.map_or(self.max, |bytes| bytes.min(self.max))
     }
 }

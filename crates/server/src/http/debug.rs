@@ -6,14 +6,12 @@
 use super::middleware::get_only;
 use crate::config::masked_arguments;
 use crate::grpc::SharedState;
-use crate::os::process_stats;
 use axum::Router;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::{StatusCode, Uri, header};
 use pprof::ProfilerGuardBuilder;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +50,7 @@ pub fn routes(pprof: bool) -> Router<Arc<SharedState>> {
 
 /// Renders `/debug/vars`, with those of Go's expvar fields that apply here.
 async fn vars(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
-    let process = process_stats::read().unwrap_or_default();
+    let process = quorate_os::process_stats().unwrap_or_default();
     let api = tokio::runtime::Handle::current().metrics();
     let cmdline = masked_arguments(std::env::args());
     let status = shared.system.status();
@@ -128,14 +126,7 @@ fn collapse(report: &pprof::Report) -> String {
 }
 
 async fn heap(State(shared): State<Arc<SharedState>>) -> String {
-    let mut text = String::new();
-    for path in ["/proc/self/smaps_rollup", "/proc/self/status"] {
-        let contents = std::fs::read_to_string(path).unwrap_or_default();
-        let prefixes = ["Rss", "Pss", "Private", "Anonymous", "Swap", "VmPeak", "VmHWM", "VmRSS", "VmData", "Threads"];
-        for line in contents.lines().filter(|line| prefixes.iter().any(|name| line.starts_with(name))) {
-            let _ = writeln!(text, "{line}");
-        }
-    }
+    let mut text = quorate_os::memory_report();
     let _ = writeln!(text, "requests in flight: {}", shared.budgets.total.requests.used());
     let _ = writeln!(text, "request bytes in flight: {}", shared.budgets.total.inflight.used());
     // The node's byte metrics: key index, write buffer, caches and queues.
@@ -153,47 +144,9 @@ async fn tasks(State(shared): State<Arc<SharedState>>) -> String {
         let _ = writeln!(text, "{name}: tasks alive: {}", runtime.num_alive_tasks());
         let _ = writeln!(text, "{name}: tasks queued: {}", runtime.global_queue_depth());
     }
-    for (name, (count, ticks)) in threads() {
+    for (name, (count, ticks)) in quorate_os::thread_stats() {
         // USER_HZ is 100 on every architecture that Linux still builds for.
         let _ = writeln!(text, "threads {name}: {count}, {}.{:02} s of CPU time", ticks / 100, ticks % 100);
     }
     text
-}
-
-/// Returns the thread count and total CPU clock ticks for each thread name in this process.
-fn threads() -> BTreeMap<String, (usize, u64)> {
-    let mut threads = BTreeMap::new();
-    let tasks = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    // A thread that has exited since the listing has no file.
-    for stat in tasks.filter_map(|task| std::fs::read_to_string(task.path().join("stat")).ok()) {
-        if let Some((name, ticks)) = parse_thread_stat(&stat) {
-            let (count, sum) = threads.entry(name).or_insert((0, 0));
-            *count += 1;
-            *sum += ticks;
-        }
-    }
-    threads
-}
-
-/// Extracts the thread name and CPU ticks from `/proc/PID/task/TID/stat`.
-fn parse_thread_stat(stat: &str) -> Option<(String, u64)> {
-    // The name itself may contain spaces and parentheses.
-    let (prefix, fields) = stat.rsplit_once(')')?;
-    let (_, name) = prefix.split_once('(')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let (user, system) = (fields.next()?.parse::<u64>().ok()?, fields.next()?.parse::<u64>().ok()?);
-    Some((name.to_owned(), user + system))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn thread_stats_are_parsed() {
-        let stat = "12 (a) b (c) S 1 1 1 0 -1 4194560 100 0 0 0 7 5 3 2 20 0 9 0 100 1000 10";
-        assert_eq!(parse_thread_stat(stat), Some(("a) b (c".to_owned(), 12)));
-        assert_eq!(parse_thread_stat("12 (a"), None);
-        assert!(threads().values().map(|(count, _)| count).sum::<usize>() > 0);
-    }
 }

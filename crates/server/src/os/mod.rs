@@ -1,8 +1,6 @@
-//! Wrappers for Linux and systemd facilities.
+//! Wrappers for Unix and systemd facilities. Those of Linux alone are in `quorate-os`.
 
 pub mod fd_limit;
 pub mod filesystem;
-pub mod memory;
-pub mod process_stats;
 pub mod socket_activation;
 pub mod systemd;

@@ -8,7 +8,7 @@ use crate::error::StartError;
 use crate::grpc::SharedState;
 use crate::http::{StartupGate, check_liveness};
 use crate::os::socket_activation::InheritedSockets;
-use crate::os::{fd_limit, memory, systemd};
+use crate::os::{fd_limit, systemd};
 use crate::process::acceptor::Acceptor;
 use crate::process::compactor::Compactor;
 use crate::process::keyspace_tasks::KeyspaceTasks;
@@ -43,7 +43,7 @@ pub(crate) fn run_with(mut config: ServerConfig, options: &ServerOptions) -> Res
     panics::set_data_dir(&config.node.data_dir);
     config.limits.connections_max = fd_limit::raise_limit(config.limits.connections_max);
     if config.lock_memory {
-        memory::lock().map_err(|why| StartError::config(format!("--memory-mlock: {why}")))?;
+        quorate_os::lock_memory().map_err(|why| StartError::config(format!("--memory-mlock: {why}")))?;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("quorate")

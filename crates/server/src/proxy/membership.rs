@@ -43,7 +43,7 @@ impl Registration {
     async fn register(&self) -> Result<(), Error> {
         let members = self.proxy.members();
         let session = members.session(self.ttl_seconds).await?;
-        let metadata = json!({ "name": host_name() }).to_string();
+        let metadata = json!({ "name": quorate_os::host_name().unwrap_or_default() }).to_string();
         let value = json!({ "Op": 0, "Addr": self.proxy.options.advertise_client_url, "Metadata": metadata });
         members.put(self.key.as_str(), value.to_string(), PutOptions::new().lease(session.lease())).await?;
         tracing::info!(key = self.key, "this proxy is registered");
@@ -59,10 +59,6 @@ fn registry_prefix(proxy: &Proxy) -> Option<String> {
     Some(format!("{}{}/", proxy.options.namespace, proxy.options.resolver_prefix.as_ref()?))
 }
 
-fn host_name() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
-}
-
 /// The member list for clients: the registered proxies, or this proxy if there are none. Returns `None` if the request
 /// should be forwarded to a member.
 pub(super) async fn proxies(proxy: &Proxy) -> Option<MemberListResponse> {
@@ -75,7 +71,11 @@ pub(super) async fn proxies(proxy: &Proxy) -> Option<MemberListResponse> {
         members.extend(response.kvs.iter().filter_map(|kv| parse_registration(&kv.value)));
     }
     if members.is_empty() {
-        members.push(Member { name: host_name(), client_urls: vec![url.clone()], ..Member::default() });
+        members.push(Member {
+            name: quorate_os::host_name().unwrap_or_default(),
+            client_urls: vec![url.clone()],
+            ..Member::default()
+        });
     }
     Some(MemberListResponse { header: Some(ResponseHeader::default()), members })
 }

@@ -139,9 +139,9 @@ impl Training {
                 sizes.push(sample.len());
             }
         }
-        // zstd fails if the samples are too few, or have nothing in common.
-        let trained = zstd::dict::from_continuous(&contents, &sizes, self.dictionary_bytes);
-        let Some(candidate) = trained.ok().and_then(|content| Dictionary::new(content, LEVEL)) else { return Ok(None) };
+        let Some(candidate) = Dictionary::train(&contents, &sizes, self.dictionary_bytes, LEVEL) else {
+            return Ok(None);
+        };
         let mut bytes_before = 0;
         let mut bytes_after = 0;
         for sample in held_out {

@@ -4,13 +4,17 @@
 //! never changes its meaning.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "engines manage their own files")]
+#![cfg_attr(not(all(feature = "redb", feature = "sled")), allow(unused, reason = "the engines share helpers"))]
 
 pub(crate) mod bulk;
 mod encrypted;
 mod memory;
+#[cfg(feature = "redb")]
 mod overlay;
 mod panic_guard;
+#[cfg(feature = "redb")]
 mod redb;
+#[cfg(feature = "sled")]
 mod sled;
 mod space;
 
@@ -18,7 +22,9 @@ pub use self::encrypted::{EncryptedEngine, RowCipher};
 pub(crate) use self::encrypted::{plain_name, stored_name, stored_order};
 pub use self::memory::MemoryEngine;
 pub use self::panic_guard::is_panic_guarded;
+#[cfg(feature = "redb")]
 pub use self::redb::RedbEngine;
+#[cfg(feature = "sled")]
 pub use self::sled::SledEngine;
 pub use crate::deprecated::{Tell, is_shielded};
 
@@ -31,6 +37,9 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+const REDB_FILE: &str = "engine.redb";
+const SLED_DIR: &str = "engine.sled";
 
 /// The subdirectory in which a replacement engine is built.
 const REPLACEMENT_DIR: &str = "rebuild";
@@ -223,9 +232,18 @@ impl EngineKind {
     /// The file or directory that the engine creates in `dir`, or `None` for the memory engine.
     pub fn path(self, dir: &Path) -> Option<PathBuf> {
         match self {
-            Self::Redb => Some(dir.join(redb::FILE_NAME)),
-            Self::Sled => Some(dir.join(sled::DIR_NAME)),
+            Self::Redb => Some(dir.join(REDB_FILE)),
+            Self::Sled => Some(dir.join(SLED_DIR)),
             Self::Memory => None,
+        }
+    }
+
+    /// Whether this build has the engine. Each one on disk is a Cargo feature.
+    pub fn is_available(self) -> bool {
+        match self {
+            Self::Redb => cfg!(feature = "redb"),
+            Self::Sled => cfg!(feature = "sled"),
+            Self::Memory => true,
         }
     }
 
@@ -264,9 +282,18 @@ impl Default for EngineConfig {
 pub fn open_engine(kind: EngineKind, dir: &Path, config: EngineConfig) -> Result<Arc<dyn Engine>, EngineError> {
     let path = kind.path(dir);
     Ok(match kind {
+        #[cfg(feature = "redb")]
         EngineKind::Redb => Arc::new(PanicGuard::open(path, || RedbEngine::open(dir, config))?),
+        #[cfg(feature = "sled")]
         EngineKind::Sled => Arc::new(PanicGuard::open(path, || SledEngine::open(dir, config))?),
         EngineKind::Memory => Arc::new(MemoryEngine::default()),
+        #[cfg(not(all(feature = "redb", feature = "sled")))]
+        missing => {
+            return Err(EngineError::Format {
+                path: dir.into(),
+                found: format!("this build has no {}", missing.name()),
+            });
+        }
     })
 }
 
@@ -333,6 +360,7 @@ pub fn open_for_check(
 ) -> Result<(Arc<dyn Engine>, Option<EngineError>), EngineError> {
     let path = kind.path(dir);
     Ok(match kind {
+        #[cfg(feature = "redb")]
         EngineKind::Redb => {
             let mut corruption = None;
             let open = || {
@@ -342,7 +370,15 @@ pub fn open_for_check(
             };
             (Arc::new(PanicGuard::open(path, open)?), corruption)
         }
+        #[cfg(feature = "sled")]
         EngineKind::Sled => (Arc::new(PanicGuard::open(path, || SledEngine::open_copy(dir, scratch))?), None),
         EngineKind::Memory => (Arc::new(MemoryEngine::default()), None),
+        #[cfg(not(all(feature = "redb", feature = "sled")))]
+        missing => {
+            return Err(EngineError::Format {
+                path: dir.into(),
+                found: format!("this build has no {}", missing.name()),
+            });
+        }
     })
 }

@@ -67,7 +67,7 @@ impl OwnAudit {
 async fn is_foreign(context: &Context, segment: &Segment) -> Result<bool> {
     if segment.next > context.source.next_index() {
         // This member may have been deposed without knowing it.
-        context.node.keyspace().catch_up().await?;
+        context.node.catch_up().await?;
     }
     let is_ahead = segment.next > context.source.next_index();
     Ok(is_ahead || context.hash_before(segment.next).await?.is_some_and(|hash| hash != segment.last_hash))

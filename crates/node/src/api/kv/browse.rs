@@ -1,10 +1,12 @@
 //! List, history, diff and usage: paged reads that etcd's API lacks.
 
-use crate::keyspace::browse::{self, Items, KeyChange, ListEntry, PAGE_BYTES, PAGE_ITEMS_MAX, PrefixUsage, Query};
+use crate::api::forward::browse::query;
+use crate::keyspace::browse::{KeyChange, ListEntry, PAGE_ITEMS_MAX, PrefixUsage};
 use crate::{Error, Header, Keyspace};
 use bytes::Bytes;
-use quorate_core::{KeyRange, KeyValue, Rejection, Revision, View, check_embedded_key, resolve_revision};
-use quorate_storage::ReadView;
+use quorate_core::{KeyValue, Revision};
+use quorate_proto::fleet_v1::BrowseQuery;
+use quorate_proto::fleet_v1::call::Kind;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -56,7 +58,7 @@ impl BrowseOptions {
         Self { serializable: true, ..self }
     }
 
-    fn items_max(&self) -> usize {
+    pub(in crate::api) fn items_max(&self) -> usize {
         if self.limit == 0 { PAGE_ITEMS_MAX } else { PAGE_ITEMS_MAX.min(self.limit as usize) }
     }
 }
@@ -118,9 +120,10 @@ impl Keyspace {
     /// As [`Keyspace::range`] for the whole prefix.
     pub async fn list(&self, prefix: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Page<ListEntry>, Error> {
         let prefix = Bytes::from(prefix.into());
-        let view = self.read_view(&browse::prefix_range(&prefix), options.serializable).await?;
-        let query = query(&view, prefix, &options)?;
-        Ok(self.page(&view, query.revision, browse::list(&view, &query), options))
+        match self.local_for_read(options.serializable) {
+            Some(local) => local.list(prefix, options).await,
+            None => self.forward_page(Kind::List(query(prefix, options))).await,
+        }
     }
 
     /// Returns the versions of `key` that are not compacted, newest first, including deletions.
@@ -128,22 +131,11 @@ impl Keyspace {
     /// # Errors
     /// As [`Keyspace::range`] for the key.
     pub async fn history(&self, key: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Page<KeyVersion>, Error> {
-        let range = KeyRange::Single(key.into().into());
-        check_embedded_key(&range)?;
-        let view = self.read_view(&range, options.serializable).await?;
-        let revision = resolve_revision(&view, options.revision)?;
-        let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
-        for rev in view.key_history(range.start(), revision, options.items_max() + 1) {
-            if items.len() == options.items_max() || bytes >= PAGE_BYTES {
-                // The oldest version can predate the compaction, which is the oldest revision that can be requested.
-                next = Some(options.clone().revision(rev.main.max(view.compacted())));
-                break;
-            }
-            let record = view.record(rev)?;
-            bytes += record.payload_bytes();
-            items.push(KeyVersion { revision: rev.main, kv: record.into_key_value() });
+        let key = Bytes::from(key.into());
+        match self.local_for_read(options.serializable) {
+            Some(local) => local.history(key, options).await,
+            None => self.forward_page(Kind::History(query(key, options))).await,
         }
-        Ok(Page { next, ..self.page(&view, revision, Items { items, next: None }, options) })
     }
 
     /// Returns the keys under `prefix` whose value or lease differs between revision `from` and the revision of
@@ -157,8 +149,13 @@ impl Keyspace {
         from: Revision,
         options: BrowseOptions,
     ) -> Result<Page<KeyChange>, Error> {
-        let read = move |view: &ReadView, query: &Query| Ok(browse::diff(view, query, resolve_revision(view, from)?)?);
-        self.scan(prefix.into().into(), options, read).await
+        let prefix = Bytes::from(prefix.into());
+        match self.local_for_read(options.serializable) {
+            Some(local) => local.diff(prefix, from, options).await,
+            None => {
+                self.forward_page(Kind::Diff(BrowseQuery { from_revision: from.get(), ..query(prefix, options) })).await
+            }
+        }
     }
 
     /// Counts the keys and bytes under each prefix of one level, largest first. Reads every value, so it can be slow.
@@ -191,43 +188,10 @@ impl Keyspace {
         prefix: impl Into<Vec<u8>>,
         options: BrowseOptions,
     ) -> Result<Page<PrefixUsage>, Error> {
-        self.scan(prefix.into().into(), options, |view, query| Ok(browse::usage(view, query)?)).await
+        let prefix = Bytes::from(prefix.into());
+        match self.local_for_read(options.serializable) {
+            Some(local) => local.usage_page(prefix, options).await,
+            None => self.forward_page(Kind::Usage(query(prefix, options))).await,
+        }
     }
-
-    /// Reads a page on a dedicated thread, as one of the node's few long reads.
-    async fn scan<T: Send + 'static>(
-        &self,
-        prefix: Bytes,
-        options: BrowseOptions,
-        read: impl FnOnce(&ReadView, &Query) -> Result<Items<T>, Error> + Send + 'static,
-    ) -> Result<Page<T>, Error> {
-        // Hold no view while waiting for a permit, and no permit while waiting for the leader.
-        let range = browse::prefix_range(&prefix);
-        drop(self.read_view(&range, options.serializable).await?);
-        let permit = self.replica.resources.long_reads.acquire().await?;
-        let view = self.read_view(&range, true).await?;
-        let query = query(&view, prefix, &options)?;
-        let revision = query.revision;
-        let work = move |_: &dyn Fn() -> bool| {
-            let _permit = permit;
-            read(&view, &query).map(|items| (view, items))
-        };
-        let (view, items) = self.spawn_blocking("quorate-read", work).await??;
-        Ok(self.page(&view, revision, items, options))
-    }
-
-    fn page<T>(&self, view: &ReadView, revision: Revision, page: Items<T>, options: BrowseOptions) -> Page<T> {
-        let next = page.next.map(|start| BrowseOptions { start, revision, ..options });
-        Page { header: self.header_at(view.revision()), revision, compacted: view.compacted(), items: page.items, next }
-    }
-}
-
-fn query(view: &ReadView, prefix: Bytes, options: &BrowseOptions) -> Result<Query, Rejection> {
-    Ok(Query {
-        prefix,
-        separator: if options.separator.is_empty() { "/".into() } else { options.separator.clone() },
-        start: options.start.clone(),
-        limit: options.items_max(),
-        revision: resolve_revision(view, options.revision)?,
-    })
 }

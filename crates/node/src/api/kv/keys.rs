@@ -24,7 +24,7 @@ impl Keyspace {
         Ok(GetResponse::new(header.revision, body))
     }
 
-    /// Writes one key. Returns when the write is committed and applied on this member.
+    /// Writes one key. Returns when the write is committed and applied.
     ///
     /// # Errors
     /// See [`Keyspace::execute`].

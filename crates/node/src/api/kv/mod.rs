@@ -34,6 +34,7 @@ mod span;
 mod ttl;
 mod txn;
 mod watch;
+mod watch_source;
 
 pub use crate::keyspace::browse::{KeyChange, ListEntry, PrefixUsage};
 pub use browse::{BrowseOptions, KeyVersion, Page};

@@ -11,11 +11,17 @@ impl Keyspace {
     /// # Errors
     /// See [`Keyspace::execute`].
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        // As in etcd, a transaction without operations counts as serializable, so its conditions could see stale data.
-        if txn.0.success.is_empty() && txn.0.failure.is_empty() {
-            self.catch_up().await?;
-        }
-        let WithHeader { header, body } = self.execute(txn.0).await?;
+        let WithHeader { header, body } = match self.local() {
+            Some(local) => {
+                // As in etcd, a transaction without operations counts as serializable, so its conditions could see
+                // stale data.
+                if txn.0.success.is_empty() && txn.0.failure.is_empty() {
+                    local.catch_up().await?;
+                }
+                local.execute(txn.0).await?
+            }
+            None => self.forward_txn(txn.0).await?,
+        };
         Ok(TxnResponse::new(header.revision, body))
     }
 }

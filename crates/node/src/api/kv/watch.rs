@@ -1,40 +1,32 @@
-//! A single watch on its own stream. It delivers every event once and in order, or ends with an error.
+//! A single watch. It delivers every event once and in order, or ends with an error.
 
 use super::span::{Span, key_range, span_methods};
-use crate::{Error, Keyspace, WatchCreate, WatchEvent, WatchMessage, WatchStream};
+use super::watch_source::WatchSource;
+use crate::{Error, Keyspace, WatchCreate, WatchEvent};
 use quorate_core::{KeyValue, Revision, check_embedded_key};
 
 impl Keyspace {
     /// Watches the key or range of keys that `options` select. Pass `None` to watch one key from now on. The
     /// [`kv`](crate::kv) module has an example.
     ///
-    /// Permissions are checked once, here. A slow reader does not delay writes; it catches up from the history.
+    /// Permissions are checked once, here. A slow reader does not delay writes; it catches up from the history. If
+    /// its replica moves or fails, the watch continues on another.
     ///
     /// # Errors
     /// [`WatchError::Rejected`] for an empty range or too many watchers; [`WatchError::Node`] for an empty key, a
-    /// missing permission, a learner or a stopped node. A compacted start revision is reported by [`Watch::next`].
+    /// missing permission or a stopped node. A compacted start revision is reported by [`Watch::next`].
     pub async fn watch(
         &self,
         key: impl Into<Vec<u8>>,
         options: impl Into<Option<WatchOptions>>,
     ) -> Result<Watch, WatchError> {
-        let create = options.into().unwrap_or_default().request(key.into());
-        self.check_watch(&create)?;
-        let (control, mut stream) = self.watch_stream();
-        control.create(create);
-        match stream.next().await {
-            Some(WatchMessage::Created { revision, .. }) => Ok(Watch { stream: Some(stream), created: revision }),
-            Some(WatchMessage::Refused { reason, .. }) => Err(WatchError::Rejected(reason)),
-            Some(other) => Err(crate::api::unexpected_reply(&other).into()),
-            None => Err(Error::Stopped.into()),
-        }
+        self.open_watch(options.into().unwrap_or_default().request(key.into())).await
     }
 
-    fn check_watch(&self, create: &WatchCreate) -> Result<(), Error> {
-        check_embedded_key(&create.range)?;
-        self.check_running()?;
-        self.check_serves_data()?;
-        Ok(self.auth().check_read(&self.caller, &create.range)?)
+    pub(in crate::api) async fn open_watch(&self, create: WatchCreate) -> Result<Watch, WatchError> {
+        check_embedded_key(&create.range).map_err(Error::from)?;
+        let (source, created) = WatchSource::open(self, create).await?;
+        Ok(Watch { source: Some(source), created })
     }
 }
 
@@ -100,7 +92,7 @@ impl WatchOptions {
 /// An active watch. Dropping it cancels it.
 pub struct Watch {
     /// `None` once an error has been returned.
-    stream: Option<WatchStream>,
+    source: Option<WatchSource>,
     created: Revision,
 }
 
@@ -115,22 +107,11 @@ impl Watch {
     /// Dropping the future loses no events. Do not keep it without polling it, because it may hold one of the few slots
     /// for reading history.
     pub async fn next(&mut self) -> Option<Result<WatchBatch, WatchError>> {
-        let error = match self.stream.as_mut()?.next().await {
-            Some(WatchMessage::Events { revision, events, .. }) => {
-                return Some(Ok(WatchBatch { revision, events: events.into_iter().map(Event::new).collect() }));
-            }
-            Some(WatchMessage::Progress { revision, .. }) => {
-                return Some(Ok(WatchBatch { revision, events: Vec::new() }));
-            }
-            // Only compaction cancels a watcher whose control handle is gone.
-            Some(WatchMessage::Canceled { compact_revision, .. }) => WatchError::Compacted(compact_revision),
-            Some(other @ (WatchMessage::Created { .. } | WatchMessage::Refused { .. })) => {
-                crate::api::unexpected_reply(&other).into()
-            }
-            None => Error::Stopped.into(),
-        };
-        self.stream = None;
-        Some(Err(error))
+        let next = self.source.as_mut()?.next().await;
+        if next.is_err() {
+            self.source = None;
+        }
+        Some(next)
     }
 }
 
@@ -157,7 +138,7 @@ pub struct Event {
 }
 
 impl Event {
-    fn new(WatchEvent { record, prev_kv }: WatchEvent) -> Self {
+    pub(super) fn new(WatchEvent { record, prev_kv }: WatchEvent) -> Self {
         match record.key_value() {
             Some(kv) => Self { kind: EventKind::Put, kv, prev_kv },
             None => {

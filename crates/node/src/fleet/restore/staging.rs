@@ -4,7 +4,7 @@
 //! The snapshot needs a file because its format is not sequential. That file is encrypted with a key that is never
 //! saved.
 
-use crate::data_dir::encryption::{Ciphers, temporary_keyring};
+use crate::data_dir::encryption::{Ciphers, SpoolCipher};
 use crate::data_dir::storage::open_store;
 use crate::env::Env;
 use crate::fleet::settings::invalid;
@@ -13,7 +13,7 @@ use crate::snapshot::restore::without_members;
 use crate::snapshot::{HashCheck, Opened, SNAPSHOT_CONTEXT};
 use crate::{Config, Error};
 use quorate_core::Record;
-use quorate_crypto::{Encryptor, Keyring, is_encrypted};
+use quorate_crypto::is_encrypted;
 use quorate_proto::fleet_v1::UploadBegin;
 use quorate_storage::Store;
 use quorate_wal::DiskFile;
@@ -76,9 +76,7 @@ pub(super) struct Spool {
     config: Config,
     ciphers: Option<Ciphers>,
     limits: Limits,
-    keyring: Keyring,
-    /// `None` once the file is complete.
-    encryptor: Option<Encryptor>,
+    cipher: SpoolCipher,
     file: Arc<dyn DiskFile>,
     received_bytes: u64,
     stored_bytes: u64,
@@ -106,21 +104,9 @@ impl Spool {
         let file = disk.create_dir_all(dir).and_then(|()| disk.create(&snapshot)).map_err(disk_error)?;
         let files = Files { engine, snapshot, env: fleet.env().clone() };
         disk.sync_dir(dir).and_then(|()| disk.create_dir_all(&files.engine)).map_err(disk_error)?;
-        let keyring = temporary_keyring();
-        let encryptor = Some(Encryptor::new(&keyring, SNAPSHOT_CONTEXT).map_err(disk_error)?);
+        let cipher = SpoolCipher::new(SNAPSHOT_CONTEXT).map_err(disk_error)?;
         let ciphers = fleet.ciphers.clone();
-        Ok(Self {
-            request,
-            config,
-            ciphers,
-            limits,
-            keyring,
-            encryptor,
-            file,
-            received_bytes: 0,
-            stored_bytes: 0,
-            files,
-        })
+        Ok(Self { request, config, ciphers, limits, cipher, file, received_bytes: 0, stored_bytes: 0, files })
     }
 
     pub fn write(&mut self, data: &[u8]) -> Result<(), KeyspaceError> {
@@ -130,7 +116,7 @@ impl Spool {
         self.received_bytes += data.len() as u64;
         self.limits.check(self.received_bytes)?;
         let mut sealed = Vec::new();
-        self.encryptor.iter_mut().try_for_each(|it| it.update(data, &mut sealed)).map_err(disk_error)?;
+        self.cipher.update(data, &mut sealed).map_err(disk_error)?;
         self.append(&sealed)
     }
 
@@ -142,8 +128,7 @@ impl Spool {
 
     /// Validates the snapshot and loads it into an engine. Fails as soon as `is_canceled` returns true.
     pub fn build(mut self, is_canceled: impl Fn() -> bool) -> Result<Staged, KeyspaceError> {
-        let mut sealed = Vec::new();
-        self.encryptor.take().map_or(Ok(()), |it| it.finish(&mut sealed)).map_err(disk_error)?;
+        let sealed = self.cipher.finish().map_err(disk_error)?;
         self.append(&sealed)?;
         let store = self.install(is_canceled).map_err(|error| {
             let KeyspaceError::Node(Error::Fatal(text)) = error else { return error };
@@ -163,7 +148,7 @@ impl Spool {
         let env = self.files.env.as_ref();
         let check_canceled = || if is_canceled() { Err(Error::Stopped) } else { Ok(()) };
         let hash = if self.request.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
-        let mut opened = Opened::open(env.disk().as_ref(), &self.files.snapshot, Some(&self.keyring), hash)?;
+        let mut opened = Opened::open(env.disk().as_ref(), &self.files.snapshot, self.cipher.keyring(), hash)?;
         while opened.scan_step()? {
             check_canceled()?;
         }

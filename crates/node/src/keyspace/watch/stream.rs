@@ -160,6 +160,16 @@ impl WatchStream {
         self.details
     }
 
+    /// Makes the stream deliver nothing more.
+    pub(crate) fn end(&mut self) {
+        self.failed = true;
+    }
+
+    /// Whether a watcher is still reading the history.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        !self.behind.is_empty()
+    }
+
     /// Waits for the next message.
     ///
     /// Returns `None` if the node stops, if history cannot be read (which also stops the node), or if the client has
@@ -303,12 +313,7 @@ impl WatchStream {
 
     /// Admits a watcher, or returns the reason for rejecting it.
     fn create(&mut self, create: WatchCreate) -> Result<(), &'static str> {
-        if create.start_revision < Revision::ZERO {
-            return Err("etcdserver: mvcc: required revision has been compacted");
-        }
-        if create.range.is_empty() {
-            return Err("mvcc: watcher range is empty");
-        }
+        create.check()?;
         if self.watchers.contains_key(&create.watch_id) && create.watch_id != 0 {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }

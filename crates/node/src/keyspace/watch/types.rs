@@ -21,6 +21,19 @@ pub struct WatchCreate {
     pub prev_kv: bool,
 }
 
+impl WatchCreate {
+    /// Returns etcd's reason if no replica would accept this watch.
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
+        if self.start_revision < Revision::ZERO {
+            return Err("etcdserver: mvcc: required revision has been compacted");
+        }
+        if self.range.is_empty() {
+            return Err("mvcc: watcher range is empty");
+        }
+        Ok(())
+    }
+}
+
 /// One change delivered to a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchEvent {

@@ -2,7 +2,12 @@
 
 use super::*;
 use bytes::Bytes;
-use quorate_core::{Record, Rev};
+use quorate_core::{
+    Change, ClusterId, Compare, CompareResult, CompareTarget, LeaseId, MemberId, Record, Rev, SortOrder, SortTarget,
+    Term,
+};
+use quorate_node::WatchEvent;
+use quorate_proto::mvccpb;
 
 fn text<T>(result: Result<T, Status>) -> String {
     match result {
@@ -71,7 +76,8 @@ fn compare_uses_the_operand_that_matches_its_target() {
         (wire(Target::Value, None), CompareTarget::Value(Bytes::new())),
         (wire(Target::Lease, Some(Value::Lease(3))), CompareTarget::Lease(LeaseId::new(3))),
     ] {
-        assert_eq!(compare(request).unwrap().target, expected);
+        let txn = pb::TxnRequest { compare: vec![request], ..Default::default() };
+        assert_eq!(txn_request(txn, 2).unwrap().compares[0].target, expected);
     }
 }
 

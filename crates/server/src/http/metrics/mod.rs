@@ -8,7 +8,6 @@ use crate::grpc::SharedState;
 use crate::limits::{Limit, Limiter};
 use crate::method::Method;
 use crate::os::filesystem::Filesystem;
-use crate::os::process_stats;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::close::CloseCounters;
 use crate::telemetry::health_checks::CHECKS;
@@ -74,7 +73,7 @@ pub fn scrape(shared: &SharedState) -> Scrape {
 fn with_process(mut out: Scrape) -> String {
     let help = "Log lines lost because an output was blocked or failing.";
     out.counter("quorate_log_lines_dropped_total", help, crate::telemetry::log::dropped_lines());
-    if let Some(process) = process_stats::read() {
+    if let Some(process) = quorate_os::process_stats() {
         out.counter("process_cpu_seconds_total", "User and system CPU time.", process.cpu_seconds);
         out.gauge("process_resident_memory_bytes", "Resident memory size.", process.resident_bytes);
         out.gauge("process_virtual_memory_bytes", "Virtual memory size.", process.virtual_bytes);

@@ -89,11 +89,11 @@ fn a_catalog_only_member_never_presents_its_empty_store_as_the_keyspace() {
     wait_catalog_only(&mut fleet, 3);
     let errors = fleet.cluster.call(3, |node| async move {
         let local = RangeRequest { serializable: true, ..RangeRequest::new(KeyRange::Single("k".into())) };
+        assert_eq!(node.keyspace().range(local.clone()).await.unwrap().body.kvs[0].value, SECRET, "it forwards");
         [
             node.range(local.clone()).await.err(),
             node.range_chunks(local).await.err(),
-            node.keyspace().get("k").await.err(),
-            node.keyspace().put("k", "v").await.err(),
+            node.put(quorate_core::Put { key: "k".into(), ..Default::default() }).await.err(),
             node.lease_time_to_live(LeaseId::new(7), false).await.err(),
             node.hash_kv(Revision::ZERO).await.err(),
             node.snapshot().await.err(),
@@ -159,16 +159,21 @@ fn a_power_cut_during_the_copy_leaves_the_member_catalog_only_or_complete() {
 }
 
 #[test]
-fn a_demoted_voter_ends_its_watches_and_drops_the_data_until_it_is_promoted() {
+fn a_demoted_voter_ends_its_watch_streams_and_drops_the_data_until_it_is_promoted() {
     let mut fleet = with_data("aabc", 64 << 20);
     let watch =
         |node: Node| async move { matches!(node.keyspace().watch("k", None).await.unwrap().next().await, Some(Ok(_))) };
     let mut watches = [0, 1].map(|machine| fleet.cluster.spawn(machine, watch));
+    let stream = |node: Node| async move { node.watch_stream().1.next().await };
+    let mut streams = [0, 1].map(|machine| fleet.cluster.spawn(machine, stream));
     fleet.boot(&[3]);
     fleet.wait("the vote to move", |voters, learners| voters.contains(&Some(3)) && !learners.is_empty());
     let demoted = fleet.membership().unwrap()[1][0].unwrap();
     wait_catalog_only(&mut fleet, demoted);
-    assert_eq!(watches[demoted].try_recv(), Ok(false));
+    assert_eq!(streams[demoted].try_recv(), Ok(None));
+    put(&mut fleet, DEFAULT_KEYSPACE, "forwarded");
+    fleet.run_for(Duration::from_secs(1));
+    assert_eq!(watches[demoted].try_recv(), Ok(true), "a keyspace's watch continues on another member");
 
     let id = node(&fleet, demoted).member_id();
     fleet.cluster.call(3, move |node| async move { node.member_promote(id).await }).unwrap();

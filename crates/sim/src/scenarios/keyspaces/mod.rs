@@ -1,9 +1,10 @@
-//! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, [`incidents`] and
-//! [`quiescence`].
+//! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, [`incidents`],
+//! [`forwarding`] and [`quiescence`].
 
 mod catalog_only;
 mod convergence;
 mod failures;
+mod forwarding;
 mod incidents;
 mod quiescence;
 mod scripted;

@@ -14,7 +14,7 @@ use self::copy::FileCopy;
 use self::table::{Layout, Rows, apply};
 use super::overlay::Overlay;
 use super::space::Space;
-use super::{Batch, DiskSpace, Engine, EngineConfig, EngineUsage, ProgressFn, Visit};
+use super::{Batch, DiskSpace, Engine, EngineConfig, EngineUsage, ProgressFn, REDB_FILE, Visit};
 use crate::EngineError;
 use bytes::Bytes;
 use parking_lot::{MappedRwLockReadGuard, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -29,7 +29,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub(super) const FILE_NAME: &str = "engine.redb";
 /// The temporary name of a new or defragmented file until it is complete.
 const COPY_NAME: &str = "engine.redb.new";
 
@@ -71,7 +70,7 @@ pub struct RedbEngine {
 impl RedbEngine {
     /// Opens `engine.redb` in `dir`, or creates it.
     pub fn open(dir: &Path, config: EngineConfig) -> Result<Self, EngineError> {
-        let path = dir.join(FILE_NAME);
+        let path = dir.join(REDB_FILE);
         copy::remove(&dir.join(COPY_NAME))?;
         let database = match fs::symlink_metadata(&path) {
             Ok(_) => {
@@ -103,7 +102,7 @@ impl RedbEngine {
     /// Opens `engine.redb` in `dir` without writing to it. If redb finds corrupt pages, returns that error along with
     /// the engine, so that the readable rows can still be checked.
     pub(super) fn open_for_check(dir: &Path) -> Result<(Self, Option<EngineError>), EngineError> {
-        let path = dir.join(FILE_NAME);
+        let path = dir.join(REDB_FILE);
         let open = |check: bool| {
             let overlay = Overlay::open(&path).map_err(|source| EngineError::Io { path: path.clone(), source })?;
             let mut builder = builder(CHECK_CONFIG);

@@ -17,7 +17,7 @@ mod reader;
 
 use self::reader::Reader;
 use super::space::Space;
-use super::{Batch, DiskSpace, Engine, EngineConfig, EngineUsage, ProgressFn, Visit, private_dir};
+use super::{Batch, DiskSpace, Engine, EngineConfig, EngineUsage, ProgressFn, SLED_DIR, Visit, private_dir};
 use crate::EngineError;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -28,7 +28,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-pub(super) const DIR_NAME: &str = "engine.sled";
 /// Rows per leaf.
 const LEAF_FANOUT: usize = 16;
 /// A private row that sorts last and holds the total size of all rows as a u64 LE. sled does not report it.
@@ -88,7 +87,7 @@ impl Scratch {
     fn make(from: &Path, scratch: &Path) -> io::Result<Self> {
         let copy = Self(scratch.join(format!("quorate-check-{}", std::process::id())));
         private_dir().create(&copy.0)?;
-        copy_dir(from, &copy.0.join(DIR_NAME))?;
+        copy_dir(from, &copy.0.join(SLED_DIR))?;
         Ok(copy)
     }
 }
@@ -138,7 +137,7 @@ struct Handle {
 impl SledEngine {
     /// Opens `engine.sled` in `dir`, or creates it.
     pub fn open(dir: &Path, config: EngineConfig) -> Result<Self, EngineError> {
-        let path = dir.join(DIR_NAME);
+        let path = dir.join(SLED_DIR);
         // sled has no option for the mode of its files, so their directory protects them.
         private_dir().recursive(true).create(&path).map_err(|source| error(&path, source))?;
         let handle = Handle::open(&path, config)?;
@@ -176,7 +175,7 @@ impl SledEngine {
     /// Copies `engine.sled` from `dir` to `scratch` and opens the copy, which is deleted when the engine is dropped.
     pub(super) fn open_copy(dir: &Path, scratch: &Path) -> Result<Self, EngineError> {
         let io_error = |path: &Path, source| EngineError::Io { path: path.to_path_buf(), source };
-        let copy = Scratch::make(&dir.join(DIR_NAME), scratch).map_err(|source| io_error(scratch, source))?;
+        let copy = Scratch::make(&dir.join(SLED_DIR), scratch).map_err(|source| io_error(scratch, source))?;
         let mut engine = Self::open(&copy.0, EngineConfig::with_cache(COPY_CACHE_BYTES))?;
         engine.copy = Some(copy);
         Ok(engine)

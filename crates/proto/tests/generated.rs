@@ -1,7 +1,10 @@
-//! Generates Rust code from `proto/`. Uses a pure Rust compiler, so `protoc` is not needed.
+//! Checks that `generated/` matches `proto/`. After changing a `.proto` file, rewrite it with
+//! `UPDATE_EXPECT=1 cargo test -p quorate-proto --test generated`.
+//!
+//! The code is committed because a protobuf compiler would be a third of the crates that the client's users build.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{env, fs};
 
 use prost::Message;
@@ -28,7 +31,24 @@ const FILES: &[&str] = &[
     "quorate/v1/keyspaces.proto",
     "quorate/v1/peer.proto",
     "quorate/v1/autopilot.proto",
+    "quorate/v1/forward.proto",
     "quorate/v1/fleet.proto",
+];
+
+/// Each file in `generated/`, and the output of [`generate`] that it is.
+const OUTPUTS: &[(&str, &str)] = &[
+    ("etcdserverpb.rs", "released/etcdserverpb.rs"),
+    ("mvccpb.rs", "released/mvccpb.rs"),
+    ("authpb.rs", "released/authpb.rs"),
+    ("v3lockpb.rs", "released/v3lockpb.rs"),
+    ("v3electionpb.rs", "released/v3electionpb.rs"),
+    ("health.rs", "released/grpc.health.v1.rs"),
+    ("quorate_v1.rs", "current/quorate.v1.rs"),
+    ("peer_v1.rs", "released/quorate.peer.v1.rs"),
+    ("peer.rs", "current/quorate.peer.v1.rs"),
+    ("autopilot_v1.rs", "current/quorate.autopilot.v1.rs"),
+    ("fleet_v1.rs", "fleet/quorate.fleet.v1.rs"),
+    ("descriptors.bin", "descriptors.bin"),
 ];
 
 /// Fields whose wire name would become an odd Rust name (`peer_ur_ls`).
@@ -80,33 +100,53 @@ const LATER_PEER_MESSAGES: &[&str] = &["DiskMark", "Compression", "TermCheck", "
 /// The number of fields in the peer protocol of 0.1.0.
 const RELEASED_PEER_FIELD_COUNT: usize = 141;
 
-fn main() -> Result<(), Box<dyn Error>> {
+#[test]
+fn the_generated_code_is_current() -> Result<(), Box<dyn Error>> {
+    let out = tempfile::tempdir()?;
+    generate(out.path())?;
+    for (name, output) in OUTPUTS {
+        let path = Path::new("generated").join(name);
+        let expected = fs::read(out.path().join(output))?;
+        if fs::read(&path).ok().as_ref() != Some(&expected) {
+            assert!(env::var_os("UPDATE_EXPECT").is_some(), "{name} is out of date; run this with UPDATE_EXPECT=1");
+            fs::write(path, expected)?;
+        }
+    }
+    Ok(())
+}
+
+fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     // A symlink to the top-level directory. `cargo package` follows it and includes the files.
     let root = Path::new("proto");
-    println!("cargo::rerun-if-changed={}", root.display());
     let mut compiler = protox::Compiler::new([root])?;
     compiler.include_source_info(true).include_imports(true).open_files(FILES)?;
     let descriptors = compiler.file_descriptor_set();
-    write_descriptor_set(descriptors.clone())?;
+    write_descriptor_set(out, descriptors.clone())?;
     let descriptors = with_rust_names(descriptors);
 
-    generator("released")?.compile_fds(without_later_peer_fields(descriptors.clone()))?;
+    generator(out, "released")?.compile_fds(without_later_peer_fields(descriptors.clone()))?;
 
     // The generator assumes a module per package level, so Quorate's packages need explicit paths to etcd's types.
     let files = descriptors.file.iter().filter(|file| NON_EXHAUSTIVE.contains(&file.name()));
     let messages = files.flat_map(|file| file.message_type.iter().map(|m| format!(".{}.{}", file.package(), m.name())));
     messages
-        .fold(generator("current")?, |builder, path| builder.message_attribute(path, "#[non_exhaustive]"))
+        .fold(generator(out, "current")?, |builder, path| builder.message_attribute(path, "#[non_exhaustive]"))
         .extern_path(".etcdserverpb", "crate::etcdserverpb")
         .extern_path(".mvccpb", "crate::mvccpb")
         .compile_fds(descriptors.clone())?;
-    generator("fleet")?.extern_path(".quorate.v1", "crate::quorate_v1").compile_fds(descriptors)?;
+    generator(out, "fleet")?
+        .extern_path(".quorate.v1", "crate::quorate_v1")
+        .extern_path(".etcdserverpb", "crate::etcdserverpb")
+        .extern_path(".mvccpb", "crate::mvccpb")
+        .boxed(".quorate.fleet.v1.Request.kind.call")
+        .boxed(".quorate.fleet.v1.Response.call")
+        .compile_fds(descriptors)?;
     Ok(())
 }
 
 /// A generator that writes to its own directory.
-fn generator(directory: &str) -> Result<tonic_prost_build::Builder, Box<dyn Error>> {
-    let directory = PathBuf::from(env::var("OUT_DIR")?).join(directory);
+fn generator(out: &Path, directory: &str) -> Result<tonic_prost_build::Builder, Box<dyn Error>> {
+    let directory = out.join(directory);
     fs::create_dir_all(&directory)?;
     Ok(tonic_prost_build::configure().out_dir(directory).build_transport(false).bytes(".").emit_rerun_if_changed(false))
 }
@@ -129,11 +169,11 @@ fn without_later_peer_fields(mut descriptors: FileDescriptorSet) -> FileDescript
 }
 
 /// Writes the descriptor set for reflection, with the original field names and without comments.
-fn write_descriptor_set(mut descriptors: FileDescriptorSet) -> Result<(), Box<dyn Error>> {
+fn write_descriptor_set(out: &Path, mut descriptors: FileDescriptorSet) -> Result<(), Box<dyn Error>> {
     for file in &mut descriptors.file {
         file.source_code_info = None;
     }
-    let path = PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin");
+    let path = out.join("descriptors.bin");
     fs::write(path, descriptors.encode_to_vec())?;
     Ok(())
 }

@@ -3,15 +3,12 @@
 //! A write whose reply would be too large is rejected before it is proposed. The data can still grow before the write
 //! is applied. It then takes effect, and only its reply is dropped. A delete of too many keys is also rejected.
 
-use super::unexpected_reply;
-#[cfg(doc)]
-use crate::Config;
+use super::LocalKeyspace;
+use crate::api::unexpected_reply;
 use crate::common::bounded_view::BoundedView;
 use crate::keyspace::{Written, keys_of_copied_values, long_read, txn_cost, validate};
 use crate::raft::{AppliedReply, DeferredReply};
-use crate::{Error, Keyspace, WithHeader};
-#[cfg(doc)]
-use quorate_core::Rejection;
+use crate::{Error, WithHeader};
 use quorate_core::{Command, KeyRange, Op, Record, Reply, Txn, TxnReply, View};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -21,23 +18,14 @@ use tokio::time::Instant;
 /// The delay before building a reply again, after other reads have held the memory for it.
 const MEMORY_BACKOFF: Duration = Duration::from_millis(20);
 
-impl Keyspace {
-    /// Runs a transaction in the form that the state machine takes. A read-only one does not go through the log.
-    /// [`Keyspace::txn`] is the more convenient form.
-    ///
-    /// # Errors
-    /// Rejections of [`quorate_core::check_embedded_txn`] (with [`Config::txn_ops_max`]) and of
-    /// [`quorate_core::apply`]; [`Rejection::RequestTooLarge`] if a write exceeds [`Config::request_bytes_max`];
-    /// [`Error::AnswerTooLarge`], with nothing changed, if the reply would exceed [`Config::answer_bytes_max`] or the
-    /// deleted keys do not fit beside the index in [`Config::index_bytes_max`]. Some errors leave the outcome unknown;
-    /// see [`Error`]. A write whose reply outgrew the limit while it was in flight fails with [`Error::Timeout`].
+impl LocalKeyspace {
     pub async fn execute(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
         let WithHeader { header, body } = self.execute_or_drop_reply(txn).await?;
         Ok(WithHeader { header, body: body.ok_or(Error::Timeout)? })
     }
 
-    /// As [`Keyspace::execute`], but returns no body for a write that was applied and whose reply does not fit.
-    pub(super) async fn execute_or_drop_reply(&self, txn: Txn) -> Result<WithHeader<Option<TxnReply>>, Error> {
+    /// As [`Self::execute`], but returns no body for a write that was applied and whose reply does not fit.
+    pub async fn execute_or_drop_reply(&self, txn: Txn) -> Result<WithHeader<Option<TxnReply>>, Error> {
         let txn = validate::txn(txn, &self.running.config)?;
         self.check_serves_data()?;
         if txn.is_read_only() {

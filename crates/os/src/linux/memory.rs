@@ -7,7 +7,7 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 /// The smaller of the machine's memory and the process's cgroup limits; `None` if neither is known.
-pub fn allowed_bytes() -> Option<u64> {
+pub fn allowed_memory_bytes() -> Option<u64> {
     let machine = read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text));
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let root = Path::new("/sys/fs/cgroup");
@@ -44,7 +44,7 @@ fn limit_bytes(file: &Path) -> Option<u64> {
 /// # Errors
 /// A message with the cause and the fix. A finite `RLIMIT_MEMLOCK` is rejected even if it is enough for now, because
 /// exceeding it later would fail an allocation and abort the process.
-pub fn lock() -> Result<(), String> {
+pub fn lock_memory() -> Result<(), String> {
     let limit = getrlimit(Resource::Memlock).current;
     let can_exceed_limit = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
     if let (Some(bytes), false) = (limit, can_exceed_limit) {
@@ -73,6 +73,6 @@ mod tests {
             ["memory/x/memory.limit_in_bytes", "memory/memory.limit_in_bytes", "memory.max"]
         );
         assert_eq!(total_bytes("MemTotal:        2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
-        assert!(allowed_bytes().is_some_and(|bytes| bytes > 0));
+        assert!(allowed_memory_bytes().is_some_and(|bytes| bytes > 0));
     }
 }

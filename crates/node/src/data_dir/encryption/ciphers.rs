@@ -1,34 +1,22 @@
-//! The data key of an encrypted data directory, and the ciphers that it yields.
-//!
-//! INVARIANT(key-first): the master key is checked against the identity before the log or the engine is opened. A wrong
-//! or missing key therefore changes nothing, and cannot look like corruption.
+//! Connects the ciphers of `quorate-crypto` to the log, the engine and temporary files.
 
+use super::Ciphers;
 use crate::Error;
 use crate::common::error::Context;
-use crate::data_dir::identity::{DataIdentity, stored_identity};
-use crate::env::{Env, thread_random_u64};
-use quorate_crypto::{DataKey, KEY_BYTES, Keyring, MasterKey, NameCipher, RecordCipher, WrappedKey};
-use quorate_storage::Engine;
-use quorate_storage::engine::{EncryptedEngine, RowCipher};
+use crate::data_dir::identity::DataIdentity;
+use crate::env::thread_random_u64;
+use quorate_crypto::{CryptoError, DataKey, Encryptor, KEY_BYTES, Keyring, MasterKey, NameCipher, RecordCipher};
+use quorate_storage::engine::RowCipher;
 use quorate_wal::BodyCipher;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The ciphers of one data directory. Cheap to clone.
-#[derive(Clone)]
-pub(crate) struct Ciphers {
-    /// The data key, wrapped with the keyring's current key.
-    pub data_key: WrappedKey,
-    pub log: Arc<dyn BodyCipher>,
-    rows: Arc<dyn RowCipher>,
-}
-
 impl Ciphers {
     /// Generates the data key for a new directory.
-    pub fn generate(keyring: &Keyring) -> Self {
+    pub fn generate(keyring: &Keyring) -> Result<Self, Error> {
         let mut key = [0; KEY_BYTES];
         fill_random(&mut key);
-        Self::new(keyring, &DataKey::from_random(key), true)
+        Ok(Self::new(keyring, &DataKey::from_random(key), true))
     }
 
     /// Opens the data key of the directory `dir`. Returns `None` if it is not encrypted.
@@ -36,22 +24,6 @@ impl Ciphers {
         let Some(wrapped) = &identity.data_key else { return Ok(None) };
         let key = wrapped.open(keyring).context(dir.display())?;
         Ok(keyring.map(|keyring| Self::new(keyring, &key, !identity.has_single_keys)))
-    }
-
-    /// Like [`unlock`](Self::unlock), for tools that cannot finish an interrupted conversion.
-    pub fn unlock_offline(
-        dir: &Path,
-        identity: &DataIdentity,
-        keyring: Option<&Keyring>,
-    ) -> Result<Option<Self>, Error> {
-        let ciphers = Self::unlock(dir, identity, keyring)?;
-        if identity.is_converting {
-            return Err(Error::Fatal(format!(
-                "{}: encrypting the data directory was interrupted; start the member with its key to finish",
-                dir.display()
-            )));
-        }
-        Ok(ciphers)
     }
 
     fn new(keyring: &Keyring, key: &DataKey, has_subkeys: bool) -> Self {
@@ -72,29 +44,34 @@ impl Ciphers {
     }
 }
 
-/// Wraps `engine` so that its rows are encrypted, if there are `ciphers`.
-pub(crate) fn with_ciphers(engine: Arc<dyn Engine>, ciphers: Option<&Ciphers>) -> Arc<dyn Engine> {
-    match ciphers {
-        Some(ciphers) => Arc::new(EncryptedEngine::new(engine, ciphers.rows.clone())),
-        None => engine,
+/// Encrypts a temporary snapshot file with a key that exists only in memory.
+pub(crate) struct SpoolCipher {
+    keyring: Keyring,
+    /// `None` once the file is complete.
+    encryptor: Option<Encryptor>,
+}
+
+impl SpoolCipher {
+    pub fn new(context: &[u8]) -> Result<Self, CryptoError> {
+        let mut key = [0; KEY_BYTES];
+        fill_random(&mut key);
+        let keyring = Keyring::new(MasterKey::new(key));
+        Ok(Self { encryptor: Some(Encryptor::new(&keyring, context)?), keyring })
     }
-}
 
-/// Checks that `keyring` opens the data directory, without locking or modifying it. Any keyring, or none, opens a
-/// directory that is new or not encrypted.
-///
-/// # Errors
-/// [`Error::Fatal`] if the key is missing or wrong, or the identity is unreadable.
-pub fn check_key(data_dir: &Path, keyring: Option<&Keyring>, env: &dyn Env) -> Result<(), Error> {
-    let Some(identity) = stored_identity(data_dir, env)? else { return Ok(()) };
-    Ciphers::unlock(data_dir, &identity, keyring).map(drop)
-}
+    pub fn update(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<(), CryptoError> {
+        self.encryptor.as_mut().map_or(Ok(()), |encryptor| encryptor.update(data, out))
+    }
 
-/// A random key, for files that must be unreadable once the process has ended.
-pub(crate) fn temporary_keyring() -> Keyring {
-    let mut key = [0; KEY_BYTES];
-    fill_random(&mut key);
-    Keyring::new(MasterKey::new(key))
+    /// Returns the end of the file.
+    pub fn finish(&mut self) -> Result<Vec<u8>, CryptoError> {
+        let mut out = Vec::new();
+        self.encryptor.take().map_or(Ok(()), |encryptor| encryptor.finish(&mut out)).map(|()| out)
+    }
+
+    pub fn keyring(&self) -> Option<&Keyring> {
+        Some(&self.keyring)
+    }
 }
 
 /// [`Env::random_u64`] need not be a cryptographic source. This one is, except in a simulation.

@@ -1,11 +1,12 @@
 //! Range reads. Large reads yield or move to another thread, so that they do not delay other requests.
 
+use super::LocalKeyspace;
 use crate::common::bounded_view::BoundedView;
 use crate::common::fair_share::Bulk;
 use crate::common::stages::{self, Stage};
 use crate::keyspace::long_read::{self, ReadPermit};
 use crate::keyspace::{GroupState, validate};
-use crate::{Error, Header, Keyspace, WithHeader};
+use crate::{Error, Header, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
 use quorate_core::{KeyRange, RangeCursor, RangeReply, RangeRequest, View};
@@ -13,14 +14,7 @@ use quorate_storage::ReadView;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-impl Keyspace {
-    /// Reads a range from a single revision. The read is linearizable unless `request.serializable` is set. A large
-    /// range is read in steps or on a dedicated thread, so that it does not delay other requests. Only a few large
-    /// reads run at a time; the rest wait.
-    ///
-    /// # Errors
-    /// Rejections of [`quorate_core::range`]; [`Error::AnswerTooLarge`], [`Error::TooManyAnswerBytes`];
-    /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
+impl LocalKeyspace {
     pub async fn range(&self, request: RangeRequest) -> Result<WithHeader<RangeReply>, Error> {
         validate::range(&request)?;
         if !request.serializable {
@@ -56,10 +50,6 @@ impl Keyspace {
         }
     }
 
-    /// Opens a range for reading in chunks, all from one revision. For ranges that do not fit in memory.
-    ///
-    /// # Errors
-    /// As [`Keyspace::range`].
     pub async fn range_chunks(&self, request: RangeRequest) -> Result<RangeReader, Error> {
         validate::range(&request)?;
         let view = self.read_view(&request.range, request.serializable).await?;
@@ -69,7 +59,7 @@ impl Keyspace {
     }
 
     /// Opens a view in which the caller may read `range`.
-    pub(super) async fn read_view(&self, range: &KeyRange, serializable: bool) -> Result<ReadView, Error> {
+    pub async fn read_view(&self, range: &KeyRange, serializable: bool) -> Result<ReadView, Error> {
         if !serializable {
             self.check_serves_data()?;
             self.group().linearize().await?;
@@ -81,7 +71,7 @@ impl Keyspace {
     }
 
     /// Executes a read that cannot be split into steps: inline if it is short, otherwise on a dedicated thread.
-    pub(super) async fn read<T: Send + 'static>(
+    pub async fn read<T: Send + 'static>(
         &self,
         read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<WithHeader<T>, Error> {
@@ -110,7 +100,7 @@ impl Keyspace {
     }
 
     /// Executes a long read of `view` on a dedicated thread.
-    pub(super) async fn read_on_thread<T: Send + 'static>(
+    pub async fn read_on_thread<T: Send + 'static>(
         &self,
         view: ReadView,
         permit: ReadPermit,

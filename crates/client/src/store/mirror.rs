@@ -1,0 +1,239 @@
+//! A copy of a prefix in memory: a list, followed by a watch from its revision.
+//!
+//! The copy always equals the prefix at one revision. A revision that arrives in several batches is applied only once
+//! it is complete, and a new list replaces the old copy at once.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::RangeRequest;
+use tokio::sync::watch;
+
+use super::{AnyStore, Code, Error, Event, EventKind, GetOptions, KeyValue, Store, WatchOptions};
+use crate::watch::unavailable;
+
+/// Keys per request of a list. It is halved while the responses are too large.
+const PAGE_KEYS: i64 = 1000;
+
+/// The delay before the prefix is listed again.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// All keys under a prefix, kept current in the background. Created by [`Store::mirror`].
+///
+/// Reads need no request, and show all of a transaction or none of it. They are not linearizable: while the store is
+/// unreachable, the mirror keeps its last state. It then catches up by itself, even if the history was compacted
+/// meanwhile. Clones share the copy, and dropping the last one ends the watch.
+///
+/// ```
+/// # async fn example(db: &impl quorate_client::store::Store) -> Result<(), quorate_client::Error> {
+/// let mut workers = db.mirror("workers/").await?;
+/// loop {
+///     println!("{} workers", workers.len());
+///     workers.changed().await?;
+/// }
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Mirror(watch::Receiver<State>);
+
+#[derive(Default)]
+struct State {
+    revision: i64,
+    entries: BTreeMap<Bytes, KeyValue>,
+    failure: Option<Error>,
+}
+
+impl Mirror {
+    pub(super) async fn start(store: AnyStore, prefix: Vec<u8>) -> Result<Self, Error> {
+        let (state, receiver) = watch::channel(list(&store, &prefix).await?);
+        tokio::spawn(Follower { store, prefix, state }.run());
+        Ok(Self(receiver))
+    }
+
+    /// Looks up a key by its whole name, including the prefix.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<KeyValue> {
+        self.0.borrow().entries.get(key.as_ref()).cloned()
+    }
+
+    /// As [`get`](Mirror::get), with the value decoded as JSON.
+    ///
+    /// # Errors
+    /// [`Error::InvalidValue`] if it is not a `T`.
+    #[cfg(feature = "serde")]
+    pub fn get_json<T: serde::de::DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<T>, Error> {
+        self.get(key).as_ref().map(super::from_json).transpose()
+    }
+
+    /// All pairs of one revision, in key order. Their keys and values are shared, not copied.
+    pub fn entries(&self) -> Vec<KeyValue> {
+        self.0.borrow().entries.values().cloned().collect()
+    }
+
+    /// The number of keys.
+    pub fn len(&self) -> usize {
+        self.0.borrow().entries.len()
+    }
+
+    /// Whether there are no keys.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The revision that the copy shows. Writes outside the prefix need not advance it.
+    pub fn revision(&self) -> i64 {
+        self.0.borrow().revision
+    }
+
+    /// Why the mirror has stopped following for good, such as a lost permission or a deleted keyspace.
+    pub fn failure(&self) -> Option<Error> {
+        self.0.borrow().failure.clone()
+    }
+
+    /// Waits until the copy may have changed since this handle last waited. Cancel-safe.
+    ///
+    /// # Errors
+    /// The mirror's [failure](Mirror::failure).
+    pub async fn changed(&mut self) -> Result<(), Error> {
+        let changed = self.0.changed().await;
+        self.failure().map_or(changed.map_err(|_| unavailable("the runtime is shutting down")), Err)
+    }
+
+    /// Waits until the copy includes `revision`, which must be that of a change under the prefix. Use it to read your
+    /// own write.
+    ///
+    /// # Errors
+    /// The mirror's [failure](Mirror::failure).
+    pub async fn wait_for(&self, revision: i64) -> Result<(), Error> {
+        let mut mirror = self.clone();
+        while mirror.revision() < revision {
+            mirror.changed().await?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Mirror {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mirror").field("revision", &self.revision()).field("len", &self.len()).finish()
+    }
+}
+
+impl State {
+    /// Applies and removes the events up to `revision`. Returns whether there were any.
+    fn advance(&mut self, revision: i64, pending: &mut Vec<Event>) -> bool {
+        let complete = pending.partition_point(|event| event.kv.mod_revision <= revision);
+        for event in pending.drain(..complete) {
+            match event.kind {
+                EventKind::Put => self.insert(event.kv),
+                EventKind::Delete => drop(self.entries.remove(&event.kv.key)),
+            }
+        }
+        self.revision = self.revision.max(revision);
+        complete > 0
+    }
+
+    /// Copies the pair, which would otherwise keep the whole response that it came in allocated.
+    fn insert(&mut self, kv: KeyValue) {
+        let key = Bytes::copy_from_slice(&kv.key);
+        self.entries.insert(key.clone(), KeyValue { key, value: Bytes::copy_from_slice(&kv.value), ..kv });
+    }
+}
+
+/// Reads the prefix at one revision, in pages. Starts again if that revision is compacted meanwhile.
+async fn list(store: &AnyStore, prefix: &[u8]) -> Result<State, Error> {
+    let whole = GetOptions::new().prefix().request(prefix.to_vec());
+    let mut state = State::default();
+    let mut limit = PAGE_KEYS;
+    loop {
+        let after_last = state.entries.keys().next_back().map(|last| [last, &b"\0"[..]].concat().into());
+        let key = after_last.unwrap_or_else(|| whole.key.clone());
+        let request = RangeRequest { key, limit, revision: state.revision, ..whole.clone() };
+        match store.clone().send_range(request).await {
+            Ok(page) => {
+                if state.revision == 0 {
+                    state.revision = page.revision;
+                }
+                page.kvs.into_iter().for_each(|kv| state.insert(kv));
+                if !page.more {
+                    return Ok(state);
+                }
+            }
+            Err(error) if error.is_compacted() => state = State::default(),
+            Err(error) if error.code() == Some(Code::ResourceExhausted) && limit > 1 => limit /= 2,
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// The task behind a mirror.
+struct Follower {
+    store: AnyStore,
+    prefix: Vec<u8>,
+    state: watch::Sender<State>,
+}
+
+impl Follower {
+    async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.state.closed() => {}
+            Err(error) = self.follow() => self.state.send_modify(|state| state.failure = Some(error)),
+        }
+    }
+
+    /// Whatever ends a watch, the list that follows shows whether the cause is permanent.
+    async fn follow(&self) -> Result<Infallible, Error> {
+        loop {
+            let Err(error) = self.apply_events().await;
+            tracing::debug!(%error, "a mirror's watch has ended; listing its prefix again");
+            self.state.send_replace(self.list_when_available().await?);
+        }
+    }
+
+    async fn list_when_available(&self) -> Result<State, Error> {
+        loop {
+            tokio::time::sleep(RETRY_DELAY).await;
+            match list(&self.store, &self.prefix).await {
+                Err(Error::Unavailable { .. } | Error::Rejected { code: Code::ResourceExhausted, .. }) => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn apply_events(&self) -> Result<Infallible, Error> {
+        let next_revision = self.state.borrow().revision + 1;
+        let options = WatchOptions::new().prefix().start_revision(next_revision).progress_notify();
+        let mut watch = self.store.watch(self.prefix.clone(), options).await?;
+        let mut pending = Vec::new();
+        loop {
+            let batch = watch.next().await.ok_or_else(|| unavailable("the watch has ended"))??;
+            pending.extend(batch.events);
+            self.state.send_if_modified(|state| state.advance(batch.revision, &mut pending));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revision_is_applied_only_with_its_last_batch() {
+        let put = |key: &'static str, mod_revision| Event {
+            kind: EventKind::Put,
+            kv: KeyValue { key: key.into(), mod_revision, ..KeyValue::default() },
+            prev_kv: None,
+        };
+        let mut state = State::default();
+        let mut pending = vec![put("a", 2), put("b", 3)];
+        assert!(state.advance(2, &mut pending));
+        pending.push(put("c", 3));
+        assert!(!state.advance(2, &mut pending));
+        assert_eq!(state.entries.len(), 1);
+        assert!(state.advance(3, &mut pending));
+        assert_eq!((state.revision, state.entries.len()), (3, 3));
+    }
+}

@@ -1,0 +1,93 @@
+//! The few calls that differ between a remote and an embedded [`Store`](super::Store). The rest is built on them.
+//!
+//! Internal: this is public only for `quorate-node`, and may change in any release.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest, TxnRequest, WatchCreateRequest,
+};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::AnyStore;
+use crate::error::{Verdict, classify};
+pub use crate::watch::feed::WatchFeed;
+use crate::{DeleteResponse, Error, GetResponse, GrantedLease, PutResponse, TxnResponse, Watch};
+
+pub type Outcome<'a, T> = BoxFuture<'a, Result<T, Error>>;
+
+pub trait Provider: Debug + Send + Sync + 'static {
+    /// The response is of the request's kind.
+    fn execute(&self, request: Request) -> Outcome<'_, Response>;
+    fn compact(&self, revision: i64) -> Outcome<'_, ()>;
+    fn watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch>;
+    fn lease_grant(&self, ttl_seconds: i64) -> Outcome<'_, GrantedLease>;
+    fn lease_revoke(&self, id: i64) -> Outcome<'_, ()>;
+    /// Includes the keys.
+    fn lease_time_to_live(&self, id: i64) -> Outcome<'_, LeaseTimeToLiveResponse>;
+    fn renewals(&self) -> Box<dyn Renewals>;
+    /// How long one call may take.
+    fn timeout(&self) -> Duration;
+}
+
+/// What the task of one keep-alive holds between its renewals.
+pub trait Renewals: Send {
+    /// Returns the TTL in seconds, which is 0 if the lease does not exist. After `deadline`, the next attempt should go
+    /// to another member.
+    fn renew(&mut self, id: i64, deadline: Instant) -> BoxFuture<'_, Result<i64, Status>>;
+}
+
+/// The error that a remote client would return for this status.
+pub fn error_from_status(status: &Status, is_write: bool) -> Error {
+    match classify(status) {
+        Verdict::Rejected => Error::rejected(status),
+        Verdict::Unknown if is_write => Error::unknown_outcome(status),
+        Verdict::Unknown | Verdict::NotProcessed => Error::unavailable(status),
+    }
+}
+
+impl AnyStore {
+    #[doc(hidden)]
+    pub fn from_provider(provider: impl Provider) -> Self {
+        Self(Arc::new(provider))
+    }
+
+    pub(crate) async fn send_range(self, request: RangeRequest) -> Result<GetResponse, Error> {
+        let Response::ResponseRange(response) = self.0.execute(Request::RequestRange(request)).await? else {
+            return Err(mismatch());
+        };
+        Ok(response.into())
+    }
+
+    pub(crate) async fn send_put(self, request: PutRequest) -> Result<PutResponse, Error> {
+        let Response::ResponsePut(response) = self.0.execute(Request::RequestPut(request)).await? else {
+            return Err(mismatch());
+        };
+        Ok(response.into())
+    }
+
+    pub(crate) async fn send_delete(self, request: DeleteRangeRequest) -> Result<DeleteResponse, Error> {
+        let Response::ResponseDeleteRange(response) = self.0.execute(Request::RequestDeleteRange(request)).await?
+        else {
+            return Err(mismatch());
+        };
+        Ok(response.into())
+    }
+
+    pub(crate) async fn send_txn(self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        let Response::ResponseTxn(response) = self.0.execute(Request::RequestTxn(request)).await? else {
+            return Err(mismatch());
+        };
+        Ok(response.into())
+    }
+}
+
+fn mismatch() -> Error {
+    Error::unknown_outcome(&Status::internal("the response does not match the request"))
+}

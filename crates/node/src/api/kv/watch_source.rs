@@ -1,0 +1,135 @@
+//! Gets the events of one watch from the local replica, or else by polling another member.
+//!
+//! It remembers the first revision that it has not delivered, and starts from that whenever it changes its source.
+
+use super::{Event, WatchBatch, WatchError};
+use crate::api::forward::{Effect, RETRY_BACKOFF, codec};
+use crate::api::local::LocalKeyspace;
+use crate::api::unexpected_reply;
+use crate::{Error, Keyspace, WatchCreate, WatchMessage, WatchStream, WithHeader};
+use quorate_core::{Caller, Revision};
+use quorate_proto::fleet_v1::CallReply;
+use quorate_proto::fleet_v1::call::Kind;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+pub(super) struct WatchSource {
+    /// With all permissions, because the caller's are checked only when the watch is created.
+    keyspace: Keyspace,
+    /// Its start revision is the first that has not been delivered.
+    create: WatchCreate,
+    stream: Option<WatchStream>,
+    /// At most one poll. As a task, it outlasts a caller that stops waiting, which would otherwise send one each time.
+    poll: JoinSet<Result<WithHeader<CallReply>, Error>>,
+    last_delivery: Instant,
+}
+
+impl WatchSource {
+    /// Also returns the store's revision.
+    pub async fn open(keyspace: &Keyspace, mut create: WatchCreate) -> Result<(Self, Revision), WatchError> {
+        let (stream, revision) = match keyspace.local() {
+            Some(local) => open_stream(&local, &create).await.map(|(stream, revision)| (Some(stream), revision))?,
+            None => {
+                create.check().map_err(WatchError::Rejected)?;
+                let call = Kind::WatchOpen(codec::watch_to_pb(&create));
+                (None, keyspace.forward(call, Effect::Idempotent).await?.header.revision)
+            }
+        };
+        if create.start_revision == Revision::ZERO {
+            create.start_revision = revision.next();
+        }
+        let keyspace = keyspace.with_caller(Caller::System);
+        Ok((Self { keyspace, create, stream, poll: JoinSet::new(), last_delivery: Instant::now() }, revision))
+    }
+
+    /// Cancel-safe.
+    pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
+        loop {
+            let batch = if let Some(stream) = &mut self.stream {
+                let message = stream.next().await;
+                self.accept_message(message).await?
+            } else if let Some(outcome) = self.poll.join_next().await {
+                self.accept_poll(outcome.unwrap_or(Err(Error::Stopped)))?
+            } else {
+                self.resume().await?;
+                None
+            };
+            if let Some(batch) = batch {
+                self.skip_through(batch.revision);
+                self.last_delivery = Instant::now();
+                return Ok(batch);
+            }
+        }
+    }
+
+    fn skip_through(&mut self, revision: Revision) {
+        self.create.start_revision = self.create.start_revision.max(revision.next());
+    }
+
+    async fn resume(&mut self) -> Result<(), WatchError> {
+        if let Some(local) = self.keyspace.local()
+            && let Ok((stream, _)) = open_stream(&local, &self.create).await
+        {
+            self.stream = Some(stream);
+            return Ok(());
+        }
+        self.keyspace.holders()?;
+        let keyspace = self.keyspace.clone();
+        let call = Kind::WatchPoll(codec::watch_to_pb(&self.create));
+        self.poll.spawn(async move { keyspace.forward(call, Effect::Idempotent).await });
+        Ok(())
+    }
+
+    async fn accept_message(&mut self, message: Option<WatchMessage>) -> Result<Option<WatchBatch>, WatchError> {
+        match message {
+            Some(WatchMessage::Events { revision, events, .. }) => {
+                Ok(Some(WatchBatch { revision, events: events.into_iter().map(Event::new).collect() }))
+            }
+            Some(WatchMessage::Progress { revision, .. }) => Ok(Some(WatchBatch { revision, events: Vec::new() })),
+            // Only compaction cancels a watcher whose control handle is gone.
+            Some(WatchMessage::Canceled { compact_revision, .. }) => Err(WatchError::Compacted(compact_revision)),
+            Some(other @ (WatchMessage::Created { .. } | WatchMessage::Refused { .. })) => {
+                Err(unexpected_reply(&other).into())
+            }
+            None => {
+                self.stream = None;
+                // The replica may not yet show that it has stopped.
+                tokio::time::sleep(RETRY_BACKOFF).await;
+                Ok(None)
+            }
+        }
+    }
+
+    fn accept_poll(&mut self, outcome: Result<WithHeader<CallReply>, Error>) -> Result<Option<WatchBatch>, WatchError> {
+        let reply = match outcome {
+            // A watch outlasts an outage.
+            Err(Error::NoLeader) => return Ok(None),
+            outcome => outcome?.body,
+        };
+        if reply.compacted > 0 {
+            return Err(WatchError::Compacted(Revision::new(reply.compacted)));
+        }
+        let revision = Revision::new(reply.revision);
+        // The replica may be behind the one that served the previous poll.
+        if revision.next() < self.create.start_revision {
+            return Ok(None);
+        }
+        self.skip_through(revision);
+        let interval = self.keyspace.running.group.options.watch.progress_interval;
+        let is_progress_due = self.create.progress_notify && self.last_delivery.elapsed() >= interval;
+        let events: Vec<Event> = reply.events.into_iter().map(codec::event).collect();
+        Ok((is_progress_due || !events.is_empty()).then_some(WatchBatch { revision, events }))
+    }
+}
+
+async fn open_stream(local: &LocalKeyspace, create: &WatchCreate) -> Result<(WatchStream, Revision), WatchError> {
+    local.check_watch(create)?;
+    let (control, mut stream) = local.watch_stream();
+    control.create(create.clone());
+    match stream.next().await {
+        Some(WatchMessage::Created { revision, .. }) => Ok((stream, revision)),
+        Some(WatchMessage::Refused { reason, .. }) => Err(WatchError::Rejected(reason)),
+        Some(other) => Err(unexpected_reply(&other).into()),
+        None => Err(Error::Stopped.into()),
+    }
+}

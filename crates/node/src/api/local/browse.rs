@@ -1,0 +1,82 @@
+//! Reads the pages of list, history, diff and usage.
+
+use super::LocalKeyspace;
+use crate::Error;
+use crate::keyspace::browse::{self, Items, KeyChange, ListEntry, PAGE_BYTES, PrefixUsage, Query};
+use crate::kv::{BrowseOptions, KeyVersion, Page};
+use bytes::Bytes;
+use quorate_core::{KeyRange, Rejection, Revision, View, check_embedded_key, resolve_revision};
+use quorate_storage::ReadView;
+
+impl LocalKeyspace {
+    pub async fn list(&self, prefix: Bytes, options: BrowseOptions) -> Result<Page<ListEntry>, Error> {
+        let view = self.read_view(&browse::prefix_range(&prefix), options.serializable).await?;
+        let query = query(&view, prefix, &options)?;
+        Ok(self.page(&view, query.revision, browse::list(&view, &query), options))
+    }
+
+    pub async fn history(&self, key: Bytes, options: BrowseOptions) -> Result<Page<KeyVersion>, Error> {
+        let range = KeyRange::Single(key);
+        check_embedded_key(&range)?;
+        let view = self.read_view(&range, options.serializable).await?;
+        let revision = resolve_revision(&view, options.revision)?;
+        let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
+        for rev in view.key_history(range.start(), revision, options.items_max() + 1) {
+            if items.len() == options.items_max() || bytes >= PAGE_BYTES {
+                // The oldest version can predate the compaction, which is the oldest revision that can be requested.
+                next = Some(options.clone().revision(rev.main.max(view.compacted())));
+                break;
+            }
+            let record = view.record(rev)?;
+            bytes += record.payload_bytes();
+            items.push(KeyVersion { revision: rev.main, kv: record.into_key_value() });
+        }
+        Ok(Page { next, ..self.page(&view, revision, Items { items, next: None }, options) })
+    }
+
+    pub async fn diff(&self, prefix: Bytes, from: Revision, options: BrowseOptions) -> Result<Page<KeyChange>, Error> {
+        let read = move |view: &ReadView, query: &Query| Ok(browse::diff(view, query, resolve_revision(view, from)?)?);
+        self.scan(prefix, options, read).await
+    }
+
+    pub async fn usage_page(&self, prefix: Bytes, options: BrowseOptions) -> Result<Page<PrefixUsage>, Error> {
+        self.scan(prefix, options, |view, query| Ok(browse::usage(view, query)?)).await
+    }
+
+    /// Reads a page on a dedicated thread, as one of the node's few long reads.
+    async fn scan<T: Send + 'static>(
+        &self,
+        prefix: Bytes,
+        options: BrowseOptions,
+        read: impl FnOnce(&ReadView, &Query) -> Result<Items<T>, Error> + Send + 'static,
+    ) -> Result<Page<T>, Error> {
+        // Hold no view while waiting for a permit, and no permit while waiting for the leader.
+        let range = browse::prefix_range(&prefix);
+        drop(self.read_view(&range, options.serializable).await?);
+        let permit = self.replica.resources.long_reads.acquire().await?;
+        let view = self.read_view(&range, true).await?;
+        let query = query(&view, prefix, &options)?;
+        let revision = query.revision;
+        let work = move |_: &dyn Fn() -> bool| {
+            let _permit = permit;
+            read(&view, &query).map(|items| (view, items))
+        };
+        let (view, items) = self.spawn_blocking("quorate-read", work).await??;
+        Ok(self.page(&view, revision, items, options))
+    }
+
+    fn page<T>(&self, view: &ReadView, revision: Revision, page: Items<T>, options: BrowseOptions) -> Page<T> {
+        let next = page.next.map(|start| BrowseOptions { start, revision, ..options });
+        Page { header: self.header_at(view.revision()), revision, compacted: view.compacted(), items: page.items, next }
+    }
+}
+
+fn query(view: &ReadView, prefix: Bytes, options: &BrowseOptions) -> Result<Query, Rejection> {
+    Ok(Query {
+        prefix,
+        separator: if options.separator.is_empty() { "/".into() } else { options.separator.clone() },
+        start: options.start.clone(),
+        limit: options.items_max(),
+        revision: resolve_revision(view, options.revision)?,
+    })
+}

@@ -1,0 +1,11 @@
+//! Conversions between etcd's protobuf messages and the core types. Keys and values are moved, never copied.
+//!
+//! Internal: this is public only for `quorate-server`, and may change in any release.
+
+mod requests;
+mod responses;
+mod status;
+
+pub use requests::*;
+pub use responses::*;
+pub use status::status_code;
