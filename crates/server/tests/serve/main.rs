@@ -15,4 +15,5 @@ mod metrics;
 mod observe;
 mod recipes;
 mod reflection;
+mod store;
 mod streams;
