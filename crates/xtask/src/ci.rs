@@ -6,7 +6,10 @@ use anyhow::{Result, bail};
 
 use crate::cargo::{self, array, cargo, packages, target_dir, text, workspace_root};
 use crate::step::{Steps, exec};
-use crate::{audit, console, dist, files, integration, layers, test, tools, version};
+use crate::{audit, console, dist, features, files, integration, layers, smoke, test, tools, version};
+
+/// The examples that run against a remote cluster if they are given its endpoint.
+const STORE_EXAMPLES: [&str; 3] = ["leader_election", "live_configuration", "service_discovery"];
 
 /// Runs the static checks, the examples and, unless `--no-tests` is given, both test suites.
 pub fn run(args: &[String]) -> Result<()> {
@@ -21,6 +24,7 @@ pub fn run(args: &[String]) -> Result<()> {
     steps.run("version strings", version::check);
     steps.run("dependency audit", audit::run);
     steps.run("clippy", clippy);
+    steps.run("features", features::run);
     steps.run("documentation", || {
         exec(cargo().args(["doc", "--locked", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))
     });
@@ -70,5 +74,8 @@ pub fn examples() -> Result<()> {
         }
     }
     println!("{count} examples ran");
-    Ok(())
+    let built = target_dir().join("debug");
+    smoke::with_demo(&built.join("quorate"), |endpoint| {
+        STORE_EXAMPLES.iter().try_for_each(|name| exec(Command::new(built.join("examples").join(name)).arg(endpoint)))
+    })
 }

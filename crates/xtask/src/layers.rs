@@ -17,6 +17,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-compression", &[]),
     ("quorate-core", &[]),
     ("quorate-crypto", &[]),
+    ("quorate-os", &[]),
     ("quorate-transfer", &[]),
     ("quorate-proto", &[]),
     ("quorate-wal", &["quorate-compression", "quorate-sabotage"]),
@@ -33,8 +34,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-tls",
             "quorate-endpoint",
             "quorate-bolt",
+            "quorate-client",
             "quorate-compression",
             "quorate-crypto",
+            "quorate-os",
             "quorate-sabotage",
         ],
     ),
@@ -45,6 +48,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-node",
             "quorate-backup",
             "quorate-crypto",
+            "quorate-os",
             "quorate-client",
             "quorate-proto",
             "quorate-core",
@@ -62,6 +66,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-server",
             "quorate-backup",
             "quorate-crypto",
+            "quorate-os",
             "quorate-transfer",
             "quorate-bolt",
             "quorate-client",
@@ -90,9 +95,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-testkit", &[]),
     ("xtask", &[]),
     // These two drive server processes over the network, so they must not use server internals.
-    // `quorate-tls` generates the tests' certificates.
+    // `quorate-tls` generates the tests' certificates, and one benchmark embeds `quorate-node`.
     ("quorate-tests", &["quorate-testkit", "quorate-proto", "quorate-client", "quorate-tls", "quorate-checker"]),
-    ("quorate-benches", &["quorate-testkit", "quorate-proto", "quorate-client"]),
+    ("quorate-benches", &["quorate-testkit", "quorate-proto", "quorate-client", "quorate-node"]),
 ];
 
 /// Fails with a list of all violations, if there are any.

@@ -14,10 +14,12 @@ mod compat;
 mod console;
 mod dependency_cache;
 mod dist;
+mod features;
 mod files;
 mod fuzz;
 mod integration;
 mod layers;
+mod macos;
 mod mutation_table;
 mod mutations;
 mod package;
@@ -48,12 +50,16 @@ usage: cargo xtask <command>
   release [--dev | --binaries DIR]
                         build every artifact for amd64 and arm64 in target/artifacts
   version [VERSION]     check that every file names the version in Cargo.toml, or write a new one
-  package [--git]       install from the packaged crates (or from git) and run the demo
+  package [--git] [--libraries]
+                        install from the packaged crates (or from git) and run the demo;
+                        with --libraries, build and run a program that depends on them instead
+  features              check each Cargo feature of the libraries alone, and count their dependencies
+  macos                 type-check the binary and its libraries for macOS
   console               type-check and lint the web console (needs Node.js)
   layers                check the dependencies between workspace crates
   boundary              run clippy, which keeps clocks, I/O and entropy out of the simulated crates
   audit                 check licences, banned crates and sources with cargo-deny
-  examples              run every example in the workspace
+  examples              run every example in the workspace, and those of the store against a demo cluster too
   bench [--baseline] [ARGS...]
                         benchmark Quorate against etcd, or with --baseline against version 0.1.0;
                         ARGS go to `quorate-bench` (--help lists them)
@@ -96,6 +102,8 @@ fn dispatch(args: &[String]) -> Result<()> {
         "integration" => integration::run(rest),
         "examples" => ci::examples(),
         "console" => console::check(),
+        "features" => features::run(),
+        "macos" => macos::run(),
         "layers" => layers::run(),
         "boundary" => ci::clippy(),
         "audit" => audit::run(),

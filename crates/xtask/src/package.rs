@@ -1,49 +1,88 @@
-//! `cargo xtask package`: packages the product crates and checks that `cargo install` works outside the checkout.
+//! `cargo xtask package`: checks that the product crates work outside the checkout, from their packages or from git.
 
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 
 use crate::cargo::{cargo, product_crates, target_dir, workspace_root};
-use crate::smoke;
 use crate::step::exec;
 use crate::version::VERSION;
+use crate::{files, smoke, test};
 
-/// Installs from the packages or, with `--git`, from the committed state of this repository. Then runs the demo.
+/// Uses the packages or, with `--git`, the committed state of this repository.
 pub fn run(args: &[String]) -> Result<()> {
+    let has = |flag: &str| args.iter().any(|arg| arg == flag);
+    let is_known = |arg: &String| arg == "--git" || arg == "--libraries";
+    ensure!(args.iter().all(is_known), "usage: cargo xtask package [--git] [--libraries]");
     let dir = tempfile::tempdir()?;
-    let mut install = cargo();
-    install.current_dir(&dir).env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");
-    install.args(["install", "--debug", "--locked", "--root", ".", "--target-dir"]).arg(target_dir().join("install"));
-    match args {
-        [] => use_packages(&mut install, dir.path())?,
-        [flag] if flag == "--git" => {
-            install.args(["--git", &format!("file://{}", workspace_root().display()), "quorate"]);
-        }
-        _ => bail!("usage: cargo xtask package [--git]"),
+    let git_url = has("--git").then(|| format!("file://{}", workspace_root().display()));
+    if git_url.is_none() {
+        unpack_packages(dir.path())?;
     }
-    exec(&mut install)?;
-    smoke::demo(&dir.path().join("bin/quorate"))
+    if has("--libraries") { run_dependent(dir.path(), git_url) } else { install(dir.path(), git_url) }
 }
 
-/// Unpacks the `.crate` files into `dir`, and makes `install` use them in place of a registry.
-fn use_packages(install: &mut Command, dir: &Path) -> Result<()> {
+fn cargo_in(dir: &Path) -> Command {
+    let mut command = cargo();
+    command.current_dir(dir).env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");
+    command.env("CARGO_TARGET_DIR", target_dir().join("install"));
+    command
+}
+
+/// Installs the binary, and runs the demo.
+fn install(dir: &Path, git_url: Option<String>) -> Result<()> {
+    let mut install = cargo_in(dir);
+    install.args(["install", "--debug", "--locked", "--root", "."]);
+    match git_url {
+        Some(url) => install.args(["--git", &url, "quorate"]),
+        None => install.args(["--path", &format!("quorate-{VERSION}")]),
+    };
+    exec(&mut install)?;
+    smoke::demo(&dir.join("bin/quorate"))
+}
+
+/// Runs `tests/programs/dependent.rs` with the default features, and then with the least on the same data.
+fn run_dependent(dir: &Path, git_url: Option<String>) -> Result<()> {
+    test::build()?;
+    let source = git_url.map_or_else(|| format!("version = '{VERSION}'"), |url| format!("git = '{url}'"));
+    let manifest = format!(
+        "[package]\nname = 'dependent'\nedition = '2024'\n\
+         [features]\ndefault = ['quorate-client/default', 'quorate-node/default']\n\
+         [dependencies]\n\
+         quorate-client = {{ {source}, default-features = false }}\n\
+         quorate-node = {{ {source}, default-features = false, features = ['redb'] }}\n\
+         tokio = {{ version = '1', features = ['macros', 'rt-multi-thread'] }}\n"
+    );
+    let program = dir.join("dependent");
+    files::write(&program.join("Cargo.toml"), manifest, 0o644)?;
+    files::copy(&workspace_root().join("tests/programs/dependent.rs"), &program.join("src/main.rs"), 0o644)?;
+    for features in ["--features=default", "--no-default-features"] {
+        exec(cargo_in(&program).args(["build", features]))?;
+        let mut dependent = Command::new(target_dir().join("install/debug/dependent"));
+        smoke::with_demo(&target_dir().join("debug/quorate"), |endpoint| {
+            exec(dependent.arg(endpoint).current_dir(dir))
+        })?;
+    }
+    Ok(())
+}
+
+/// Unpacks the `.crate` files into `dir`, and has cargo use them there in place of a registry.
+fn unpack_packages(dir: &Path) -> Result<()> {
     let crates = product_crates()?;
-    // The installation compiles every package, so cargo need not verify them one by one.
+    // The caller compiles the packages, so cargo need not verify them one by one.
     let mut package = cargo();
     package.args(["package", "--locked", "--allow-dirty", "--no-verify"]);
     exec(package.args(crates.iter().flat_map(|name| ["--package", name])))?;
+    let mut config = "[patch.crates-io]\n".to_owned();
     for name in crates {
         let unpacked = format!("{name}-{VERSION}");
         let archive = target_dir().join("package").join(format!("{unpacked}.crate"));
         // Packaged files have a fixed mtime, which would make an earlier build look up to date.
         exec(Command::new("tar").args(["--touch", "-xzf"]).arg(archive).current_dir(dir))?;
-        if name == "quorate" {
-            install.args(["--path", &unpacked]);
-        } else {
-            install.args(["--config", &format!("patch.crates-io.{name}.path='{unpacked}'")]);
+        if name != "quorate" {
+            config += &format!("{name}.path = '{unpacked}'\n");
         }
     }
-    Ok(())
+    files::write(&dir.join(".cargo/config.toml"), config, 0o644)
 }

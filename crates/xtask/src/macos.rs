@@ -1,0 +1,37 @@
+//! `cargo xtask macos`: type-checks the binary and its libraries for macOS, on Linux.
+//!
+//! Without Apple's SDK, this compiles no C and links nothing.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::cargo::{target_dir, workspace_root};
+use crate::step::exec;
+use crate::{files, tools};
+
+const TARGET: &str = "aarch64-apple-darwin";
+
+/// A version for which conda-forge has that target.
+const RUST_VERSION: &str = "1.96.0";
+
+/// Stands in for the C compiler in build scripts. It writes empty object files, which a type check never reads.
+const NO_COMPILER: &str = r#"#!/bin/sh
+while [ $# -gt 1 ]; do
+    if [ "$1" = -o ]; then : > "$2"; fi
+    shift
+done
+"#;
+
+pub fn run() -> Result<()> {
+    let toolchain = tools::fetch_cross_toolchain(RUST_VERSION, TARGET)?;
+    let build = target_dir().join("macos");
+    let compiler = build.join("no-compiler");
+    files::write(&compiler, NO_COMPILER, 0o755)?;
+    let mut check = Command::new(toolchain.join("cargo"));
+    check.current_dir(workspace_root()).args(["check", "--locked", "--package", "quorate", "--target", TARGET]);
+    check.env("RUSTC", toolchain.join("rustc")).env("CARGO_TARGET_DIR", &build).env("CARGO_INCREMENTAL", "0");
+    // conda's toolchain would link build scripts with a compiler that is only in its own environment.
+    check.args(["--config", r#"target.'cfg(target_os = "linux")'.linker = "cc""#]);
+    exec(check.env("TARGET_CC", &compiler).env("TARGET_CXX", &compiler).env("SDKROOT", &build))
+}
