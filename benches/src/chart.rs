@@ -22,7 +22,8 @@ const GAP: f64 = 14.0;
 pub fn svg(title: &str, outcomes: &[Outcome]) -> String {
     let group = BAR * METRICS.len() as f64 + GAP;
     let bottom = TOP + group * outcomes.len() as f64;
-    let (width, height) = (LABEL_WIDTH + PLOT_WIDTH + RIGHT, bottom + 34.0);
+    let width = LABEL_WIDTH + PLOT_WIDTH + RIGHT;
+    let height = bottom + 34.0;
     let mut svg = String::new();
     // Writing to a String cannot fail.
     let _ = writeln!(
@@ -87,7 +88,8 @@ fn bars(svg: &mut String, outcome: &Outcome, top: f64) {
     for (i, (metric, colour)) in METRICS.iter().enumerate() {
         let Some(ratio) = ratio(outcome, *metric) else { continue };
         let y = top + BAR * i as f64;
-        let (from, to) = (x_of(1.0).min(x_of(ratio)), x_of(1.0).max(x_of(ratio)));
+        let from = x_of(1.0).min(x_of(ratio));
+        let to = x_of(1.0).max(x_of(ratio));
         let (text_x, anchor) = if ratio < 1.0 { (from - 4.0, "end") } else { (to + 4.0, "start") };
         let _ = writeln!(
             svg,

@@ -144,7 +144,8 @@ impl Cluster {
             (None, Vec::new())
         };
         let scheme = if credentials.is_some() { "https" } else { "http" };
-        let (mut relays, mut peer_urls) = (Vec::new(), Vec::new());
+        let mut relays = Vec::new();
+        let mut peer_urls = Vec::new();
         for member in &members {
             let mut address = format!("127.0.0.1:{}", member.peer_port);
             if let Network::Delayed(round_trip) = network {
@@ -222,7 +223,8 @@ pub fn peak_rss_bytes(process: &Process) -> Result<u64> {
 
 /// Starts a relay to `target` that adds about `round_trip`, and returns it with its own address.
 pub fn delay(target: String, round_trip: Duration) -> Result<(Relay, String)> {
-    let (address, one_way) = (free_address(), Delay::default());
+    let address = free_address();
+    let one_way = Delay::default();
     // The relay's timer fires about a millisecond late. With a delay of zero, it would use no timer at all.
     let shortest = round_trip.min(Duration::from_micros(100));
     one_way.set((round_trip / 2).saturating_sub(Duration::from_millis(1)).max(shortest));
@@ -234,7 +236,8 @@ fn stat_ticks(stat: &str) -> Option<u64> {
     // The second field is the process name in parentheses, which may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
-    let (user, system) = (fields.next()?, fields.next()?);
+    let user = fields.next()?;
+    let system = fields.next()?;
     Some(user.parse::<u64>().ok()? + system.parse::<u64>().ok()?)
 }
 

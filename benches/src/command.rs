@@ -12,7 +12,8 @@ use crate::cluster::status_kib;
 
 /// Runs a command, and returns its duration and its peak resident memory in KiB.
 pub fn measure(binary: &Path, dir: &Path, line: &str) -> Result<(Duration, u64)> {
-    let (start, mut peak_kib) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut peak_kib = 0;
     let mut child =
         program(binary).args(line.split(' ')).current_dir(dir).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     while child.try_wait()?.is_none() {
@@ -20,7 +21,8 @@ pub fn measure(binary: &Path, dir: &Path, line: &str) -> Result<(Duration, u64)>
         peak_kib = status_kib(&status, "VmHWM:").unwrap_or(peak_kib);
         std::thread::sleep(Duration::from_millis(10));
     }
-    let (elapsed, output) = (start.elapsed(), child.wait_with_output()?);
+    let elapsed = start.elapsed();
+    let output = child.wait_with_output()?;
     ensure!(output.status.success(), "quorate {line}: {}", String::from_utf8_lossy(&output.stderr));
     Ok((elapsed, peak_kib))
 }

@@ -18,7 +18,8 @@ pub struct CpuLimit {
 impl CpuLimit {
     /// Needs root, and cgroup v1 or v2 with the CPU controller.
     pub fn new(pid: u32, percent: u32) -> Result<CpuLimit> {
-        let (root, quota) = (Path::new(ROOT), PERIOD_MICROS * percent / 100);
+        let root = Path::new(ROOT);
+        let quota = PERIOD_MICROS * percent / 100;
         let (parent, settings) = if root.join("cgroup.controllers").exists() {
             (root.to_owned(), vec![("cpu.max", format!("{quota} {PERIOD_MICROS}"))])
         } else {

@@ -39,8 +39,10 @@ impl Data {
             Layout::Kubernetes => {
                 // Multiplying by an odd number permutes the 60-bit integers, so the keys are distinct.
                 let hash = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) & ((1 << 60) - 1);
-                let (namespace, deployment) = ((hash >> 32) % 1000, (hash >> 16) % 100);
-                let (template, pod) = (hash >> 20, hash & 0xf_ffff);
+                let namespace = (hash >> 32) % 1000;
+                let deployment = (hash >> 16) % 100;
+                let template = hash >> 20;
+                let pod = hash & 0xf_ffff;
                 format!("/registry/pods/namespace-{namespace:04}/deployment-{deployment:02}-{template:010x}-{pod:05x}")
                     .into()
             }

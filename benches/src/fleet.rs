@@ -58,9 +58,11 @@ impl Fleet {
     }
 
     pub(crate) async fn create(&self, name: String, requests_per_second: u32) -> Result<()> {
-        let (mut request, mut settings) = (KeyspaceCreateRequest::default(), KeyspaceSettings::default());
+        let mut request = KeyspaceCreateRequest::default();
+        let mut settings = KeyspaceSettings::default();
         settings.requests_per_second = Some(requests_per_second);
-        (request.name, request.settings) = (name, Some(settings));
+        request.name = name;
+        request.settings = Some(settings);
         self.admin().keyspace_create(request).await?;
         Ok(())
     }
@@ -107,14 +109,16 @@ impl Fleet {
 
     /// Prints the cost of `count` idle keyspaces, each of which has three replicas and one key.
     pub async fn measure_idle(&self, count: usize, length: Duration) -> Result<()> {
-        let (before, began) = (self.idle_usage(length).await?, Instant::now());
+        let before = self.idle_usage(length).await?;
+        let began = Instant::now();
         self.create_many(count).await?;
         let took = began.elapsed();
         for leader in self.leaders().await? {
             leader.kv().put(PutRequest { key: "k".into(), value: VALUE, ..PutRequest::default() }).await?;
         }
         let after = self.idle_usage(length).await?;
-        let (members, replicas) = (self.connections.len(), count as f64 * 3.0);
+        let members = self.connections.len();
+        let replicas = count as f64 * 3.0;
         let mib = |bytes: f64| bytes / f64::from(1 << 20);
         println!("{count} keyspaces on {members} members, created in {:.1} s", took.as_secs_f64());
         println!(
@@ -204,10 +208,12 @@ impl Puts {
 
 /// Puts one key after another, and records the latencies of those that succeed, in microseconds.
 pub(crate) async fn put_for(connection: &Connection, length: Duration, pause: Duration) -> Puts {
-    let (mut kv, end) = (connection.kv(), Instant::now() + length);
+    let mut kv = connection.kv();
+    let end = Instant::now() + length;
     let mut puts = Puts { latencies: Histogram::new(2).expect("a valid precision"), errors: 0 };
     while Instant::now() < end {
-        let (key, began) = (format!("key-{}", rand::random_range(0..10_000)).into(), Instant::now());
+        let key = format!("key-{}", rand::random_range(0..10_000)).into();
+        let began = Instant::now();
         match kv.put(PutRequest { key, value: VALUE, ..PutRequest::default() }).await {
             Ok(_) => puts.latencies += began.elapsed().as_micros() as u64,
             Err(_) => puts.errors += 1,

@@ -141,7 +141,8 @@ pub fn run_at(load: &Load, cluster: &Cluster, ports: &[u16]) -> Result<Measureme
     for share in shares(load, ports) {
         let (ready_sender, ready) = oneshot::channel();
         let (start, start_receiver) = oneshot::channel();
-        let (load, credentials) = (load.clone(), cluster.credentials.clone());
+        let load = load.clone();
+        let credentials = cluster.credentials.clone();
         let handle =
             std::thread::spawn(move || thread(&load, &share, credentials.as_ref(), ready_sender, start_receiver));
         threads.push((handle, ready, start));

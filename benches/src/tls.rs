@@ -20,10 +20,12 @@ pub struct Credentials {
 /// flags.
 pub fn generate(dir: &Path) -> Result<(Credentials, Vec<String>)> {
     let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-    let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
+    let cert = dir.join("cert.pem");
+    let key = dir.join("key.pem");
     std::fs::write(&cert, identity.cert.pem())?;
     std::fs::write(&key, identity.signing_key.serialize_pem())?;
-    let (cert, key) = (cert.display(), key.display());
+    let cert = cert.display();
+    let key = key.display();
     let flags = vec![
         format!("--cert-file={cert}"),
         format!("--key-file={key}"),

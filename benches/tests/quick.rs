@@ -31,7 +31,8 @@ fn bench(dir: &Path, [candidate, peer]: &[PathBuf; 2], args: &[&str], succeeds: 
         .args(["--a-bin".as_ref(), candidate.as_os_str(), "--b-bin".as_ref(), peer.as_os_str()])
         .output()
         .expect("the load test starts");
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.success(), succeeds, "{stdout}\n{stderr}");
     let json = std::fs::read_to_string(dir.join("out.json")).expect("a JSON report");
     (format!("{stdout}\n{stderr}"), serde_json::from_str(&json).expect("JSON"))

@@ -99,7 +99,8 @@ impl Load {
     /// # Panics
     /// If the cluster stops responding.
     pub async fn wait_progress(&self, count: usize) {
-        let (start, before) = (Instant::now(), self.completed());
+        let start = Instant::now();
+        let before = self.completed();
         while self.completed() < before + count {
             assert!(start.elapsed() < PROGRESS_TIMEOUT, "only {} of {count} responses", self.completed() - before);
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -148,7 +148,8 @@ impl Namespaces {
 
     fn new() -> Result<Namespaces> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let (pid, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let pid = std::process::id();
+        let count = COUNT.fetch_add(1, Ordering::Relaxed);
         // Interface names have 15 characters at most.
         let tag = format!("q{:x}{count:x}", pid & 0xfffff);
         let namespaces = Namespaces { tag, subnet: reserve_subnet(pid.wrapping_add(count))?, members: Vec::new() };
@@ -175,7 +176,9 @@ impl Namespaces {
     }
 
     fn add(&mut self, index: usize) -> Result<()> {
-        let (name, outer, address) = (self.name(index), self.veth(index), self.address(index));
+        let name = self.name(index);
+        let outer = self.veth(index);
+        let address = self.address(index);
         ip(&["netns", "add", &name])?;
         self.members.push(index);
         ip(&["link", "add", &outer, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
@@ -190,7 +193,8 @@ impl Namespaces {
     /// # Errors
     /// When the system command fails.
     pub fn cut(&self, from: usize, to: usize) -> Result<()> {
-        let (name, to) = (self.name(from), self.address(to));
+        let name = self.name(from);
+        let to = self.address(to);
         ip(&["-n", &name, "neigh", "replace", &to, "lladdr", UNUSED_MAC, "dev", "eth0", "nud", "permanent"])
     }
 

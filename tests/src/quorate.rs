@@ -50,7 +50,8 @@ impl Quorate {
     /// When the command fails. The error includes its output.
     pub fn run(&self, args: &[&str]) -> Result<String> {
         let output = self.output(args);
-        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
             bail!("quorate {}: {}\n{stdout}{stderr}", args.join(" "), output.status);
         }

@@ -14,7 +14,8 @@ use crate::client::Client;
 pub async fn compare(replicas: &[(usize, Client)]) -> Result<i64> {
     let Some((_, first)) = replicas.first() else { bail!("no member is running") };
     let (revision, _) = first.get("probe", false).await?;
-    let (mut hashes, mut responders) = (Vec::new(), BTreeSet::new());
+    let mut hashes = Vec::new();
+    let mut responders = BTreeSet::new();
     for (member, client) in replicas {
         // After a linearizable read, the member has applied this revision.
         client.get("probe", false).await?;

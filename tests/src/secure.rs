@@ -68,7 +68,9 @@ impl SecureCluster {
         let ca = Ca::new("test authority");
         ca.write(dir.path(), "ca");
         let members = (0..nodes).map(|index| {
-            let (client, peer, metrics) = (free_address(), free_address(), free_address());
+            let client = free_address();
+            let peer = free_address();
+            let metrics = free_address();
             let is_path = peer_scheme.starts_with("unix");
             let peer = if is_path { dir.path().join(format!("p{index}")).display().to_string() } else { peer };
             Member { client, peer, metrics, scheme: peer_scheme, flags: Vec::new(), process: None }

@@ -143,7 +143,8 @@ impl Etcdctl {
 }
 
 fn check(args: &[&str], output: Output) -> Result<String> {
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
         bail!("etcdctl {}: {}\n{stdout}{stderr}", args.join(" "), output.status);
     }

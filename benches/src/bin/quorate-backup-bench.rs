@@ -34,9 +34,11 @@ struct Args {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let (args, dir) = (Args::parse(), scratch_dir()?);
+    let args = Args::parse();
+    let dir = scratch_dir()?;
     let binary = std::fs::canonicalize(&args.bin)?;
-    let (member, url) = (Member::new(dir.path(), "m0")?, format!("file://{}/archive", dir.path().display()));
+    let member = Member::new(dir.path(), "m0")?;
+    let url = format!("file://{}/archive", dir.path().display());
     let start = |base_interval: &str| {
         let mut command = Server::at(&binary).command();
         command.args(member.flags()).args(["--backup-url", &url, "--backup-base-interval", base_interval]);
@@ -46,7 +48,8 @@ async fn main() -> Result<()> {
     let server = start("24h")?;
     let first_base = wait_for_base(member.client_port, 0).await;
     let keys = args.megabytes * 1_000_000 / args.value_bytes as u64;
-    let (began, mut lag_millis) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut lag_millis = 0;
     let mut fill = std::pin::pin!(fill(member.client_port, keys, args.value_bytes));
     while tokio::time::timeout(POLL_INTERVAL, &mut fill).await.ok().transpose()?.is_none() {
         lag_millis = lag_millis.max(report(member.client_port).await?.lag_millis);

@@ -117,7 +117,8 @@ fn main() -> Result<()> {
     let args = Args::parse();
     validate(&args)?;
     let systems = systems(&args)?;
-    let (plan, scenario_plan) = (plan(&args, &systems)?, scenario_plan(&args, &systems));
+    let plan = plan(&args, &systems)?;
+    let scenario_plan = scenario_plan(&args, &systems);
     if args.svg.is_some() && plan.is_none() {
         bail!("--svg draws the workloads; add --workloads or --all");
     }

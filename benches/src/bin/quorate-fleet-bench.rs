@@ -49,7 +49,9 @@ enum Measurement {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    let (system, dir, length) = (System::new(&args.bin, &[]), scratch_dir()?, Duration::from_secs(args.seconds));
+    let system = System::new(&args.bin, &[]);
+    let dir = scratch_dir()?;
+    let length = Duration::from_secs(args.seconds);
     let start = async |members: usize| Fleet::start(&system, &dir.path().join(members.to_string()), members).await;
     match args.measurement {
         Measurement::Idle { keyspaces, members } => start(members).await?.measure_idle(keyspaces, length).await,

@@ -71,7 +71,8 @@ async fn put(connection: &Connection) -> Result<i64> {
 
 /// Waits until the keys are gone, and returns how many of the requests to remove them timed out.
 async fn remove_all(fixture: &Fixture, connection: &Connection) -> Result<u64> {
-    let (range, mut timeouts) = (fixture.data.range(), 0);
+    let range = fixture.data.range();
+    let mut timeouts = 0;
     let delete = DeleteRangeRequest { key: range.start, range_end: range.end, ..Default::default() };
     loop {
         let result = if fixture.setup.leased {

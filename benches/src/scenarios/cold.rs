@@ -22,7 +22,8 @@ const READER_PAUSE: Duration = Duration::from_millis(1);
 const COLD_GETS: u64 = 200;
 
 pub async fn measure(fixture: &mut Fixture) -> Result<Vec<Figure>> {
-    let (data, time) = (fixture.data.clone(), fixture.options.measure);
+    let data = fixture.data.clone();
+    let time = fixture.options.measure;
     let connection = empty_caches(fixture).await?;
     let mut figures = Vec::new();
     // The keys are spread over the order of loading, and the second pass finds them cached.
@@ -36,11 +37,14 @@ pub async fn measure(fixture: &mut Fixture) -> Result<Vec<Figure>> {
         figures.extend(median(millis).map(|millis| Figure::new(name, millis, "ms")));
     }
 
-    let (connection, key) = (empty_caches(fixture).await?, data.key(0));
+    let connection = empty_caches(fixture).await?;
+    let key = data.key(0);
     get(&connection, key.clone()).await?;
     let idle = repeat(time, READER_PAUSE, async || get(&connection, key.clone()).await).await?.quantile(0.99);
     // Decoding the pages on this thread would delay the small reads in the client.
-    let (runtime, shared, deadline) = (Handle::current(), connection.clone(), Instant::now() + time);
+    let runtime = Handle::current();
+    let shared = connection.clone();
+    let deadline = Instant::now() + time;
     let lister =
         tokio::task::spawn_blocking(move || runtime.block_on(timed(list(&shared, &data, PAGE_KEYS, Some(deadline)))));
     let (listed, busy) = beside(lister, READER_PAUSE, async || get(&connection, key.clone()).await).await;

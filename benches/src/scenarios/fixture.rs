@@ -108,7 +108,8 @@ impl Fixture {
     /// Writes the keys in transactions of up to 128 puts and 1 MiB, which is within etcd's default limits.
     async fn load(&self) -> Result<()> {
         const IN_FLIGHT: usize = 4;
-        let (connection, data) = (self.connect(0).await?, &self.data);
+        let connection = self.connect(0).await?;
+        let data = &self.data;
         let lease = if self.setup.leased { LEASE } else { 0 };
         if self.setup.leased {
             connection.lease().lease_grant(LeaseGrantRequest { id: lease, ttl: 86_400 }).await?;
@@ -117,7 +118,8 @@ impl Fixture {
         let batch = ((1 << 20) / values.get(0).len()).clamp(1, 128);
         let txns = (0..data.keys).step_by(batch).map(|first| {
             let pairs = (first..data.keys).take(batch).map(|number| (data.key(number), values.get(number)));
-            let (mut kv, txn) = (connection.kv(), put_all(pairs, lease));
+            let mut kv = connection.kv();
+            let txn = put_all(pairs, lease);
             async move { kv.txn(txn).await.map(drop) }
         });
         futures::stream::iter(txns).buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;

@@ -22,7 +22,9 @@ const BLOCK_BYTES: usize = 4096;
 const BLOCKS: usize = 1024;
 
 pub async fn measure(fixture: &Fixture) -> Result<Vec<Figure>> {
-    let (connection, data, time) = (fixture.connect_to_leader().await?, &fixture.data, fixture.options.measure);
+    let connection = fixture.connect_to_leader().await?;
+    let data = &fixture.data;
+    let time = fixture.options.measure;
     tokio::time::sleep(fixture.options.settle).await;
     let fsync = fsync(&fixture.dir.0.join("fsync"), time).await?;
     let client = round_trip(Network::Plain, time).await?;
@@ -46,7 +48,8 @@ async fn median(time: Duration, call: impl AsyncFnMut() -> Result<()>) -> Result
 
 /// Overwrites blocks of an existing file, which is the cheapest durable write because no metadata changes.
 async fn fsync(path: &Path, time: Duration) -> Result<Duration> {
-    let (mut file, block) = (File::create(path)?, [1; BLOCK_BYTES]);
+    let mut file = File::create(path)?;
+    let block = [1; BLOCK_BYTES];
     // One large write could be cached in large pages, and each sync would then write a whole one.
     (0..BLOCKS).try_for_each(|_| file.write_all(&block))?;
     file.sync_all()?;

@@ -23,7 +23,8 @@ const REVISIONS_BEHIND: i64 = 300;
 const WRITER_PAUSE: Duration = Duration::from_millis(5);
 
 pub async fn measure(fixture: &Fixture) -> Result<Vec<Figure>> {
-    let (connection, data) = (fixture.connect(0).await?, &fixture.data);
+    let connection = fixture.connect(0).await?;
+    let data = &fixture.data;
     let requests = [
         ("page of 500", RangeRequest { limit: PAGE_KEYS, ..data.list() }),
         ("count", RangeRequest { count_only: true, ..data.list() }),
@@ -43,7 +44,8 @@ pub async fn measure(fixture: &Fixture) -> Result<Vec<Figure>> {
     let writer = fixture.connect(0).await?;
     let (_, first) = fixture.count(&writer).await?;
     // Write once first, so that even the first read is at an older revision.
-    let (mut number, current) = (0, Cell::new(write(&writer, data, 0).await?));
+    let mut number = 0;
+    let current = Cell::new(write(&writer, data, 0).await?);
     for (name, request) in &requests {
         let reads = read(fixture, &connection, request, || first.max(current.get() - REVISIONS_BEHIND));
         let (latencies, writes) = beside(reads, WRITER_PAUSE, async || {
@@ -67,7 +69,8 @@ async fn read(
 ) -> Result<Latencies> {
     repeat(fixture.options.measure, Duration::ZERO, async || {
         let response = connection.kv().range(RangeRequest { revision: revision(), ..request.clone() }).await?;
-        let (count, returned) = (response.get_ref().count, response.get_ref().kvs.len() as i64);
+        let count = response.get_ref().count;
+        let returned = response.get_ref().kvs.len() as i64;
         // The writer's own keys may exist at that revision.
         let complete = count >= fixture.data.keys as i64 && returned == request.limit.min(count);
         ensure!(complete, "{request:?} returned {returned} of {count} keys");
@@ -78,7 +81,8 @@ async fn read(
 
 /// Updates one key in the range, then creates and deletes another, which changes the count. Returns the revision.
 async fn write(connection: &Connection, data: &Data, number: u64) -> Result<i64> {
-    let (mut kv, new_key) = (connection.kv(), data.key(data.keys + number));
+    let mut kv = connection.kv();
+    let new_key = data.key(data.keys + number);
     for key in [data.key(number % data.keys), new_key.clone()] {
         kv.put(PutRequest { key, value: vec![b'v'; data.value_bytes].into(), ..Default::default() }).await?;
     }
@@ -88,7 +92,8 @@ async fn write(connection: &Connection, data: &Data, number: u64) -> Result<i64>
 
 /// Lists the data page by page at one revision, to the end or until `deadline`. Returns the number of keys.
 pub async fn list(connection: &Connection, data: &Data, limit: i64, deadline: Option<Instant>) -> Result<u64> {
-    let (mut request, mut listed) = (RangeRequest { limit, ..data.list() }, 0);
+    let mut request = RangeRequest { limit, ..data.list() };
+    let mut listed = 0;
     loop {
         let page = connection.kv().range(request.clone()).await?.into_inner();
         listed += page.kvs.len() as u64;

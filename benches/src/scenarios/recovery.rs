@@ -23,7 +23,8 @@ pub async fn memory(fixture: &Fixture) -> Result<Vec<Figure>> {
 
 pub async fn snapshot(fixture: &Fixture) -> Result<Vec<Figure>> {
     let mut maintenance = fixture.connect(0).await?.maintenance();
-    let (start, mut bytes) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut bytes = 0;
     let mut chunks = maintenance.snapshot(SnapshotRequest::default()).await?.into_inner();
     while let Some(chunk) = chunks.message().await? {
         bytes += chunk.blob.len() as u64;

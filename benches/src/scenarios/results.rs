@@ -69,7 +69,8 @@ impl Results {
 
     /// Formats one line per figure: at each size the systems' medians and their ratio, and then each system's growth.
     pub fn table(&self, plan: &Plan) -> String {
-        let (sizes, systems) = (&plan.sizes, || plan.systems.iter().enumerate());
+        let sizes = &plan.sizes;
+        let systems = || plan.systems.iter().enumerate();
         let mut lines = vec![Vec::new(); self.rows.len() + 2];
         let mut column = |headings: [&str; 2], cell: &dyn Fn(&Row) -> String| {
             let cells = headings.map(str::to_owned).into_iter().chain(self.rows.iter().map(cell));
@@ -102,7 +103,8 @@ impl Results {
 
     /// Returns the table's contents and the value of every round. Arrays have one element per system.
     pub fn json(&self, plan: &Plan) -> Value {
-        let (sizes, options) = (&plan.sizes, &plan.options);
+        let sizes = &plan.sizes;
+        let options = &plan.options;
         let per_system = |value: &dyn Fn(usize) -> Value| (0..plan.systems.len()).map(value).collect::<Value>();
         let at_size = |row: &Row, keys: u64| {
             json!({

@@ -25,7 +25,10 @@ pub fn measure(runtime: &Runtime, fixture: &Fixture) -> Result<Vec<Figure>> {
         measure: options.soak / windows,
         ..requests::load(fixture, Workload::Kubernetes, 64)
     };
-    let (mut rss_bytes, mut throughput, mut errors, mut compacted) = (Vec::new(), 0.0, 0, 0);
+    let mut rss_bytes = Vec::new();
+    let mut throughput = 0.0;
+    let mut errors = 0;
+    let mut compacted = 0;
     for window in 1..=windows {
         let measured = load::run(&load, &fixture.cluster)?;
         throughput += measured.per_second / f64::from(windows);

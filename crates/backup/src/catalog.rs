@@ -169,7 +169,8 @@ impl Catalog {
         let run_of = |base: &Base| runs.iter().rposition(|run| (run.first().first..=run.next()).contains(&base.next));
         let groups = self.bases.chunk_by(|(a, _), (b, _)| run_of(a).is_some() && run_of(a) == run_of(b));
         let spans = groups.map(|bases| {
-            let (first, last) = (&bases[0].0, &bases[bases.len() - 1].0);
+            let first = &bases[0].0;
+            let last = &bases[bases.len() - 1].0;
             let run = run_of(first).map_or(&[][..], |run| &runs[run].0);
             let segments = run[run.partition_point(|(segment, _)| segment.next < first.next)..].to_vec();
             let end_index = segments.last().map_or(last.next, |(segment, _)| segment.next);
@@ -264,7 +265,9 @@ pub(crate) mod tests {
         for object in objects.split_whitespace() {
             let numbers = object.trim_start_matches(['!', 'b', 'h']).split('-').map(|text| text.parse().unwrap());
             let (first, next): (u64, u64) = (numbers.clone().next().unwrap(), numbers.max().unwrap());
-            let (time_ms, revision, last_hash) = (next, Revision::new(next as i64), next);
+            let time_ms = next;
+            let revision = Revision::new(next as i64);
+            let last_hash = next;
             if object.starts_with('b') {
                 catalog.bases.push((Base { next, time_ms, revision, last_hash, key: "plain".into() }, 1));
             } else if object.starts_with('h') {

@@ -225,7 +225,9 @@ struct Element {
 impl Page {
     fn parse(bytes: Bytes, offset: u64, id: Option<u64>) -> Result<Self, ReadError> {
         let mut header = bytes.get(..HEADER_BYTES).ok_or_else(|| corrupt(offset, "page header is truncated"))?;
-        let (found, flags, elements) = (header.get_u64_le(), header.get_u16_le(), header.get_u16_le());
+        let found = header.get_u64_le();
+        let flags = header.get_u16_le();
+        let elements = header.get_u16_le();
         if id.is_some_and(|id| id != found) {
             return Err(corrupt(offset, format!("page header has the wrong id {found}")));
         }
@@ -250,8 +252,9 @@ impl Page {
         let mut element = |index| {
             let (mut fields, at) = self.element(index)?;
             let flags = fields.get_u32_le();
-            let (distance, key, value) =
-                (fields.get_u32_le() as usize, fields.get_u32_le() as usize, fields.get_u32_le() as usize);
+            let distance = fields.get_u32_le() as usize;
+            let key = fields.get_u32_le() as usize;
+            let value = fields.get_u32_le() as usize;
             let content = self.slice(at.saturating_add(distance), key.saturating_add(value))?;
             // Overlapping elements would let a small page expand to a large amount of data.
             bytes = bytes.saturating_add(ELEMENT_BYTES).saturating_add(content.len());

@@ -77,7 +77,8 @@ impl Writer {
             }
             below = level;
         }
-        (self.bucket, self.leaf) = (self.bucket + 1, 0);
+        self.bucket += 1;
+        self.leaf = 0;
         Ok(())
     }
 

@@ -56,7 +56,8 @@ pub fn check(calls: &[Call]) -> Vec<Violation> {
         edges.push((call.end, Edge::End, index));
     }
     edges.sort();
-    let (mut highest, mut violations) = (0, Vec::new());
+    let mut highest = 0;
+    let mut violations = Vec::new();
     for (_, edge, call) in edges {
         match edge {
             Edge::End => highest = highest.max(calls[call].told.unwrap_or(0)),

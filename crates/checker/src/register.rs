@@ -92,7 +92,8 @@ impl Checker {
             match self.resolved.get(&index) {
                 Some(&revision) if revision == seen.mod_revision => {}
                 Some(&revision) => {
-                    let (value, other) = (&seen.value, seen.mod_revision);
+                    let value = &seen.value;
+                    let other = seen.mod_revision;
                     self.violation(format!("the single write of {value} was seen at revisions {revision} and {other}"));
                 }
                 None => {
@@ -273,7 +274,8 @@ fn response_revision(outcome: &Outcome) -> Option<i64> {
 }
 
 fn describe(entry: &Entry) -> String {
-    let (start, end) = (entry.start.as_secs_f64(), entry.end.as_secs_f64());
+    let start = entry.start.as_secs_f64();
+    let end = entry.end.as_secs_f64();
     match &entry.op {
         Op::Put { key, value } => format!("put {key}={value} [{start:.4}..{end:.4} s]"),
         Op::Cas { key, expected, value } => format!("cas {key}@{expected}={value} [{start:.4}..{end:.4} s]"),

@@ -98,7 +98,8 @@ impl Random {
 /// Generates a linearizable history. The calls take effect in list order.
 fn valid_history(random: &mut Random) -> Vec<Entry> {
     let mut keys: BTreeMap<String, Seen> = BTreeMap::new();
-    let (mut revision, mut entries) = (1, Vec::new());
+    let mut revision = 1;
+    let mut entries = Vec::new();
     // Keys whose last write has an unknown outcome. A client could not know their mod revision for a compare-and-set.
     let mut unknown_keys = BTreeSet::new();
     for number in 0..3 + random.below(7) {
@@ -175,7 +176,8 @@ fn both_agree_on_faulty_histories() {
     for _ in 0..6000 {
         let mut history = valid_history(&mut random);
         inject_fault(&mut history, &mut random);
-        let (found, searched) = (check(&history), is_linearizable(&history));
+        let found = check(&history);
+        let searched = is_linearizable(&history);
         assert_eq!(found.is_empty(), searched, "{found:#?}\n{history:#?}");
         wrong += usize::from(!searched);
     }

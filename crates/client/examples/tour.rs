@@ -89,7 +89,8 @@ impl Server {
         let program = std::env::current_exe()?.with_file_name("").join("../quorate");
         let data = tempfile::tempdir()?;
         // Hold both ports at once, so that they differ.
-        let (client, peer) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
+        let client = TcpListener::bind("127.0.0.1:0")?;
+        let peer = TcpListener::bind("127.0.0.1:0")?;
         let [client_url, peer_url] =
             [client.local_addr()?, peer.local_addr()?].map(|address| format!("http://{address}"));
         drop((client, peer));

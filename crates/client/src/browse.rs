@@ -99,7 +99,8 @@ pub struct TtlPutResponse {
 macro_rules! request {
     ($type:ident, $options:ident, $($field:ident: $value:expr),*) => {{
         let mut request = pb::$type::default();
-        (request.limit, request.revision) = ($options.limit, $options.revision);
+        request.limit = $options.limit;
+        request.revision = $options.revision;
         request.serializable = $options.serializable;
         $(request.$field = $value;)*
         request
@@ -132,7 +133,9 @@ impl Client {
         options: impl Into<Option<BrowseOptions>>,
     ) -> Result<Page<ListEntry>, Error> {
         let options = options.into().unwrap_or_default();
-        let (prefix, separator, start) = (prefix.into().into(), options.separator.clone(), options.start.clone());
+        let prefix = prefix.into().into();
+        let separator = options.separator.clone();
+        let start = options.start.clone();
         let request = request!(ListRequest, options, prefix: prefix, separator: separator, start: start);
         let response = self.browse().list(request).await?;
         Ok(options.page(response.revision, response.entries, response.next))
@@ -170,7 +173,8 @@ impl Client {
         options: impl Into<Option<BrowseOptions>>,
     ) -> Result<Page<KeyChange>, Error> {
         let options = options.into().unwrap_or_default();
-        let (prefix, start) = (prefix.into().into(), options.start.clone());
+        let prefix = prefix.into().into();
+        let start = options.start.clone();
         let request = request!(DiffRequest, options, prefix: prefix, from_revision: from_revision, start: start);
         let response = self.browse().diff(request).await?;
         Ok(options.page(response.revision, response.changes, response.next))
@@ -190,7 +194,9 @@ impl Client {
         options: impl Into<Option<BrowseOptions>>,
     ) -> Result<Page<PrefixUsage>, Error> {
         let options = options.into().unwrap_or_default();
-        let (prefix, separator, start) = (prefix.into().into(), options.separator, options.start);
+        let prefix = prefix.into().into();
+        let separator = options.separator;
+        let start = options.start;
         let mut request = request!(UsageRequest, options, prefix: prefix, separator: separator, start: start);
         let mut totals: BTreeMap<Bytes, PrefixUsage> = BTreeMap::new();
         loop {
@@ -200,7 +206,8 @@ impl Client {
                 (total.prefix, total.keys, total.bytes) =
                     (part.prefix, total.keys + part.keys, total.bytes + part.bytes);
             }
-            (request.revision, request.start) = (response.revision, response.next);
+            request.revision = response.revision;
+            request.start = response.next;
             if request.start.is_empty() {
                 break;
             }
@@ -227,8 +234,10 @@ impl Client {
             return Err(Error::InvalidArgument("a put with a TTL cannot use another lease".into()));
         }
         let mut request = pb::PutWithTtlRequest::default();
-        (request.key, request.value) = (put.key, put.value);
-        (request.prev_kv, request.ignore_value) = (put.prev_kv, put.ignore_value);
+        request.key = put.key;
+        request.value = put.value;
+        request.prev_kv = put.prev_kv;
+        request.ignore_value = put.ignore_value;
         request.ttl_seconds = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
         let response = self.browse().put_with_ttl(request).await?;
         let put = PutResponse { revision: revision_of(response.header), prev_kv: response.prev_kv };

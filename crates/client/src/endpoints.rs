@@ -282,7 +282,8 @@ mod tests {
     use super::*;
 
     fn endpoints(n: usize) -> Endpoints {
-        let (options, tls) = (ConnectOptions::new(), Tls::new(&ConnectOptions::new()).unwrap());
+        let options = ConnectOptions::new();
+        let tls = Tls::new(&ConnectOptions::new()).unwrap();
         let list = (0..n).map(|i| Arc::new(Backend::new(&format!("host{i}:1"), &options, &tls).unwrap())).collect();
         let endpoints = Endpoints::new(list).unwrap();
         endpoints.next_index.store(0, Ordering::Relaxed);
@@ -322,8 +323,10 @@ mod tests {
     async fn connected_replicas_share_all_calls_while_one_is_healthy() {
         let tls = Tls::new(&ConnectOptions::new()).unwrap();
         let backend = |address, options| Arc::new(Backend::new(address, options, &tls).unwrap());
-        let (unopened, open) = (ConnectOptions::new(), ConnectOptions::new().connector(|to| Ok(to.connect_lazy())));
-        let (both, replica) = (backend("host1:1", &open), backend("host2:1", &open));
+        let unopened = ConnectOptions::new();
+        let open = ConnectOptions::new().connector(|to| Ok(to.connect_lazy()));
+        let both = backend("host1:1", &open);
+        let replica = backend("host2:1", &open);
         let configured = Endpoints::new(vec![backend("host0:1", &unopened), both.clone()]).unwrap();
         let endpoints = configured.with_replicas([both.clone(), replica.clone(), backend("host3:1", &unopened)]);
         endpoints.next_index.store(0, Ordering::Relaxed);

@@ -330,7 +330,8 @@ mod tests {
         let (response, _) = requests.send_request(http::Request::new(()), true).unwrap();
         server.write_all(EMPTY_SETTINGS).await.unwrap();
         // Read the preface and the settings, up to the request's HEADERS frame.
-        let (mut read, mut headers) = (Vec::new(), false);
+        let mut read = Vec::new();
+        let mut headers = false;
         while !headers {
             read.push(server.read_u8().await.unwrap());
             // Type HEADERS, flags END_STREAM and END_HEADERS.

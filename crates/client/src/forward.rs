@@ -111,7 +111,9 @@ impl Client {
         lane: &Lane,
         mut request: impl FnMut() -> Option<Request<Body>>,
     ) -> Result<Response<Body>, Status> {
-        let (mut tried, mut rejection, mut connect_error) = (Vec::new(), None, None);
+        let mut tried = Vec::new();
+        let mut rejection = None;
+        let mut connect_error = None;
         loop {
             let candidates = self.transport.endpoints.candidates_from(lane.preferred, &tried);
             let connecting = connect_any(&candidates, |backend| lane.open(backend, &self.transport));

@@ -115,8 +115,10 @@ impl Client {
             return Err(Error::InvalidArgument("the root password is empty".into()));
         }
         let mut start = KeyspaceRestoreStart::default();
-        (start.name, start.settings) = (name.to_owned(), Some(options.settings.settings));
-        (start.revision_bump, start.skip_hash_check) = (options.revision_bump, options.skip_hash_check);
+        start.name = name.to_owned();
+        start.settings = Some(options.settings.settings);
+        start.revision_bump = options.revision_bump;
+        start.skip_hash_check = options.skip_hash_check;
         start.root_password = options.root_password.unwrap_or_default();
         let opened = match self.open_upload(start.clone()).await {
             // The transport has discarded the token.

@@ -112,7 +112,8 @@ impl Client {
             return Err(Error::InvalidArgument("the root password is empty".into()));
         }
         let mut request = KeyspaceCreateRequest::default();
-        (request.name, request.settings) = (name.to_owned(), Some(options.settings));
+        request.name = name.to_owned();
+        request.settings = Some(options.settings);
         request.root_password = root_password.unwrap_or_default().to_owned();
         self.with_timeout(self.timeout + CREATION_WAIT).keyspaces().keyspace_create(request).await
     }
@@ -124,7 +125,8 @@ impl Client {
     /// [`put`](Client::put).
     pub async fn keyspace_update(&self, name: &str, options: KeyspaceOptions) -> Result<KeyspaceStatus, Error> {
         let mut request = KeyspaceUpdateRequest::default();
-        (request.name, request.settings) = (name.to_owned(), Some(options.settings));
+        request.name = name.to_owned();
+        request.settings = Some(options.settings);
         Ok(self.keyspaces().keyspace_update(request).await?.keyspace.unwrap_or_default())
     }
 
@@ -175,7 +177,8 @@ impl Client {
     /// As for [`member_drain`](Client::member_drain).
     pub async fn member_cancel_drain(&self, id: u64) -> Result<(), Error> {
         let mut request = MemberDrainRequest::default();
-        (request.member_id, request.cancel) = (id, true);
+        request.member_id = id;
+        request.cancel = true;
         self.keyspaces().member_drain(request).await.map(drop)
     }
 }

@@ -75,7 +75,8 @@ impl PlacementLookup {
 
     /// Returns whether every replica is reachable.
     async fn refresh(&self) -> Result<bool, Error> {
-        let (configured, current) = (&self.transport.endpoints, self.placement.endpoints.read().clone());
+        let configured = &self.transport.endpoints;
+        let current = self.placement.endpoints.read().clone();
         let transport = self.transport.with_endpoints(current.clone());
         let list: MemberListResponse = transport.unary(LOOKUP, REQUEST, transport.options.timeout).await?;
         let cluster_id = list.header.unwrap_or_default().cluster_id;
@@ -118,7 +119,8 @@ impl PlacementLookup {
         if let Err(status) = backend.open().ready().await {
             return Err(Error::unavailable(&status));
         }
-        let (pinned, options) = (self.transport.pinned(backend.clone())?, &self.transport.options);
+        let pinned = self.transport.pinned(backend.clone())?;
+        let options = &self.transport.options;
         let list: MemberListResponse = pinned.unary_without_login(LOOKUP, REQUEST, options.connect_timeout).await?;
         if list.header.unwrap_or_default().cluster_id != cluster_id {
             return Ok(None);

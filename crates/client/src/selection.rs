@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_forwarded_request_cannot_select_another_keyspace() {
-        let (selection, mut headers) = (Selection::new("a").unwrap(), HeaderMap::new());
+        let selection = Selection::new("a").unwrap();
+        let mut headers = HeaderMap::new();
         selection.apply_to_forwarded(&mut headers).unwrap();
         assert_eq!(headers[METADATA_KEY], "a");
         selection.apply_to_forwarded(&mut headers).unwrap();

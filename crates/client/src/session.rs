@@ -149,7 +149,8 @@ impl Drop for Shared {
         if self.closed.load(Ordering::Relaxed) || self.keep_alive.is_stopped() {
             return;
         }
-        let (store, lease) = (self.store.clone(), self.lease());
+        let store = self.store.clone();
+        let lease = self.lease();
         self.runtime.spawn(async move {
             if let Err(error) = store.lease_revoke(lease).await {
                 tracing::debug!(lease, %error, "failed to revoke session lease; leaving it to expire");
@@ -265,7 +266,8 @@ impl QueueEntry {
 
     /// Deletes the key. Returns when the delete completes or the session is lost.
     pub(crate) async fn release(mut self) -> Result<(), Error> {
-        let (store, key) = (self.session.store.clone(), self.key.clone());
+        let store = self.session.store.clone();
+        let key = self.key.clone();
         let outcome = tokio::select! {
             outcome = retry_until_available(|| store.delete(key.clone())) => outcome.map(drop),
             // The key is deleted with its lease.
@@ -278,12 +280,14 @@ impl QueueEntry {
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
-        let (confirmed, unresolved_puts) = (self.revision.is_some(), self.unresolved_puts);
+        let confirmed = self.revision.is_some();
+        let unresolved_puts = self.unresolved_puts;
         // If the put was rejected, there is no key, and the delete would be rejected forever.
         if self.released || (!confirmed && unresolved_puts == 0) || self.session.keep_alive.is_stopped() {
             return;
         }
-        let (store, state) = (self.session.store.clone(), self.session.state.clone());
+        let store = self.session.store.clone();
+        let state = self.session.state.clone();
         self.session
             .runtime
             .spawn(KeyCleanup { store, state, key: self.key.clone(), confirmed, unresolved_puts }.run());

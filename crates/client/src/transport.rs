@@ -285,7 +285,8 @@ impl Transport {
     async fn connect_once(&self, method: Method, deadline: Instant) -> Result<(Arc<Backend>, Channel), Status> {
         let endpoints = self.endpoints_for(method);
         let mut unsupported = UnsupportedEndpoints::default();
-        let (mut tried, mut failure) = (Vec::new(), Status::unavailable("no endpoints"));
+        let mut tried = Vec::new();
+        let mut failure = Status::unavailable("no endpoints");
         loop {
             let candidates = endpoints.candidates(&tried);
             match timeout_at(deadline, connect_any(&candidates, |backend| Ok(backend.open()))).await {

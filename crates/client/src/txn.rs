@@ -165,7 +165,8 @@ impl Compare {
             Is::Less => CompareResult::Less,
         };
         let (key, range_end) = self.span.bounds(self.key);
-        let (result, target) = (result.into(), self.target.into());
+        let result = result.into();
+        let target = self.target.into();
         pb::Compare { result, target, key, range_end, target_union: Some(self.union) }
     }
 }

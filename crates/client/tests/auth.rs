@@ -25,7 +25,8 @@ async fn cluster_with_auth_and_flags(size: usize, flags: &[&str]) -> Option<(Clu
     let root = cluster.client_with(options().user("root", "top")).await;
     let auth = root.auth();
     for (name, password) in [("root", "top"), ("app", "secret")] {
-        let (name, password) = (name.to_owned(), password.to_owned());
+        let name = name.to_owned();
+        let password = password.to_owned();
         auth.user_add(AuthUserAddRequest { name: name.clone(), password, ..Default::default() }).await.unwrap();
         auth.role_add(AuthRoleAddRequest { name: name.clone() }).await.unwrap();
         auth.user_grant_role(AuthUserGrantRoleRequest { user: name.clone(), role: name }).await.unwrap();

@@ -99,7 +99,8 @@ impl Progress {
 /// Puts the key until it is stopped and at least one put has succeeded. Returns how many puts succeeded and how many
 /// had an unknown outcome.
 async fn put_until_stopped(client: Client, key: String, progress: Arc<Progress>) -> (i64, i64) {
-    let (mut acknowledged, mut unknown) = (0, 0);
+    let mut acknowledged = 0;
+    let mut unknown = 0;
     while acknowledged == 0 || !progress.stop.load(Relaxed) {
         match client.kv().put(put(&key, "")).await {
             Ok(_) => {

@@ -56,7 +56,8 @@ async fn client(hosts: &[&str]) -> (Client, Arc<Counts>) {
     let shared = counts.clone();
     let options = ConnectOptions::new().dialer(move |endpoint| {
         let (ours, mut theirs) = tokio::io::duplex(1 << 16);
-        let (host, counts) = (endpoint.host().unwrap().to_owned(), shared.clone());
+        let host = endpoint.host().unwrap().to_owned();
+        let counts = shared.clone();
         tokio::spawn(async move {
             match (host.as_str(), counts.dialed.fetch_add(1, Relaxed)) {
                 ("up", _) => serve(theirs, usize::MAX).await,

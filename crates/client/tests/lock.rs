@@ -69,7 +69,8 @@ async fn a_lock_is_exclusive_and_its_tokens_increase() {
 async fn dropping_releases_waits_locks_and_sessions() {
     let Some(cluster) = Cluster::start(1).await else { return };
     let client = cluster.client().await;
-    let (one, two) = (session(&client).await, session(&client).await);
+    let one = session(&client).await;
+    let two = session(&client).await;
     let held = one.lock("l").await.unwrap();
     let kv = client.get(held.key(), None).await.unwrap().kvs.remove(0);
     assert_eq!((kv.create_revision, kv.lease), (held.token(), one.lease()));
@@ -153,8 +154,8 @@ async fn a_lock_does_not_keep_a_session_alive_whose_close_failed() {
 async fn a_lost_session_ends_its_locks_and_waits() {
     let Some(cluster) = Cluster::start(1).await else { return };
     let client = cluster.client().await;
-    let (one, two) =
-        (client.session(SHORT_TTL_SECONDS).await.unwrap(), client.session(SHORT_TTL_SECONDS).await.unwrap());
+    let one = client.session(SHORT_TTL_SECONDS).await.unwrap();
+    let two = client.session(SHORT_TTL_SECONDS).await.unwrap();
     let held = one.lock("l").await.unwrap();
     let waiter = {
         let two = two.clone();
@@ -176,7 +177,8 @@ async fn an_observer_survives_a_server_failure() {
     let Some(mut cluster) = Cluster::start(3).await else { return };
     let client = cluster.client().await;
     let mut observer = client.observe("e");
-    let (one, two) = (session(&client).await, session(&client).await);
+    let one = session(&client).await;
+    let two = session(&client).await;
     let first = one.campaign("e", "one").await.unwrap();
     let value_of =
         |leader: quorate_client::LeaderResponse| String::from_utf8(leader.kv.unwrap().value.to_vec()).unwrap();

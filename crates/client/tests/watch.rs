@@ -152,7 +152,9 @@ async fn a_fragmented_revision_arrives_complete() {
     client.delete("big", DeleteOptions::new().prefix()).await.unwrap();
     let options = WatchOptions::new().prefix().prev_kv().start_revision(62);
     let mut watch = client.watch("big", options).await.unwrap();
-    let (mut keys, mut batches, mut complete) = (Vec::new(), 0, 0);
+    let mut keys = Vec::new();
+    let mut batches = 0;
+    let mut complete = 0;
     while complete < 62 {
         let batch = timeout(HANG_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
         batches += 1;

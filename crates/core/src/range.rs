@@ -300,7 +300,8 @@ impl RangeCursor {
         while self.left > 0 {
             let wanted = (keys_max - kvs.len()).min(self.left).min(KEYS_PER_LOOKUP);
             let (found, more) = self.look_ahead(view, wanted);
-            let (found_len, before) = (found.len(), kvs.len());
+            let found_len = found.len();
+            let before = kvs.len();
             for (key, meta) in found {
                 if !kvs.is_empty() && bytes >= bytes_max {
                     break;
@@ -335,7 +336,8 @@ impl RangeCursor {
         if self.request.keys_only || self.left <= keys || self.at < view.compacted() {
             return None;
         }
-        let (mut revs, mut rest) = (Vec::with_capacity(keys), None);
+        let mut revs = Vec::with_capacity(keys);
+        let mut rest = None;
         let mut last_key = Vec::new();
         view.keys(&self.rest, self.at, &mut |key, meta| {
             if revs.len() == keys {

@@ -135,7 +135,8 @@ fn holds<V: View>(view: &V, compare: &Compare) -> Outcome<bool, V> {
             lease.get()
         }
     };
-    let (mut found, mut holds) = (false, true);
+    let mut found = false;
+    let mut holds = true;
     view.keys(&compare.range, view.revision(), &mut |_, meta| {
         found = true;
         holds = compare.result.accepts(field(&meta).cmp(&wanted));
@@ -266,7 +267,8 @@ fn run_put<V: View>(overlay: &mut Overlay<'_, V>, put: &Put, mode: ReplyMode) ->
 fn run_delete<V: View>(overlay: &mut Overlay<'_, V>, delete: &DeleteRange, mode: ReplyMode) -> Outcome<OpReply, V> {
     // Other writes wait while a large delete is applied, and most of that time goes into touching new memory.
     let mut records = Vec::with_capacity(overlay.count(&delete.range, overlay.revision()) as usize);
-    let (first, mut copier) = (overlay.next_rev(), KeyCopier::default());
+    let first = overlay.next_rev();
+    let mut copier = KeyCopier::default();
     overlay.keys(&delete.range, overlay.revision(), &mut |key, meta| {
         let rev = Rev::new(first.main, first.sub + records.len() as u32);
         records.push(Record { rev, key: copier.copy(key), change: Change::Delete, replaces: Some(meta.modified) });

@@ -72,9 +72,11 @@ mod tests {
     #[test]
     fn a_data_key_opens_only_with_the_master_key_that_wrapped_it() {
         let master = |byte| MasterKey::new([byte; KEY_BYTES]);
-        let (old, new) = (Keyring::new(master(1)), Keyring::new(master(2)));
+        let old = Keyring::new(master(1));
+        let new = Keyring::new(master(2));
         let wrapped = old.wrap(&DataKey::from_random([9; KEY_BYTES]));
-        let (needed, given) = (old.current_id(), new.current_id());
+        let needed = old.current_id();
+        let given = new.current_id();
         assert_eq!(wrapped.open(None).unwrap_err(), CryptoError::MissingKey { needed });
         assert_eq!(wrapped.open(Some(&new)).unwrap_err(), CryptoError::WrongKey { needed, given });
 

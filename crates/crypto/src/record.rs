@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn names_are_deterministic_and_share_no_prefix() {
         let cipher = NameCipher::new(&key(), "names");
-        let (a, b) = (cipher.seal(b"/registry/a"), cipher.seal(b"/registry/b"));
+        let a = cipher.seal(b"/registry/a");
+        let b = cipher.seal(b"/registry/b");
         assert_eq!(a, cipher.seal(b"/registry/a"));
         assert_ne!(a[..4], b[..4]);
         assert_eq!(cipher.open(&a).unwrap(), b"/registry/a");

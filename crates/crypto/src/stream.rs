@@ -212,14 +212,16 @@ mod tests {
     }
 
     fn encrypt(plaintext: &[u8], step: usize) -> Vec<u8> {
-        let (mut encryptor, mut stored) = (Encryptor::new(&keyring(1), b"name").unwrap(), Vec::new());
+        let mut encryptor = Encryptor::new(&keyring(1), b"name").unwrap();
+        let mut stored = Vec::new();
         plaintext.chunks(step).for_each(|part| encryptor.update(part, &mut stored).unwrap());
         encryptor.finish(&mut stored).unwrap();
         stored
     }
 
     fn decrypt(stored: &[u8], keyring: Option<&Keyring>, context: &[u8], step: usize) -> Result<Vec<u8>, CryptoError> {
-        let (mut decryptor, mut plaintext) = (Decryptor::new(keyring, context), Vec::new());
+        let mut decryptor = Decryptor::new(keyring, context);
+        let mut plaintext = Vec::new();
         stored.chunks(step).try_for_each(|part| decryptor.update(part, &mut plaintext))?;
         decryptor.finish(&mut plaintext).map(|()| plaintext)
     }
@@ -244,7 +246,8 @@ mod tests {
 
     #[test]
     fn key_errors_name_the_key_and_old_keys_still_read() {
-        let (stored, needed) = (encrypt(b"x", 1), keyring(1).current_id());
+        let stored = encrypt(b"x", 1);
+        let needed = keyring(1).current_id();
         let read = |keyring: Option<&Keyring>| decrypt(&stored, keyring, b"name", 9);
         assert_eq!(read(None), Err(CryptoError::MissingKey { needed }));
         assert_eq!(read(Some(&keyring(2))), Err(CryptoError::WrongKey { needed, given: keyring(2).current_id() }));

@@ -132,7 +132,8 @@ async fn compact(db: &Keyspace) -> Outcome<()> {
 
 /// Runs `work` while another client writes, and prints its duration and that client's slowest put.
 async fn beside_puts(label: &str, db: &Keyspace, work: impl Future<Output = Outcome<()>>) -> Outcome<()> {
-    let (began, cpu_before) = (Instant::now(), cpu_seconds());
+    let began = Instant::now();
+    let cpu_before = cpu_seconds();
     let is_done = Cell::new(false);
     let work = async {
         let outcome = work.await;
@@ -142,7 +143,8 @@ async fn beside_puts(label: &str, db: &Keyspace, work: impl Future<Output = Outc
         outcome.map(|()| took)
     };
     let puts = async {
-        let (mut slowest, mut failed) = (Duration::ZERO, 0);
+        let mut slowest = Duration::ZERO;
+        let mut failed = 0;
         while !is_done.get() {
             let sent = Instant::now();
             failed += u32::from(db.put("other", "value").await.is_err());

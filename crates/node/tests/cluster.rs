@@ -267,7 +267,8 @@ async fn keyspaces_share_the_index_memory_and_the_largest_stops_first() {
         keyspace
     };
     // Each would fit by itself.
-    let (large, small) = (fill("large", 700_000).await, fill("small", 150_000).await);
+    let large = fill("large", 700_000).await;
+    let small = fill("small", 150_000).await;
     let rejected_then_accepted = async {
         repeat_while(async || large.put("k", "v").await.is_ok()).await;
         assert_eq!(large.put("k", "v").await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
@@ -546,7 +547,8 @@ impl FaultyNetwork {
     }
 
     fn blocking_after(connects_allowed: usize, urls: &[String]) -> Arc<Self> {
-        let (urls, connects_allowed) = (Mutex::new(urls.to_vec()), AtomicUsize::new(connects_allowed));
+        let urls = Mutex::new(urls.to_vec());
+        let connects_allowed = AtomicUsize::new(connects_allowed);
         Arc::new(Self { inner: OsEnv::new(), urls, connects_allowed, link: None })
     }
 
@@ -586,7 +588,8 @@ impl Env for FaultyNetwork {
         if self.is_blocked(&url) {
             return Box::pin(async { Err(io::ErrorKind::HostUnreachable.into()) });
         }
-        let (stream, link) = (self.inner.connect(url), self.link);
+        let stream = self.inner.connect(url);
+        let link = self.link;
         Box::pin(async move {
             let stream = stream.await?;
             Ok(match link {
@@ -651,7 +654,8 @@ async fn a_restarted_follower_becomes_ready_under_steady_writes() {
         node.wait_ready().await.unwrap();
     }
     nodes.sort_by_key(Node::leads);
-    let (follower, leader) = (nodes.remove(0), nodes.remove(0));
+    let follower = nodes.remove(0);
+    let leader = nodes.remove(0);
     follower.put(put("before", "x")).await.unwrap();
     let mut writers = tokio::task::JoinSet::new();
     for _ in 0..32 {
@@ -689,7 +693,8 @@ async fn a_joining_member_ignores_a_lagging_peer() {
         })
         .collect();
     // Partition the lagging member from the others in both directions.
-    let (peers_env, member_env) = (FaultyNetwork::blocking(&[]), FaultyNetwork::blocking(&[url(0), url(1)]));
+    let peers_env = FaultyNetwork::blocking(&[]);
+    let member_env = FaultyNetwork::blocking(&[url(0), url(1)]);
     let mut nodes = Vec::new();
     for config in &first[..2] {
         nodes.push(Node::start_in(config.clone(), peers_env.clone()).await.unwrap());

@@ -180,7 +180,8 @@ async fn a_snapshot_is_restored_into_a_keyspace_without_its_alarms() {
         node.keyspace().put("k", "v").await.unwrap();
         let alarm = Alarm { member: MemberId::new(1), kind: AlarmKind::NoSpace };
         node.alarm_set(alarm, true).await.unwrap();
-        let (mut reader, mut file) = (node.snapshot().await.unwrap(), Vec::new());
+        let mut reader = node.snapshot().await.unwrap();
+        let mut file = Vec::new();
         while let Some(chunk) = reader.next().await.unwrap() {
             file.extend(chunk);
         }

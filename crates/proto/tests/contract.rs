@@ -87,7 +87,8 @@ fn descriptors(packages: &[&str]) -> Contract {
                     (true, true) => "bidi",
                     (true, false) => "client-stream",
                 };
-                let (request, response) = (&method.input_type()[1..], &method.output_type()[1..]);
+                let request = &method.input_type()[1..];
+                let response = &method.output_type()[1..];
                 format!("{} {kind} {request} {response}", method.name())
             });
             contract.services.insert(format!("{}.{}", file.package(), service.name()), methods.collect());
@@ -120,7 +121,8 @@ fn add_message(contract: &mut Contract, scope: &str, message: &DescriptorProto) 
 
 #[test]
 fn descriptors_match_the_table() {
-    let (table, descriptors) = (table(), descriptors(PACKAGES));
+    let table = table();
+    let descriptors = descriptors(PACKAGES);
     assert!(table.messages.len() > 100, "only {} messages in the table", table.messages.len());
     assert_eq!(table.services, descriptors.services);
     assert_eq!(table.enums, descriptors.enums);
@@ -314,7 +316,8 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
 /// or a field, run `UPDATE_EXPECT=1 cargo test -p quorate-proto`.
 #[test]
 fn quorate_messages_match_their_golden_bytes() {
-    let (own, all) = (descriptors(OWN_PACKAGES), descriptors(&[OWN_PACKAGES, PACKAGES].concat()));
+    let own = descriptors(OWN_PACKAGES);
+    let all = descriptors(&[OWN_PACKAGES, PACKAGES].concat());
     let mut generated = generated_own();
     let mut golden = String::from("# message, alternative of its oneofs, bytes with all fields set\n");
     for (name, fields) in &own.messages {

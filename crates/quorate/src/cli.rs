@@ -488,7 +488,8 @@ fn subcommand_path<'a>(root: &'a Command, arguments: &[OsString]) -> Vec<&'a str
                 || option.get_short().is_some_and(|short| word == format!("-{short}"))
         })
     };
-    let (mut command, mut path) = (root, Vec::new());
+    let mut command = root;
+    let mut path = Vec::new();
     let mut words = arguments.iter().skip(1).map(|word| word.to_string_lossy());
     while let Some(word) = words.next() {
         let mut matching = command.get_subcommands().filter(|subcommand| subcommand.get_name().starts_with(&*word));

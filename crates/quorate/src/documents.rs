@@ -110,7 +110,8 @@ fn every_documented_flag_exists() {
     options.extend(["help", "version", "run-ignored"].map(str::to_owned));
     add_options(&crate::cli::command(), &mut options);
     add_options(&quorate_server::command(), &mut options);
-    let (mut seen, mut unknown) = (0, Vec::new());
+    let mut seen = 0;
+    let mut unknown = Vec::new();
     for (path, text) in documents() {
         // Skip lines that show the flags of other programs.
         let ours = text.lines().filter(|line| {
@@ -207,7 +208,8 @@ fn compatibility_page_lists_every_command() {
 
 #[test]
 fn every_documented_source_path_exists() {
-    let (mut seen, mut missing) = (0, Vec::new());
+    let mut seen = 0;
+    let mut missing = Vec::new();
     for (path, text) in documents() {
         for rest in text.split("`crates/").skip(1) {
             let name = rest.split('`').next().unwrap_or_default();

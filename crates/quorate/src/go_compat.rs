@@ -165,7 +165,8 @@ pub fn duration(duration: Duration) -> String {
         1_000..1_000_000 => format!("{}µs", decimal(nanos, 3)),
         1_000_000..1_000_000_000 => format!("{}ms", decimal(nanos, 6)),
         _ => {
-            let (minutes, nanos) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
+            let minutes = nanos / 60_000_000_000;
+            let nanos = nanos % 60_000_000_000;
             let seconds = decimal(nanos, 9);
             match (minutes / 60, minutes % 60) {
                 (0, 0) => format!("{seconds}s"),
@@ -199,7 +200,8 @@ pub fn human_bytes(bytes: u64) -> String {
         format!("{}.{} {}", tenths / 10, tenths % 10, NAMES[power])
     } else {
         // Round half to even, like Go's `%.0f`.
-        let (whole, rest) = (tenths / 10, tenths % 10);
+        let whole = tenths / 10;
+        let rest = tenths % 10;
         let up = rest > 5 || (rest == 5 && whole % 2 == 1);
         format!("{} {}", whole + u128::from(up), NAMES[power])
     }

@@ -77,7 +77,9 @@ impl Rpc {
         F: Future<Output = T> + Send + 'static,
     {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        let (network, me, handle) = (self.network.clone(), self.me, self.handles[member].clone());
+        let network = self.network.clone();
+        let me = self.me;
+        let handle = self.handles[member].clone();
         let exchange = async {
             tokio::time::sleep(network.delay(me, member)).await;
             if network.is_blocked(me, member) {
@@ -250,7 +252,9 @@ pub async fn read_in_chunks(node: Node, span: Span, keys_max: usize, pause: Dura
         Ok(reader) => reader,
         Err(error) => return Ok(outcome_of(&error)),
     };
-    let (revision, mut kvs, mut chunks) = (reader.header().revision.get(), Vec::new(), 0);
+    let revision = reader.header().revision.get();
+    let mut kvs = Vec::new();
+    let mut chunks = 0;
     loop {
         let keys_max = if chunks < SMALL_CHUNKS_MAX { keys_max } else { usize::MAX };
         match reader.next_chunk(keys_max, 1 << 20) {

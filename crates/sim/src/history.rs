@@ -302,7 +302,8 @@ impl WatchLog {
     /// Starts a watch from the current revision, which the server reported as `revision`. Returns the first revision to
     /// expect.
     pub fn start_after(&mut self, revision: i64) -> i64 {
-        (self.from, self.complete_to) = (revision + 1, revision);
+        self.from = revision + 1;
+        self.complete_to = revision;
         self.from
     }
 

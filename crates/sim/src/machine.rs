@@ -112,7 +112,8 @@ impl SyncTimes {
 
     /// Creates an empty disk with these latencies.
     fn new_disk(self: &Arc<Self>) -> FaultDisk {
-        let (disk, times) = (FaultDisk::new(), self.clone());
+        let disk = FaultDisk::new();
+        let times = self.clone();
         disk.set_sync_timer(move || times.draw());
         disk
     }
@@ -462,7 +463,8 @@ fn server_config(node: Config, request_bytes_max: usize) -> Result<ServerConfig,
     let mut config = ServerConfig::parse([], []).map_err(|error| error.to_string())?;
     config.limits.request_bytes_max = request_bytes_max;
     // The defaults depend on the host, but a seed must behave identically on every host.
-    (config.limits.inflight_bytes_max, config.limits.answer_bytes_max) = (256 << 20, 256 << 20);
+    config.limits.inflight_bytes_max = 256 << 20;
+    config.limits.answer_bytes_max = 256 << 20;
     let listen = Endpoint::Tcp { host: node.name.clone(), port: CLIENT_PORT, tls: false };
     Ok(ServerConfig { listen_client: vec![listen], node: Config { request_bytes_max, ..node }, ..config })
 }

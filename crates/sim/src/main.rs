@@ -145,7 +145,8 @@ fn run_in_process(arguments: &Arguments) -> Result<ExitCode> {
     }
     sabotage::arm(arguments.seed, arguments.bug.as_deref())?;
     determinism::seed_process(arguments.seed);
-    let (plan, reduction) = (arguments.plan(arguments.seed), arguments.reduction());
+    let plan = arguments.plan(arguments.seed);
+    let reduction = arguments.reduction();
     if arguments.verbose || arguments.calls || arguments.story {
         print_plan(&plan, &reduction);
     }

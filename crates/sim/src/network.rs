@@ -83,7 +83,9 @@ impl Network {
     /// Connects `machines` machines, with every link initially set to `link`.
     pub fn new(machines: usize, link: &Link, random: Random) -> Network {
         let links = vec![vec![link.clone(); machines]; machines];
-        let (listeners, pipes, wire) = (BTreeMap::new(), Vec::new(), TraceHash::default());
+        let listeners = BTreeMap::new();
+        let pipes = Vec::new();
+        let wire = TraceHash::default();
         let dns = vec![Vec::new(); machines];
         Network { inner: Arc::new(Mutex::new(Inner { links, listeners, dns, pipes, random, splits: 0, wire })) }
     }

@@ -589,7 +589,8 @@ impl Plan {
 impl Plan {
     /// Extends the `fast` plan with faults between clients and members. The run is shorter because calls cost more.
     fn into_full(self) -> Plan {
-        let (seed, mut plan) = (self.seed, Plan { mode: Mode::Full, ..self });
+        let seed = self.seed;
+        let mut plan = Plan { mode: Mode::Full, ..self };
         let mut random = Random::new(seed).fork("full");
         plan.length = plan.length.min(Duration::from_secs(random.between(8, 16)));
         // Deleting all keys would also delete the locks.
@@ -715,7 +716,8 @@ fn draw_fault_sequences(
                 Fault::StallLeader { pause: random.millis(2000, 4000), isolation: random.millis(4500, 8000) }
             }
             1 => {
-                let (times, gap) = (random.between(2, 8) as u32, random.millis(200, 1500));
+                let times = random.between(2, 8) as u32;
+                let gap = random.millis(200, 1500);
                 Fault::CrashLoop { machine, times, gap }
             }
             2 if self_rebuild => {
@@ -758,7 +760,8 @@ fn add_long_leader_pause(
     if !random.chance(30) {
         return length;
     }
-    let (pause, isolation) = (random.millis(10_000, 60_000), random.millis(0, 2000));
+    let pause = random.millis(10_000, 60_000);
+    let isolation = random.millis(0, 2000);
     // Schedule it last, or another fault would probably kill the suspended process.
     faults.push((length + Duration::from_secs(3), Fault::StallLeader { pause, isolation }));
     load.pause_ms = load.pause_ms.max(100);

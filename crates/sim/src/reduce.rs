@@ -60,7 +60,8 @@ impl Plan {
         let remap = |old: usize| if old == clients { Some(members) } else { Some(old).filter(|old| *old < members) };
         let faults = std::mem::take(&mut self.faults);
         self.faults = faults.into_iter().filter_map(|(at, fault)| Some((at, fault.remapped(remap)?))).collect();
-        (self.members, self.learners) = (members, 0);
+        self.members = members;
+        self.learners = 0;
         self.self_rebuild &= members > 2;
         self.incidents.retain(|_| members > 2);
         self.divergent_member = self.divergent_member.filter(|member| *member < members);

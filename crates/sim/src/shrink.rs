@@ -73,7 +73,8 @@ impl<F: Fn(&Reduction) -> bool> Search<F> {
 
     /// Bisects the run length. Returns whether a shorter run still fails.
     fn length(&mut self, plan: &Plan) -> bool {
-        let (mut too_short, mut enough) = (0, plan.length.as_millis() as u64);
+        let mut too_short = 0;
+        let mut enough = plan.length.as_millis() as u64;
         let whole = enough;
         while enough - too_short > whole / 20 + 1 {
             let middle = (too_short + enough) / 2;

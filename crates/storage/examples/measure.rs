@@ -69,9 +69,11 @@ fn put(writer: &mut Writer<'_>, key: Bytes) {
 
 /// Runs `work` and prints the total time and the time per each of its `count` operations.
 fn time<T>(label: &str, count: u64, work: impl FnOnce() -> T) -> T {
-    let (start, cpu_start) = (Instant::now(), cpu_seconds());
+    let start = Instant::now();
+    let cpu_start = cpu_seconds();
     let result = work();
-    let (seconds, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu_start);
+    let seconds = start.elapsed().as_secs_f64();
+    let cpu = cpu_seconds() - cpu_start;
     let each = |seconds: f64| seconds * 1e6 / count.max(1) as f64;
     println!(
         "{label}: {seconds:.2} s; {:.2} us/op, {:.2} us CPU/op; {} MB resident",

@@ -141,7 +141,8 @@ fn ranges(store: &Store, revision: Revision, label: &str) {
 
 fn install(source: &Store, dir: &Path) -> Arc<Store> {
     let store = open(dir);
-    let (mut exporter, mut installer) = (source.export(), store.begin_install().expect("the install starts"));
+    let mut exporter = source.export();
+    let mut installer = store.begin_install().expect("the install starts");
     while let records @ [_, ..] = &exporter.next(CACHE_BYTES).expect("the export succeeds")[..] {
         records.iter().for_each(|record| installer.push(record.clone()).expect("the record is written"));
     }
@@ -152,9 +153,11 @@ fn install(source: &Store, dir: &Path) -> Arc<Store> {
 fn delete_all(store: &Store) {
     loop {
         let mut writer = store.writer();
-        let (mut records, main) = (Vec::new(), writer.revision().next());
+        let mut records = Vec::new();
+        let main = writer.revision().next();
         writer.keys(&everything(), writer.revision(), &mut |key, meta| {
-            let (rev, key) = (Rev::new(main, records.len() as u32), Bytes::copy_from_slice(key));
+            let rev = Rev::new(main, records.len() as u32);
+            let key = Bytes::copy_from_slice(key);
             records.push(Record { rev, key, change: Change::Delete, replaces: Some(meta.modified) });
             if records.len() == STEP_KEYS { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
@@ -203,7 +206,8 @@ impl Meter {
 
 /// Repeats `work` for long enough to time it, and prints the time per call.
 fn repeat<T>(label: &str, mut work: impl FnMut(usize) -> T) {
-    let (start, mut calls) = (cpu_seconds(), 0);
+    let start = cpu_seconds();
+    let mut calls = 0;
     while cpu_seconds() - start < 0.15 {
         let end = calls + calls / 2 + 1;
         (calls..end).for_each(|n| drop(black_box(work(n))));

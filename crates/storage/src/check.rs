@@ -347,7 +347,8 @@ impl RowChunks {
 
     fn next(&mut self, engine: &dyn Engine, bytes_max: usize) -> Result<Option<Vec<OwnedRow>>> {
         let Some(from) = self.from.take() else { return Ok(None) };
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         engine.scan(&from, keys::END, &mut |key, row| {
             bytes += key.len() + row.len();
             rows.push((key.to_vec(), Bytes::copy_from_slice(row)));

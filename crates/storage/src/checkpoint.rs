@@ -42,7 +42,8 @@ pub(crate) struct Round {
 impl Round {
     /// Copies the keys for one step.
     fn next_keys(&self, keys_max: usize) -> Vec<Box<[u8]>> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         self.keys.peek(|key| {
             if keys.len() == keys_max || bytes >= BYTES_PER_STEP {
                 return ControlFlow::Break(());
@@ -154,11 +155,13 @@ impl Store {
         };
         // Keep the round in `persistence` until its rows are written, so that a failed write loses no keys.
         let round = persistence.round.insert(round);
-        let (through, mut left) = (round.through, round.keys.len());
+        let through = round.through;
+        let mut left = round.keys.len();
         let mut state = persistence.state.clone();
         // Compaction cannot free space until the checkpoint advances.
         let mut batch = Batch::reclaiming();
-        let (mut written, mut replaced) = (Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut replaced = Vec::new();
         let keys = round.next_keys(keys_max);
         generation.index.visit_row_updates(&keys, state.revision, |key, update| {
             if batch.bytes() >= BYTES_PER_STEP {

@@ -74,7 +74,9 @@ impl Sweep {
     /// target. Removes those from the index, so that it never refers to a deleted record.
     fn search(&mut self, generation: &Generation, records_max: usize) -> Result<()> {
         let Phase::Searching { steps } = self.phase else { return Ok(()) };
-        let (mut records, mut bytes, mut is_last) = (0, 0, false);
+        let mut records = 0;
+        let mut bytes = 0;
+        let mut is_last = false;
         while records < records_max && bytes < READ_BYTES_MAX && self.garbage.len() < GARBAGE_MAX && !is_last {
             let chunk = generation.read_engine_chunk(self.next, self.target)?;
             is_last = chunk.is_empty();
@@ -216,7 +218,8 @@ impl Store {
     pub(crate) fn publish_compaction(&self, persistence: &Persistence) {
         let mut compaction = persistence.state.compaction;
         if let Some(sweep) = &persistence.sweep {
-            (compaction.target, compaction.next) = (sweep.target, Rev::new(sweep.progress(), 0));
+            compaction.target = sweep.target;
+            compaction.next = Rev::new(sweep.progress(), 0);
         }
         *self.compaction.lock() = compaction;
     }

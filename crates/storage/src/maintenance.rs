@@ -119,7 +119,8 @@ impl Store {
         persistence.format = persistence.format.max(needed);
         self.saved_bytes.store(state.compression.net_saved_bytes(), Ordering::Relaxed);
         if state.generation != persistence.state.generation {
-            (persistence.sweep, persistence.deferred_keys) = (None, 0);
+            persistence.sweep = None;
+            persistence.deferred_keys = 0;
         }
         persistence.state = state;
         self.publish_compaction(persistence);
@@ -234,7 +235,8 @@ impl Store {
         let revision = bumped(newest.revision, amount)?;
         let state = GroupState { revision, compacted: revision, checkpoint: revision, ..persistence.state.clone() };
         self.write(&mut persistence, Batch::default(), state)?;
-        (newest.revision, newest.compacted) = (revision, revision);
+        newest.revision = revision;
+        newest.compacted = revision;
         drop(newest);
         self.writer().publish();
         self.engine.flush()?;

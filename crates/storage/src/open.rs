@@ -42,7 +42,8 @@ impl Store {
         let (mut tree, index) = load_rows(engine.as_ref(), keys, &state)?;
         index.check(state.index, format, &keys.index_start())?;
         // This only changes anything for format 1, which computed the digests differently.
-        (state.system, state.index) = (system, index);
+        state.system = system;
+        state.index = index;
         let generation = Arc::new(Generation::new(engine.clone(), keys, IndexTree::default(), tables, &state, config));
         *generation.dictionaries.write() = Dictionaries::load(engine.as_ref(), keys, &state.compression)?;
         let (records, bytes) = generation.replay_since_checkpoint(&state, &mut tree)?;
@@ -182,7 +183,8 @@ impl Generation {
     /// Adds the records since the checkpoint to `tree`, and returns their number and their size in bytes. Compaction
     /// never passes the checkpoint, so any gap is reported as corruption.
     fn replay_since_checkpoint(&self, state: &GroupState, tree: &mut IndexTree) -> Result<(usize, usize)> {
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         self.scan(state.checkpoint.next(), state.revision, state.checkpoint, &mut |record| {
             records += 1;
             bytes += record.payload_bytes();

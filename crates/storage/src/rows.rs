@@ -195,7 +195,11 @@ fn parse_version(bytes: &[u8]) -> Option<Version> {
         KIND_DELETE => Kind::Delete,
         _ => return None,
     };
-    let (main, sub, create, version, lease) = (row.i64()?, row.u32()?, row.i64()?, row.i64()?, row.i64()?);
+    let main = row.i64()?;
+    let sub = row.u32()?;
+    let create = row.i64()?;
+    let version = row.i64()?;
+    let lease = row.i64()?;
     row.end()?;
     Some(Version { main, create, version, lease, sub, kind })
 }

@@ -251,7 +251,9 @@ impl Exporter {
     /// Leaves out all records and leases. The snapshot then has the revision of an empty store, and the other system
     /// tables. Call it before [`Exporter::next`].
     pub fn drop_keys_and_leases(&mut self) {
-        (self.meta.revision, self.meta.compacted, self.meta.records) = (Revision::INITIAL, Revision::ZERO, 0);
+        self.meta.revision = Revision::INITIAL;
+        self.meta.compacted = Revision::ZERO;
+        self.meta.records = 0;
         self.meta.tables.leases.clear();
         self.position.next = Rev::new(Revision::INITIAL.next(), 0);
     }
@@ -498,7 +500,8 @@ impl Installer {
         }
         self.write()?;
         self.writer.wait()?;
-        let (engine, index) = (self.store.engine.clone(), std::mem::take(&mut self.index));
+        let engine = self.store.engine.clone();
+        let index = std::mem::take(&mut self.index);
         let generation = Generation::new(engine, self.keys, index, after.tables.clone(), &state, self.store.config);
         *generation.dictionaries.write() = std::mem::take(&mut self.dictionaries);
         generation.rebuild_attachments();
@@ -507,7 +510,8 @@ impl Installer {
 
     /// Writes the index checkpoint.
     fn write_index(&mut self) -> Result<TableDigest> {
-        let (engine, index) = (self.store.engine.clone(), std::mem::take(&mut self.index));
+        let engine = self.store.engine.clone();
+        let index = std::mem::take(&mut self.index);
         let mut digest = TableDigest::default();
         let mut write_row = |entry: Entry<'_>| {
             let row_key = self.keys.index(&stored_name(engine.as_ref(), &entry.key()));

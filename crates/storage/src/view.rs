@@ -267,7 +267,8 @@ impl Generation {
         let mut chunk = Vec::new();
         let mut bytes = 0;
         let mut failure = None;
-        let (start, end) = (self.keys.record(cursor), self.keys.record(Rev::new(to.next(), 0)));
+        let start = self.keys.record(cursor);
+        let end = self.keys.record(Rev::new(to.next(), 0));
         let dictionaries = self.dictionaries.read();
         self.engine.scan(&start, &end, &mut |key, row| {
             let Some(rev) = crate::keys::Keys::rev_of(key) else {

@@ -41,8 +41,10 @@ fn put_all(model: &mut Model, store: &Store, keys: &[Bytes], value_bytes: usize)
 
 #[test]
 fn one_bulk_delete_does_not_fill_the_write_buffer() {
-    let (store, mut model) = (open(&MemoryEngine::default()), Model::default());
-    let (first, second) = (keys("a", BULK_KEYS), keys("b", BULK_KEYS));
+    let store = open(&MemoryEngine::default());
+    let mut model = Model::default();
+    let first = keys("a", BULK_KEYS);
+    let second = keys("b", BULK_KEYS);
     put_all(&mut model, &store, &[&first[..], &second[..]].concat(), 0);
     assert!(store.write_buffer_is_full(), "puts are never exempt");
     store.flush().unwrap();
@@ -63,7 +65,8 @@ fn one_bulk_delete_does_not_fill_the_write_buffer() {
 #[test]
 fn checkpoint_rows_of_a_bulk_delete_are_updated_and_removed_in_the_background() {
     let engine = MemoryEngine::default();
-    let (store, mut model) = (open(&engine), Model::default());
+    let store = open(&engine);
+    let mut model = Model::default();
     let run_deferred = || while store.deferred_checkpoint_step(1000).unwrap() == Progress::Working {};
     let deleted = keys("a", BULK_KEYS);
     put_all(&mut model, &store, &deleted, 0);
@@ -88,7 +91,8 @@ fn checkpoint_rows_of_a_bulk_delete_are_updated_and_removed_in_the_background() 
 
 /// Writes each of `count` keys twice and then deletes most of them, each time in a different order.
 fn scattered_history(engine: &MemoryEngine, count: usize) -> (Store, Model) {
-    let (store, mut model) = (open(engine), Model::default());
+    let store = open(engine);
+    let mut model = Model::default();
     let keys = keys("a", count);
     for part in keys.chunks(count / 4).chain(keys.rchunks(count / 5)) {
         put_all(&mut model, &store, part, 0);

@@ -88,7 +88,8 @@ fn concurrent_reads_and_writes_are_not_lost() {
     let mut model = sparse(&engine);
     let before = engine.usage().unwrap();
     let done = AtomicBool::new(false);
-    let (mut writes, mut reads) = (0, 0);
+    let mut writes = 0;
+    let mut reads = 0;
     std::thread::scope(|threads| {
         threads.spawn(|| {
             engine.compact(&mut |_, _| ()).unwrap();
@@ -98,7 +99,9 @@ fn concurrent_reads_and_writes_are_not_lost() {
         while !done.load(Ordering::Acquire) || writes < 50 {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             // Each batch overwrites, inserts and deletes on both sides of the copy's position.
-            let (a, b, c) = (random % 10_000, (random >> 8) % 20_000, (random >> 16) % 10_000);
+            let a = random % 10_000;
+            let b = (random >> 8) % 20_000;
+            let c = (random >> 16) % 10_000;
             write(&engine, &mut model, [(a, Some(vec![1; 300])), (b, Some(vec![2; 500])), (c, None)]);
             writes += 1;
             let (probe, expected) = model.iter().nth(random as usize % model.len()).unwrap();

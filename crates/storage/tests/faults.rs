@@ -167,7 +167,8 @@ fn sled_survives_kills() {
 
 #[test]
 fn engine_on_an_unmounted_disk_is_not_replaced_by_an_empty_one() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = tempfile::tempdir().unwrap();
     let link = dir.path().join("engine.redb");
     std::os::unix::fs::symlink(disk.path().join("not-mounted/engine.redb"), &link).unwrap();
     assert!(open_engine(EngineKind::Redb, dir.path(), EngineConfig::default()).is_err());
@@ -516,7 +517,8 @@ fn redb_survives_a_failed_fsync_and_a_power_cut_after_it() {
     let mut failed = 0;
     for round in 0..60 {
         let disk = Disk::default();
-        let (mut entries, mut flushed) = (0, 0);
+        let mut entries = 0;
+        let mut flushed = 0;
         for fails_in in [Some(round % 2), None] {
             let store = open_disk(&disk, UNCHECKED).unwrap();
             let mut model = check_prefix(&store, flushed);
@@ -577,7 +579,9 @@ fn redb_detects_a_lost_write() {
     let disk = Disk::default();
     let store = open_disk(&disk, UNCHECKED).unwrap();
     let content = || disk.0.lock().unwrap().synced.clone();
-    let (mut model, mut detected, mut wrong) = (Model::default(), 0, Vec::new());
+    let mut model = Model::default();
+    let mut detected = 0;
+    let mut wrong = Vec::new();
     for i in 0..ENTRIES {
         let before = content();
         model.run(&store, entry(&model, i));
@@ -617,7 +621,8 @@ fn stale_copy_of_a_row_is_rejected() {
     const TABLES: [u8; 2] = [3, 4];
     let engine = Arc::new(MemoryEngine::default());
     let store = store_on(engine.clone()).unwrap();
-    let (mut model, mut tried) = (Model::default(), BTreeSet::new());
+    let mut model = Model::default();
+    let mut tried = BTreeSet::new();
     for i in 0..120 {
         let before = rows_of(engine.as_ref());
         model.run(&store, entry(&model, i));
@@ -626,7 +631,8 @@ fn stale_copy_of_a_row_is_rejected() {
         let after = rows_of(engine.as_ref());
         let rewritten = before.iter().filter(|(key, old)| after.get(*key).is_some_and(|new| new != *old));
         for (key, old) in rewritten.filter(|(key, _)| TABLES.contains(&key[0])) {
-            let (left, mut batch) = (MemoryEngine::default(), Batch::default());
+            let left = MemoryEngine::default();
+            let mut batch = Batch::default();
             after.iter().chain([(key, old)]).for_each(|(key, row)| batch.put(key.clone(), row.clone()));
             left.write(&batch).unwrap();
             let mut faults = 0;

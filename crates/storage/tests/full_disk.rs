@@ -200,7 +200,8 @@ impl Engine for LimitedEngine {
 
 impl LimitedEngine {
     fn new() -> Arc<Self> {
-        let (batch_bytes_max, flush_fails) = (AtomicUsize::new(usize::MAX), AtomicBool::new(false));
+        let batch_bytes_max = AtomicUsize::new(usize::MAX);
+        let flush_fails = AtomicBool::new(false);
         Arc::new(Self { rows: MemoryEngine::default(), batch_bytes_max, flush_fails })
     }
 }

@@ -97,7 +97,8 @@ fn read_cold_sled(rows: u32, value_bytes: fn(u32) -> usize, read: impl FnOnce(&d
     engine.flush().unwrap();
     drop(engine);
     let engine = open();
-    let (before, mut peak) = (resident_bytes(), 0);
+    let before = resident_bytes();
+    let mut peak = 0;
     read(engine.as_ref(), &mut || peak = peak.max(resident_bytes()));
     let grown = peak.saturating_sub(before) >> 20;
     println!("{grown} MiB more resident");

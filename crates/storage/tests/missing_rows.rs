@@ -154,7 +154,8 @@ fn check_and_scrub_detect_every_modified_row() {
     let store = open(&engine).unwrap();
     let scrub = |store: &Store| {
         let mut scrubber = Scrubber::default();
-        let (mut faults, mut bytes) = (Vec::new(), 0);
+        let mut faults = Vec::new();
+        let mut bytes = 0;
         loop {
             let scrubbed = store.scrub(&mut scrubber, 64).unwrap();
             faults.extend(scrubbed.faults);

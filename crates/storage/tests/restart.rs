@@ -189,7 +189,8 @@ fn compacted_key_stays_deleted_across_restarts() {
     write(&store, &[(gone.clone(), None)]);
     (0..150).for_each(|i| write(&store, &[(key(i), Some(20))]));
     let mut writer = store.writer();
-    let (compacted, applied) = (Some(writer.revision()), Applied { term: 1, index: writer.applied().index + 1 });
+    let compacted = Some(writer.revision());
+    let applied = Applied { term: 1, index: writer.applied().index + 1 };
     writer.commit(Delta { compacted, ..Delta::default() }, applied);
     writer.publish();
     write_back_all(&store);

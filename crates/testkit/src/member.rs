@@ -26,7 +26,8 @@ impl Member {
     /// # Errors
     /// If no port is free.
     pub fn new(dir: &Path, name: &str) -> Result<Member> {
-        let (client_port, peer_port) = (free_port()?, free_port()?);
+        let client_port = free_port()?;
+        let peer_port = free_port()?;
         Ok(Member { name: name.to_owned(), data_dir: dir.join(name), client_port, peer_port })
     }
 

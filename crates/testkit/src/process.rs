@@ -117,7 +117,8 @@ impl Process {
     pub fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
         self.poll(what, || {
             // Read the status first: the process may fulfil the condition just before it exits.
-            let (status, holds) = (self.exit_status(), condition());
+            let status = self.exit_status();
+            let holds = condition();
             assert!(holds || status.is_none(), "the process exited ({status:?}) while waiting for {what}");
             holds
         });

@@ -11,7 +11,8 @@ use std::net::IpAddr;
 /// Checks that the certificate is valid for `remote`. May query DNS.
 pub(crate) async fn check(certificate: &Certificate, remote: IpAddr) -> Result<(), String> {
     let remote = remote.to_canonical();
-    let (addresses, names) = (&certificate.addresses, &certificate.dns_names);
+    let addresses = &certificate.addresses;
+    let names = &certificate.dns_names;
     if (addresses.is_empty() && names.is_empty()) || addresses.contains(&remote) {
         return Ok(());
     }

@@ -164,7 +164,9 @@ impl Rejection {
     }
 
     pub(crate) fn expired_ca(ca: &X509Certificate<'_>) -> CertificateError {
-        let (subject, from, to) = (ca.subject().to_string(), ca.validity().not_before, ca.validity().not_after);
+        let subject = ca.subject().to_string();
+        let from = ca.validity().not_before;
+        let to = ca.validity().not_after;
         Self::wrap(
             Reason::Expired,
             format!("CA certificate {subject:?} has expired or is not valid yet: valid {from} to {to}"),

@@ -70,7 +70,8 @@ mod tests {
     #[tokio::test]
     async fn oldest_handshake_is_evicted_at_the_limit() {
         let limiter = HandshakeLimiter::new(2);
-        let (mut first, mut second) = (limiter.acquire(), limiter.acquire());
+        let mut first = limiter.acquire();
+        let mut second = limiter.acquire();
         assert!(timeout(Duration::from_millis(10), first.evicted()).await.is_err());
         let third = limiter.acquire();
         timeout(Duration::from_secs(10), first.evicted()).await.unwrap();

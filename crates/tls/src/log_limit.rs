@@ -34,7 +34,8 @@ impl LogLimit {
     pub(crate) fn take(&self, from: Option<IpAddr>, error: &HandshakeError, now: Instant) -> Option<u64> {
         let mut state = self.0.lock();
         if state.window_start.is_none_or(|start| now.duration_since(start) >= Duration::from_secs(1)) {
-            (state.window_start, state.lines) = (Some(now), 0);
+            state.window_start = Some(now);
+            state.lines = 0;
         }
         let cause = cause(from, error);
         let is_recent = |at: &Instant| now.duration_since(*at) < REPEAT_AFTER;
@@ -76,7 +77,8 @@ mod tests {
 
     #[test]
     fn lines_per_second_are_limited() {
-        let (limit, start) = (LogLimit::default(), Instant::now());
+        let limit = LogLimit::default();
+        let start = Instant::now();
         let count = (0..100).filter(|from| limit.take(address(*from), &expired(1), start).is_some()).count();
         assert_eq!(count, LINES_PER_SECOND_MAX as usize);
         assert_eq!(limit.take(address(100), &expired(1), start + Duration::from_secs(1)), Some(90));
@@ -85,7 +87,8 @@ mod tests {
 
     #[test]
     fn repeated_rejections_are_logged_once_a_minute() {
-        let (limit, start) = (LogLimit::default(), Instant::now());
+        let limit = LogLimit::default();
+        let start = Instant::now();
         let at = |half_seconds: u64| start + Duration::from_millis(500 * half_seconds);
         let lines: Vec<_> = (0..241).filter_map(|i| Some((i, limit.take(address(1), &expired(i), at(i))?))).collect();
         assert_eq!(lines, [(0, 0), (120, 119), (240, 119)], "two rejections a second for two minutes");
@@ -98,8 +101,10 @@ mod tests {
 
     #[test]
     fn untracked_addresses_are_still_logged() {
-        let (limit, start) = (LogLimit::default(), Instant::now());
-        let (many, mut count) = (2 * TRACKED_MAX as u32, 0);
+        let limit = LogLimit::default();
+        let start = Instant::now();
+        let many = 2 * TRACKED_MAX as u32;
+        let mut count = 0;
         for from in 0..many {
             // Ten a second, so that it takes longer than a minute.
             let now = start + Duration::from_millis(100 * u64::from(from));

@@ -59,7 +59,8 @@ impl Policy {
         if versions == Versions::Tls13 && !suites.is_empty() {
             return Err(Error::setting("cipher suites cannot be configured when only TLS1.3 is enabled"));
         }
-        let (mut known, mut weak) = (Vec::new(), Vec::new());
+        let mut known = Vec::new();
+        let mut weak = Vec::new();
         for name in suites {
             match find(name) {
                 Some(suite) => known.push(suite.suite()),

@@ -173,7 +173,8 @@ impl Server {
     }
 
     fn record_rejection(&self, error: &HandshakeError, remote: Option<SocketAddr>) {
-        let (subject, reason) = (self.inner.options.subject, error.reason.label());
+        let subject = self.inner.options.subject;
+        let reason = error.reason.label();
         let from = remote.map_or_else(|| "a Unix socket".to_owned(), |remote| remote.to_string());
         self.inner.counts.record_failure(error.reason);
         if error.reason == Reason::Closed {
@@ -258,7 +259,8 @@ fn load(options: &ServerOptions) -> Result<Loaded, Error> {
 async fn lingering_close<I: AsyncRead + AsyncWrite + Unpin>(mut io: I) {
     let linger = async {
         io.shutdown().await?;
-        let (mut buffer, mut left) = ([0; 4096], LINGER_BYTES_MAX);
+        let mut buffer = [0; 4096];
+        let mut left = LINGER_BYTES_MAX;
         while left > 0 {
             match io.read(&mut buffer).await? {
                 0 => break,

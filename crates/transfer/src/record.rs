@@ -52,7 +52,8 @@ pub struct Location {
 
 impl Location {
     pub(crate) fn describe(self, file_names: &[String]) -> String {
-        let (name, line) = (&file_names[self.file as usize], self.line);
+        let name = &file_names[self.file as usize];
+        let line = self.line;
         match self.element {
             0 => format!("{name}, line {line}"),
             element => format!("{name}, line {line} (array element {element})"),

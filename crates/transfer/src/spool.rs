@@ -62,7 +62,8 @@ impl<'a> Records<'a> {
         let mut numbers = [[0; 8]; 7];
         self.0.read_exact(numbers.as_flattened_mut())?;
         let [key_bytes, value_bytes, lease_id, ttl_seconds, file, element, line] = numbers.map(u64::from_le_bytes);
-        let (mut key, mut value) = (vec![0; key_bytes as usize], vec![0; value_bytes as usize]);
+        let mut key = vec![0; key_bytes as usize];
+        let mut value = vec![0; value_bytes as usize];
         self.0.read_exact(&mut key)?;
         self.0.read_exact(&mut value)?;
         let lease = (lease_id != 0).then(|| Lease::new(lease_id.cast_signed(), ttl_seconds.cast_signed()));

@@ -116,7 +116,8 @@ impl Stager<'_> {
     fn read(&mut self, path: &Path, on_read: &dyn Fn(u64)) -> Result<(), Stop> {
         let (file, backslashes) = self.open(path)?;
         let text = Text::open(Metered { file, on_read }, self.encoding)?;
-        let (options, collector) = (self.options, &mut self.collector);
+        let options = self.options;
+        let collector = &mut self.collector;
         match options.format.unwrap_or_else(|| detect_format(path, &text.sample)) {
             ImportFormat::Csv | ImportFormat::Cassandra => {
                 table::read(text, options, backslashes, self.limit, collector)

@@ -85,7 +85,8 @@ fn peek(mut stream: Bytes<'_>) -> io::Result<(Vec<u8>, Bytes<'_>)> {
 /// Recognizes UTF-16 without a byte order mark by the zero halves of its ASCII characters.
 fn guess_encoding(start: &[u8]) -> &'static Encoding {
     let zeros = |offset| start.iter().skip(offset).step_by(2).filter(|byte| **byte == 0).count();
-    let (even, odd) = (zeros(0), zeros(1));
+    let even = zeros(0);
+    let odd = zeros(1);
     match even.abs_diff(odd) * 8 > start.len() {
         true if odd > even => UTF_16LE,
         true => UTF_16BE,

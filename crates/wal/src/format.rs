@@ -59,7 +59,9 @@ impl SegmentHeader {
         if bytes.len() < SEGMENT_HEADER_BYTES as usize {
             return Err(WalError::Foreign { path: path.to_owned() });
         }
-        let (magic, version, crc) = (&bytes[0..8], u32_at(bytes, 8), u32_at(bytes, 12));
+        let magic = &bytes[0..8];
+        let version = u32_at(bytes, 8);
+        let crc = u32_at(bytes, 12);
         let mut known_versions = UNCOMPRESSED_VERSION..=FORMAT_VERSION;
         if magic != MAGIC || !known_versions.contains(&version) || crc != header_crc(bytes) {
             // If the checksum matches once our magic and version are restored, those two fields are corrupt. Otherwise

@@ -288,7 +288,8 @@ impl GroupLog {
             shared.queue.release(permits);
             return fits.map(|()| false);
         }
-        let (group, first_ticket) = (Arc::clone(&self.group), state.next_ticket);
+        let group = Arc::clone(&self.group);
+        let first_ticket = state.next_ticket;
         shared.queue.push(Op::Rewrite { group, first_ticket, entries: entries.clone(), permits })?;
         state.truncate(0);
         self.push_queued(&mut state, entries);

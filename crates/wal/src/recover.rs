@@ -36,7 +36,9 @@ pub(crate) struct Listing {
 /// Lists the directory without reading any file, and removes spares over the limit.
 pub(crate) fn list(disk: &dyn Disk, dir: &Path, spares_max: usize) -> Result<Listing, WalError> {
     let names = disk.list(dir).map_err(|error| WalError::io("list", dir, error))?;
-    let (mut sequences, mut spares, mut next_spare) = (Vec::new(), Vec::new(), 0);
+    let mut sequences = Vec::new();
+    let mut spares = Vec::new();
+    let mut next_spare = 0;
     for name in names {
         let path = dir.join(&name);
         match FileName::parse(&name) {
@@ -154,7 +156,8 @@ fn replay_skipping_corrupt<'a>(
     scope: Scope,
 ) -> Result<(&'a [u64], Replayed), WalError> {
     let state_has = &shared.options.state_has;
-    let (mut first, mut corruption) = (0, None);
+    let mut first = 0;
+    let mut corruption = None;
     loop {
         let error = match replay_segments(shared, &sequences[first..], scope) {
             Ok(mut read) => {
@@ -190,7 +193,8 @@ fn replay_segments(shared: &Shared, sequences: &[u64], scope: Scope) -> Result<R
         let (next, next_header) = open_segment(shared, next, scope)?;
         replay.sealed_segment(&segment, &header, next_header.previous_end)?;
         segments.insert(segment.sequence, Arc::new(segment));
-        (segment, header) = (next, next_header);
+        segment = next;
+        header = next_header;
     }
     let end = replay.last_segment(&segment, &header)?;
     Ok(Replayed { replay, segments, segment, header, end })
@@ -265,7 +269,8 @@ struct Tail {
 /// batch is then rewritten and synced. It may exist only in the page cache, and after a failed fsync the kernel marks
 /// pages clean that never reached the disk.
 fn repair_tail(shared: &Shared, segment: &Segment, end: &Tail) -> Result<(), WalError> {
-    let (path, file) = (&segment.path, &*segment.file);
+    let path = &segment.path;
+    let file = &*segment.file;
     write_zeros(path, file, end.position, end.leftover_end)?;
     let mut chunk = vec![0; WINDOW_BYTES];
     let mut at = end.batch_start;
@@ -480,7 +485,8 @@ impl<'a> Reader<'a> {
 
     /// Returns the record at `at`, or why it is invalid. The outer error is a failed read or an unknown record kind.
     pub fn record(&mut self, at: u64) -> Result<Result<(Record<'_>, Frame), &'static str>, WalError> {
-        let (nonce, path) = (self.segment.nonce, &self.segment.path);
+        let nonce = self.segment.nonce;
+        let path = &self.segment.path;
         let Some(header) = self.bytes(at, RECORD_HEADER_BYTES)? else {
             return Ok(Err("the file ends where a record is expected"));
         };

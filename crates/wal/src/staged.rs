@@ -66,7 +66,8 @@ impl<'a> StagedLog<'a> {
         let copy = LogCopy { staged: self, shared, states, first, compresses };
         let mut segment = copy.create_segment(first, 0)?;
         for group in groups {
-            let (log, mut next) = (wal.group(group.id), 0);
+            let log = wal.group(group.id);
+            let mut next = 0;
             loop {
                 let entries = log.read(next..u64::MAX, STEP_BYTES)?;
                 let Some(last) = entries.last() else { break };
@@ -129,7 +130,8 @@ impl<'a> StagedLog<'a> {
     }
 
     fn rename(&self, sequence: u64) -> Result<(), WalError> {
-        let (from, to) = (self.path(sequence), self.dir.join(FileName::segment(sequence)));
+        let from = self.path(sequence);
+        let to = self.dir.join(FileName::segment(sequence));
         self.disk.rename(&from, &to).map_err(|error| WalError::io("rename", &from, error))
     }
 

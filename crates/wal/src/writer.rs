@@ -216,12 +216,15 @@ impl Writer {
         let overhead = cipher.as_ref().map_or(0, |cipher| cipher.overhead_bytes());
         let body_bytes = entries.iter().map(|entry| record_bytes(entry.body.len() + overhead)).sum();
         let body_offset = self.next_offset(body_bytes).await? + RECORD_HEADER_BYTES as u64;
-        let (nonce, batch_start) = (self.segment.nonce, offset_u32(self.position));
+        let nonce = self.segment.nonce;
+        let batch_start = offset_u32(self.position);
         let written = self.written.entry(group.id).or_default();
         written.truncate(first);
         let mut copies = Vec::with_capacity(body_bytes);
         for (ticket, entry) in (first_ticket..).zip(entries) {
-            let (term, index, offset) = (entry.term, entry.index, body_offset + copies.len() as u64);
+            let term = entry.term;
+            let index = entry.index;
+            let offset = body_offset + copies.len() as u64;
             let (kind, body) = body::encode(cipher.as_deref(), group.id, entry, false);
             encode_record(&mut copies, nonce, batch_start, &Record { group: group.id, kind, term, index, body: &body });
             written.append(index, self.segment.sequence);
@@ -288,7 +291,8 @@ impl Writer {
 
     /// Writes the batch at the current position. Idempotent, so it can be retried after a full disk.
     fn write_batch(&mut self) -> Result<(), WalError> {
-        let (path, file) = (&self.segment.path, &*self.segment.file);
+        let path = &self.segment.path;
+        let file = &*self.segment.file;
         self.shared.write(path, file, self.position, &self.batch.bytes)?;
         let end = self.position + self.batch.bytes.len() as u64;
         if end > self.allocated_to {

@@ -129,7 +129,8 @@ impl Baseline {
         let source = parent.join(commit.trim());
         if !source.is_dir() {
             std::fs::create_dir_all(&parent)?;
-            let (archive, partial) = (tempfile::NamedTempFile::new()?, tempfile::tempdir_in(&parent)?);
+            let archive = tempfile::NamedTempFile::new()?;
+            let partial = tempfile::tempdir_in(&parent)?;
             exec(git().args(["archive", "--format=tar", commit.trim(), "--output"]).arg(archive.path()))?;
             exec(Command::new("tar").arg("-xf").arg(archive.path()).current_dir(&partial))?;
             std::fs::rename(partial.keep(), &source)?;

@@ -10,7 +10,8 @@ const DEFAULT_ROUNDS: u64 = 50_000;
 
 /// Runs the `formats::` tests with the rounds and first seed given in `args`.
 pub fn run(args: &[String]) -> Result<()> {
-    let (mut rounds, mut seed) = (DEFAULT_ROUNDS, 1_000);
+    let mut rounds = DEFAULT_ROUNDS;
+    let mut seed = 1_000;
     for pair in args.chunks(2) {
         match pair {
             [name, value] if name == "--rounds" => rounds = value.parse()?,

@@ -22,7 +22,8 @@ pub fn scratch_tree() -> Result<PathBuf> {
     let mut list = Command::new("git");
     list.current_dir(workspace_root()).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
     for name in capture(&mut list)?.split('\0') {
-        let (source, copy) = (workspace_root().join(name), tree.join(name));
+        let source = workspace_root().join(name);
+        let copy = tree.join(name);
         if let Ok(target) = std::fs::read_link(&source) {
             std::fs::create_dir_all(copy.parent().context("no parent directory")?)?;
             std::os::unix::fs::symlink(target, copy)?;
@@ -49,7 +50,8 @@ fn git_apply(tree: &Path) -> Result<Command> {
 /// mistaking its crates for the real ones. The simulation also checks it before accepting `--bug`.
 fn mark_version(tree: &Path) -> Result<()> {
     let path = tree.join("Cargo.toml");
-    let (manifest, line) = (std::fs::read_to_string(&path)?, format!("\nversion = \"{VERSION}\""));
+    let manifest = std::fs::read_to_string(&path)?;
+    let line = format!("\nversion = \"{VERSION}\"");
     ensure!(manifest.contains(&line), "Cargo.toml has no workspace version {VERSION}");
     files::write(&path, manifest.replacen(&line, &format!("\nversion = \"{VERSION}+mutated\""), 1), 0o644)
 }

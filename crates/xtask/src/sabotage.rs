@@ -335,7 +335,8 @@ mod tests {
 
     #[test]
     fn consecutive_days_sample_every_bug() {
-        let (all, count) = (77, 8);
+        let all = 77;
+        let count = 8;
         let mut seen: Vec<usize> = (0..10).flat_map(|day| sample(all, count, day)).collect();
         assert!(sample(all, count, 3).len() <= count);
         seen.sort_unstable();

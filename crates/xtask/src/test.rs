@@ -35,7 +35,8 @@ pub fn run(args: &[String]) -> Result<()> {
         build()?;
         fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })?;
-    let (mut steps, mut skips) = (Steps::default(), Skips::default());
+    let mut steps = Steps::default();
+    let mut skips = Skips::default();
     match args {
         [] => {
             let filter = format!("not ({SLOW})");

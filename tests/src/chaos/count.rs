@@ -196,7 +196,8 @@ impl Writers {
 
 async fn write(writers: Arc<Writers>, number: usize, endpoints: Vec<String>) {
     let clients: Vec<Client> = endpoints.iter().map(|endpoint| Client::new(endpoint, Duration::from_secs(2))).collect();
-    let (mut current, mut writes) = (number % clients.len(), 0);
+    let mut current = number % clients.len();
+    let mut writes = 0;
     while !writers.stop.load(Ordering::Relaxed) {
         writes += 1;
         let key = format!("{}{number}/{writes:08}", prefix(writers.round.load(Ordering::Relaxed)));

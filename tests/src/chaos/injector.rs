@@ -536,7 +536,8 @@ fn find<'a>(members: &'a [Member], url: &String) -> Option<&'a Member> {
 
 /// Defragments one member, downloads a snapshot from another, and returns a summary. Both may fail during a fault.
 async fn run_maintenance(clients: Vec<Client>, variant: usize) -> String {
-    let (one, other) = (&clients[variant % clients.len()], &clients[variant / 7 % clients.len()]);
+    let one = &clients[variant % clients.len()];
+    let other = &clients[variant / 7 % clients.len()];
     let defragmented = match one.with_deadline(one.maintenance().defragment(DefragmentRequest {})).await {
         Ok(_) => "done".to_owned(),
         Err(status) => status.message().to_owned(),

@@ -91,7 +91,8 @@ struct Holder {
 impl Holder {
     /// Returns the number of leases checked.
     async fn run(mut self, stop: Arc<AtomicBool>) -> usize {
-        let (mut count, mut checked) = (0, 0);
+        let mut count = 0;
+        let mut checked = 0;
         while !stop.load(Ordering::Relaxed) {
             count += 1;
             let key = format!("lease/{}/{count}", self.number);

@@ -284,8 +284,8 @@ async fn drive(
 fn summary(injector: &FaultInjector, timeline: &Timeline) {
     let mut took = injector.recoveries().to_vec();
     took.sort();
-    let (median, max) =
-        (took.get(took.len() / 2).copied().unwrap_or_default(), took.last().copied().unwrap_or_default());
+    let median = took.get(took.len() / 2).copied().unwrap_or_default();
+    let max = took.last().copied().unwrap_or_default();
     timeline.log(&format!(
         "{} faults, recovery median {:.2} s, max {:.2} s; {} violations",
         took.len(),

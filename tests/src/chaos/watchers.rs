@@ -156,7 +156,8 @@ impl Watcher {
         for event in response.events {
             let Some(kv) = event.kv else { bail!("an event without a key") };
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            let (key, value) = (text(&kv.key), text(&kv.value));
+            let key = text(&kv.key);
+            let value = text(&kv.value);
             ensure!(
                 kv.mod_revision > highest,
                 "an event at revision {} arrived after revision {highest}",

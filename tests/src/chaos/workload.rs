@@ -132,7 +132,8 @@ impl Workload {
         let key = END_KEY.to_owned();
         let value = format!("{}end", target.value_prefix());
         let end = target.client(0, Duration::from_secs(5)).put(&key, &value).await.with_context(context)?;
-        let (op, at) = (Op::Put { key, value }, timeline.now());
+        let op = Op::Put { key, value };
+        let at = timeline.now();
         history.push(Entry { start: at, end: at, op, outcome: Outcome::Wrote { revision: end } });
         let ledgers = watchers.finish(end, WATCH_TIMEOUT).await.with_context(context)?;
         Ok(Observations { timeline, history, ledgers, end })
@@ -225,7 +226,8 @@ mod tests {
         let mut history = Vec::new();
         let mut ledger = Ledger::new();
         for number in 1..=200_i64 {
-            let (key, value) = (format!("{PREFIX}/0"), format!("0-{number}"));
+            let key = format!("{PREFIX}/0");
+            let value = format!("0-{number}");
             let at = Duration::from_millis(number.unsigned_abs() * 10);
             ledger.insert(number + 1, watchers::Written { key: key.clone(), value: value.clone(), version: number });
             let op = Op::Put { key, value };
@@ -256,7 +258,8 @@ mod tests {
         let mut tampered = history.clone();
         let last = tampered.last().expect("writes").clone();
         let op = Op::Get { key: format!("{PREFIX}/0"), serializable: false };
-        let (start, end) = (last.end + Duration::from_millis(1), last.end + Duration::from_millis(2));
+        let start = last.end + Duration::from_millis(1);
+        let end = last.end + Duration::from_millis(2);
         tampered.push(Entry { start, end, op, outcome: Outcome::Read { revision: 201, seen: None } });
         assert_ne!(violations(&tampered, &ledgers), 0, "an acknowledged write is lost");
 
@@ -266,11 +269,13 @@ mod tests {
     #[test]
     fn a_value_from_another_keyspace_is_a_violation() {
         let (history, ledgers) = valid_run();
-        let (key, value) = (format!("{PREFIX}/0"), format!("{}0-200", Target::new(&[]).named("other").value_prefix()));
+        let key = format!("{PREFIX}/0");
+        let value = format!("{}0-200", Target::new(&[]).named("other").value_prefix());
 
         let mut leaked = history.clone();
         let seen = Some(Seen { value: value.clone(), create_revision: 2, mod_revision: 201, version: 200 });
-        let (op, at) = (Op::Get { key: key.clone(), serializable: true }, Duration::from_secs(3));
+        let op = Op::Get { key: key.clone(), serializable: true };
+        let at = Duration::from_secs(3);
         leaked.push(Entry { start: at, end: at, op, outcome: Outcome::Read { revision: 201, seen } });
         assert_ne!(violations(&leaked, &ledgers), 0, "in a read");
 

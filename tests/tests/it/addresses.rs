@@ -28,7 +28,8 @@ async fn writes_skip_an_endpoint_that_accepts_but_does_not_serve() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_server_and_the_cli_accept_etcds_address_forms() {
     let Some((quorate, mut cluster)) = start(1).await else { return };
-    let (url, socket) = (cluster.endpoint(0), cluster.dir().join("s").display().to_string());
+    let url = cluster.endpoint(0);
+    let socket = cluster.dir().join("s").display().to_string();
     let port = url.rsplit(':').next().expect("a port");
     cluster.kill9(0);
     let listen = format!("--listen-client-urls=HTTP://127.0.0.1:{port}, unix://@{socket},UNIXS:{socket}");
@@ -88,7 +89,8 @@ async fn a_voter_is_added_while_one_of_five_members_is_down() {
     // The leader counts a member as active for two election timeouts.
     tokio::time::sleep(Duration::from_millis(2500)).await;
     let new = cluster.prepare_member();
-    let (endpoint, url) = (cluster.endpoint(leader), cluster.peer_url(new));
+    let endpoint = cluster.endpoint(leader);
+    let url = cluster.peer_url(new);
     let output = quorate.run(&["--endpoints", &endpoint, "member", "add", "m5", "--peer-urls", &url]).expect("an add");
     assert!(output.contains("added to cluster"), "{output}");
     cluster.restart(new);

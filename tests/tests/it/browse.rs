@@ -17,7 +17,8 @@ struct Site {
 
 impl Site {
     async fn start(spec: ClusterSpec) -> Option<Site> {
-        let (quorate, cluster) = (Quorate::find()?, Cluster::start(spec).await?);
+        let quorate = Quorate::find()?;
+        let cluster = Cluster::start(spec).await?;
         let client = Client::connect([cluster.endpoint(0)], ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
         Some(Site { cluster, quorate, client })
     }
@@ -118,7 +119,8 @@ async fn history_and_diff_follow_changes_until_compaction() {
     assert_eq!(site.run("history a/same"), "9\tPUT\ts\n6\tPUT\tother\nOlder versions have been compacted.\n");
     site.fails("diff a/ --from-rev 4", "required revision has been compacted");
     // The last page holds a version from before the compaction.
-    let (mut revisions, mut next) = (Vec::new(), Some(BrowseOptions::new().limit(1)));
+    let mut revisions = Vec::new();
+    let mut next = Some(BrowseOptions::new().limit(1));
     while let Some(options) = next {
         let page = site.client.history("a/k", options).await.unwrap();
         revisions.extend(page.items.iter().map(|version| (version.revision, version.kv.is_some())));

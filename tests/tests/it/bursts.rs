@@ -27,7 +27,8 @@ async fn renew_behind_backlog(client: &BurstClient, backlog: usize) {
     // Half the time that one round trip per renewal would take, which leaves a margin for slow machines.
     let ttl = (DELAY * backlog as u32).as_secs().max(20) as i64;
     let leases = client.grant(2, ttl).await.expect("leases");
-    let (mut ids, mut expected) = ([leases[0], 7].repeat(backlog / 2), [ttl, 0].repeat(backlog / 2));
+    let mut ids = [leases[0], 7].repeat(backlog / 2);
+    let mut expected = [ttl, 0].repeat(backlog / 2);
     ids.push(leases[1]);
     expected.push(ttl);
     let ttls = client.keep_alive().await.expect("a stream").renew(&ids).await.expect("renewals");
@@ -73,7 +74,8 @@ async fn renewals_work_in_a_mixed_version_cluster() {
     let Some(old) = std::env::var_os("QUORATE_OLD_BIN") else {
         return skip("QUORATE_OLD_BIN, a build of an earlier commit");
     };
-    let (old, new) = (Server::at(old.as_ref()), Server::find().expect("a server binary"));
+    let old = Server::at(old.as_ref());
+    let new = Server::find().expect("a server binary");
     // An old follower may forward only one renewal at a time.
     for (leader_server, follower_server, backlog) in [(&old, &new, 20_000), (&new, &old, 10)] {
         let Some(mut cluster) = Cluster::start_with(leader_server.clone(), spec()).await else { return };
@@ -98,7 +100,9 @@ mod slow {
     async fn hold_leases(client: &BurstClient) {
         let count = std::env::var("QUORATE_TEST_LEASES").map_or(3000, |text| text.parse().expect("a lease count"));
         let mut stream = client.keep_alive().await.expect("a stream");
-        let (mut ids, mut last_grant, mut slowest) = (Vec::new(), Instant::now(), Duration::ZERO);
+        let mut ids = Vec::new();
+        let mut last_grant = Instant::now();
+        let mut slowest = Duration::ZERO;
         while ids.len() < count || last_grant.elapsed() < 2 * TTL {
             let start = Instant::now();
             let expired = stream.renew(&ids).await.expect("renewals").iter().filter(|&&ttl| ttl <= 0).count();

@@ -70,7 +70,8 @@ async fn a_large_snapshot_does_not_block_writes(engines: Engines) {
     let spec = ClusterSpec::new(3).on(engines).quorate_flag("--wal-keep-bytes=131072");
     let Some(mut cluster) = Cluster::start(spec).await.filter(Cluster::is_quorate) else { return };
     let leader = cluster.wait_leader().await;
-    let (client, lagging) = (cluster.client(leader), (leader + 1) % 3);
+    let client = cluster.client(leader);
+    let lagging = (leader + 1) % 3;
     cluster.kill9(lagging);
     for number in 0..MIB * 4 {
         client.put(&format!("large/{number}"), &"v".repeat(256 << 10)).await.expect("a put");
@@ -80,7 +81,8 @@ async fn a_large_snapshot_does_not_block_writes(engines: Engines) {
     let term = client.status().await.expect("a status").raft_term;
 
     cluster.restart(lagging);
-    let (start, mut slowest) = (Instant::now(), Duration::ZERO);
+    let start = Instant::now();
+    let mut slowest = Duration::ZERO;
     let write = async {
         loop {
             let sent = Instant::now();

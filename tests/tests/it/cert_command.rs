@@ -69,7 +69,8 @@ impl Shell {
 
     /// Every path below the scratch directory, with the content of files.
     fn files(&self) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
-        let (mut files, mut directories) = (BTreeMap::new(), vec![self.dir.path().to_owned()]);
+        let mut files = BTreeMap::new();
+        let mut directories = vec![self.dir.path().to_owned()];
         while let Some(directory) = directories.pop() {
             for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
                 directories.extend(path.is_dir().then(|| path.clone()));
@@ -257,7 +258,8 @@ fn renewal_changes_only_the_validity_and_serial_number() {
     );
     assert_eq!(shell.listed("app")["status"], "expired");
     let print = |options: &str| shell.run(&format!("openssl x509 -in app.crt -noout {options}")).0;
-    let (identity, serial) = (print("-text -certopt no_serial,no_validity,no_sigdump"), print("-serial"));
+    let identity = print("-text -certopt no_serial,no_validity,no_sigdump");
+    let serial = print("-serial");
     shell.run("ln app.crt open-elsewhere; quorate cert renew; verify app.crt; test -L certs/app.crt");
     assert_eq!(print("-text -certopt no_serial,no_validity,no_sigdump"), identity);
     assert_ne!(print("-serial"), serial);
@@ -329,7 +331,8 @@ fn a_cluster_runs_on_the_printed_flags_and_is_renewed_without_a_restart() {
         let (words, _) = shell.run(&format!(r"printf '%s\n' {}", paragraph.split_once('\n').unwrap().1));
         words.lines().map(str::to_owned).collect::<Vec<_>>()
     };
-    let (server, client) = (flags_after("Server flags"), flags_after("Client flags"));
+    let server = flags_after("Server flags");
+    let client = flags_after("Client flags");
     let [server, client] = [&server, &client].map(|flags| flags.iter().map(String::as_str).collect::<Vec<_>>());
 
     let mut cluster = SecureCluster::new(3, "https");

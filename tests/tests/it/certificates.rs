@@ -29,7 +29,8 @@ impl Fixture {
             skip("openssl");
             return None;
         }
-        let (quorate, cluster) = (Quorate::find()?, SecureCluster::new(members, peer_scheme));
+        let quorate = Quorate::find()?;
+        let cluster = SecureCluster::new(members, peer_scheme);
         let output =
             Command::new("sh").args(["-ec", &[PRELUDE, script].concat()]).current_dir(cluster.dir()).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

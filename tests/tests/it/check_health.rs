@@ -66,7 +66,8 @@ async fn start(spec: ClusterSpec) -> Option<Cluster> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_follows_the_loss_and_return_of_a_quorum() {
     let Some(mut cluster) = start(ClusterSpec::new(3).quorate_flag("--zone=east")).await else { return };
-    let (one, all) = (Checker::new(&[cluster.endpoint(0)]), Checker::new(&cluster.endpoints()));
+    let one = Checker::new(&[cluster.endpoint(0)]);
+    let all = Checker::new(&cluster.endpoints());
     let output = one.wait_for(&[], OK, "QUORATE OK - 3 of 3 voters up, leader m");
     let (_, data) = output.trim_end().split_once(" | ").unwrap();
     let labels: Vec<_> = data.split(' ').map(|item| item.split_once('=').unwrap().0).collect();

@@ -92,7 +92,8 @@ async fn credentials_go_only_to_the_contexts_endpoints() {
 #[test]
 fn contexts_are_added_selected_and_removed() {
     let Some(user) = User::new() else { return };
-    let (first, second) = (free_address(), free_address());
+    let first = free_address();
+    let second = free_address();
     user.expect("context list", 0, "There are no contexts");
     user.expect(&format!("context add a --endpoints {first} --keyspace team"), 0, "context use a");
     user.expect("context show", 1, "no context is selected");

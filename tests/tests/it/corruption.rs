@@ -120,7 +120,8 @@ async fn the_leader_detects_a_diverged_member() {
     assert_eq!(corrupt_alarms(&cluster.client(0)).await, [0; 0]);
     corrupt_member(&mut cluster, 0).await;
     cluster.wait_serving().await;
-    let (diverged, client) = (id(&cluster.client(0)).await, cluster.client(1));
+    let diverged = id(&cluster.client(0)).await;
+    let client = cluster.client(1);
     wait_for_alarm(&client, diverged).await;
     let rejection = client.put("a", "1").await.expect_err("corrupt");
     assert_eq!((rejection.code(), rejection.message()), (Code::DataLoss, "etcdserver: corrupt cluster"));
@@ -150,7 +151,8 @@ async fn a_compaction_triggers_a_hash_comparison() {
     let Some(mut cluster) = start(spec).await else { return };
     corrupt_member(&mut cluster, 1).await;
     cluster.wait_serving().await;
-    let (diverged, client) = (id(&cluster.client(1)).await, cluster.client(0));
+    let diverged = id(&cluster.client(1)).await;
+    let client = cluster.client(0);
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(corrupt_alarms(&client).await, [0; 0], "nothing was compacted");
     let revision = client.put("more", "1").await.expect("a put");
@@ -187,7 +189,8 @@ async fn hashes_are_equal_at_equal_revisions_on_all_engines() {
 async fn the_hash_at_a_revision_survives_compaction_to_it() {
     let Some(quorate) = quorate_tests::quorate::Quorate::find() else { return };
     let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
-    let (client, endpoint) = (cluster.client(0), cluster.endpoint(0));
+    let client = cluster.client(0);
+    let endpoint = cluster.endpoint(0);
     for commands in [&["put k 1", "put k 2", "del k", "put k 3"][..], &["compaction 4 --physical"], &["defrag"]] {
         for command in commands {
             let args: Vec<_> = ["--endpoints", &endpoint].into_iter().chain(command.split(' ')).collect();
@@ -207,7 +210,8 @@ struct Load {
 impl Load {
     fn start(cluster: &Cluster, prefix: &'static str) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
-        let (clients, stopped) = ((0..cluster.len()).map(|i| cluster.client(i)).collect::<Vec<_>>(), stop.clone());
+        let clients = (0..cluster.len()).map(|i| cluster.client(i)).collect::<Vec<_>>();
+        let stopped = stop.clone();
         let task = tokio::spawn(async move {
             let mut acknowledged = Vec::new();
             for number in 0.. {
@@ -362,7 +366,8 @@ async fn a_single_member_reports_corruption_and_serves_no_wrong_value() {
 /// Waits until the index checkpoint is complete. Startup then reads no records, so corruption is detected only by the
 /// first read.
 pub async fn wait_checkpoint(cluster: &Cluster, member: usize) {
-    let (address, deadline) = (cluster.endpoint(member).replace("http://", ""), Instant::now() + WAIT_TIMEOUT);
+    let address = cluster.endpoint(member).replace("http://", "");
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let page = http::request(&address, "GET /metrics").await.expect("metrics").body;
         let is_zero = |name| {
@@ -533,7 +538,8 @@ async fn a_member_whose_engine_is_older_than_its_log_rebuilds_itself() {
     let older = std::fs::read(&engine).expect("the engine's file");
     cluster.restart(2);
     cluster.wait_member_serving(2).await;
-    let (segment, deadline) = (cluster.data_dir(2).join(format!("wal/{:016x}.wal", 1)), Instant::now() + WAIT_TIMEOUT);
+    let segment = cluster.data_dir(2).join(format!("wal/{:016x}.wal", 1));
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while segment.exists() {
         assert!(Instant::now() < deadline, "the log is never purged");
         cluster.client(0).put("large", &incompressible(16 << 10)).await.expect("a put");
@@ -551,7 +557,8 @@ async fn a_member_whose_engine_is_older_than_its_log_rebuilds_itself() {
 async fn startup_checks_the_engine_after_a_panic_regardless_of_its_size() {
     let spec = ClusterSpec::new(3).on(Engines::Redb).quorate_flag("--initial-corrupt-check-bytes=1");
     let Some(mut cluster) = start(spec).await else { return };
-    let (dir, panics) = (cluster.data_dir(2), |log: String| log.matches("hit invalid data in its files").count());
+    let dir = cluster.data_dir(2);
+    let panics = |log: String| log.matches("hit invalid data in its files").count();
     cluster.terminate(2).await;
     corrupt_redb(&dir);
     cluster.restart_with(2, &["--self-rebuild=false"]);
@@ -581,7 +588,8 @@ fn flip_in_engine(data_dir: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_endpoints_report_a_quarantined_member() {
     let Some(mut cluster) = start(ClusterSpec::new(3).on(Engines::Redb)).await else { return };
-    let (flipped, down) = (2, 0);
+    let flipped = 2;
+    let down = 0;
     wait_checkpoint(&cluster, flipped).await;
     cluster.terminate(flipped).await;
     flip_in_engine(&cluster.data_dir(flipped));

@@ -24,7 +24,8 @@ async fn wait_members(client: &Client, expected: usize) {
 
 /// Adds a member to a single-member cluster and waits until it serves.
 async fn join(cluster: &mut Cluster, survivor: usize) -> usize {
-    let (new, client) = (cluster.prepare_to_join_survivor(survivor), cluster.client(survivor));
+    let new = cluster.prepare_to_join_survivor(survivor);
+    let client = cluster.client(survivor);
     let added = MemberAddRequest { peer_urls: vec![cluster.peer_url(new)], is_learner: false };
     client.with_deadline(client.cluster().member_add(added)).await.expect("a member is added");
     cluster.restart(new);
@@ -105,7 +106,8 @@ async fn a_member_needed_for_quorum_is_neither_removed_nor_replaced() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
     let leader = cluster.wait_leader().await;
-    let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let lost = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let ids = [
         cluster.member_id(leader, lost).await.expect("the member ID"),
         cluster.member_id(leader, other).await.expect("the member ID"),
@@ -222,7 +224,8 @@ async fn the_survivor_bumps_its_revision_past_those_of_the_lost_members() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
     let leader = cluster.wait_leader().await;
-    let (survivor, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let survivor = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let client = cluster.client(survivor);
     // Each transaction depends on the previous revision, and the last few exist only in the WAL when the member is
     // killed.

@@ -77,7 +77,8 @@ pub fn engine_kind(dir: &Path) -> EngineKind {
 }
 
 async fn assert_start_rejected(cluster: &mut Cluster, flags: &[&str], expected: &str) {
-    let (before, logged) = (files(&cluster.data_dir(0)), cluster.log(0).len());
+    let before = files(&cluster.data_dir(0));
+    let logged = cluster.log(0).len();
     cluster.restart_with(0, flags);
     assert_eq!(cluster.wait_exit(0, WAIT_TIMEOUT).await.expect("an exit").code(), Some(1));
     let log = cluster.log(0).split_off(logged);
@@ -88,7 +89,8 @@ async fn assert_start_rejected(cluster: &mut Cluster, flags: &[&str], expected: 
 async fn a_member_is_converted_and_rotated_and_rejects_other_keys(engines: Engines) {
     let Some(quorate) = Quorate::find() else { return };
     let Some(mut cluster) = Cluster::start(spec(1, engines)).await else { return };
-    let (endpoint, user) = (cluster.endpoint(0), format!("{MARKER}:password"));
+    let endpoint = cluster.endpoint(0);
+    let user = format!("{MARKER}:password");
     put(&cluster, 0..40).await;
     quorate.run(&["--endpoints", &endpoint, "user", "add", &user]).expect("a user");
     quorate.run(&["--endpoints", &endpoint, "role", "add", MARKER]).expect("a role");
@@ -144,7 +146,8 @@ async fn offline_commands_take_the_key_and_write_no_plaintext(engines: Engines) 
     rejects(&["snapshot", "status", &plain], &[KEY_A], "the encrypted data is corrupt");
 
     let dir = cluster.data_dir(0);
-    let (before, dir_flag) = (files(&dir), format!("--data-dir={}", dir.display()));
+    let before = files(&dir);
+    let dir_flag = format!("--data-dir={}", dir.display());
     for command in [&["debug", "verify", &dir_flag][..], &["defrag", &dir_flag]] {
         rejects(command, &[], "no encryption key was given");
         rejects(command, &[KEY_A], "wrong encryption key");

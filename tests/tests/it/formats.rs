@@ -110,7 +110,8 @@ fn expected_entry(group: u32, index: u64) -> LogEntry {
 async fn visit_log(dir: &Path, fill: bool) -> Result<LogContents, WalError> {
     let hook = Arc::new(|error: &WalError| panic!("{error}"));
     let (wal, writer, preparer) = Wal::open(Arc::new(OsDisk), log_options(dir), hook)?;
-    let (writer, preparer) = (tokio::spawn(writer.run()), tokio::spawn(preparer.run()));
+    let writer = tokio::spawn(writer.run());
+    let preparer = tokio::spawn(preparer.run());
     if fill {
         for index in 0..40 {
             for group in [1, 2] {
@@ -181,7 +182,8 @@ fn wal_segments() {
     let log = LogDir::new();
     let segments: Vec<&PathBuf> = log.files.keys().collect();
     let runtime = runtime();
-    let (mut opened, mut rejected) = (0, 0);
+    let mut opened = 0;
+    let mut rejected = 0;
     rounds(250, |random| {
         log.restore();
         let path = segments[random.random_range(0..segments.len())];
@@ -269,7 +271,8 @@ fn engine_rows_are_validated() {
     let keys: Vec<&Vec<u8>> = rows.keys().collect();
     let read_all = |engine: &MemoryEngine| open_store(engine).and_then(|store| read_store(&store));
     let with = |changed: Option<(&[u8], &[u8])>| {
-        let (engine, mut batch) = (MemoryEngine::default(), Batch::default());
+        let engine = MemoryEngine::default();
+        let mut batch = Batch::default();
         for (key, row) in &rows {
             let row = changed.filter(|(changed_key, _)| *changed_key == &key[..]).map_or(&row[..], |(_, row)| row);
             batch.put(key.clone(), row.to_vec());
@@ -278,7 +281,8 @@ fn engine_rows_are_validated() {
         engine
     };
     let expected = read_all(&with(None)).expect("the store opens");
-    let (mut opened, mut rejected) = (0, 0);
+    let mut opened = 0;
+    let mut rejected = 0;
     rounds(2000, |random| {
         let key = keys[random.random_range(0..keys.len())];
         let mut row = rows[key].clone();

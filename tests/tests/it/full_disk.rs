@@ -50,7 +50,8 @@ async fn start_on(spec: ClusterSpec) -> Option<Cluster> {
 /// during an engine write and the member exited.
 async fn put_until_rejected(client: &Client, written: &mut BTreeMap<String, String>) -> bool {
     for number in 0.. {
-        let (key, value) = (format!("full/{}", number % 50), format!("{number}{}", "v".repeat(2000)));
+        let key = format!("full/{}", number % 50);
+        let value = format!("{number}{}", "v".repeat(2000));
         match client.put(&key, &value).await {
             Ok(_) => drop(written.insert(key, value)),
             Err(status) if status.message() == NO_SPACE => {
@@ -134,7 +135,8 @@ async fn a_single_member_killed_on_a_full_disk_loses_nothing(engines: Engines) {
 
     // The member may or may not start on a full disk, but it must not lose data.
     cluster.restart(0);
-    let (mut timeout, deadline) = (Duration::from_secs(3), Instant::now() + WAIT_TIMEOUT * 3);
+    let mut timeout = Duration::from_secs(3);
+    let deadline = Instant::now() + WAIT_TIMEOUT * 3;
     while cluster.wait_exit(0, timeout).await.is_none() && client.get("probe", false).await.is_err() {
         assert!(Instant::now() < deadline, "the member neither serves nor exits");
         timeout = Duration::from_millis(100);
@@ -197,15 +199,16 @@ async fn a_disk_fills_with_many_writes_in_flight(engines: Engines) {
     let busy_writers = Arc::new(AtomicUsize::new(0));
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
-            let (client, busy_writers) = (client.clone(), busy_writers.clone());
+            let client = client.clone();
+            let busy_writers = busy_writers.clone();
             tokio::spawn(async move {
                 let mut written = BTreeMap::new();
                 for number in 0.. {
                     if number == 5 {
                         busy_writers.fetch_add(1, Ordering::Relaxed);
                     }
-                    let (key, value) =
-                        (format!("much/{writer}/{}", number % 5), format!("{number}{}", "v".repeat(100_000)));
+                    let key = format!("much/{writer}/{}", number % 5);
+                    let value = format!("{number}{}", "v".repeat(100_000));
                     match client.put(&key, &value).await {
                         Ok(_) => drop(written.insert(key, value)),
                         // The outcome is unknown, so exclude this key from the check.
@@ -342,7 +345,8 @@ async fn a_member_low_on_space_during_a_snapshot_does_not_block_writes(engines: 
         client.put("meanwhile", "1").await.expect("one member's disk does not block the cluster");
         if !has_caught_up && returning.get(&last, true).await.is_ok_and(|(_, kv)| kv.is_some()) {
             // Keep writing while it deletes its old state.
-            (has_caught_up, deadline) = (true, Instant::now() + Duration::from_secs(4));
+            has_caught_up = true;
+            deadline = Instant::now() + Duration::from_secs(4);
         }
     }
     assert!(has_caught_up, "m{lagging} does not catch up within {WAIT_TIMEOUT:?}");
@@ -357,7 +361,8 @@ async fn a_member_clears_its_alarm_that_is_missing_from_its_own_log(engines: Eng
         return;
     };
     let leader = cluster.wait_leader().await;
-    let (client, full) = (cluster.client(leader), (leader + 1) % 3);
+    let client = cluster.client(leader);
+    let full = (leader + 1) % 3;
     let member_id = cluster.member_id(leader, full).await.expect("the member ID");
     cluster.terminate(full).await;
     let raise = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: AlarmType::Nospace.into() };

@@ -70,7 +70,8 @@ fn overlay(suite: &str) -> PathBuf {
     let sources = overlay.join("src");
     // Remove the sources of an earlier run.
     let _ = std::fs::remove_dir_all(&sources);
-    let (api, client) = (sources.join(ETCD).join("integration"), sources.join("client"));
+    let api = sources.join(ETCD).join("integration");
+    let client = sources.join("client");
     let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/go");
     copy(&programs, &["bridge.go", "cluster.go"], &api);
     let etcd = Path::new(GOPATH).join("src").join(ETCD);

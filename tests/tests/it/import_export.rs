@@ -191,7 +191,8 @@ async fn a_killed_import_is_completed_by_running_it_again() {
     tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the first key is written");
     import.kill();
     site.run("import rows.csv --key id --existing fail");
-    let (keys, revision) = (site.keys().await, site.revision().await);
+    let keys = site.keys().await;
+    let revision = site.revision().await;
     assert_eq!(keys.len(), 1500);
     assert!(site.run("import rows.csv --key id").contains("0 written, 1500 unchanged"));
     assert_eq!(site.revision().await, revision);
@@ -226,7 +227,9 @@ mod slow {
             export.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
             export
         };
-        let (revision, consistent, overtaken) = (site.revision().await, stalled_export(), stalled_export());
+        let revision = site.revision().await;
+        let consistent = stalled_export();
+        let overtaken = stalled_export();
         site.run("del k15");
         site.run("put k16 new");
         let output = consistent.wait_with_output().unwrap();

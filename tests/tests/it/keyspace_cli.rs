@@ -95,7 +95,8 @@ type Dialed = Arc<Mutex<BTreeSet<String>>>;
 
 /// A client of keyspace `a` that records what it dials. With `is_firewalled`, only `entry` ever responds.
 async fn recording_client(entry: &str, is_firewalled: bool) -> (Client, Dialed) {
-    let (dialed, address) = (Dialed::default(), entry.trim_start_matches("http://").to_owned());
+    let dialed = Dialed::default();
+    let address = entry.trim_start_matches("http://").to_owned();
     let record = dialed.clone();
     let options = ConnectOptions::new().keyspace("a").timeout(WAIT_TIMEOUT).connect_timeout(WAIT_TIMEOUT * 10);
     let options = options.dialer(move |endpoint| {
@@ -161,7 +162,8 @@ async fn serve_without_keyspaces(listener: TcpListener, paths: Arc<Mutex<BTreeSe
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_goes_to_a_server_that_ignores_the_selection() {
     let Some(quorate) = Quorate::find() else { return };
-    let (listener, paths) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::default());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let paths = Arc::default();
     let cli = Cli { quorate, endpoint: listener.local_addr().unwrap().to_string() };
     tokio::spawn(serve_without_keyspaces(listener, Arc::clone(&paths)));
 

@@ -24,7 +24,8 @@ struct Fleet(Cluster);
 impl Fleet {
     async fn start(flag: &str) -> Option<Self> {
         Quorate::find()?;
-        let (zones, names) = (["a", "b"].map(String::from).into(), ["busy", "quiet"]);
+        let zones = ["a", "b"].map(String::from).into();
+        let names = ["busy", "quiet"];
         let spec = ClusterSpec { zones, keyspace_listeners: names.map(String::from).into(), ..ClusterSpec::new(2) };
         let cluster = Cluster::start(spec.with_stable_leader().flag(flag)).await?;
         let admin = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();

@@ -144,8 +144,8 @@ async fn authentication_is_kept_or_turned_on() {
     let file = save(&cluster, &cli, "");
     cli.run("auth enable");
 
-    let (app, snapshot) =
-        (ConnectOptions::new().user("app", "app").timeout(WAIT_TIMEOUT), std::fs::read(&file).unwrap());
+    let app = ConnectOptions::new().user("app", "app").timeout(WAIT_TIMEOUT);
+    let snapshot = std::fs::read(&file).unwrap();
     let app = Client::connect(cluster.endpoints(), app).await.unwrap();
     let error = app.keyspace_restore("a", RestoreOptions::new(), snapshot.as_slice()).await.unwrap_err();
     assert!(error.is_permission_denied(), "{error:?}");
@@ -197,7 +197,8 @@ async fn bad_input_leaves_no_keyspace_and_no_files() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_upload_is_deleted() {
     let Some((mut cluster, cli)) = start_in_zones(&["us", "eu"]).await else { return };
-    let (snapshot, admin) = (large_snapshot(&cluster, &cli).await, connect(&cluster, 0, "default").await);
+    let snapshot = large_snapshot(&cluster, &cli).await;
+    let admin = connect(&cluster, 0, "default").await;
 
     let upload = begin(&cluster, &admin, "eu", 1, &snapshot).await;
     assert!(!has_secret(&keyspace_files(&cluster, 1)), "the upload is stored encrypted");
@@ -255,7 +256,8 @@ async fn an_encrypted_snapshot_stays_encrypted_on_an_encrypted_member() {
         std::fs::write(keys.path().join(name), [byte; 32]).unwrap();
         format!("--encryption-key-file={}", keys.path().join(name).display())
     };
-    let (member_key, file_key) = (key("member", 1), key("file", 2));
+    let member_key = key("member", 1);
+    let file_key = key("file", 2);
     let Some((mut cluster, cli)) = start(ClusterSpec::new(1).quorate_flag(&member_key)).await else { return };
     let admin = connect(&cluster, 0, "default").await;
     admin.put("key", SECRET.repeat(20_000), None).await.unwrap();

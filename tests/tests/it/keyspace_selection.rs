@@ -46,7 +46,8 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
     let admin = connect(&cluster.endpoint(0), "localhost", "root", ConnectOptions::new()).await.expect("a client");
     for name in ["a", "b"] {
         admin.keyspace_create(name, KeyspaceOptions::new().replicas(1), Some(name)).await.expect("a keyspace");
-        let (server_name, certificate) = (format!("{name}.ks.test"), format!("root@{name}"));
+        let server_name = format!("{name}.ks.test");
+        let certificate = format!("root@{name}");
         let client = connect(&cluster.endpoint(0), &server_name, &certificate, ConnectOptions::new()).await;
         client.expect("a client").put("k", format!("in {name}"), None).await.expect("a put");
     }
@@ -54,7 +55,8 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
     let holders_url = &bound[usize::from(holder.ends_with('1'))];
     // Each keyspace has one replica, so one of the two members forwards.
     for (member, bound) in bound.iter().enumerate() {
-        let (any, plain) = (&cluster.endpoint(member), ConnectOptions::new);
+        let any = &cluster.endpoint(member);
+        let plain = ConnectOptions::new;
         for (endpoint, server_name, certificate, options, expected) in [
             (any, "localhost", "root", plain(), ""),
             (any, "a.ks.test", "root@a", plain(), "in a"),

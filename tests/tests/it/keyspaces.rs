@@ -78,7 +78,8 @@ async fn a_member_without_a_replica_forwards_every_kind_of_call() {
 async fn quota_rate_limit_compaction_and_backup_belong_to_one_keyspace() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
-    let (endpoints, archive) = (cluster.endpoints(), format!("file://{}", cluster.dir().join("archive").display()));
+    let endpoints = cluster.endpoints();
+    let archive = format!("file://{}", cluster.dir().join("archive").display());
     let admin = connect(&endpoints, "default").await;
     let create = async |name, options| {
         admin.keyspace_create(name, options, None).await.expect("a keyspace");
@@ -128,8 +129,10 @@ async fn quota_rate_limit_compaction_and_backup_belong_to_one_keyspace() {
 async fn a_backup_keeps_its_timeline_through_a_restart_and_a_move() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(2).with_stable_leader()).await else { return };
-    let (endpoints, archive) = (cluster.endpoints(), cluster.dir().join("archive"));
-    let (admin, url) = (connect(&endpoints, "default").await, format!("file://{}", archive.display()));
+    let endpoints = cluster.endpoints();
+    let archive = cluster.dir().join("archive");
+    let admin = connect(&endpoints, "default").await;
+    let url = format!("file://{}", archive.display());
     admin.keyspace_create("a", KeyspaceOptions::new().replicas(1).backup_url(&url), None).await.expect("a keyspace");
     let put_and_restore = async |name: &str, keys| {
         let revision = connect(&endpoints, "a").await.put(name, "v", None).await.expect("a put").revision.to_string();
@@ -159,13 +162,15 @@ async fn a_drain_and_a_dead_member_lose_no_write_and_no_event() {
     let admin = connect(&cluster.endpoints(), "default").await;
     admin.keyspace_create("a", KeyspaceOptions::new(), None).await.expect("a keyspace");
     let before = holders(&admin, "a").await;
-    let (drained, killed) = (before[0], before[1]);
+    let drained = before[0];
+    let killed = before[1];
     // These clients begin on a member with a replica, and end up being forwarded by it.
     let client = connect(&[cluster.endpoint(drained)], "a").await;
     let mut watch = client.watch("", WatchOptions::new().prefix()).await.expect("a watch");
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn({
-        let (client, stop) = (client.clone(), Arc::clone(&stop));
+        let client = client.clone();
+        let stop = Arc::clone(&stop);
         async move {
             let mut acknowledged = Vec::new();
             for key in (0..).map(|n: u32| n.to_string()).take_while(|_| !stop.load(Relaxed)) {

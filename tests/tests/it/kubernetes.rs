@@ -315,7 +315,9 @@ impl ApiServer {
     /// kube-apiserver's compactor: the server that advances `compact_rev_key` compacts to the revision that it saw in
     /// the previous round.
     async fn compact(&self) {
-        let (mut version, mut last, mut attempt) = (0, 0, 0);
+        let mut version = 0;
+        let mut last = 0;
+        let mut attempt = 0;
         while !self.stopped() {
             sleep(Duration::from_millis(400)).await;
             match self.compact_once(self.client(attempt), &mut version, &mut last).await {
@@ -340,7 +342,8 @@ impl ApiServer {
             else {
                 panic!("no response to the get");
             };
-            (*version, *last) = (range.kvs.first().map_or(0, |kv| kv.version), now);
+            *version = range.kvs.first().map_or(0, |kv| kv.version);
+            *last = now;
             return Ok(());
         }
         let compacted = std::mem::replace(last, now);
@@ -440,19 +443,28 @@ async fn watch_caches_equal_lists_while_the_leader_dies_and_history_is_compacted
     }
     let Some(mut cluster) = Cluster::start(spec).await else { return };
     let counts = Arc::new(Counts::default());
-    let (stop, stop_caches) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let stop_caches = Arc::new(AtomicBool::new(false));
     let servers: Vec<_> = (0..cluster.len())
         .map(|first| {
             let clients = (0..cluster.len()).map(|member| cluster.client(member)).collect();
-            let (counts, stop, stop_caches) = (Arc::clone(&counts), Arc::clone(&stop), Arc::clone(&stop_caches));
-            let (complete, cache) = (watch::Sender::new(0), Mutex::default());
+            let counts = Arc::clone(&counts);
+            let stop = Arc::clone(&stop);
+            let stop_caches = Arc::clone(&stop_caches);
+            let complete = watch::Sender::new(0);
+            let cache = Mutex::default();
             Arc::new(ApiServer { clients, first, counts, stop, stop_caches, complete, cache })
         })
         .collect();
-    let (mut caches, mut others) = (JoinSet::new(), JoinSet::new());
+    let mut caches = JoinSet::new();
+    let mut others = JoinSet::new();
     for server in &servers {
         let each = || Arc::clone(server);
-        let (reflector, writer, reporter, compactor, reader) = (each(), each(), each(), each(), each());
+        let reflector = each();
+        let writer = each();
+        let reporter = each();
+        let compactor = each();
+        let reader = each();
         caches.spawn(async move { reflector.reflect().await });
         others.spawn(async move { writer.write(writer.first as u64).await });
         others.spawn(async move { reporter.write_events().await });

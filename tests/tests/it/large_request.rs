@@ -34,7 +34,8 @@ mod slow {
             ClusterSpec::new(3).on(engines).flag("--max-request-bytes=104857600").flag("--election-timeout=5000");
         let Some(mut cluster) = Cluster::start(spec).await else { return };
         let leader = cluster.wait_leader().await;
-        let (follower, absent) = ((leader + 1) % 3, (leader + 2) % 3);
+        let follower = (leader + 1) % 3;
+        let absent = (leader + 2) % 3;
         cluster.kill9(absent);
         let value = "0123456789".repeat((10 << 20) - 10);
         Client::new(&cluster.endpoint(follower), TIMEOUT).put("large", &value).await.expect("a put");

@@ -54,7 +54,8 @@ async fn assert_expires_between(client: &Client, key: &str, since: Instant, at_l
             Err(_) if since.elapsed() < at_most => continue,
             Err(status) => panic!("no response within {at_most:?}: {status}"),
         };
-        let (sent, received) = (sent - since, since.elapsed());
+        let sent = sent - since;
+        let received = since.elapsed();
         if kv.is_none() {
             assert!(received >= at_least, "{key} expired {received:?} after its last renewal, before {at_least:?}");
             return;

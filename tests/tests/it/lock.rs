@@ -74,7 +74,8 @@ impl Worker {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lock_is_exclusive_while_leaders_are_killed() {
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
-    let (holders, newest) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicI64::new(0)));
+    let holders = Arc::new(AtomicUsize::new(0));
+    let newest = Arc::new(AtomicI64::new(0));
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let is_done = Arc::new(AtomicBool::new(false));
     let mut workers = tokio::task::JoinSet::new();
@@ -109,7 +110,8 @@ async fn the_lock_is_exclusive_while_leaders_are_killed() {
 async fn a_partitioned_member_does_not_release_a_lock_later() {
     let Some(cluster) = Cluster::start(ClusterSpec::new(3).in_namespaces()).await else { return };
     let leader = cluster.wait_leader().await;
-    let (isolated, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let isolated = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let client = cluster.client(other);
     let grant = LeaseGrantRequest { ttl: 600, id: 0 };
     let lease = client.with_deadline(client.lease().lease_grant(grant)).await.expect("a grant").id;

@@ -128,7 +128,8 @@ impl Site {
 
     #[track_caller]
     fn checked(&self, commands: &str, output: Output) -> String {
-        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{commands}: {}\n{stdout}{stderr}", output.status);
         stdout.into_owned()
     }

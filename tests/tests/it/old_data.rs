@@ -106,7 +106,8 @@ async fn snapshots_of_earlier_builds_restore_on_both_engines() {
                     "-C",
                     &cluster.dir().to_string_lossy(),
                 ]);
-                let (snapshot, identity) = (snapshot_path(cluster), cluster.identity_flags(member));
+                let snapshot = snapshot_path(cluster);
+                let identity = cluster.identity_flags(member);
                 let mut args = vec!["snapshot", "restore", &snapshot, "--bump-revision=0"];
                 args.extend(identity.iter().map(String::as_str).chain(key_flag(name)));
                 quorate.run(&args).expect("a restore");
@@ -233,7 +234,8 @@ async fn describe_users(auth: &Auth, out: &mut String) {
     for role in auth.role_list(AuthRoleListRequest {}).await.expect("roles").roles {
         let perms = auth.role_get(AuthRoleGetRequest { role: role.clone() }).await.expect("a role").perm;
         for permission in perms {
-            let (key, end) = (permission.key.escape_ascii(), permission.range_end.escape_ascii());
+            let key = permission.key.escape_ascii();
+            let end = permission.range_end.escape_ascii();
             writeln!(out, "role {role}: {:?} [{key}, {end})", permission.perm_type()).expect("text");
         }
     }
@@ -329,7 +331,8 @@ async fn users_and_roles(auth: &Auth) {
     ] {
         // This fails harmlessly if the role already exists.
         let _ = auth.role_add(AuthRoleAddRequest { name: role.into() }).await;
-        let (key, range_end) = (key.as_bytes().to_vec().into(), end.as_bytes().to_vec().into());
+        let key = key.as_bytes().to_vec().into();
+        let range_end = end.as_bytes().to_vec().into();
         let perm = Some(Permission { perm_type: kind.into(), key, range_end });
         let grant = AuthRoleGrantPermissionRequest { name: role.into(), perm };
         auth.role_grant_permission(grant).await.expect("a permission");

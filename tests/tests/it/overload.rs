@@ -76,7 +76,8 @@ async fn attack(cluster: &Cluster, leader: usize) -> u64 {
     }
     attackers.spawn(read_all_at_once(Client::new(&endpoint, Duration::from_secs(2))));
     attackers.spawn(open_stalled_requests(endpoint.clone(), 200));
-    let (start, mut peak) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut peak = 0;
     while start.elapsed() < ATTACK_DURATION {
         let usage = Usage::of(cluster.pid(leader)).expect("the leader runs");
         peak = peak.max(usage.resident_bytes);

@@ -93,7 +93,8 @@ async fn a_lagging_follower_does_not_enforce_stale_auth_rules(engines: Engines) 
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
     let leader = cluster.wait_leader().await;
     let follower = (leader + 1) % 3;
-    let (endpoint, client) = (cluster.endpoint(leader), cluster.client(follower));
+    let endpoint = cluster.endpoint(leader);
+    let client = cluster.client(follower);
     let run =
         |line: &str| quorate.run(&format!("--endpoints {endpoint} {line}").split(' ').collect::<Vec<_>>()).expect(line);
     run("user add root:pw");

@@ -107,7 +107,8 @@ async fn a_leader_transfers_leadership_if_only_its_disk_is_slow(engines: Engines
     let has_transferred = || cluster.log(leader).contains("much slower than the others'");
 
     // The leader comes last, so that its disk is not the only slow one while strace attaches.
-    let (others, own) = ([slow(leader + 1), slow(leader + 2)], slow(leader));
+    let others = [slow(leader + 1), slow(leader + 2)];
+    let own = slow(leader);
     tokio::time::sleep(SLOW_FOR).await;
     assert!(!has_transferred(), "no transfer while all disks are slow");
 

@@ -142,7 +142,8 @@ async fn watches_leases_locks_and_elections_stay_in_their_namespace() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
     let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start --namespace n/");
-    let (direct, client) = (connect(&cluster.endpoints()).await, proxy.client().await);
+    let direct = connect(&cluster.endpoints()).await;
+    let client = proxy.client().await;
     let mut watch = client.watch("", WatchOptions::new().prefix()).await.unwrap();
     let session = client.session(60).await.unwrap();
     let lease = session.lease();
@@ -152,7 +153,8 @@ async fn watches_leases_locks_and_elections_stay_in_their_namespace() {
     assert_eq!((&first.key[..], first.value.len()), (&b"inside"[..], 1 << 20));
     assert_eq!(client.lease_time_to_live(lease).await.unwrap().unwrap().keys, [b"inside"]);
 
-    let (locks, elections) = (client.lock_service(), client.election_service());
+    let locks = client.lock_service();
+    let elections = client.election_service();
     let key = locks.lock(LockRequest { name: "lock".into(), lease }).await.unwrap().key;
     let leader =
         elections.campaign(CampaignRequest { name: "vote".into(), lease, value: "1".into() }).await.unwrap().leader;
@@ -176,7 +178,8 @@ async fn browsing_stays_in_the_namespace() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
     let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start --namespace n/");
-    let (direct, client) = (connect(&cluster.endpoints()).await, proxy.client().await);
+    let direct = connect(&cluster.endpoints()).await;
+    let client = proxy.client().await;
     for key in ["a", "n/a/1", "n0"] {
         direct.put(key, "", None).await.unwrap();
     }

@@ -58,7 +58,8 @@ mod slow {
         for first in (0..restarts).step_by(RESTARTS_PER_CLUSTER) {
             let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(Engines::Mixed)).await else { return };
             let clients = Clients::start(&cluster, None).await;
-            let (calls, end) = (clients.calls.clone(), restarts.min(first + RESTARTS_PER_CLUSTER));
+            let calls = clients.calls.clone();
+            let end = restarts.min(first + RESTARTS_PER_CLUSTER);
             for restart in first..end {
                 restart_and_wait(&mut cluster, &clients, restart % 3).await;
             }
@@ -186,7 +187,8 @@ impl Clients {
         let endpoints: Vec<String> = (0..cluster.len()).map(endpoint).collect();
         let client = Client::connect(&endpoints, ConnectOptions::new()).await.expect("endpoints");
         let history = Arc::new(History::default());
-        let (stop, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let calls = Arc::new(AtomicUsize::new(0));
         let granted = client.lease_grant(5).await.expect("a lease");
         client.put("held", "", PutOptions::new().lease(granted.id)).await.expect("a key with a lease");
         let lease = client.lease_keep_alive(granted.id).await.expect("the lease is kept alive");
@@ -217,7 +219,8 @@ impl Clients {
 
     /// Waits until `calls` more requests have succeeded.
     async fn wait_progress(&self, calls: usize) {
-        let (before, deadline) = (self.calls.load(Ordering::Relaxed), Instant::now() + WAIT_TIMEOUT);
+        let before = self.calls.load(Ordering::Relaxed);
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.calls.load(Ordering::Relaxed) < before + calls {
             assert!(Instant::now() < deadline, "no progress within {WAIT_TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -271,7 +274,8 @@ async fn collect(mut watch: quorate_client::Watch) -> BTreeMap<i64, String> {
     loop {
         let batch = watch.next().await.expect("the watch stays open").expect("events");
         for event in batch.events {
-            let (revision, value) = (event.kv.mod_revision, text(&event.kv.value));
+            let revision = event.kv.mod_revision;
+            let value = text(&event.kv.value);
             let last = seen.last_key_value().map_or(0, |(revision, _)| *revision);
             assert!(revision > last, "an event of revision {revision} after one of {last}");
             if event.kv.key == END.as_bytes() {
@@ -337,7 +341,8 @@ impl Worker {
     }
 
     fn next_op(&self, random: &mut SmallRng, key: usize, count: usize) -> Op {
-        let (name, value) = (format!("rolling/{key}"), format!("{}-{count}", self.number));
+        let name = format!("rolling/{key}");
+        let value = format!("{}-{count}", self.number);
         match random.random_range(0..10) {
             0..4 => Op::Put { key: name, value },
             4..6 => Op::Cas { key: name, expected: self.last_seen[key], value },

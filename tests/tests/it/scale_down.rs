@@ -104,7 +104,8 @@ async fn a_failed_drain_cancels_only_the_drains_that_the_command_started() {
 
 async fn remove_the_leader_through_itself(cluster: Cluster) {
     let leader = cluster.wait_leader().await;
-    let (kept, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let kept = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let removed = scale_down(&cluster, leader, &format!("1 --keep m{kept}")).unwrap();
     assert_eq!(removed, [format!("m{other}"), format!("m{leader}")]);
     client(&cluster, kept).await.put("key", "value", None).await.unwrap();

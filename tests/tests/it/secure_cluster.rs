@@ -27,7 +27,8 @@ struct Home {
 
 impl Home {
     fn new() -> Option<Self> {
-        let (quorate, network) = (Quorate::find()?, format!("127.{}.201.", 1 + std::process::id() % 250));
+        let quorate = Quorate::find()?;
+        let network = format!("127.{}.201.", 1 + std::process::id() % 250);
         Some(Self { shells: Vec::new(), dir: scratch_dir().unwrap(), quorate, network })
     }
 

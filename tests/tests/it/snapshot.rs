@@ -435,7 +435,8 @@ async fn a_large_snapshot_is_streamed_with_little_memory() {
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("the peak is reset");
     let writer = Writer::start(cluster.client(0), "during");
     let mut stream = client.maintenance().snapshot(SnapshotRequest {}).await.expect("a snapshot").into_inner();
-    let (mut received, mut last) = (0, None);
+    let mut received = 0;
+    let mut last = None;
     while let Some(chunk) = stream.message().await.expect("a chunk") {
         received += chunk.blob.len();
         // Read more slowly than the disk, so that the server must apply backpressure.

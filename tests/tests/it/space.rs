@@ -136,7 +136,8 @@ async fn an_exceeded_quota_rejects_only_requests_that_need_space() {
 async fn a_leader_over_its_quota_rejects_forwarded_writes() {
     with_cluster(ClusterSpec::new(3).quorate_flag("--wal-segment-bytes=4194304"), async |mut cluster| {
         let leader = cluster.wait_leader().await;
-        let (small, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let small = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         cluster.kill9(small);
         cluster.restart_with(small, &[&format!("--quota-backend-bytes={QUOTA}")]);
         cluster.wait_serving().await;
@@ -229,7 +230,8 @@ async fn alarms_are_set_and_cleared_by_request_for_any_member() {
             let response = client.with_deadline(client.maintenance().alarm(request)).await.expect("a response");
             response.alarms.into_iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect::<Vec<_>>()
         };
-        let (no_space, corrupt) = (AlarmType::Nospace as i32, AlarmType::Corrupt as i32);
+        let no_space = AlarmType::Nospace as i32;
+        let corrupt = AlarmType::Corrupt as i32;
         // etcd 3.4 would raise an alarm of type NONE.
         if !status(&client).await.version.starts_with("3.4.") {
             assert_eq!(send_alarm(AlarmAction::Activate, own_id, AlarmType::None).await, []);

@@ -151,7 +151,9 @@ async fn probes_report_a_rebuild_and_switch_over_without_a_gap() {
 
 /// Starts a member whose only peer does not exist. Returns it with its metrics address.
 fn start_alone(server: &Server, dir: &Path, state: &str) -> (Process, String) {
-    let (peer, other, metrics) = (free_address(), free_address(), free_address());
+    let peer = free_address();
+    let other = free_address();
+    let metrics = free_address();
     let mut command = server.command();
     command
         .args(["--name=m0", &format!("--data-dir={}", dir.join(state).display())])

@@ -44,12 +44,14 @@ fn etcdctls(cluster: &SecureCluster) -> Vec<Etcdctl> {
 
 /// Runs etcdctl with the certificate `name`.
 fn run_as(cluster: &SecureCluster, ctl: &Etcdctl, name: &str, args: &[&str]) -> anyhow::Result<String> {
-    let (ca, files) = (cluster.file("ca.pem"), pair(cluster, name));
+    let ca = cluster.file("ca.pem");
+    let files = pair(cluster, name);
     ctl.run(&[&credentials(&ca, &files)[..], args].concat())
 }
 
 fn wait_serving(cluster: &SecureCluster, ctl: &Etcdctl, name: &str) {
-    let (ca, files) = (cluster.file("ca.pem"), pair(cluster, name));
+    let ca = cluster.file("ca.pem");
+    let files = pair(cluster, name);
     cluster.eventually(ctl, &[&credentials(&ca, &files)[..], &["put", "ready", "yes"]].concat());
 }
 
@@ -66,7 +68,8 @@ async fn connect(cluster: &SecureCluster, tls: TlsOptions) -> Client {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_valid_client_certificates_are_accepted() {
     let mut cluster = single(&[]);
-    let (expired, mallory) = (cluster.ca.issue_expired("eve", &[]), cluster.ca.issue("mallory", &[]));
+    let expired = cluster.ca.issue_expired("eve", &[]);
+    let mallory = cluster.ca.issue("mallory", &[]);
     cluster.write(&expired, "expired");
     cluster.write(&mallory, "mallory");
     cluster.write(&Ca::new("foreign").issue("alice", &[]), "foreign");
@@ -80,7 +83,8 @@ async fn only_valid_client_certificates_are_accepted() {
     if ctls.is_empty() {
         return;
     }
-    let (ca, files) = (cluster.file("ca.pem"), pair(&cluster, "alice"));
+    let ca = cluster.file("ca.pem");
+    let files = pair(&cluster, "alice");
     let identity = ["--cert", &files[0], "--key", &files[1]];
     let bad = ["expired", "foreign", "mallory"].map(|name| pair(&cluster, name));
     for ctl in ctls {
@@ -304,7 +308,8 @@ fn set_member_flags(cluster: &mut SecureCluster, member: usize, peer_identity: &
 /// Writes through the first of `members` and reads the value back through each of them.
 fn check_agreement(cluster: &SecureCluster, ctl: &Etcdctl, members: &[usize], value: &str) {
     let via = |member: usize| ctl.with_endpoints(&[cluster.endpoint(member)]);
-    let (ca, files) = (cluster.file("ca.pem"), pair(cluster, "alice"));
+    let ca = cluster.file("ca.pem");
+    let files = pair(cluster, "alice");
     let credentials = credentials(&ca, &files);
     cluster.eventually(&via(members[0]), &[&credentials[..], &["put", "agreed", value]].concat());
     for &member in members {
@@ -344,7 +349,8 @@ async fn a_peer_with_a_certificate_from_another_ca_is_rejected() {
         wait_for_foreign_peer(&cluster);
     }
     // The rejected member has no leader, so linearizable reads fail there.
-    let (ca, files) = (cluster.file("ca.pem"), pair(&cluster, "alice"));
+    let ca = cluster.file("ca.pem");
+    let files = pair(&cluster, "alice");
     let args = [&credentials(&ca, &files)[..], &["--command-timeout", "2s", "get", "agreed"]].concat();
     assert!(ctl.with_endpoints(&[cluster.endpoint(2)]).run(&args).is_err());
     cluster.kill9(2);
@@ -392,7 +398,8 @@ async fn a_running_cluster_changes_its_peers_from_plain_to_tls() {
         cluster.spawn(member);
         check_agreement(&cluster, &ctl, &[member, (member + 1) % 3], "dials by TLS");
     }
-    let (ca, files) = (cluster.file("ca.pem"), pair(&cluster, "alice"));
+    let ca = cluster.file("ca.pem");
+    let files = pair(&cluster, "alice");
     for member in 0..3 {
         let list = cluster.eventually(&ctl, &[&credentials(&ca, &files)[..], &["member", "list"]].concat());
         let line = list.lines().find(|line| line.contains(&format!("m{member},"))).expect("the member");
@@ -471,7 +478,8 @@ async fn auto_tls_encrypts_without_any_file() {
     cluster.eventually(&ctl, &[&skip_verify[..], &["put", "k", "v"]].concat());
     let read =
         |member: usize| std::fs::read(cluster.dir().join(format!("m{member}/fixtures/client/cert.pem"))).unwrap();
-    let (first, other) = (read(0), read(1));
+    let first = read(0);
+    let other = read(1);
     assert_ne!(first, other);
     cluster.kill9(0);
     cluster.spawn(0);
@@ -538,7 +546,8 @@ fn the_manuals_tls_recipes_work() {
         .env("PATH", format!("{}:{path}", server.binary().parent().unwrap().display()))
         .output()
         .unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && stdout.ends_with("hello\n"), "{stdout}{stderr}");
 }
 
@@ -564,7 +573,8 @@ fn endpoints_may_be_unix_sockets() {
     cluster.omit_listen_client_urls();
     cluster.spawn_all();
     cluster.wait_healthy(0);
-    let (ca, files) = (cluster.file("ca.pem"), pair(&cluster, "alice"));
+    let ca = cluster.file("ca.pem");
+    let files = pair(&cluster, "alice");
     let tls = credentials(&ca, &files);
     for (endpoint, extra_flags) in [
         (format!("unix://{plain}"), &[][..]),

@@ -199,7 +199,8 @@ async fn canceled_calls_and_late_or_empty_frames_keep_the_connection_open() {
     for address in &servers.addresses {
         let mut client = RawClient::connect(address);
         let watch = client.open("Watch/Watch");
-        let (mut canceled, mut late) = (Vec::new(), Vec::new());
+        let mut canceled = Vec::new();
+        let mut late = Vec::new();
         for _ in 0..3000 {
             let (stream, headers) = client.headers("KV/Range");
             canceled.extend(
@@ -265,7 +266,8 @@ async fn a_stopping_member_keeps_reading_after_its_final_goaway() {
 
 /// Sends `request` and half-closes, like `nc -N`. Returns the head and the body of the response.
 fn probe(address: &str, request: &str) -> (String, Vec<u8>) {
-    let (mut stream, mut response) = (connect(address), Vec::new());
+    let mut stream = connect(address);
+    let mut response = Vec::new();
     stream.write_all(request.as_bytes()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     stream.read_to_end(&mut response).unwrap();
@@ -325,7 +327,9 @@ async fn a_connection_closed_by_a_limit_is_logged_and_counted() {
 async fn one_port_serves_http_and_https() {
     let Some(quorate) = Quorate::find() else { return };
     for schemes in [["http", "https"], ["https", "http"]] {
-        let (dir, ca, address) = (tempfile::tempdir().unwrap(), Ca::new("ca"), free_address());
+        let dir = tempfile::tempdir().unwrap();
+        let ca = Ca::new("ca");
+        let address = free_address();
         let files = ca.issue("server", &["127.0.0.1"]).write(dir.path(), "server");
         let urls = schemes.map(|scheme| format!("{scheme}://{address}")).join(",");
         let mut command = program(quorate.binary());

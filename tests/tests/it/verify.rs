@@ -87,7 +87,8 @@ async fn a_flipped_bit_is_found_in_every_kind_of_file(engines: Engines) {
             found += 1;
             assert_eq!(output.status.code(), Some(1), "{name} at {offset}: {output:?}");
             assert!(!json.contains(r#""faultCount":0"#), "{json}");
-            let (is_log, is_redb) = (name.starts_with("wal"), name == "engine.redb");
+            let is_log = name.starts_with("wal");
+            let is_redb = name == "engine.redb";
             assert!(
                 json.contains(if name.starts_with("engine") { "engine." } else { &name }),
                 "{name} at {offset}: {json}"

@@ -107,7 +107,9 @@ async fn prev_kv_in_a_transaction_is_the_value_from_before_it(engines: Engines) 
             .into_iter()
             .map(|event| (event.r#type, event.kv.expect("a key").key, event.prev_kv.map(|before| before.value)))
             .collect();
-        let (first, second, old) = (bytes("k/1"), bytes("k/2"), Some(bytes("old")));
+        let first = bytes("k/1");
+        let second = bytes("k/2");
+        let old = Some(bytes("old"));
         let expected = [(0, first.clone(), old.clone()), (0, second.clone(), None), (1, first, old), (1, second, None)];
         assert_eq!(seen, expected);
     }
@@ -121,7 +123,8 @@ async fn write(cluster: &Cluster, clients: &[Client], count: usize) -> BTreeMap<
         if written.len() == count {
             break;
         }
-        let (key, value) = (format!("watch/{}", number % 5), format!("{number}"));
+        let key = format!("watch/{}", number % 5);
+        let value = format!("{number}");
         match clients[current].put(&key, &value).await {
             Ok(revision) => {
                 written.insert(revision, (key, value));

@@ -39,7 +39,8 @@ impl Plan {
         let config = Config { data_dir: scratch.path().join("data"), ..Config::default() };
         let env: Arc<dyn Env> = Arc::new(OsEnv::new());
         let _lock = quorate_node::claim(&config, env.as_ref())?;
-        let (temporary, total) = (Keyring::new(MasterKey::new(rand::random())), self.replayer.bytes());
+        let temporary = Keyring::new(MasterKey::new(rand::random()));
+        let total = self.replayer.bytes();
         let mut progress = |done| progress(done, total);
         let begin = |header: &[u8]| BaseInstall::new(&config, Some(&temporary), env.clone(), header);
         let Replayed { replay, damaged_bases, .. } = self.replayer.run(begin, keyring, &mut progress).await?;

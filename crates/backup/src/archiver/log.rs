@@ -101,7 +101,8 @@ impl<'a> LogWriter<'a> {
             Some(tail) => tail,
             none => {
                 let tail = none.insert(find_tail(context).await?);
-                let (url, timeline) = (context.options.url.to_string(), tail.timeline.to_string());
+                let url = context.options.url.to_string();
+                let timeline = tail.timeline.to_string();
                 tracing::info!(url, timeline, "archiving writes");
                 *context.expected.lock() = Some(Expected::new(tail));
                 self.started.send_replace(tail.segment.map(|_| tail.timeline));

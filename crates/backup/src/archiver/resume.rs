@@ -30,7 +30,8 @@ impl Tail {
 }
 
 pub(super) async fn own_timeline(context: &Context) -> Result<Option<Tail>> {
-    let (location, own) = (&context.location, context.source.data_dir_ids());
+    let location = &context.location;
+    let own = context.source.data_dir_ids();
     for timeline in timelines(location).await?.into_iter().rev().filter(|id| id.cluster == context.node.cluster_id()) {
         let members = members(location, timeline).await?;
         if !own.is_disjoint(&members) {

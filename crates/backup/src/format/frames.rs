@@ -57,7 +57,8 @@ impl FrameWriter {
     }
 
     fn push_stored(&mut self, content: &[u8]) -> Result<()> {
-        let (length, hash) = (content.len() as u64, chain(&self.hash, content));
+        let length = content.len() as u64;
+        let hash = chain(&self.hash, content);
         self.hash = hash;
         [&length.to_be_bytes()[..], &(!length).to_be_bytes(), content, &hash]
             .into_iter()

@@ -239,8 +239,10 @@ impl Evaluator<'_> {
 
     fn quorum(&mut self) {
         let voters = self.observation.members.iter().filter(|member| !member.is_learner);
-        let (up, total) = (voters.clone().filter(|member| member.liveness == Liveness::Up).count(), voters.count());
-        (self.measurements.voters_up, self.measurements.voters) = (up, total);
+        let up = voters.clone().filter(|member| member.liveness == Liveness::Up).count();
+        let total = voters.count();
+        self.measurements.voters_up = up;
+        self.measurements.voters = total;
         let Some(error) = &self.observation.quorum_error else { return };
         let (message, remedy) = if self.observation.members.is_empty() {
             (

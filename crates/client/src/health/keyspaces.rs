@@ -37,7 +37,8 @@ impl Evaluator<'_> {
         {
             let affected: Vec<_> = keyspaces.iter().filter(|it| it.state == state && !is_explained(it)).collect();
             let Some(first) = affected.first() else { continue };
-            let (name, problems) = (&first.name, first.problems.join(", "));
+            let name = &first.name;
+            let problems = first.problems.join(", ");
             let message = match affected.len() {
                 1 => format!("keyspace {name} is {state}: {problems}"),
                 count => format!("{count} keyspaces are {state}, such as {name}: {problems}"),

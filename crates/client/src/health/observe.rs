@@ -86,7 +86,8 @@ impl Client {
         fallbacks.retain(|endpoint| !urls.iter().any(|url| self.is_same_endpoint(url, endpoint)));
         let mut results = join_all(urls.iter().chain(&fallbacks).map(|url| self.probe_endpoint(url))).await;
         let fallback_results = results.split_off(urls.len());
-        let (mut probes, mut failures) = (Vec::new(), Vec::new());
+        let mut probes = Vec::new();
+        let mut failures = Vec::new();
         for (url, result) in urls.into_iter().zip(results) {
             match result {
                 Ok(probe) => probes.push(probe),
@@ -128,8 +129,10 @@ impl Client {
 
     async fn probe_endpoint(&self, url: &str) -> Result<Probe, Error> {
         let client = self.at(url)?;
-        let (maintenance, cluster) = (client.maintenance(), client.cluster());
-        let (quorate, diagnostics) = (client.quorate(), client.diagnostics());
+        let maintenance = client.maintenance();
+        let cluster = client.cluster();
+        let quorate = client.quorate();
+        let diagnostics = client.diagnostics();
         let status = async {
             let status = maintenance.status(StatusRequest {}).await?;
             let read_error = client.check_quorum(&status).await;
@@ -199,11 +202,13 @@ fn observe_member(member: &Member, best: &Probe, probes: &[Probe], failure: Opti
     // respond.
     if let Some(peer) = as_peer.filter(|peer| !peer.engine.is_empty()) {
         observed.liveness = Liveness::Up;
-        (observed.committed_index, observed.applied_index) = (peer.committed_index, peer.applied_index);
+        observed.committed_index = peer.committed_index;
+        observed.applied_index = peer.applied_index;
         observed.errors = without_alarms(&peer.errors);
     } else if let Some(Probe { status, .. }) = direct {
         observed.liveness = Liveness::Up;
-        (observed.committed_index, observed.applied_index) = (status.raft_index, status.raft_applied_index);
+        observed.committed_index = status.raft_index;
+        observed.applied_index = status.raft_applied_index;
         observed.errors = without_alarms(&status.errors);
     } else if let Some(reason) = as_peer.map(|peer| peer.errors.join(", ")).or(failure.map(Error::to_string)) {
         observed.liveness = Liveness::Down(reason);

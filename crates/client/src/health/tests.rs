@@ -12,12 +12,18 @@ const DAY: i64 = 86_400;
 /// Three voters, `a` leading, with every value just short of its default warning threshold.
 fn healthy() -> Observation {
     let mut disk = DiskUsage::default();
-    (disk.directory, disk.used_bytes, disk.free_bytes) = ("data".into(), 800, 200);
+    disk.directory = "data".into();
+    disk.used_bytes = 800;
+    disk.free_bytes = 200;
     let mut certificate = CertificateExpiry::default();
-    (certificate.side, certificate.not_after) = ("peer".into(), NOW + 30 * DAY);
+    certificate.side = "peer".into();
+    certificate.not_after = NOW + 30 * DAY;
     let mut report = MemberReportResponse::default();
-    (report.quota_used_bytes, report.quota_bytes, report.fsync_latency_micros) = (800, 1000, 500_000);
-    (report.disks, report.certificates) = (vec![disk], vec![certificate]);
+    report.quota_used_bytes = 800;
+    report.quota_bytes = 1000;
+    report.fsync_latency_micros = 500_000;
+    report.disks = vec![disk];
+    report.certificates = vec![certificate];
     let member = |(id, name): (u64, &str)| MemberObservation {
         id,
         name: name.into(),
@@ -124,7 +130,8 @@ fn each_problem_has_a_severity_and_a_summary() {
         (
             |o| {
                 let certificate = &mut report(o).certificates[0];
-                (certificate.is_ca, certificate.not_after) = (true, NOW - 1);
+                certificate.is_ca = true;
+                certificate.not_after = NOW - 1;
             },
             "CRITICAL member b has a peer CA certificate that has expired",
         ),
@@ -184,7 +191,9 @@ fn named_keyspaces_are_summarized_by_state() {
     let states = [("default", "degraded"), ("a", "moving"), ("b", "degraded"), ("c", "degraded"), ("d", "unavailable")];
     let keyspaces = states.map(|(name, state)| {
         let mut keyspace = KeyspaceStatus::default();
-        (keyspace.name, keyspace.state, keyspace.problems) = (name.into(), state.into(), vec!["cause".into()]);
+        keyspace.name = name.into();
+        keyspace.state = state.into();
+        keyspace.problems = vec!["cause".into()];
         keyspace
     });
     let findings =

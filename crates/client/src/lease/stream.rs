@@ -79,7 +79,8 @@ impl SharedStream {
         }
         let (renewals, queued) = mpsc::channel(RENEWALS_MAX);
         let stream = Arc::new(Stream { renewals, endpoint: Arc::default() });
-        let (transport, endpoint) = (transport.clone(), stream.endpoint.clone());
+        let transport = transport.clone();
+        let endpoint = stream.endpoint.clone();
         tokio::spawn(Driver { transport, endpoint, queued, in_flight: VecDeque::new() }.run(deadline));
         *current = Arc::downgrade(&stream);
         stream

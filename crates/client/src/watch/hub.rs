@@ -283,7 +283,8 @@ impl Hub {
 
     fn open(&mut self) {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-        let (transport, timeout) = (self.transport.clone(), self.attempt_timeout());
+        let transport = self.transport.clone();
+        let timeout = self.attempt_timeout();
         let requests = ReceiverStream::new(requests);
         let opened = async move { transport.bidirectional(Watches::WATCH, requests, timeout).await };
         self.stream_state = StreamState::Opening(Box::pin(opened), sender);

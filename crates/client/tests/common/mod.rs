@@ -66,7 +66,8 @@ impl Cluster {
 
     /// Like [`start`](Self::start), with extra server flags.
     pub async fn start_with(size: usize, flags: &[&str]) -> Option<Cluster> {
-        let (words, directory) = (server_command()?, tempfile::tempdir().unwrap());
+        let words = server_command()?;
+        let directory = tempfile::tempdir().unwrap();
         let members = Member::start_cluster(directory.path(), size, || {
             let mut command = program(words[0].as_ref());
             command.args(&words[1..]).args(flags);

@@ -72,7 +72,9 @@ fn changes(auth: &AuthState, command: &AuthCommand) -> Result<Vec<SystemChange>,
                 Some(_) => return Err(Rejection::AuthOldRevision),
                 None => return Err(Rejection::AuthFailed),
             }
-            let (user, token, credentials_revision) = (user.clone(), *token, *credentials_revision);
+            let user = user.clone();
+            let token = *token;
+            let credentials_revision = *credentials_revision;
             Ok(vec![SystemChange::TokenAssign { user, token, credentials_revision }])
         }
     }

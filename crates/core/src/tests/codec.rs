@@ -202,7 +202,8 @@ fn golden_callers() {
 
 #[test]
 fn golden_auth_commands() {
-    let (user, role) = (String::from("ann"), String::from("r"));
+    let user = String::from("ann");
+    let role = String::from("r");
     let hash = PasswordHash::new("$h");
     let range = KeyRange::Interval { start: key("a"), end: key("b") };
     let permission = Permission { range: range.clone(), access: Access::ReadWrite };

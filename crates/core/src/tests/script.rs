@@ -116,7 +116,8 @@ fn show_range(view: &MemoryView, request: &RangeRequest) -> String {
 
 fn stream(view: &MemoryView, tokens: &mut Tokens) -> String {
     let Op::Range(mut request) = tokens.range_op() else { unreachable!() };
-    let (keys_max, bytes_max) = (tokens.number() as usize, tokens.number() as usize);
+    let keys_max = tokens.number() as usize;
+    let bytes_max = tokens.number() as usize;
     tokens.range_options(&mut request);
     let mut cursor = match RangeCursor::new(view, &request) {
         Ok(cursor) => cursor,
@@ -181,7 +182,8 @@ fn show_range_reply(reply: &RangeReply) -> String {
 
 fn show_kv(kv: &KeyValue) -> String {
     let lease = if kv.lease.is_some() { format!(" l{}", kv.lease) } else { String::new() };
-    let (key, value) = (text(&kv.key), text(&kv.value));
+    let key = text(&kv.key);
+    let value = text(&kv.value);
     format!("{key}={value} c{} m{} v{}{lease}", kv.create_revision, kv.mod_revision, kv.version)
 }
 

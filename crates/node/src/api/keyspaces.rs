@@ -114,7 +114,8 @@ impl Node {
         self.check_manager()?;
         self.fleet().check_members_allow(&settings).await?;
         let mut request = KeyspaceUpdateRequest::default();
-        (request.name, request.settings) = (name.to_owned(), Some(settings));
+        request.name = name.to_owned();
+        request.settings = Some(settings);
         self.fleet().submit(Kind::Update(request)).await?;
         self.status_of(name).await
     }
@@ -160,7 +161,8 @@ impl Node {
     pub async fn set_draining(&self, id: MemberId, is_draining: bool) -> Result<MemberDrainResponse, KeyspaceError> {
         self.check_manager()?;
         let mut request = MemberDrainRequest::default();
-        (request.member_id, request.cancel) = (id.get(), !is_draining);
+        request.member_id = id.get();
+        request.cancel = !is_draining;
         self.refresh_catalog().await;
         let was_draining = self.fleet().catalog()?.is_drained_by_operator(id.get());
         self.fleet().submit(Kind::Drain(request)).await?;

@@ -148,7 +148,8 @@ impl Node {
         let group = self.group();
         let urls = membership::members(group)?.into_iter().find(|m| m.id.get() == leader).map(|m| m.peer_urls);
         let request = PeerRequest::MemberChange(pb::MemberChange { change: Some(change) });
-        let (connect_timeout, timeout) = (group.options.raft.election, group.options.write_timeout);
+        let connect_timeout = group.options.raft.election;
+        let timeout = group.options.write_timeout;
         let response = group
             .peers()
             .call_once(leader, &urls.unwrap_or_default(), group.state.group, request, connect_timeout, timeout)

@@ -217,7 +217,8 @@ impl<'a> CatalogEdit<'a> {
 impl Catalog {
     /// The next version.
     pub fn edited(&self, change: impl FnOnce(&mut CatalogEdit)) -> Self {
-        let (mut edit, mut rows) = (CatalogEdit::new(self), (*self.rows).clone());
+        let mut edit = CatalogEdit::new(self);
+        let mut rows = (*self.rows).clone();
         change(&mut edit);
         rows.extend(edit.finish().into_iter().flat_map(|change| change.rows).map(|row| (row.id, row.value)));
         rows.retain(|_, value| !value.is_empty());

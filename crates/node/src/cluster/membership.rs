@@ -141,7 +141,8 @@ impl QueuedChange {
 
     /// Returns `None` if another change is in progress.
     async fn attempt(&self) -> Result<Option<ChangeOutcome>, Error> {
-        let (group, config) = (&self.group, &self.config);
+        let group = &self.group;
+        let config = &self.config;
         // The checks read the applied membership, so it must be current.
         group.linearize().await?;
         let index = match self.change.clone() {
@@ -251,7 +252,8 @@ async fn remove(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, 
 
 /// A named keyspace that would have no quorum without this member. Leader only.
 pub(crate) fn dependent_keyspace(group: &Group, config: &Config, id: u64) -> Result<Option<String>, Error> {
-    let (is_active, working) = (active(group, config), group.working_replicas.lock().clone());
+    let is_active = active(group, config);
+    let working = group.working_replicas.lock().clone();
     let is_available = |replica: &Replica| is_active(replica.member_id) && working.contains(&replica.id);
     Ok(Catalog::decode(group.state.store.catalog())?.depending_on(id, is_available).map(str::to_owned))
 }
@@ -602,7 +604,8 @@ mod tests {
     async fn a_member_that_was_half_removed_is_gone_after_the_next_change() {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let nodes = start_two(&dirs).await;
-        let (group, other) = (nodes[1].group(), nodes[0].member_id().get());
+        let group = nodes[1].group();
+        let other = nodes[0].member_id().get();
         let queued = group.changing.lock().await;
         {
             // Simulate a leader that fails between the two steps.
@@ -630,7 +633,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn promotion_waits_for_a_change_in_progress() {
-        let (dirs, urls) = ([tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()], free_urls());
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let urls = free_urls();
         let first = Node::start(config(&dirs[0], &urls[0], &urls[..1])).await.unwrap();
         first.wait_ready().await.unwrap();
         let added = first.member_add(vec![urls[1].clone()], false).await.unwrap().body.0.id.get();
@@ -663,7 +667,8 @@ mod tests {
     async fn a_member_republishes_attributes_overwritten_by_a_tombstone() {
         let dir = tempfile::tempdir().unwrap();
         let node = start_alone(&dir).await;
-        let (group, me) = (node.group(), node.member_id());
+        let group = node.group();
+        let me = node.member_id();
         // The tombstone was proposed before the leader applied the member's attributes.
         let attributes = MemberAttributes::default();
         group.write(Command::MemberPublish { member: me, attributes }).await.unwrap();

@@ -57,7 +57,8 @@ mod tests {
     #[test]
     fn a_job_overtakes_the_backlog_of_another_keyspace() {
         let busy = Permits::new(1);
-        let (quiet, running) = (busy.share(), busy.try_acquire());
+        let quiet = busy.share();
+        let running = busy.try_acquire();
         let mut waiting = [&busy, &busy, &quiet].map(|permits| permits.acquire().boxed());
         let mut poll = || waiting.each_mut().map(|job| job.now_or_never().is_some());
         assert_eq!(poll(), [false; 3]);

@@ -53,7 +53,8 @@ mod tests {
 
     #[test]
     fn clones_see_the_latest_stage() {
-        let (progress, seen) = (StartProgress::default(), StartProgress::default());
+        let progress = StartProgress::default();
+        let seen = StartProgress::default();
         assert_eq!(seen.stage(), StartStage::Opening, "the initial stage");
         let seen = progress.clone();
         for stage in StartStage::ALL {

@@ -21,7 +21,8 @@ impl Fleet {
     /// Commits the changes that `change` makes to the current catalog.
     pub async fn edit(&self, change: impl FnOnce(&mut CatalogEdit) -> Result<(), KeyspaceError>) -> Edited {
         let editing = self.editing.clone().lock_owned().await;
-        let (cluster, role) = (self.cluster(), self.cluster().role());
+        let cluster = self.cluster();
+        let role = self.cluster().role();
         if role.is_leader {
             cluster.linearize().await?;
         }

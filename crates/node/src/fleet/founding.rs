@@ -25,7 +25,8 @@ pub(super) async fn write_first_entry(log: &GroupLog, founders: &[Replica]) -> R
 
 /// Founders campaign in turn, until there is a leader. The first waits only for the others to create their replicas.
 pub(super) async fn wait_for_turn(group: &Group, rank: u32) {
-    let (timing, mut role) = (&group.options.raft, group.raft.role());
+    let timing = &group.options.raft;
+    let mut role = group.raft.role();
     let delay = if group.raft.is_sole_voter() { Duration::ZERO } else { timing.heartbeat + timing.election * 2 * rank };
     // A timeout is this founder's turn.
     let _ = tokio::time::timeout(delay, role.wait_for(|role| role.leader.is_some())).await;

@@ -51,7 +51,8 @@ async fn set_up(group: &Group, root_password_hash: &[u8]) -> Result<(), Error> {
         return Ok(());
     }
     if !root_password_hash.is_empty() {
-        let (user, role) = (ROOT_USER.to_owned(), ROOT_ROLE.to_owned());
+        let user = ROOT_USER.to_owned();
+        let role = ROOT_ROLE.to_owned();
         let password = Some(PasswordHash::new(&String::from_utf8_lossy(root_password_hash)));
         let auth = store.auth();
         let commands = [

@@ -24,7 +24,8 @@ pub(super) fn eligible<'a>(
 
 /// Explains why the keyspace cannot have all its replicas, if it cannot.
 pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Result<(), String> {
-    let (wanted, available) = (settings::replicas_wanted(record), eligible(record, catalog, survey).count());
+    let wanted = settings::replicas_wanted(record);
+    let available = eligible(record, catalog, survey).count();
     if available >= wanted {
         return Ok(());
     }

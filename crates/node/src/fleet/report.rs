@@ -65,7 +65,8 @@ fn log_end(log: &GroupLog) -> Option<LogPosition> {
 }
 
 fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<ReplicaReport, Error> {
-    let (group, role) = (&replica.group, replica.group.role());
+    let group = &replica.group;
+    let role = replica.group.role();
     let store = &group.state.store;
     let listed = catalog.get(group.state.group.get()).and_then(|it| it.replicas.iter().find(|it| it.id == replica.id));
     let is_retired = listed.is_some_and(|listed| listed.state() == ReplicaState::Retired);
@@ -95,7 +96,8 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
 
 fn leadership(group: &Group, config: &Config) -> Result<Leadership, Error> {
     let stored = group.state.store.membership();
-    let (is_active, matching) = (membership::active(group, config), group.raft.matching());
+    let is_active = membership::active(group, config);
+    let matching = group.raft.matching();
     let membership_index = raft::membership_index(&stored)?;
     let needed = group.raft.last_index().saturating_sub(LAG_ENTRIES_MAX).max(membership_index);
     let members = raft::members_of(&stored)?.into_iter().map(|member| {

@@ -77,13 +77,16 @@ impl Fleet {
 
     /// Uses a dedicated connection, because a slow request would make the shared one time out.
     pub async fn call(&self, member: u64, request: Kind) -> Result<pb::Response, Error> {
-        let (peers, options) = (self.cluster().peers(), &self.cluster().options);
+        let peers = self.cluster().peers();
+        let options = &self.cluster().options;
         if member == self.me() {
             let outcome = tokio::time::timeout(options.write_timeout, Box::pin(self.execute(request))).await;
             return outcome.unwrap_or(Err(Error::Timeout));
         }
-        let (urls, request) = (peers.urls(member), encode(request));
-        let (connect_timeout, timeout) = (options.raft.election, options.write_timeout);
+        let urls = peers.urls(member);
+        let request = encode(request);
+        let connect_timeout = options.raft.election;
+        let timeout = options.write_timeout;
         decode(peers.call_once(member, &urls, GroupId::DEFAULT, request, connect_timeout, timeout).await)
     }
 

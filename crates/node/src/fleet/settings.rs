@@ -55,7 +55,8 @@ pub(super) fn merge(old: &KeyspaceSettings, mut update: KeyspaceSettings) -> Res
         zones.names.dedup();
     }
     if update.retention_seconds.or(update.retention_revisions).is_none() {
-        (update.retention_seconds, update.retention_revisions) = (old.retention_seconds, old.retention_revisions);
+        update.retention_seconds = old.retention_seconds;
+        update.retention_revisions = old.retention_revisions;
     }
     let mut new = KeyspaceSettings::default();
     new.replicas = update.replicas.or(old.replicas);
@@ -156,7 +157,9 @@ mod tests {
     #[test]
     fn an_update_changes_only_the_fields_that_it_has() {
         let first = settings(|it| {
-            (it.zones, it.quota_bytes, it.retention_seconds) = (zone_list(&["b", "a", "b"]), Some(1 << 30), Some(60));
+            it.zones = zone_list(&["b", "a", "b"]);
+            it.quota_bytes = Some(1 << 30);
+            it.retention_seconds = Some(60);
         });
         let old = merge(&defaults(9), first).unwrap();
         assert_eq!((old.replicas, &old.zones), (Some(3), &zone_list(&["a", "b"])));

@@ -52,7 +52,8 @@ impl Fleet {
         // Reversing the bits spreads any number of batches over the period. The member's ID gives each member another
         // phase, so that members which start together do not tick together.
         let batch = (self.named_replicas().len() / REPLICAS_PER_TICK) as u8;
-        let (period, phase) = (self.tick_period(), batch.reverse_bits().wrapping_add(self.me() as u8));
+        let period = self.tick_period();
+        let phase = batch.reverse_bits().wrapping_add(self.me() as u8);
         TickGrid { origin: self.started + period * u32::from(phase) / 256, period }
     }
 }

@@ -21,7 +21,8 @@ impl Fleet {
     }
 
     fn find_rejoining(&self) -> Option<String> {
-        let (catalog, failures) = (self.catalog().ok()?, self.failures());
+        let catalog = self.catalog().ok()?;
+        let failures = self.failures();
         let is_rejoining = |listed: &Replica| {
             let votes = listed.member_id == self.me() && !listed.is_joining && listed.state() != ReplicaState::Retired;
             let has_rejoined =

@@ -174,7 +174,8 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
 }
 
 fn replica_problem(replica: &Replica, leadership: Option<&Leadership>, survey: &Survey) -> Option<String> {
-    let (name, report) = (survey.name(replica.member_id), survey.report(replica));
+    let name = survey.name(replica.member_id);
+    let report = survey.report(replica);
     match (survey.condition(replica), report) {
         // It counts towards the quorum, but cannot acknowledge a write yet.
         (Condition::Running, Some(report)) if report.is_voter && report.is_receiving_snapshot => {
@@ -208,7 +209,8 @@ fn stall<'a>(replica: &Replica, leadership: Option<&Leadership>, survey: &'a Sur
 }
 
 pub(super) fn describe_replica(replica: &Replica, is_leader: bool, survey: &Survey) -> ReplicaStatus {
-    let (member, report) = (survey.members.get(&replica.member_id), survey.report(replica));
+    let member = survey.members.get(&replica.member_id);
+    let report = survey.report(replica);
     let mut status = ReplicaStatus::default();
     status.member_id = replica.member_id;
     status.member_name = survey.name(replica.member_id);

@@ -22,7 +22,8 @@ impl Fleet {
         let pinned_bytes_max =
             self.config.wal_keep_bytes.saturating_add(self.config.wal_segment_bytes).saturating_mul(2);
         for log in self.wal.groups().into_iter().map(|id| self.wal.group(id)) {
-            let (pinned_bytes, bytes) = (log.pinned_bytes(), log.bytes_after_purge());
+            let pinned_bytes = log.pinned_bytes();
+            let bytes = log.bytes_after_purge();
             if pinned_bytes < pinned_bytes_max.max(bytes * GAIN_MIN) || bytes > RECORD_BODY_BYTES_MAX {
                 continue;
             }

@@ -53,7 +53,8 @@ impl Group {
     /// revoked. As in etcd, that lease exists until its keys are deleted, and the next leader may still renew it.
     async fn renew_as_leader(&self, ids: &[LeaseId]) -> Option<Vec<i64>> {
         let term = self.confirm_leadership().await?;
-        let (mut ttls, mut cleared) = (Vec::with_capacity(ids.len()), Vec::new());
+        let mut ttls = Vec::with_capacity(ids.len());
+        let mut cleared = Vec::new();
         {
             let now = self.state.lease_now();
             let mut clock = self.leading_clock()?;
@@ -213,7 +214,9 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(group: &Arc<Group>) -> Self {
-        let (state, role, tick) = (group.state.clone(), group.watch_role(), group.options.raft.election);
+        let state = group.state.clone();
+        let role = group.watch_role();
+        let tick = group.options.raft.election;
         Self { group: Arc::downgrade(group), state, role, running: None, last_run_term: None, tick }
     }
 

@@ -78,7 +78,8 @@ pub(crate) async fn range(
         return Ok(Some(reply));
     }
     let mut cursor = RangeCursor::new(view, request)?;
-    let (mut reply, mut read_permit) = (RangeReply::default(), read_permit.map(Arc::new));
+    let mut reply = RangeReply::default();
+    let mut read_permit = read_permit.map(Arc::new);
     loop {
         let chunk = if reply.kvs.is_empty() && share.is_paced() {
             // The range may be a small one, which must not queue behind its keyspace's lists.
@@ -98,7 +99,8 @@ pub(crate) async fn range(
         }
         reply.kvs.extend(chunk.kvs);
         if let Some(totals) = chunk.totals {
-            (reply.more, reply.count) = (totals.more, totals.count);
+            reply.more = totals.more;
+            reply.count = totals.count;
             return Ok(Some(reply));
         }
         if let (Some(read_permit), Ok(runtime)) = (&read_permit, Handle::try_current()) {
@@ -306,7 +308,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_range_that_is_read_in_parts_equals_one_that_is_not() {
-        let (store, reads) = (store(), LongReads::new(usize::MAX));
+        let store = store();
+        let reads = LongReads::new(usize::MAX);
         store.flush().unwrap();
         let view = store.view();
         for start in ["0000", "0001", "8749", "8750", "8751"] {
@@ -325,7 +328,8 @@ mod tests {
 
     #[test]
     fn either_end_of_a_large_range_is_read_and_counted_inline() {
-        let (store, revision) = (store(), Revision::INITIAL.next());
+        let store = store();
+        let revision = Revision::INITIAL.next();
         let all =
             RangeRequest { min_mod_revision: revision, ..RangeRequest::new(KeyRange::From { start: "0".into() }) };
         let read = |sort_order, limit| {

@@ -385,7 +385,8 @@ mod tests {
         let config = Config { data_dir: dir.path().to_owned(), listen_peer_urls: Vec::new(), ..Config::default() };
         let node = Node::start(config).await.unwrap();
         node.wait_ready().await.unwrap();
-        let (group, term) = (node.group(), node.group().role().term);
+        let group = node.group();
+        let term = node.group().role().term;
         let mut encoder = BatchEncoder::new(MemberId::new(2), 1);
         encoder.push(&Caller::Anonymous, &Command::Txn(Txn::of(Op::Put(put(vec![0; ENTRY_BYTES_MAX])))));
         let batch = encoder.finish();

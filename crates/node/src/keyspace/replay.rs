@@ -103,7 +103,8 @@ mod tests {
     }
 
     fn put(store: &Store) {
-        let (before, index) = (store.revision(), store.applied().index + 1);
+        let before = store.revision();
+        let index = store.applied().index + 1;
         let change = Change::Put {
             create_revision: Revision::INITIAL.next(),
             version: index as i64,

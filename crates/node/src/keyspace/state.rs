@@ -408,7 +408,8 @@ impl GroupState {
     }
 
     fn count(&self, records: &[Record]) {
-        let (mut puts, mut put_bytes) = (0, 0);
+        let mut puts = 0;
+        let mut put_bytes = 0;
         for record in records {
             if let Change::Put { value, .. } = &record.change {
                 puts += 1;

@@ -62,7 +62,8 @@ impl Tokens {
     pub(crate) fn user(&self, now: Duration, id: &TokenId, auth: &AuthState) -> Option<Arc<str>> {
         let mut table = self.table.lock();
         let token = table.tokens.get(id)?;
-        let (user, used) = (token.user.clone(), token.used);
+        let user = token.user.clone();
+        let used = token.used;
         let is_current = auth.users().get(&*user).is_some_and(|u| u.credentials_revision == token.credentials_revision);
         if !is_current || used + self.ttl <= now {
             table.remove(id);
@@ -145,7 +146,8 @@ mod tests {
 
     #[test]
     fn use_extends_the_deadline() {
-        let (tokens, auth) = (Tokens::new(TTL, 10), auth(2));
+        let tokens = Tokens::new(TTL, 10);
+        let auth = auth(2);
         let id = TokenId([1; 32]);
         tokens.assign(seconds(0), id, "ann", 2);
         assert_eq!(tokens.user(seconds(299), &id, &auth).as_deref(), Some("ann"));
@@ -169,7 +171,8 @@ mod tests {
 
     #[test]
     fn a_full_table_evicts_the_least_recently_used_token() {
-        let (tokens, auth) = (Tokens::new(TTL, 2), auth(2));
+        let tokens = Tokens::new(TTL, 2);
+        let auth = auth(2);
         let ids = [1, 2, 3].map(|n| TokenId([n; 32]));
         tokens.assign(seconds(0), ids[0], "ann", 2);
         tokens.assign(seconds(1), ids[1], "ann", 2);

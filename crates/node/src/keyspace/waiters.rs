@@ -155,7 +155,8 @@ impl Waiters {
     /// Delivers the results of an applied batch to its waiters.
     pub(super) fn resolve(&self, first_seq: u64, commands: Vec<AppliedCommand>, times: ApplyTimes) {
         let Some(batch) = self.inner.lock().batches.remove(&first_seq) else { return };
-        let (sent, stages) = (batch.sent, stages(batch.sent, times));
+        let sent = batch.sent;
+        let stages = stages(batch.sent, times);
         for (waiter, command) in batch.waiters.into_iter().zip(commands) {
             // The caller may have given up.
             let _ = waiter.send(Ok(Resolved { command, sent, stages }));

@@ -170,7 +170,8 @@ async fn join(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
         config.initial_cluster.iter().filter(|(name, _)| *name == config.name).map(|(_, url)| url.clone()).collect();
     let mine = if listed.is_empty() { &config.initial_advertise_peer_urls } else { &listed };
     let me = find_by_peer_urls(env, &info, mine).await.ok_or_else(|| {
-        let (name, urls) = (&config.name, mine.join(","));
+        let name = &config.name;
+        let urls = mine.join(",");
         Error::Fatal(format!(
             "the cluster has no member with the peer URLs {urls}: add it first (`quorate member add {name} \
              --peer-urls={urls}`)"

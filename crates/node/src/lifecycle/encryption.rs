@@ -233,7 +233,8 @@ async fn copy_store(
     let copy = create_replacement(config, env, Some(ciphers))?;
     copy.set_compression(store.is_compressing()).map_err(CopyError::of_copy)?;
     let mut installer = copy.begin_install().map_err(CopyError::of_copy)?;
-    let (mut copied, mut reported) = (0, Instant::now());
+    let mut copied = 0;
+    let mut reported = Instant::now();
     loop {
         let records = export.next(STEP_BYTES).map_err(CopyError::of_original)?;
         if records.is_empty() {
@@ -254,7 +255,8 @@ async fn copy_store(
 
 /// Frees the space of copies that were never committed to. The directory must not be encrypted.
 pub(super) fn discard_staged(config: &Config, env: &dyn Env) -> Result<(), Error> {
-    let (disk, wal_dir) = (env.disk(), wal_dir(config));
+    let disk = env.disk();
+    let wal_dir = wal_dir(config);
     let staged = StagedLog::new(disk.as_ref(), &wal_dir);
     if staged.exists()? {
         replicas_with_engines(config, env)?.iter().for_each(|replica| discard_copy(&replica.config(config), env));

@@ -33,9 +33,11 @@ impl Running {
     ) {
         let Self { config, env, identity, group, wal, stopped, fleet, autopilot, .. } = self;
         let hashing = fleet.default.hashing.clone();
-        let (weak, peers) = (|| Arc::downgrade(group), || group.peers().clone());
+        let weak = || Arc::downgrade(group);
+        let peers = || group.peers().clone();
         let monitor = IntegrityMonitor::new(group, hashing, config.clone(), env.clone(), stopped.clone(), rebuilds);
-        let (rate, interval) = (config.scrub_bytes_per_second, config.scrub_interval);
+        let rate = config.scrub_bytes_per_second;
+        let interval = config.scrub_interval;
         let scrub = Scrub::new(group, named_groups(Arc::downgrade(fleet)), wal.clone(), env.clone(), rate, interval);
         fleet.default.spawn(monitor.run());
         let mut tasks = self.tasks.lock();

@@ -92,7 +92,8 @@ mod tests {
                 sent.recv().await.unwrap().responder.send(Ok(PeerResponse::LeaseRenew(Default::default()))).unwrap();
             }
         };
-        let (ids, request) = (vec![1; 2 * WINDOW], |id| PeerRequest::LeaseRenew(pb::LeaseRenew { id }));
+        let ids = vec![1; 2 * WINDOW];
+        let request = |id| PeerRequest::LeaseRenew(pb::LeaseRenew { id });
         let (responses, ()) = tokio::join!(peers.call_bulk(2, GroupId::DEFAULT, &ids, request, timeout), peer);
         assert_eq!((responses.len(), sent.len()), (CHUNK, WINDOW));
         assert!(responses.iter().all(Result::is_ok));

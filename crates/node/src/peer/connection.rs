@@ -284,7 +284,8 @@ async fn read_responses(
     traffic: Arc<Traffic>,
     from: RemotePeer,
 ) {
-    let (mut last_activity, mut timeout) = (Instant::now(), idle_timeout);
+    let mut last_activity = Instant::now();
+    let mut timeout = idle_timeout;
     loop {
         let has_pending = !pending.lock().is_empty();
         let response = tokio::select! {
@@ -300,7 +301,8 @@ async fn read_responses(
             }
             // No request was pending when this wait began, so none is overdue.
             Err(_elapsed) if !has_pending => {
-                (last_activity, timeout) = (Instant::now(), idle_timeout);
+                last_activity = Instant::now();
+                timeout = idle_timeout;
                 continue;
             }
             Err(_elapsed) => {
@@ -321,7 +323,8 @@ async fn read_responses(
                 break;
             }
         };
-        (last_activity, timeout) = (Instant::now(), idle_timeout);
+        last_activity = Instant::now();
+        timeout = idle_timeout;
         from.positions.record(response.wal_position);
         let Some(request) = pending.lock().remove(&response.id) else { continue };
         traffic.response_received(request.sent_at, last_activity);
@@ -482,7 +485,8 @@ mod tests {
         for bytes in [0, 3000 * LINK_BYTES_PER_MS] {
             let (local, _remote) = duplex(1024);
             let (read, _write) = split(Box::new(local) as Box<dyn ByteStream>);
-            let (pending, closed) = (PendingRequests::default(), Arc::new(Notify::new()));
+            let pending = PendingRequests::default();
+            let closed = Arc::new(Notify::new());
             let from = RemotePeer { member: 1, url: String::new(), positions: Positions::default() };
             let reader = FrameReader::new(read);
             tokio::spawn(read_responses(reader, pending.clone(), closed, idle, Arc::default(), from));

@@ -321,7 +321,9 @@ impl Peers {
 
     /// Performs a handshake with the peer at `url` and disconnects, to find out whether it rejects this member.
     pub(crate) async fn introduce(&self, url: &str) {
-        let (directory, timeout, traffic) = (None, self.idle_timeout, Arc::default());
+        let directory = None;
+        let timeout = self.idle_timeout;
+        let traffic = Arc::default();
         let dial =
             connection::Dial { identity: &self.identity, to: 0, directory, connect_timeout: timeout, timeout, traffic };
         if let Err((PeerError::Refused(message), reason)) =

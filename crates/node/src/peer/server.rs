@@ -429,7 +429,8 @@ impl<S: PeerService> Session<S> {
 
     async fn spawn(&mut self, id: u64, group: GroupId, request: PeerRequest) -> io::Result<()> {
         let permit = self.permits.clone().acquire_owned().await.map_err(io::Error::other)?;
-        let (service, responses) = (self.service.clone(), self.responses.clone());
+        let service = self.service.clone();
+        let responses = self.responses.clone();
         self.requests.spawn(RequestTask { service, responses, id, group, request, _permit: permit }.run());
         Ok(())
     }

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn heartbeat_gap_resets_with_each_term() {
-        let (traffic, start) = (Traffic::default(), Instant::now());
+        let traffic = Traffic::default();
+        let start = Instant::now();
         for (term, at_ms, gap_ms) in [(1, 0, None), (1, 100, Some(100)), (3, 9000, None), (3, 9300, Some(300))] {
             let gap = traffic.append_sent(term, start + Duration::from_millis(at_ms));
             assert_eq!(gap, gap_ms.map(Duration::from_millis));

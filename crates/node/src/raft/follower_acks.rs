@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn ack_counts_only_for_the_term_and_send_time_of_its_request() {
-        let (followers, arrived) = (FollowerAcks::default(), Instant::now());
+        let followers = FollowerAcks::default();
+        let arrived = Instant::now();
         let before = arrived - Duration::from_millis(1);
         let configs = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4])];
         for (member, term, sent, expected) in [

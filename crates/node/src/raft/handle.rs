@@ -122,7 +122,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let replica = log.id();
         let config = openraft::Config { enable_elect: group == GroupId::DEFAULT, ..raft_config(options) };
         let config = Arc::new(config.validate().map_err(io::Error::other)?);
-        let (purge_target, followers) = (Arc::<PurgeTarget>::default(), Arc::<FollowerAcks>::default());
+        let purge_target = Arc::<PurgeTarget>::default();
+        let followers = Arc::<FollowerAcks>::default();
         let election = options.election;
         let holder = hooks.clone();
         let source = SnapshotSource { store: store.clone(), hold_log: Arc::new(move |index| holder.hold_log(index)) };

@@ -113,7 +113,8 @@ impl RaftLogStorage<Types> for LogStore {
                 LogEntry { term: id.committed_leader_id().term, index: id.index(), body: codec::entry_to_body(&entry) }
             })
             .collect();
-        let (last, durable) = (entries.last().map(|entry| entry.index), self.durable.clone());
+        let last = entries.last().map(|entry| entry.index);
+        let durable = self.durable.clone();
         self.appends += 1;
         let append = self.appends;
         let completion = Completion::new(move |result| {

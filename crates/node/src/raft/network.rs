@@ -75,7 +75,8 @@ impl NetworkFactory {
         purge_target: Arc<PurgeTarget>,
         followers: Arc<FollowerAcks>,
     ) -> Self {
-        let (timeout, heartbeat_interval) = (options.election, options.heartbeat);
+        let timeout = options.election;
+        let heartbeat_interval = options.heartbeat;
         Self {
             peers,
             source,
@@ -186,7 +187,8 @@ impl Network {
     }
 
     fn send_append(&self, request: &AppendEntriesRequest<Types>) -> Result<InflightAppend, RPCError<Types>> {
-        let (vote, at) = (request.vote, Instant::now());
+        let vote = request.vote;
+        let at = Instant::now();
         // etcd's threshold. Appends count too, because openraft omits heartbeats while it replicates.
         if self.group == GroupId::DEFAULT
             && self.traffic.append_sent(vote.leader_id().term, at).is_some_and(|gap| gap > 2 * self.heartbeat_interval)
@@ -194,7 +196,8 @@ impl Network {
             self.peers.late_heartbeats.fetch_add(1, Relaxed);
         }
         let append = self.encode_append(request)?;
-        let (bytes, is_catalog_only) = (append.encoded_len(), append.catalog_only);
+        let bytes = append.encoded_len();
+        let is_catalog_only = append.catalog_only;
         let matched = self.matches.index(self.target, self.replication(vote));
         let request = PeerRequest::Append(append);
         let response = if self.is_heartbeat {
@@ -575,7 +578,8 @@ mod tests {
     #[tokio::test]
     async fn retry_timeout_allows_for_timed_out_appends() {
         let dir = tempfile::tempdir().unwrap();
-        let (env, url) = (OsEnv::new(), format!("unix://{}", dir.path().join("peer").display()));
+        let env = OsEnv::new();
+        let url = format!("unix://{}", dir.path().join("peer").display());
         tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), Arc::new(SlowPeer)));
         let peers = Peers::for_test(Duration::from_secs(60));
         let timeout = Duration::from_millis(100);
@@ -600,7 +604,8 @@ mod tests {
     #[tokio::test]
     async fn hash_request_is_canceled_when_its_connection_closes() {
         let dir = tempfile::tempdir().unwrap();
-        let (env, url) = (OsEnv::new(), format!("unix://{}", dir.path().join("peer").display()));
+        let env = OsEnv::new();
+        let url = format!("unix://{}", dir.path().join("peer").display());
         let peer = Arc::new(SlowPeer);
         tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), peer.clone()));
         let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, ..Identity::default() };
@@ -657,7 +662,8 @@ mod tests {
 
     #[tokio::test]
     async fn forced_purge_stops_appends_to_a_lagging_follower() {
-        let (timeout, purge_target) = (Duration::from_secs(1), Arc::<PurgeTarget>::default());
+        let timeout = Duration::from_secs(1);
+        let purge_target = Arc::<PurgeTarget>::default();
         let peers = Peers::for_test(timeout);
         let mut factory =
             NetworkFactory::new(peers, empty_source(), &options(timeout), purge_target.clone(), Arc::default());

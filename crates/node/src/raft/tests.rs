@@ -123,8 +123,10 @@ async fn leader_contact_is_recorded_while_the_disk_stalls() {
     let election = Duration::from_secs(1);
     let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None };
     let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
-    let (log, hooks) = (wal.group(0), Arc::new(TestHooks::default()));
-    let (store, peers) = (Arc::new(store), Peers::for_test(election));
+    let log = wal.group(0);
+    let hooks = Arc::new(TestHooks::default());
+    let store = Arc::new(store);
+    let peers = Peers::for_test(election);
     let group = RaftGroup::start(1, GroupId::DEFAULT, &options, log, store, hooks, peers).await.unwrap();
     let (replies, mut replied) = tokio::sync::mpsc::unbounded_channel();
     let appends = group.append_stream(move |id, _| {

@@ -197,7 +197,8 @@ impl<'a> Planner<'a> {
     /// At most one step for each keyspace, by its ID. With `rebalance`, also steps that only even out the load.
     pub fn steps(&mut self, rebalance: bool) -> Vec<(u32, Step)> {
         let survey = self.survey;
-        let (mut steps, mut idle) = (Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut idle = Vec::new();
         for led in self.catalog.keyspaces().filter_map(|record| Led::new(record, survey)) {
             match led.advance(self.catalog).or_else(|| self.repair(&led)).or_else(|| led.open_restored()) {
                 Some(step) => steps.push((led.record.id, step)),
@@ -226,7 +227,8 @@ impl<'a> Planner<'a> {
         if let Some(lost) = staying(record).find(|replica| self.survey.condition(replica) == Condition::Lost) {
             return Some(leave(lost));
         }
-        let (count, wanted) = (staying(record).count(), settings::replicas_wanted(record));
+        let count = staying(record).count();
+        let wanted = settings::replicas_wanted(record);
         let misplaced = staying(record).find(|replica| self.is_misplaced(record, replica));
         if count > wanted {
             let holders = led.holders(None);
@@ -320,7 +322,9 @@ impl Step {
             }
             Self::Group(..) => {}
             Self::Open => {
-                (record.is_ready, record.root_password_hash, record.restore) = (true, Default::default(), None);
+                record.is_ready = true;
+                record.root_password_hash = Default::default();
+                record.restore = None;
             }
             Self::Add { member, replaces } => {
                 replaces.into_iter().for_each(|id| set_state(record, id, ReplicaState::Leaving));

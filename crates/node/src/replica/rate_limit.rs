@@ -26,7 +26,8 @@ impl RateLimit {
     /// Counts a request, and returns whether it is within the limit.
     pub fn admit(&self) -> bool {
         let is_admitted = Duration::from_secs(1).checked_div(self.per_second.load(Relaxed)).is_none_or(|cost| {
-            let (now, mut busy_until) = (Instant::now(), self.busy_until.lock());
+            let now = Instant::now();
+            let mut busy_until = self.busy_until.lock();
             let until = busy_until.map_or(now, |until| until.max(now)) + cost;
             (until <= now + BURST).then(|| *busy_until = Some(until)).is_some()
         });

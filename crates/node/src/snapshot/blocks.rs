@@ -136,7 +136,8 @@ impl BlockFile {
     fn read_block(&mut self) -> Result<Bytes, Error> {
         let at = self.offset;
         let mut head = self.read(8)?;
-        let (length, crc) = (u64::from(head.get_u32_le()), head.get_u32_le());
+        let length = u64::from(head.get_u32_le());
+        let crc = head.get_u32_le();
         if length > BLOCK_BYTES_MAX.min(self.input.body_end - self.offset) {
             return Err(self.input.reject(at, format!("a block of {length} bytes extends past the end of the file")));
         }

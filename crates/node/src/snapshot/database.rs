@@ -330,7 +330,9 @@ impl DatabaseFile {
 
     /// Reads and validates the whole file.
     pub(super) fn status(mut self, mut progress: impl FnMut(u64, u64)) -> Result<SnapshotStatus, Error> {
-        let (mut hash, mut live, mut version) = (0, LiveKeys::default(), String::new());
+        let mut hash = 0;
+        let mut live = LiveKeys::default();
+        let mut version = String::new();
         for bucket in std::mem::take(&mut self.buckets) {
             let name = bucket.name();
             hash = crc32c::crc32c_append(hash, name);
@@ -352,7 +354,8 @@ impl DatabaseFile {
                 progress(done, total);
             }
         }
-        let (revision, total_bytes) = (self.newest, self.database.size());
+        let revision = self.newest;
+        let total_bytes = self.database.size();
         let total = self.input.length * 2;
         let meta = self.finish()?;
         progress(total, total);

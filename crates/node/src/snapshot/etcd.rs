@@ -250,7 +250,8 @@ fn member_elements(meta: &SnapshotMeta) -> Result<(Elements, String), FatalError
     // A store has no membership until its first entry is applied.
     let members = if meta.membership.is_empty() { Vec::new() } else { raft::members_of(&meta.membership)? };
     let mut elements = Elements::new();
-    let (mut voters, mut learners) = (Vec::new(), Vec::new());
+    let mut voters = Vec::new();
+    let mut learners = Vec::new();
     for member in members {
         let attributes = published.get(&MemberId::new(member.id));
         let learner = !member.voter && !member.node.promote;

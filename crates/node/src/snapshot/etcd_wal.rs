@@ -87,7 +87,10 @@ impl EtcdRestoreLog {
     }
 
     fn parse(mut bytes: &[u8]) -> Option<Self> {
-        let (mut member_id, mut members, mut snapshot_index, mut crc) = (None, Vec::new(), 0, 0);
+        let mut member_id = None;
+        let mut members = Vec::new();
+        let mut snapshot_index = 0;
+        let mut crc = 0;
         while bytes.iter().any(|byte| *byte != 0) {
             // The low 56 bits are the record's length, and the next three the length of its padding.
             let frame = bytes.try_get_u64_le().ok()?;

@@ -121,7 +121,8 @@ impl InputFile {
     }
 
     fn body_hash(&self) -> Result<[u8; HASH_BYTES as usize], Error> {
-        let (mut sha, mut offset) = (Sha256::new(), 0);
+        let mut sha = Sha256::new();
+        let mut offset = 0;
         let mut bytes = vec![0; HASH_CHUNK_BYTES];
         while offset < self.body_end {
             let remaining = usize::try_from(self.body_end - offset).unwrap_or(usize::MAX);

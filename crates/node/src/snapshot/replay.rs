@@ -109,7 +109,8 @@ impl Replay {
             Error::Fatal(format!("a log entry cannot be decoded: {error}; use the version that wrote it"))
         })?;
         let mut writer = self.target.store.writer();
-        let (applied, compacted) = (writer.applied(), writer.compacted());
+        let applied = writer.applied();
+        let compacted = writer.compacted();
         let mut is_complete = true;
         for Request { caller, command } in entry.batches.iter().flat_map(|batch| &batch.requests) {
             let mut delta = quorate_core::changes(&writer, caller, command)?;
@@ -146,7 +147,8 @@ impl Replay {
     /// # Errors
     /// [`Error::Fatal`]: the header is invalid.
     pub fn compare(&self, header: &[u8]) -> Result<BaseComparison, Error> {
-        let (base, exporter) = (SnapshotMeta::decode(header)?, self.target.store.export());
+        let base = SnapshotMeta::decode(header)?;
+        let exporter = self.target.store.export();
         let own = exporter.meta();
         let is_equal = (own.revision, own.compacted, own.records) == (base.revision, base.compacted, base.records)
             && own.leases().eq(base.leases())

@@ -73,7 +73,8 @@ fn parse_thread_stat(stat: &str) -> Option<(String, u64)> {
     let (prefix, fields) = stat.rsplit_once(')')?;
     let (_, name) = prefix.split_once('(')?;
     let mut fields = fields.split_whitespace().skip(11);
-    let (user, system) = (fields.next()?.parse::<u64>().ok()?, fields.next()?.parse::<u64>().ok()?);
+    let user = fields.next()?.parse::<u64>().ok()?;
+    let system = fields.next()?.parse::<u64>().ok()?;
     Some((name.to_owned(), user + system))
 }
 

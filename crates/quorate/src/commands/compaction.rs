@@ -31,7 +31,8 @@ impl CompactionArgs {
         if self.physical {
             client = context.long_running_client(&client).await?;
         }
-        let (kv, what) = (client.kv(), format!("compacting at revision {revision}"));
+        let kv = client.kv();
+        let what = format!("compacting at revision {revision}");
         // Without --physical this normally finishes before any progress is drawn.
         let work = kv.compact(request);
         with_progress(&what, &client, Task::Compaction, work).await?;

@@ -97,7 +97,8 @@ fn print_report(
 /// A storage engine may panic on a corrupt file. Installs a hook that prints the faults found so far, with the panic as
 /// the last one, and exits.
 fn report_panics(context: &Context, faults: &Faults, data_dir: PathBuf) {
-    let (context, faults) = (context.clone(), faults.clone());
+    let context = context.clone();
+    let faults = faults.clone();
     std::panic::set_hook(Box::new(move |panic| {
         record(
             &faults,

@@ -40,7 +40,8 @@ impl DefragArgs {
             let failed = |error: &dyn std::fmt::Display| {
                 CliError::failed(format!("Failed to defragment etcd data[{}] ({error})", dir.display()))
             };
-            let (work, keyring) = (dir.clone(), self.keys.keyring()?);
+            let work = dir.clone();
+            let keyring = self.keys.keyring()?;
             let done = tokio::task::spawn_blocking(move || {
                 let progress = Progress::new("defragmenting", Unit::Bytes);
                 quorate_server::offline::defragment_with(&work, keyring.as_ref(), &mut |done, total| {
@@ -49,7 +50,8 @@ impl DefragArgs {
             });
             let Defragmented { bytes_before, bytes_after } =
                 done.await.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
-            let (after, before) = (human_bytes(bytes_after), human_bytes(bytes_before));
+            let after = human_bytes(bytes_after);
+            let before = human_bytes(bytes_before);
             return print_line(format_args!(
                 "Finished defragmenting etcd data[{}]: {after}, {before} before",
                 dir.display()

@@ -46,7 +46,8 @@ impl GatewayCommand {
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         let Self::Start(StartArgs { proxy, insecure_discovery }) = self;
         let is_discovered = context.uses_discovery();
-        let (endpoints, mut signals) = (context.endpoints().await?, Signals::new()?);
+        let endpoints = context.endpoints().await?;
+        let mut signals = Signals::new()?;
         proxy
             .with_server_name(context.options.discovery_srv.clone())
             .run(&endpoints, is_discovered && !insecure_discovery, context.options.debug, signals.next())
@@ -60,7 +61,8 @@ impl GrpcProxyCommand {
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         let Self::Start(args) = self;
         let endpoints = context.endpoints().await?;
-        let (connect, mut signals) = (context.connect_options(&endpoints)?, Signals::new()?);
+        let connect = context.connect_options(&endpoints)?;
+        let mut signals = Signals::new()?;
         args.proxy.run(&endpoints, connect, context.options.debug, signals.next()).await.map_err(CliError::failed)
     }
 }

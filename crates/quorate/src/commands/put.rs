@@ -88,8 +88,10 @@ impl PutArgs {
         let client = context.client().await?;
         let Some(ttl) = ttl else { return context.print(Reply::Put(&client.kv().put(request).await?)) };
         let mut expiring = PutWithTtlRequest::default();
-        (expiring.key, expiring.value) = (request.key, request.value);
-        (expiring.prev_kv, expiring.ignore_value) = (request.prev_kv, request.ignore_value);
+        expiring.key = request.key;
+        expiring.value = request.value;
+        expiring.prev_kv = request.prev_kv;
+        expiring.ignore_value = request.ignore_value;
         expiring.ttl_seconds = ttl;
         let response = client.browse().put_with_ttl(expiring).await.map_err(failure)?;
         context.print(Reply::Put(&PutResponse { header: response.header, prev_kv: response.prev_kv }))

@@ -351,7 +351,9 @@ async fn download(
     mut encoder: Encoder,
     mut write: impl AsyncFnMut(&[u8]) -> Result<(), String>,
 ) -> Result<String, String> {
-    let (mut written, mut remaining, mut version) = (0, 0, String::new());
+    let mut written = 0;
+    let mut remaining = 0;
+    let mut version = String::new();
     let progress = Progress::new("saving", Unit::Bytes);
     while let Some(chunk) = chunks.try_next().await? {
         write(&encoder.update(&chunk.blob)?).await?;

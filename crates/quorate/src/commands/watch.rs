@@ -218,7 +218,8 @@ enum Line {
 }
 
 fn parse_line(line: &[u8], environment: &EnvironmentRange) -> Result<Line, CliError> {
-    let (words, line) = (tokenizer::split(line)?, excerpt(line));
+    let words = tokenizer::split(line)?;
+    let line = excerpt(line);
     match words.first() {
         None => return Ok(Line::Invalid(format!("Invalid command: {line} (watch and progress supported)"))),
         Some(word) if word == "progress" => return Ok(Line::Progress),

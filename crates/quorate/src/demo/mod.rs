@@ -183,7 +183,9 @@ impl Demo {
         print_line("")?;
         for (index, member) in members.iter().enumerate() {
             let pid = self.narrator.pid(index).map_or("-".to_owned(), |pid| pid.to_string());
-            let (name, url, log) = (&member.name, member.client_url(), self.layout.log(index));
+            let name = &member.name;
+            let url = member.client_url();
+            let log = self.layout.log(index);
             print_line(format_args!("  {name}  {url}  pid {pid:<7}  log {}", log.display()))?;
         }
         if self.has_console {

@@ -102,7 +102,9 @@ impl Narrator {
             }
             Event::Exited { member, reason, delay } => {
                 let member = &mut self.members[member];
-                (member.pid, member.status, member.is_down) = (None, None, true);
+                member.pid = None;
+                member.status = None;
+                member.is_down = true;
                 let seconds = delay.as_secs();
                 lines.push((Tone::Bad, format!("{} is down: {reason}; restarting in {seconds} s", member.name)));
             }
@@ -112,7 +114,8 @@ impl Narrator {
                 let member = &mut self.members[member];
                 // A response can arrive after its process has exited.
                 if member.pid.is_some() {
-                    (member.status, member.failed_polls) = (Some(status), 0);
+                    member.status = Some(status);
+                    member.failed_polls = 0;
                     if std::mem::take(&mut member.is_down) {
                         lines.push((Tone::Good, format!("{} is back", member.name)));
                     }

@@ -96,7 +96,9 @@ fn document(reply: Reply<'_>, hex: bool) -> Json<'_> {
 }
 
 fn directory_check(check: &DirectoryCheck) -> Object<'_> {
-    let (verified, log, rows) = (&check.verified, &check.verified.log, &check.verified.rows);
+    let verified = &check.verified;
+    let log = &check.verified.log;
+    let rows = &check.verified.rows;
     let log = object()
         .field("segments", log.segments)
         .field("records", log.records)

@@ -62,7 +62,8 @@ fn style(template: &str) -> ProgressStyle {
 
 fn bar_style(unit: Unit) -> ProgressStyle {
     let amount = move |state: &ProgressState, out: &mut dyn Write| {
-        let (done, total) = (state.pos(), state.len().unwrap_or_default());
+        let done = state.pos();
+        let total = state.len().unwrap_or_default();
         let _ = match unit {
             Unit::Bytes => write!(out, "{} of {}", human_bytes(done), human_bytes(total)),
             Unit::Keys => write!(out, "{done} of {total} keys"),
@@ -178,7 +179,8 @@ mod tests {
     }
 
     fn bar(label: &str, done: u64, total: u64, unit: Unit) -> String {
-        let (progress, terminal) = (Progress::new(label, unit), Terminal::default());
+        let progress = Progress::new(label, unit);
+        let terminal = Terminal::default();
         progress.0.set_draw_target(ProgressDrawTarget::term_like(Box::new(terminal.clone())));
         progress.update(done, total);
         terminal.0.lock().unwrap().trim().to_owned()

@@ -118,7 +118,8 @@ fn directory_check(check: &DirectoryCheck, out: &mut Vec<u8>) {
     if verified.faults > check.faults.len() as u64 {
         put!(out, "and {} more", verified.faults - check.faults.len() as u64);
     }
-    let (log, rows) = (&verified.log, &verified.rows);
+    let log = &verified.log;
+    let rows = &verified.rows;
     put!(out, "log: {} segments, {} records, {}", log.segments, log.records, human_bytes(log.bytes));
     if let Some(at) = log.torn_at {
         put!(out, "log: torn write at {at} from a crash; it was never acknowledged and is truncated at the next start");

@@ -31,7 +31,8 @@ fn elect_exits_promptly_when_the_cluster_is_unreachable() {
     let server = Etcd::start(&quorate_server());
     // As in etcdctl, a trailing comma is ignored.
     let mut leader = start(&format!("{},", server.endpoint()), &["--command-timeout=3s", "elect", "e", "me"]);
-    let (mut stdout, mut key) = (BufReader::new(leader.stdout.take().unwrap()), String::new());
+    let mut stdout = BufReader::new(leader.stdout.take().unwrap());
+    let mut key = String::new();
     stdout.read_line(&mut key).unwrap();
     assert!(key.starts_with("e/"), "expected the leader key: {key:?}");
     drop(server);
@@ -49,7 +50,8 @@ fn losing_a_lock_while_its_command_runs_prints_a_warning() {
     let done = server.dir().join("done");
     let script = r#"echo $ETCD_LOCK_KEY; for _ in $(seq 600); do test -e "$0" || sleep 0.1; done"#;
     let mut holder = start(&server.endpoint(), &["lock", "l", "--", "sh", "-c", script, done.to_str().unwrap()]);
-    let (mut stdout, mut key) = (BufReader::new(holder.stdout.take().unwrap()), String::new());
+    let mut stdout = BufReader::new(holder.stdout.take().unwrap());
+    let mut key = String::new();
     stdout.read_line(&mut key).unwrap();
     let lease = key.trim().strip_prefix("l/").expect("the lock key");
     assert!(start(&server.endpoint(), &["lease", "revoke", lease]).wait().unwrap().success());
@@ -62,7 +64,8 @@ fn losing_a_lock_while_its_command_runs_prints_a_warning() {
 #[test]
 fn an_interrupted_restore_removes_its_directory() {
     let root = tempfile::tempdir().unwrap();
-    let (file, dir) = (root.path().join("s.db"), root.path().join("n1"));
+    let file = root.path().join("s.db");
+    let dir = root.path().join("n1");
     // A sparse file with a snapshot's magic number, large enough that reading it takes a while.
     std::fs::write(&file, [&[0_u8; 16][..], &0xED0C_DAED_u32.to_le_bytes()].concat()).unwrap();
     std::fs::OpenOptions::new().write(true).open(&file).unwrap().set_len((16 << 30) + 32).unwrap();

@@ -48,7 +48,8 @@ fn keys_and_values_may_hold_any_bytes() {
 #[test]
 fn oversized_input_is_rejected_and_changes_nothing() {
     let server = Etcd::start(&quorate_server());
-    let (zeros, lines) = (vec![0; 1 << 20], b"mod(\"k\") > \"0\"\n".repeat(1 << 16));
+    let zeros = vec![0; 1 << 20];
+    let lines = b"mod(\"k\") > \"0\"\n".repeat(1 << 16);
     for (arguments, input) in [
         ("put k", &zeros),
         ("txn", &zeros),

@@ -65,7 +65,8 @@ impl Runner {
             while child.try_wait().unwrap().is_none() {
                 let current = effects();
                 if current != seen {
-                    (seen, deadline) = (current, Instant::now() + IDLE_TIME);
+                    seen = current;
+                    deadline = Instant::now() + IDLE_TIME;
                 } else if Instant::now() > deadline {
                     break;
                 }

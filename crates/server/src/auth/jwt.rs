@@ -55,7 +55,8 @@ impl Jwt {
     pub fn load(options: &JwtOptions) -> Result<Self, StartError> {
         let algorithm = options.algorithm;
         let wrong_key = |path: &Path, kind: &str, cause: String| {
-            let (path, name) = (path.display(), algorithm.name());
+            let path = path.display();
+            let name = algorithm.name();
             StartError::config(format!("--auth-token: {path} does not hold a {kind} key for {name} in PEM: {cause}"))
         };
         let signer = match &options.private_key {
@@ -167,7 +168,8 @@ mod tests {
             (KeyPair::generate_for(&PKCS_ED25519), &["EdDSA"]),
         ] {
             let key = key.unwrap();
-            let (public, private) = (dir.path().join("public"), dir.path().join("private"));
+            let public = dir.path().join("public");
+            let private = dir.path().join("private");
             std::fs::write(&public, key.public_key_pem()).unwrap();
             std::fs::write(&private, key.serialize_pem()).unwrap();
             for method in methods {
@@ -243,8 +245,10 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             path.display().to_string()
         };
-        let (one, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-        let (one, other) = (key("one", one.serialize_pem()), key("other", other.public_key_pem()));
+        let one = KeyPair::generate().unwrap();
+        let other = KeyPair::generate().unwrap();
+        let one = key("one", one.serialize_pem());
+        let other = key("other", other.public_key_pem());
         let blank = key("blank", "\n".to_owned());
         for (text, expected) in [
             (format!("sign-method=ES256,priv-key={one},pub-key={other}"), "are not a matching pair"),

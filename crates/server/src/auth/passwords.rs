@@ -44,7 +44,8 @@ impl Passwords {
     /// `queue_max` limits the running and waiting jobs combined.
     pub fn new(queue_max: usize, env: Arc<dyn Env>) -> Self {
         let thread_count = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
-        let (threads, keyspace_threads) = (Arc::new(Semaphore::new(thread_count)), Semaphore::new(thread_count));
+        let threads = Arc::new(Semaphore::new(thread_count));
+        let keyspace_threads = Semaphore::new(thread_count);
         Self { env, threads, keyspace_threads, thread_count, queue: Arc::new(Limiter::new(queue_max)) }
     }
 
@@ -171,7 +172,8 @@ mod tests {
         let new = passwords(8).hash("pass".into()).await.unwrap();
         let (new, dummy) = (Argon2Hash::new(new.expose()).unwrap(), Argon2Hash::new(DUMMY_HASH).unwrap());
         let costs = |hash: &Argon2Hash<'_>| {
-            let (salt, output) = (hash.salt.unwrap().len(), hash.hash.unwrap().len());
+            let salt = hash.salt.unwrap().len();
+            let output = hash.hash.unwrap().len();
             (hash.algorithm.to_string(), hash.version, hash.params.to_string(), salt, output)
         };
         assert_eq!(costs(&dummy), costs(&new));
@@ -211,7 +213,8 @@ mod tests {
     #[tokio::test]
     async fn a_login_does_not_wait_for_the_backlog_of_another_keyspace() {
         let all = passwords(40);
-        let (busy, quiet) = (all.share(), all.share());
+        let busy = all.share();
+        let quiet = all.share();
         let running = all.threads.acquire_many(all.thread_count as u32).await.unwrap();
         let mut backlog: Vec<_> = (0..40).map(|_| busy.work(|| ()).boxed()).collect();
         backlog.retain_mut(|job| job.now_or_never().is_none());

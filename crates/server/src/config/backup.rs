@@ -5,9 +5,10 @@ use super::settings::Settings;
 use crate::error::StartError;
 
 pub(super) fn read(settings: &Settings, options: &mut ServerOptions) -> Result<(), StartError> {
-    let (retention, base_interval) =
-        (settings.duration("backup-retention")?, settings.duration("backup-base-interval")?);
-    let (url, buffer_bytes) = (settings.text("backup-url").trim(), settings.bytes("backup-buffer-bytes")?);
+    let retention = settings.duration("backup-retention")?;
+    let base_interval = settings.duration("backup-base-interval")?;
+    let url = settings.text("backup-url").trim();
+    let buffer_bytes = settings.bytes("backup-buffer-bytes")?;
     options.backup_schedule = Some((retention, base_interval));
     if url.is_empty() {
         return Ok(());
@@ -18,7 +19,8 @@ pub(super) fn read(settings: &Settings, options: &mut ServerOptions) -> Result<(
     {
         let url = url.parse().map_err(|error| StartError::config(format!("--backup-url: {error}")))?;
         let backup = options.backup.insert(quorate_backup::BackupOptions::new(url));
-        (backup.retention, backup.base_interval) = (retention, base_interval);
+        backup.retention = retention;
+        backup.base_interval = base_interval;
         backup.check().map_err(|error| StartError::config(error.to_string()))
     }
     #[cfg(not(feature = "backup"))]

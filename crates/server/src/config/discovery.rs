@@ -32,7 +32,8 @@ pub struct Registry {
 
 /// Reads the options for SRV discovery and for the discovery service. At most one of them is set.
 pub fn read(settings: &Settings) -> Result<(Option<Discovery>, Option<Registry>), StartError> {
-    let (uses_srv, uses_registry) = (is_given(settings, "discovery-srv"), is_given(settings, "discovery-endpoints"));
+    let uses_srv = is_given(settings, "discovery-srv");
+    let uses_registry = is_given(settings, "discovery-endpoints");
     if [settings.is_set("initial-cluster"), uses_srv, uses_registry].into_iter().filter(|given| *given).count() > 1 {
         return Err(StartError::config(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\", \

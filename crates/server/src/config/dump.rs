@@ -91,7 +91,8 @@ fn yaml<'a>(settings: &Settings, flags: impl Iterator<Item = &'a Flag>) -> Strin
 }
 
 fn line(out: &mut String, depth: usize, key: &str, settings: &Settings, flag: &Flag) {
-    let (value, origin) = (value(settings, flag), settings.origin(flag.name));
+    let value = value(settings, flag);
+    let origin = settings.origin(flag.name);
     // JSON scalars are valid YAML.
     let _ = writeln!(out, "{}{key}: {value} # {origin}", "  ".repeat(depth));
 }

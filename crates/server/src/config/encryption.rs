@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_cause_and_no_secret() {
-        let (as_path, failing) =
-            (format!("--encryption-key-file={HEX}"), format!("--encryption-key-command=echo {HEX}; exit 3"));
+        let as_path = format!("--encryption-key-file={HEX}");
+        let failing = format!("--encryption-key-command=echo {HEX}; exit 3");
         let quick = "--encryption-key-command-timeout=50ms";
         for (args, expected) in [
             (&["--encryption-key-file="][..], "must be the path of a file"),

@@ -158,7 +158,8 @@ fn reference_tables() -> String {
     let mut sections: Vec<(&str, String)> = Vec::new();
     let mut hidden = String::new();
     for flag in FLAGS {
-        let (title, row) = (flag.section.title(), reference_row(flag));
+        let title = flag.section.title();
+        let row = reference_row(flag);
         if flag.status != Status::Used {
             hidden.push_str(&row);
         } else if let Some(index) = sections.iter().position(|section| section.0 == title) {

@@ -253,7 +253,8 @@ impl ServerConfig {
         let log_outputs = telemetry::outputs(settings)?;
         let listen = |name| urls::listen(settings, name).map(|endpoints| (name, endpoints));
         let (client, http) = (listen("listen-client-urls")?, listen("listen-client-http-urls")?);
-        let (metrics, peers) = (listen("listen-metrics-urls")?, listen("listen-peer-urls")?);
+        let metrics = listen("listen-metrics-urls")?;
+        let peers = listen("listen-peer-urls")?;
         let bound = (KEYSPACE_LISTEN_FLAG, keyspace_listeners.iter().map(|(_, url)| url.clone()).collect());
         let by_flag = [&client, &bound, &http, &metrics].map(|(flag, endpoints)| (*flag, endpoints.as_slice()));
         let client_tls = tls::clients(settings, &node.data_dir, &by_flag)?;
@@ -390,7 +391,8 @@ fn check_fixed_choices(settings: &Settings) -> Result<(), StartError> {
 fn read_feature_gates(settings: &mut Settings) -> Result<(), StartError> {
     for gate in settings.list("feature-gates") {
         let (name, on) = gate.split_once('=').unwrap_or((&gate, ""));
-        let (name, on) = (name.trim(), on.trim());
+        let name = name.trim();
+        let on = on.trim();
         if literal::parse_boolean(on).is_none() {
             return Err(StartError::config(format!("--feature-gates: {gate:?} is not Name=true or Name=false")));
         }

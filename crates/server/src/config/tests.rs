@@ -17,7 +17,8 @@ fn rejection(args: &[&str]) -> String {
 fn defaults_match_the_node_defaults() {
     let config = parse(&[]).unwrap();
     config.check_bootstrap().unwrap();
-    let (node, default) = (&config.node, Config::default());
+    let node = &config.node;
+    let default = Config::default();
     macro_rules! same {
         ($($field:ident)*) => {
             $(assert_eq!(node.$field, default.$field, stringify!($field));)*

@@ -156,7 +156,8 @@ fn read(
     let files = pair(names.cert, names.key)?;
     let dialling = pair(names.client_cert, names.client_key)?;
     let allowed = allowed(settings, names)?;
-    let (trusted_ca, crl) = (path(names.trusted_ca), path(names.crl));
+    let trusted_ca = path(names.trusted_ca);
+    let crl = path(names.crl);
     let auto = settings.boolean(names.auto)?;
     let certificate = match (files, auto) {
         (Some(pair), _) => CertificateSource::Files(pair),

@@ -35,7 +35,10 @@ impl JwtOptions {
     /// # Errors
     /// A user-facing description of the invalid or missing option.
     pub fn parse(text: &str, parse_duration: impl Fn(&str) -> Option<Duration>) -> Result<Self, String> {
-        let (mut algorithm, mut public_key, mut private_key, mut ttl) = (None, None, None, TTL_DEFAULT);
+        let mut algorithm = None;
+        let mut public_key = None;
+        let mut private_key = None;
+        let mut ttl = TTL_DEFAULT;
         for option in text.split(',') {
             let (name, value) = option.split_once('=').ok_or_else(|| format!("{option:?} is not name=value"))?;
             match name {

@@ -134,7 +134,8 @@ impl<'a> Loader<'a> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
             Some(Err(error)) => {
-                let (line, column) = (error.marker().line(), error.marker().col() + 1);
+                let line = error.marker().line();
+                let column = error.marker().col() + 1;
                 Err(problem(line, format!("invalid YAML: {} (column {column})", error.info())))
             }
             None => Err(problem(1, "invalid YAML: unexpected end of file")),
@@ -177,7 +178,8 @@ impl<'a> Loader<'a> {
 
     /// A mapping's own keys override merged ones, and an earlier merge overrides a later one.
     fn mapping(&mut self, depth: usize) -> Result<Vec<(String, Node)>, Problem> {
-        let (mut fields, mut merges) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut merges = Vec::new();
         while let Some(Node { value: key, line, .. }) = self.node(depth)? {
             let Value::Scalar(key) = key else { return Err(problem(line, "a key must be a string")) };
             let node = self.node(depth)?.ok_or_else(|| problem(line, "invalid YAML: a value is missing"))?;

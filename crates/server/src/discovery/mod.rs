@@ -17,7 +17,8 @@ impl ServerConfig {
             return Ok(());
         }
         let node = &mut self.node;
-        let (name, urls) = (&node.name, &node.initial_advertise_peer_urls);
+        let name = &node.name;
+        let urls = &node.initial_advertise_peer_urls;
         node.initial_cluster = if let Some(registry) = &self.registry {
             let found = registry.join(name, urls).await;
             found.map_err(|error| StartError::config(format!("--discovery-token={}: {error}", registry.token)))?

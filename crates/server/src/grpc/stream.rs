@@ -104,7 +104,9 @@ where
     Q: Message + Default + 'static,
     F: Future<Output = Result<Body, (Session, Status)>>,
 {
-    let (shared, method, requester) = (Arc::clone(call.ctx.shared()), call.method, call.requester.clone());
+    let shared = Arc::clone(call.ctx.shared());
+    let method = call.method;
+    let requester = call.requester.clone();
     let mut session = Session::open(call)?;
     let message = session.requests.only().await;
     let audit = shared.audit_log(method).zip(message.as_ref().ok().cloned());
@@ -128,7 +130,9 @@ where
 
 /// Starts a bidirectional streaming call.
 pub async fn bidi(call: Call, handler: fn(Session) -> Body) -> Result<Body, Status> {
-    let (shared, method, requester) = (Arc::clone(call.ctx.shared()), call.method, call.requester.clone());
+    let shared = Arc::clone(call.ctx.shared());
+    let method = call.method;
+    let requester = call.requester.clone();
     let session = Session::open(call);
     if let Some(audit) = shared.audit_log(method) {
         audit.record(&requester, method, None, outcome(&session)).await;

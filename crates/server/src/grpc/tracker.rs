@@ -151,11 +151,13 @@ impl<S: Deref<Target = SharedState>> Drop for CallTracker<S> {
 fn describe(stages: &Stages, took: Duration) -> (&'static str, String) {
     let known: Duration = stages.passed().map(|(_, took)| took).sum();
     let front = took.saturating_sub(known);
-    let (mut slowest, mut longest) = ("front", front);
+    let mut slowest = "front";
+    let mut longest = front;
     let mut text = String::new();
     for (stage, took) in stages.passed() {
         if took > longest {
-            (slowest, longest) = (stage.name(), took);
+            slowest = stage.name();
+            longest = took;
         }
         let _ = write!(text, "{}={:.1}ms ", stage.name(), took.as_secs_f64() * 1e3);
     }

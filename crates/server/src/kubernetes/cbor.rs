@@ -23,7 +23,8 @@ pub fn decode(mut input: &[u8], budget: &mut Budget) -> Result<Node, DecodeError
 fn item(input: &mut &[u8], budget: &mut Budget, depth: usize) -> Result<Node, DecodeError> {
     budget.spend(depth)?;
     let head = take(input, 1)?[0];
-    let (major, minor) = (head >> 5, head & 31);
+    let major = head >> 5;
+    let minor = head & 31;
     let argument = match minor {
         0..24 => u64::from(minor),
         24..28 => take(input, 1 << (minor - 24))?.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte)),

@@ -182,7 +182,8 @@ mod tests {
     #[test]
     fn an_oversized_reservation_blocks_only_its_own_share() {
         let pool = Arc::new(Limiter::new(100));
-        let (large, other) = (pool.share(), pool.share());
+        let large = pool.share();
+        let other = pool.share();
         let capacity = || (1..=1000).rfind(|amount| Limiter::try_reserve_oversized(&*other, *amount).is_some());
         let mut oversized = Limiter::try_reserve_oversized(&*large, 500).unwrap();
         let forced = Limiter::force_reserve(&*large, 10);

@@ -111,7 +111,9 @@ impl Acceptor {
     }
 
     async fn accept_one(&self, listener: &mut Listener, permit: OwnedSemaphorePermit) -> io::Result<()> {
-        let (serves, tls, scope) = (listener.serves(), listener.tls.clone(), listener.scope.clone());
+        let serves = listener.serves();
+        let tls = listener.tls.clone();
+        let scope = listener.scope.clone();
         let peer = move |remote| Connection { remote, encrypted: false, common_name: None, scope };
         match &mut listener.socket {
             ListenSocket::Tcp(socket) => {
@@ -148,7 +150,8 @@ impl Acceptor {
         serves: Serves,
         permit: OwnedSemaphorePermit,
     ) {
-        let (acceptor, stream) = (self.clone(), Box::new(stream));
+        let acceptor = self.clone();
+        let stream = Box::new(stream);
         match tls {
             TlsMode::Off => self.tasks.spawn(acceptor.connection(stream, peer, serves, permit)),
             TlsMode::Required(tls) => self.tasks.spawn(acceptor.serve_tls(stream, tls, peer, serves, permit)),
@@ -211,7 +214,9 @@ impl Acceptor {
     async fn connection(self, stream: Box<dyn Stream>, peer: Connection, serves: Serves, permit: OwnedSemaphorePermit) {
         // Held here as well, because the socket lingers after the dispatcher is dropped.
         let permit = Arc::new(ConnectionPermit::new(Arc::clone(&self.gate.metrics), permit));
-        let (remote, closes, progress) = (peer.remote, &self.gate.metrics.closes, Arc::new(SendProgress::default()));
+        let remote = peer.remote;
+        let closes = &self.gate.metrics.closes;
+        let progress = Arc::new(SendProgress::default());
         let _keyspace_permit = match (&peer.scope, self.gate.shared()) {
             (Scope::Keyspace(name), Some(shared)) => {
                 let Some(permit) = Limiter::try_reserve(Arc::clone(&shared.budgets.of(name).connections), 1) else {

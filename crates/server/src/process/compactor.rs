@@ -41,7 +41,8 @@ impl Compactor {
     }
 
     async fn tick(&mut self) {
-        let (now, status) = (Instant::now(), self.node.status());
+        let now = Instant::now();
+        let status = self.node.status();
         let Some(target) = self.schedule.target(now, status.revision) else { return };
         if status.leader != Some(self.node.header().member_id) || target <= status.compacted {
             return;

@@ -59,7 +59,8 @@ impl KeyspaceTasks {
         auto_compaction: Option<AutoCompaction>,
         tracker: TaskTracker,
     ) -> Self {
-        let (compactors, backups) = (Running(BTreeMap::new()), Running(BTreeMap::new()));
+        let compactors = Running(BTreeMap::new());
+        let backups = Running(BTreeMap::new());
         Self { shared, options, auto_compaction, tracker, compactors, backups }
     }
 

@@ -244,7 +244,8 @@ mod tests {
         let mut bytes = vec![0; 4096 + 32];
         bytes[16..20].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
         std::fs::write(&snapshot, bytes).unwrap();
-        let (data_dir, other) = (root.path().join("new/n1"), root.path().join("new/n2"));
+        let data_dir = root.path().join("new/n1");
+        let other = root.path().join("new/n2");
         let flags = vec![format!("--data-dir={}", data_dir.display()).into()];
         let request = RestoreRequest { snapshot, check_hash: false, revision_bump: 0, flags };
         let mut starts = Vec::new();

@@ -273,7 +273,9 @@ impl Server {
         let detached = shared.detached.clone();
         crate::grpc::report::share_with_peers(&shared);
         gate.open(Arc::clone(&shared), options.console);
-        let (tasks, keyspace_tasks, drained) = (TaskTracker::new(), TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let keyspace_tasks = TaskTracker::new();
+        let drained = CancellationToken::new();
         tasks.spawn(leader_watch.run(stopping.clone()));
         tasks.spawn(
             UrlPublisher { node: node.clone(), urls: KeyspaceUrls::new(&config, options) }.run(stopping.clone()),

@@ -44,7 +44,8 @@ pub(super) async fn forward(proxy: Arc<Proxy>, lane: Arc<Lane>, request: Request
         proxy.metrics.count(method, Code::ResourceExhausted);
         return grpc::error_response(&Limit::Requests.rejection());
     };
-    let (encoding, bytes_max) = (Encoding::of(&head.headers), proxy.limits.request_bytes_max);
+    let encoding = Encoding::of(&head.headers);
+    let bytes_max = proxy.limits.request_bytes_max;
     let requests = Reader::new(Source::Client(body), encoding, proxy.inflight.clone(), bytes_max);
     let call = Call {
         proxy,
@@ -102,7 +103,9 @@ impl Call {
             self.send_unary(framed(&request)?).await?
         };
         let keyspace = response.headers().get(KEYSPACE_HEADER).cloned();
-        let (proxy, method, data) = (self.proxy.clone(), self.method, response_data(response, lost));
+        let proxy = self.proxy.clone();
+        let method = self.method;
+        let data = response_data(response, lost);
         if !proxy.namespace.applies_to(method) {
             return Ok((keyspace, data.boxed()));
         }
@@ -128,7 +131,9 @@ impl Call {
     }
 
     async fn send_stream(&self, requests: Reader) -> Result<Response<MemberBody>, Status> {
-        let (proxy, method, outcome) = (self.proxy.clone(), self.method, self.outcome.clone());
+        let proxy = self.proxy.clone();
+        let method = self.method;
+        let outcome = self.outcome.clone();
         let frames = rewritten(requests, move |request| rewrite_request(&proxy, method, request))
             .map_ok(Frame::data)
             .map_err(move |failure| outcome.get_or_init(|| failure).clone());

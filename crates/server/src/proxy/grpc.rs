@@ -65,7 +65,8 @@ impl GrpcProxy {
     ) -> Result<(), StartError> {
         let _flush = log::start_on_stderr(debug)?;
         self.check()?;
-        let (limits, connect) = (self.limits(), self.with_keepalive(connect));
+        let limits = self.limits();
+        let connect = self.with_keepalive(connect);
         let listeners = self.open(&limits, endpoints).await?;
         let configured = Client::connect(endpoints, connect.clone()).await;
         let configured = configured.map_err(|error| StartError::config(error.to_string()))?;

@@ -83,7 +83,8 @@ pub(super) async fn proxies(proxy: &Proxy) -> Option<MemberListResponse> {
 fn parse_registration(value: &[u8]) -> Option<Member> {
     let value: Value = serde_json::from_slice(value).ok()?;
     let metadata: Value = serde_json::from_str(value["Metadata"].as_str()?).ok()?;
-    let (name, url) = (metadata["name"].as_str()?, value["Addr"].as_str()?);
+    let name = metadata["name"].as_str()?;
+    let url = value["Addr"].as_str()?;
     Some(Member { name: name.to_owned(), client_urls: vec![url.to_owned()], ..Member::default() })
 }
 

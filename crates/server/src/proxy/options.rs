@@ -212,7 +212,8 @@ impl GrpcProxy {
         if !weak.is_empty() {
             tracing::warn!("--listen-cipher-suites: ignoring weak cipher suites: {}", weak.join(", "));
         }
-        let (trusted_ca, crl) = (self.trusted_ca_file.clone(), self.client_crl_file.clone());
+        let trusted_ca = self.trusted_ca_file.clone();
+        let crl = self.client_crl_file.clone();
         Ok(TlsConfig { certificate, trusted_ca, crl, policy, ..TlsConfig::default() })
     }
 }

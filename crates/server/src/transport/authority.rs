@@ -28,7 +28,9 @@ pub struct AuthorityRewriter {
 impl AuthorityRewriter {
     /// Returns the corrected block, or `None` if it needs no change or is malformed.
     pub fn rewrite(&mut self, block: &[u8]) -> Option<Vec<u8>> {
-        let (mut input, mut output, mut copied) = (block, Vec::new(), 0);
+        let mut input = block;
+        let mut output = Vec::new();
+        let mut copied = 0;
         while let Some(&first) = input.first() {
             let (mask, is_literal, is_inserted) = match first {
                 0x80.. => (0x7f, false, false), // Indexed field.

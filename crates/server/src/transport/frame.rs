@@ -70,7 +70,8 @@ impl Splitter {
         }
         let is_first = self.offset < HEAD_BYTES;
         if is_first {
-            let (start, bytes) = (self.offset, self.take(input));
+            let start = self.offset;
+            let bytes = self.take(input);
             self.head[start..self.offset].copy_from_slice(bytes);
             if self.offset < HEAD_BYTES {
                 return None;

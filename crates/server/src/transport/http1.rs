@@ -41,11 +41,13 @@ async fn drive(
     handler: Arc<impl Handler>,
     stop: impl Future,
 ) -> Result<(), Error> {
-    let (has_request, is_long_running) = (AtomicBool::new(false), AtomicBool::new(false));
+    let has_request = AtomicBool::new(false);
+    let is_long_running = AtomicBool::new(false);
     let service = service_fn(|request: Request<Incoming>| {
         has_request.store(true, Relaxed);
         is_long_running.store(handler.is_long_running(request.uri().path()), Relaxed);
-        let (handler, progress) = (Arc::clone(&handler), Arc::clone(transport.progress));
+        let handler = Arc::clone(&handler);
+        let progress = Arc::clone(transport.progress);
         async move {
             let response = handler.handle(request.map(RequestBody::Http1)).await;
             Ok::<_, Infallible>(response.map(|body| ChunkedBody::new(body, progress, false)))
@@ -59,7 +61,8 @@ async fn drive(
         .max_buf_size((transport.limits.header_bytes_max as usize).max(BUFFER_BYTES_MIN))
         .serve_connection(TokioIo::new(io), service)
         .with_upgrades();
-    let (mut connection, mut stop) = (pin!(connection), pin!(stop));
+    let mut connection = pin!(connection);
+    let mut stop = pin!(stop);
     let mut header_timeout = pin!(tokio::time::sleep(transport.limits.header_read_timeout));
     let mut is_stopping = false;
     poll_fn(|context| {

@@ -50,7 +50,8 @@ const LAST_FRAMES_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct TooManyStreams;
 
 pub async fn serve(transport: &Transport<'_>, socket: Socket, handler: Arc<impl Handler>, stop: impl Future) {
-    let (socket, state) = (Coalescer::new(socket), WireState::default());
+    let socket = Coalescer::new(socket);
+    let state = WireState::default();
     let result = drive(transport, &socket, &state, handler, stop).await;
     transport.report(state.into_violation().map_or(result, Err));
     // The client may be gone.
@@ -100,8 +101,10 @@ async fn drive(
         executor: InlineExecutor::default(),
     });
     let mut requests = InlineTasks::new(streams.executor.clone());
-    let (mut pumps, mut overflow) = (FuturesUnordered::new(), Overflow::new());
-    let (mut stop, mut is_stopping) = (pin!(stop), false);
+    let mut pumps = FuturesUnordered::new();
+    let mut overflow = Overflow::new();
+    let mut stop = pin!(stop);
+    let mut is_stopping = false;
     let mut batches = pin!(poll_fn(|context| {
         if !is_stopping && stop.as_mut().poll(context).is_ready() {
             is_stopping = true;
@@ -162,7 +165,8 @@ impl<H: Handler> Streams<H> {
         let (body, pump) = RequestBody::http2(stream, content_length, context);
         // A body that is still arriving needs the connection's executor.
         let placement = if pump.is_none() && overflow.is_excess() {
-            let (handler, request) = (Arc::clone(&self.handler), Request::from_parts(head, body));
+            let handler = Arc::clone(&self.handler);
+            let request = Request::from_parts(head, body);
             Placement::Spawned(overflow.spawn(async move { handler.handle(request).await }))
         } else {
             if pump.is_some() {

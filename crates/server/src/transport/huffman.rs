@@ -22,12 +22,16 @@ fn lookup(bits: u8, code: u16) -> Option<u8> {
 
 /// Returns `None` for characters outside [`CODES`] and for invalid padding.
 pub fn decode(encoded: &[u8]) -> Option<Vec<u8>> {
-    let (mut text, mut code, mut bits) = (Vec::new(), 0_u16, 0);
+    let mut text = Vec::new();
+    let mut code = 0_u16;
+    let mut bits = 0;
     for bit in encoded.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1)) {
-        (code, bits) = (code << 1 | u16::from(bit), bits + 1);
+        code = code << 1 | u16::from(bit);
+        bits += 1;
         if let Some(character) = lookup(bits, code) {
             text.push(character);
-            (code, bits) = (0, 0);
+            code = 0;
+            bits = 0;
         } else if u32::from(bits) == u16::BITS {
             return None;
         }

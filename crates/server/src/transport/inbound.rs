@@ -105,7 +105,8 @@ impl InboundFilter {
             }
             self.append(&head.encode());
             self.append(chunk);
-            (head.kind, head.flags) = (TYPE_CONTINUATION, 0);
+            head.kind = TYPE_CONTINUATION;
+            head.flags = 0;
         }
     }
 }

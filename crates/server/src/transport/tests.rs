@@ -33,7 +33,8 @@ fn start(stop_after: Duration) -> (DuplexStream, Receiver<RequestBody>, JoinHand
 fn serve(server: impl Stream + 'static, handler: impl Handler, stop_after: Duration) -> JoinHandle<Vec<&'static str>> {
     tokio::spawn(async move {
         let limits = Limits { keepalive_interval: HOUR, ..Limits::default() };
-        let (closes, progress) = (CloseCounters::default(), Arc::default());
+        let closes = CloseCounters::default();
+        let progress = Arc::default();
         let transport = Transport {
             limits: &limits,
             remote: Remote::Unix,
@@ -66,7 +67,8 @@ async fn a_stalled_handler_buffers_one_window_of_small_frames() {
     sender.send_data(Bytes::new(), true).unwrap();
     // Long enough for several keepalive pings.
     sleep(5 * HOUR).await;
-    let (mut body, mut chunks) = (bodies.recv().await.unwrap(), Vec::new());
+    let mut body = bodies.recv().await.unwrap();
+    let mut chunks = Vec::new();
     while let Some(frame) = futures::FutureExt::now_or_never(body.frame()) {
         chunks.push(frame.unwrap().unwrap().into_data().unwrap());
     }

@@ -96,10 +96,13 @@ async fn requests_need_a_valid_token() {
 #[tokio::test]
 async fn every_method_enforces_its_access_rule() {
     let server = TestServer::with_users(&[]).await;
-    let (bob, root) = (server.token("bob").await, server.token("root").await);
+    let bob = server.token("bob").await;
+    let root = server.token("root").await;
     let channel = server.channel().await;
-    let (mut auth, mut cluster) = (AuthClient::new(channel.clone()), ClusterClient::new(channel));
-    let (mut lease, mut maintenance) = (server.lease().await, server.maintenance().await);
+    let mut auth = AuthClient::new(channel.clone());
+    let mut cluster = ClusterClient::new(channel);
+    let mut lease = server.lease().await;
+    let mut maintenance = server.maintenance().await;
     for (token, expected_user, expected_admin) in
         [(None, NO_NAME, NO_NAME), (Some(&*bob), "ok", DENIED), (Some(&*root), "ok", "ok")]
     {
@@ -134,7 +137,8 @@ async fn every_method_enforces_its_access_rule() {
 #[tokio::test]
 async fn locks_use_the_callers_permissions() {
     let server = TestServer::with_users(&[]).await;
-    let (ann, bob) = (server.token("ann").await, server.token("bob").await);
+    let ann = server.token("ann").await;
+    let bob = server.token("bob").await;
     let mut locks = LockClient::new(server.channel().await);
     let lock = |name: &'static str| LockRequest { name: name.into(), lease: 0 };
     assert_eq!(outcome(locks.lock(with_token(Some(&ann), lock("a/lock"))).await), "ok");
@@ -170,7 +174,8 @@ async fn password_change_user_deletion_and_auth_disable_invalidate_tokens() {
 #[tokio::test]
 async fn revoking_a_role_takes_effect_immediately() {
     let server = TestServer::with_users(&[]).await;
-    let (root, ann) = (server.token("root").await, server.token("ann").await);
+    let root = server.token("root").await;
+    let ann = server.token("ann").await;
     assert_eq!(server.put(Some(&ann), "a/1").await, "ok");
     let request = pb::AuthUserRevokeRoleRequest { name: "ann".into(), role: "ann".into() };
     server.auth().await.user_revoke_role(with_token(Some(&root), request)).await.unwrap();
@@ -182,7 +187,8 @@ async fn revoking_a_role_takes_effect_immediately() {
 async fn unrelated_auth_changes_do_not_fail_token_requests() {
     let server = TestServer::with_users(&[]).await;
     let ann = server.token("ann").await;
-    let (root, mut roles) = (server.token("root").await, server.auth().await);
+    let root = server.token("root").await;
+    let mut roles = server.auth().await;
     let changes = async {
         for number in 0..100 {
             let role = pb::AuthRoleAddRequest { name: format!("role{number}") };
@@ -469,7 +475,8 @@ impl TestServer {
 async fn renewing_needs_write_permission_and_listing_needs_read_permission() {
     use authpb::permission::Type::{Read, Readwrite, Write};
     let server = TestServer::with_leases().await;
-    let (root, ann) = (server.token("root").await, server.token("ann").await);
+    let root = server.token("root").await;
+    let ann = server.token("ann").await;
     for (permission, key, may_renew, may_list) in [
         (Read, "a/1", false, true),
         (Write, "a/2", true, false),

@@ -199,7 +199,8 @@ async fn mutated_frames_affect_only_their_own_connection() {
             let victim = random.below(frames.len() * 4) % frames.len();
             random.mutate(&mut frames[victim]);
             if random.below(3) == 0 {
-                let (one, other) = (random.below(frames.len()), random.below(frames.len()));
+                let one = random.below(frames.len());
+                let other = random.below(frames.len());
                 frames.swap(one, other);
             }
             let mut stream = TcpStream::connect(&server.address).await.unwrap();

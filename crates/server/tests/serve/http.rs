@@ -50,7 +50,8 @@ async fn responses_have_etcds_headers() {
         "access-control-allow-headers: accept, content-type, authorization",
         "access-control-allow-methods: POST, GET, OPTIONS, PUT, DELETE",
     ];
-    let (text, no_sniff) = ("content-type: text/plain; charset=utf-8", "x-content-type-options: nosniff");
+    let text = "content-type: text/plain; charset=utf-8";
+    let no_sniff = "x-content-type-options: nosniff";
     for (method, path, specific) in [
         ("GET", "/version", &["content-type: application/json", "content-length: 63"][..]),
         ("GET", "/health", &[text, "content-length: 29"]),

@@ -107,7 +107,9 @@ async fn a_range_stream_has_all_keys_once_and_the_totals_at_the_end() {
     }
     let request = pb::RangeRequest { range_end: "l".into(), ..get("k") };
     let mut stream = kv.range_stream(request).await.unwrap().into_inner();
-    let (mut keys, mut messages, mut last) = (Vec::new(), 0, None);
+    let mut keys = Vec::new();
+    let mut messages = 0;
+    let mut last = None;
     while let Some(message) = stream.message().await.unwrap() {
         assert!(last.is_none(), "a message after the totals");
         let part = message.range_response.unwrap();

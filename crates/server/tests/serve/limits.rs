@@ -337,7 +337,8 @@ where
 #[tokio::test]
 async fn waiting_requests_and_heavy_tasks_are_limited() {
     let server = start(&["--max-waiting-requests=1", "--max-heavy-tasks=1"]).await;
-    let (kv, maintenance) = (server.kv().await, server.maintenance().await);
+    let kv = server.kv().await;
+    let maintenance = server.maintenance().await;
     let reads = || {
         let mut kv = kv.clone();
         async move { kv.range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await.map(drop) }

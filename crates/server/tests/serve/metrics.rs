@@ -57,13 +57,15 @@ async fn reference_tables() -> String {
     let wal = format!("--wal-dir={}", dir.path().join("wal").display());
     let backup = format!("--backup-url=file://{}", dir.path().join("backup").display());
     let server = start(&["--metrics=extensive", "--storage-engine=redb", &audit, &wal, &backup]).await;
-    let (page, collector) = (server.http("GET", "/metrics").await, server.server.metrics_collector());
+    let page = server.http("GET", "/metrics").await;
+    let collector = server.server.metrics_collector();
     server.server.shutdown().await;
 
     let metadata = |prefix: &str| -> BTreeMap<&str, &str> {
         page.lines().filter_map(|line| line.strip_prefix(prefix)?.split_once(' ')).collect()
     };
-    let (types, descriptors) = (metadata("# TYPE "), collector.desc());
+    let types = metadata("# TYPE ");
+    let descriptors = collector.desc();
     let mut tables = ["etcd", "Quorate", "gRPC and process"]
         .map(|title| format!("\n## {title} metrics\n\n| Name | Type | Labels | Description |\n|---|---|---|---|\n"));
     for (name, help) in metadata("# HELP ") {

@@ -112,7 +112,8 @@ async fn collect(listener: TcpListener, spans: mpsc::UnboundedSender<ExportTrace
             let spans = spans.clone();
             tokio::spawn(async move {
                 assert_eq!(request.uri().path(), "/opentelemetry.proto.collector.trace.v1.TraceService/Export");
-                let (mut body, mut message) = (request.into_body(), Vec::new());
+                let mut body = request.into_body();
+                let mut message = Vec::new();
                 while let Some(data) = body.data().await {
                     message.extend_from_slice(&data.unwrap());
                 }

@@ -175,7 +175,9 @@ async fn a_retry_keeps_the_queue_position_of_the_first_attempt() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_that_loses_its_session_fails_without_blocking_others() {
     let server = start(&[]).await;
-    let (first, second, third) = (server.grant_lease().await, server.grant_lease().await, server.grant_lease().await);
+    let first = server.grant_lease().await;
+    let second = server.grant_lease().await;
+    let third = server.grant_lease().await;
     join(server.spawn_lock("l", first).await).await.unwrap();
     let waiter = server.spawn_lock("l", second).await;
     server.wait_keys("l/", 2).await;

@@ -194,7 +194,8 @@ impl<'a> Oracle<'a> {
                 // A put with `ignore_value` repeats a value, so only the first occurrence counts as its write.
                 let first = *values.entry(kv.value.as_str()).or_insert(revision);
                 if first != revision && !kept.contains(kv.key.as_str()) {
-                    let (rule, value) = (Rule::Ledger, &kv.value);
+                    let rule = Rule::Ledger;
+                    let value = &kv.value;
                     violations.push(format!("{rule}: {value} was written at {first} and again at {revision}"));
                 }
             }
@@ -336,7 +337,8 @@ fn written(op: &Op) -> Vec<&str> {
 
 /// Formats a call on one line.
 pub fn show(entry: &Entry) -> String {
-    let (start, end) = (entry.start.as_secs_f64(), entry.end.as_secs_f64());
+    let start = entry.start.as_secs_f64();
+    let end = entry.end.as_secs_f64();
     format!("c{} via m{} [{start:.4}..{end:.4}] {:?}", entry.client, entry.member, entry.op)
 }
 

@@ -246,7 +246,8 @@ fn detects_early_lease_expiry() {
     let watch = |when: u64| {
         let events = ledger.revisions.range(7..).flat_map(|(_, events)| events).cloned();
         let events = events.map(|event| (at(when), event)).collect();
-        let (name, span) = ("l".into(), Span::key("l"));
+        let name = "l".into();
+        let span = Span::key("l");
         Arc::new(Mutex::new(WatchLog { name, span, from: 7, events, complete_to: 8, ..WatchLog::default() }))
     };
     history.watch_logs.push(watch(2200));
@@ -442,7 +443,8 @@ fn only_the_oldest_candidate_may_write_the_fenced_key() {
 #[test]
 fn the_search_and_the_rules_both_detect_a_stale_read() {
     let key = REGISTER_KEY;
-    let (old, new) = (kv(key, "old", 2, 2, 1), kv(key, "new", 2, 3, 2));
+    let old = kv(key, "old", 2, 2, 1);
+    let new = kv(key, "new", 2, 3, 2);
     let revisions = [&old, &new].map(|kv| (kv.mod_revision, vec![Event::Put(kv.clone())])).into();
     let ledger = Ledger { revisions, compacted: 0, newest: 3 };
     let call = |start, op, outcome| Entry { client: 1, member: 0, start: at(start), end: at(start + 10), op, outcome };

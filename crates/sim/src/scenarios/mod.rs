@@ -47,7 +47,8 @@ fn startup_makes_the_engine_file_name_durable() {
     let mut cluster = Cluster::start(1, config());
     cluster.run_for(SETTLE);
     cluster.machines[0].kill();
-    let (disk, engine) = (cluster.machines[0].disk.clone(), cluster.machines[0].engine_file().unwrap());
+    let disk = cluster.machines[0].disk.clone();
+    let engine = cluster.machines[0].engine_file().unwrap();
     let temporary = engine.with_extension("redb.new");
     // An unsynced rename survives some power cuts by chance.
     for seed in 0..12 {
@@ -132,7 +133,9 @@ fn a_leader_that_commits_its_own_removal_transfers_leadership_before_it_stops() 
     let is_joint = |cluster: &mut Cluster, member| {
         cluster.call(member, |node| async move { node.metrics_text().contains("\nquorate_voters_changing 1\n") })
     };
-    let (leader, removed, survivors) = (0, 1, [2, 3]);
+    let leader = 0;
+    let removed = 1;
+    let survivors = [2, 3];
     let mut cluster = Cluster::new(4, config(), 1);
     // The member being removed is the first to campaign.
     for survivor in survivors {

@@ -50,7 +50,8 @@ impl Worker {
         let mut attempts = 0;
         while !self.stop.is_set() {
             attempts += 1;
-            let (member, request) = (self.any_member(), command.clone());
+            let member = self.any_member();
+            let request = command.clone();
             match self.rpc.call(member, move |node| async move { node.auth_change(request).await }).await {
                 Some(Err(Error::Rejected(quorate_core::Rejection::NoSpace))) => self.pause().await,
                 // No other client changes auth, so any other rejection means that an earlier attempt was applied.
@@ -74,7 +75,8 @@ impl Worker {
 
     async fn check_allowed(&mut self, counter: u64) {
         let Some(user) = self.authenticate(USER).await else { return };
-        let (member, value) = (self.any_member(), self.unique_value(counter));
+        let member = self.any_member();
+        let value = self.unique_value(counter);
         let key = format!("u/{}", self.random.below(4));
         let op = match self.random.below(3) {
             0 => Op::Get { span: Span::prefix("u/"), serializable: false, revision: 0 },
@@ -119,7 +121,8 @@ impl Worker {
     }
 
     async fn expect_rejected(&mut self, name: &str, caller: Caller, op: Op) {
-        let (member, request) = (self.any_member(), op.clone());
+        let member = self.any_member();
+        let request = op.clone();
         let act = move |node: Node| perform(node.on_behalf_of(caller), request);
         match self.rpc.call(member, act).await {
             None | Some(Outcome::Rejected(_) | Outcome::Unknown) => {}
@@ -139,7 +142,8 @@ impl Worker {
             return;
         }
         let Some(user) = self.authenticate(USER).await else { return };
-        let (member, key) = (self.any_member(), format!("{prefix}1"));
+        let member = self.any_member();
+        let key = format!("{prefix}1");
         let put = Op::Put { key: key.clone(), value: self.unique_value(counter), lease: 0 };
         if let Outcome::Rejected(text) = self.rpc.run_as(self.number, member, Some(user.clone()), put).await
             && is_permission_error(&text)
@@ -169,7 +173,8 @@ impl Worker {
 
     /// Revoking a lease deletes its keys, so it requires permission on them.
     async fn check_lease_revoke(&mut self, counter: u64) {
-        let (member, lease) = (self.any_member(), self.new_lease(counter));
+        let member = self.any_member();
+        let lease = self.new_lease(counter);
         if !self.rpc.grant(member, lease, 5).await {
             return;
         }

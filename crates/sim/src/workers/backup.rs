@@ -16,7 +16,8 @@ impl Worker {
         while !self.stop.is_set() {
             let pause = self.random.millis(500, 4000);
             tokio::time::sleep(pause).await;
-            let (member, slow) = (self.any_member(), self.random.millis(0, 400));
+            let member = self.any_member();
+            let slow = self.random.millis(0, 400);
             let saved = match &self.rpc.grpc {
                 Some(grpc) => grpc.snapshot(member, slow).await,
                 None => self.rpc.call(member, move |node| save(node, slow)).await.unwrap_or(Err(String::new())),

@@ -32,7 +32,9 @@ impl Worker {
         while !self.stop.is_set() {
             self.pause().await;
             counter += 1;
-            let (member, lease, ttl) = (self.any_member(), self.new_lease(counter), self.random.between(2, 5) as i64);
+            let member = self.any_member();
+            let lease = self.new_lease(counter);
+            let ttl = self.random.between(2, 5) as i64;
             if !self.rpc.grant(member, lease, ttl).await {
                 continue;
             }

@@ -131,7 +131,8 @@ impl Worker {
     }
 
     async fn check_user_allowed(&mut self, users: &Users, counter: u64) {
-        let (key, value) = (format!("u/{}", self.random.below(4)), self.unique_value(counter));
+        let key = format!("u/{}", self.random.below(4));
+        let value = self.unique_value(counter);
         let op = match self.random.below(3) {
             0 => Op::Get { span: Span::prefix("u/"), serializable: false, revision: 0 },
             1 => Op::Put { key, value, lease: 0 },
@@ -145,7 +146,8 @@ impl Worker {
     }
 
     async fn expect_allowed(&mut self, users: &Users, op: Op) {
-        let (member, start) = (self.any_member(), self.rpc.clock.world_now());
+        let member = self.any_member();
+        let start = self.rpc.clock.world_now();
         let outcome = users.user.perform(member, &op).await;
         self.rpc.record(self.number, member, start, op.clone(), outcome.clone());
         if let Outcome::Rejected(text) = outcome
@@ -233,11 +235,13 @@ impl Worker {
         if !users.password_is_known {
             return;
         }
-        let (old_client, new) = (users.user.clone(), 1 - users.password);
+        let old_client = users.user.clone();
+        let new = 1 - users.password;
         users.password_is_known = self.apply_change(users, Change::Password(new)).await == 1;
         if users.password_is_known {
             let Some(user) = self.log_in(users, USER[new]).await else { return };
-            (users.password, users.user) = (new, user);
+            users.password = new;
+            users.user = user;
             let value = format!("forbidden {}", self.unique_value(counter));
             self.expect_rejected_for(&old_client, Op::Put { key: "u/1".to_owned(), value, lease: 0 }).await;
         }
@@ -260,7 +264,8 @@ impl Worker {
 
     /// Revoking a lease deletes its keys, so it requires permission on them.
     async fn check_foreign_lease(&mut self, users: &Users, counter: u64) {
-        let (member, lease) = (self.any_member(), self.new_lease(counter));
+        let member = self.any_member();
+        let lease = self.new_lease(counter);
         if !self.rpc.grant(member, lease, 5).await {
             return;
         }

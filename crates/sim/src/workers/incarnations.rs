@@ -20,7 +20,8 @@ impl Worker {
         while !self.stop.is_set() {
             self.pause().await;
             counter += 1;
-            let (member, key) = (self.any_member(), super::key(self.random.below(3) as usize));
+            let member = self.any_member();
+            let key = super::key(self.random.below(3) as usize);
             let op = if self.random.chance(500) {
                 Op::Put { key, value: format!("c{}.{counter}", self.number) }
             } else {
@@ -28,7 +29,9 @@ impl Worker {
             };
             // Known even if the response is lost.
             let incarnation = Arc::new(OnceLock::new());
-            let (start, reached, request) = (self.rpc.clock.world_now(), incarnation.clone(), op.clone());
+            let start = self.rpc.clock.world_now();
+            let reached = incarnation.clone();
+            let request = op.clone();
             let job = move |replica: Node| {
                 reached.get_or_init(|| replica.cluster_id().get());
                 execute_register_op(replica, request)

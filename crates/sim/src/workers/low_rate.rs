@@ -17,7 +17,8 @@ impl Worker {
             let pause = self.random.millis(200, 5000);
             tokio::time::sleep(pause).await;
             counter += 1;
-            let (member, key) = (self.any_member(), QUIET_KEY.to_owned());
+            let member = self.any_member();
+            let key = QUIET_KEY.to_owned();
             let op = if self.random.chance(200) {
                 Op::Delete { span: Span::key(&key) }
             } else {
@@ -33,8 +34,10 @@ impl Worker {
             self.pause().await;
             let member = self.any_member();
             let span = if self.random.chance(500) { Span::prefix("k") } else { Span::all() };
-            let (keys, pause) = (self.random.between(1, 5) as usize, self.random.millis(0, 300));
-            let (requested, start) = (span.clone(), self.rpc.clock.world_now());
+            let keys = self.random.between(1, 5) as usize;
+            let pause = self.random.millis(0, 300);
+            let requested = span.clone();
+            let start = self.rpc.clock.world_now();
             let read = match &self.rpc.grpc {
                 Some(grpc) => grpc.read_in_chunks(member, &requested, pause).await,
                 None => {

@@ -148,7 +148,8 @@ impl Worker {
     pub async fn use_register_key(mut self) {
         let mut counter = 0;
         while !self.stop.is_set() {
-            let (pause, member) = (self.random.millis(5, 150), self.any_member());
+            let pause = self.random.millis(5, 150);
+            let member = self.any_member();
             tokio::time::sleep(pause).await;
             counter += 1;
             let op = if self.random.chance(400) {
@@ -220,7 +221,8 @@ impl Worker {
             }
             for _ in 0..self.random.between(1, 3) {
                 counter += 1;
-                let (key, value) = (format!("l{}.{counter}", self.number), self.value(counter, "l"));
+                let key = format!("l{}.{counter}", self.number);
+                let value = self.value(counter, "l");
                 self.rpc.run(self.number, member, Op::Put { key: key.clone(), value, lease }).await;
                 if self.random.chance(300) {
                     let value = self.value(counter, "f");

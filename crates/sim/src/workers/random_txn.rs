@@ -50,7 +50,8 @@ impl Worker {
     ) -> Transaction {
         let conditions = (0..self.random.below(3)).map(|_| self.draw_condition(known)).collect();
         // Only one branch runs, so the two may write the same keys.
-        let (mut in_success, mut in_failure) = (used.clone(), used.clone());
+        let mut in_success = used.clone();
+        let mut in_failure = used.clone();
         let success = self.draw_steps(counter, known, lease, &mut in_success, depth);
         let failure = self.draw_steps(counter, known, lease, &mut in_failure, depth);
         used.extend(in_success);

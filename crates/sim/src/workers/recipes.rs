@@ -169,8 +169,11 @@ async fn acquire_via_service(
     name: &str,
     value: String,
 ) -> Result<ServiceHold, Error> {
-    let (name, lease) = (Bytes::from(name.to_owned()), session.lease());
-    let (client, grpc, session) = (grpc.all(), grpc.clone(), session.clone());
+    let name = Bytes::from(name.to_owned());
+    let lease = session.lease();
+    let client = grpc.all();
+    let grpc = grpc.clone();
+    let session = session.clone();
     if name.ends_with(b"0") {
         let key = client.lock_service().lock(LockRequest { name, lease }).await?.key;
         let kvs = client.get(key.clone(), None).await?.kvs;

@@ -60,7 +60,8 @@ impl Worker {
     fn transfer(&mut self, accounts: &BTreeMap<String, KeyState>, counter: u64) -> Option<Transaction> {
         let from = self.random.below(ACCOUNTS as u64) as usize;
         let to = (from + 1 + self.random.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
-        let (from, to) = (accounts.get(&format!("b{from}"))?, accounts.get(&format!("b{to}"))?);
+        let from = accounts.get(&format!("b{from}"))?;
+        let to = accounts.get(&format!("b{to}"))?;
         let amount = self.random.between(1, 50) as i64;
         let value_id = self.unique_value(counter);
         Some(Transaction {
@@ -81,7 +82,8 @@ impl Worker {
         while !self.stop.is_set() {
             self.pause().await;
             counter += 1;
-            let (member, key) = (self.any_member(), format!("n{}", self.random.below(2)));
+            let member = self.any_member();
+            let key = format!("n{}", self.random.below(2));
             let Some(list) = self.read_span(member, Span::key(&key)).await else { continue };
             let (condition, value) = match list.get(&key) {
                 None => (absent(&key), self.unique_value(counter)),
@@ -131,7 +133,9 @@ impl Worker {
         while !self.stop.is_set() {
             self.pause().await;
             counter += 1;
-            let (member, key, ttl) = (self.any_member(), format!("m{}", self.random.below(2)), 3);
+            let member = self.any_member();
+            let key = format!("m{}", self.random.below(2));
+            let ttl = 3;
             let lease = self.new_lease(counter);
             if !self.rpc.grant(member, lease, ttl).await {
                 continue;
@@ -219,7 +223,9 @@ impl Worker {
 
     /// Lists all objects at one revision. Returns `None` if a page fails.
     async fn list(&mut self, member: usize) -> Option<BTreeMap<String, KeyState>> {
-        let (mut span, mut revision, mut found) = (Span::prefix("o/"), 0, BTreeMap::new());
+        let mut span = Span::prefix("o/");
+        let mut revision = 0;
+        let mut found = BTreeMap::new();
         if self.random.chance(200) {
             let count = Op::Page { span: span.clone(), limit: 0, revision: 0, count_only: true };
             self.rpc.run(self.number, member, count).await;

@@ -120,7 +120,8 @@ impl Worker {
     /// which would hide a stall.
     pub async fn watch_for_stalls(mut self) {
         while !self.stop.is_set() {
-            let (member, random) = (self.any_machine(), Random::new(self.random.number()));
+            let member = self.any_machine();
+            let random = Random::new(self.random.number());
             let rpc = Rpc { deadline: Duration::from_secs(30), ..self.rpc.clone() };
             if let Some(Some(revision)) = rpc.call(member, move |node| find_stall(node, random)).await {
                 return rpc.report_violation(
@@ -202,7 +203,8 @@ impl Worker {
                 prev_kv,
             }
         };
-        let (network, me) = (self.rpc.network.clone(), self.rpc.me);
+        let network = self.rpc.network.clone();
+        let me = self.rpc.me;
         self.rpc
             .call(member, move |node| async move {
                 let (control, stream) = node.watch_stream();
@@ -231,7 +233,8 @@ async fn find_stall(node: Node, mut random: Random) -> Option<Revision> {
         prev_kv: false,
     });
     loop {
-        let (mut pending, mut checks) = (pin!(stream.next()), 0);
+        let mut pending = pin!(stream.next());
+        let mut checks = 0;
         let message = loop {
             if let Ok(message) = tokio::time::timeout(STALL_CHECK_INTERVAL, &mut pending).await {
                 break message?;

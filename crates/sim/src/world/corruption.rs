@@ -21,7 +21,8 @@ impl World {
     /// Corrupts one of a machine's files, killing the process first unless `live` is set. With self-rebuild, only the
     /// engine is corrupted, because a corrupt WAL needs an operator.
     pub(super) fn corrupt(&mut self, machine: usize, kind: Corruption, selector: u64, live: bool) {
-        let (rebuilds, named) = (self.plan.self_rebuild, self.named_engine(machine, selector));
+        let rebuilds = self.plan.self_rebuild;
+        let named = self.named_engine(machine, selector);
         let live = live && (named.is_some() || rebuilds && !self.states.iter().any(|state| state.rebuilds));
         if !self.may_corrupt(machine, named.is_some()) {
             return;
@@ -43,7 +44,8 @@ impl World {
 
     /// For most selectors, the engine file of one of the machine's named keyspaces, if it has any.
     fn named_engine(&self, machine: usize, selector: u64) -> Option<PathBuf> {
-        let (files, selector) = (self.replica_engines(machine), (selector >> 48) as usize);
+        let files = self.replica_engines(machine);
+        let selector = (selector >> 48) as usize;
         files.get(selector / 3 % files.len().max(1)).filter(|_| !selector.is_multiple_of(3)).cloned()
     }
 
@@ -106,7 +108,8 @@ impl World {
             self.states[machine].replica_corrupted_live |= live;
             return self.record_corrupt_replica(machine, id);
         }
-        let (state, rebuilds) = (&mut self.states[machine], self.plan.self_rebuild);
+        let state = &mut self.states[machine];
+        let rebuilds = self.plan.self_rebuild;
         state.needs_replacement = !rebuilds;
         state.rebuilds = rebuilds;
         state.corrupted_live = live;

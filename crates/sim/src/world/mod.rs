@@ -497,7 +497,8 @@ impl World {
         F: Future<Output = T> + Send + 'static,
     {
         let slot = Arc::new(Mutex::new(None));
-        let (rpc, result_slot) = (Rpc { deadline: Duration::from_secs(20), ..self.rpc(tenant) }, slot.clone());
+        let rpc = Rpc { deadline: Duration::from_secs(20), ..self.rpc(tenant) };
+        let result_slot = slot.clone();
         self.clients.spawn(async move {
             let result = rpc.call(member, job).await;
             *result_slot.lock() = Some(result);

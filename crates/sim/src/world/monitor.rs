@@ -144,7 +144,8 @@ impl World {
     /// Checks that each term has at most one leader, that terms never decrease, and that wiped or removed members do
     /// not participate.
     fn check_node(&mut self, index: usize, node: &Node) {
-        let (header, leads) = (node.header(), node.leads());
+        let header = node.header();
+        let leads = node.leads();
         let term = header.raft_term.get();
         let state = &mut self.states[index];
         state.member = Some(node.member_id());

@@ -16,7 +16,10 @@ use std::time::Duration;
 impl World {
     pub(super) fn verify(mut self) -> Report {
         let revision = (0..self.tenants.len()).map(|tenant| self.verify_tenant(tenant)).sum();
-        let (mut calls, mut holds, mut call_lines, mut hash) = ((0, 0), 0, Vec::new(), TraceHash::default());
+        let mut calls = (0, 0);
+        let mut holds = 0;
+        let mut call_lines = Vec::new();
+        let mut hash = TraceHash::default();
         hash.add_u64(self.network.wire_hash());
         for tenant in &self.tenants {
             let history = tenant.history.lock();

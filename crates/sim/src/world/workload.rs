@@ -61,7 +61,8 @@ impl World {
     /// Connects the operator's client in `full` mode. Must run before authentication is enabled.
     pub(super) fn connect_operator(&mut self) {
         let Some(profile) = self.client_profile(DEFAULT, 0) else { return };
-        let (rpc, operator) = (self.rpc(DEFAULT), self.operator.clone());
+        let rpc = self.rpc(DEFAULT);
+        let operator = self.operator.clone();
         self.clients.spawn(async move {
             while operator.lock().is_none() {
                 match GrpcClient::new(&rpc, profile.clone()).await {
@@ -131,7 +132,8 @@ impl World {
             let filter = self.random.below(6);
             let from = if self.random.chance(500) { 1 } else { 0 };
             let pace = if self.random.chance(400) { WatchPace::Intermittent } else { WatchPace::Prompt };
-            let (no_put, no_delete) = (filter == 0, filter == 1);
+            let no_put = filter == 0;
+            let no_delete = filter == 1;
             self.add_watcher(tenant, WatchLog { span, from, no_put, no_delete, ..WatchLog::default() }, pace);
         }
         self.spawn(tenant, load.election_clients, Worker::campaign_and_lead);

@@ -41,7 +41,8 @@ impl Space {
     pub fn admit(&self, batch: &Batch, flush: impl FnOnce() -> Result<(), EngineError>) -> Result<(), EngineError> {
         let margin = if batch.frees_space() { MARGIN_FREEING_BYTES } else { MARGIN_BYTES };
         let wanted = batch.bytes() as u64 * WRITE_AMPLIFICATION + margin;
-        let (disk, pending) = (self.disk()?, self.pending_bytes());
+        let disk = self.disk()?;
+        let pending = self.pending_bytes();
         let is_due = is_flush_due(disk, pending, self.unflushed_rows.load(Ordering::Relaxed) as u64, wanted);
         // A flush that runs out of space would leave the engine unusable.
         if is_due && pending > 0 && self.can_flush()? {

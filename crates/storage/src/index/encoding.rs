@@ -11,7 +11,8 @@ pub(super) fn write_varint(mut value: u64, write: &mut impl FnMut(u8)) {
 
 /// Reads what [`write_varint`] wrote, and advances `bytes` past it.
 pub(super) fn read_varint(bytes: &mut &[u8]) -> u64 {
-    let (mut value, mut shift) = (0, 0);
+    let mut value = 0;
+    let mut shift = 0;
     while let Some(&byte) = bytes.split_off_first() {
         value |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {

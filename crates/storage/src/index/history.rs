@@ -28,7 +28,8 @@ pub(crate) struct Version {
 
 impl Version {
     pub fn of(record: &Record) -> Self {
-        let (main, sub) = (record.rev.main.get(), record.rev.sub);
+        let main = record.rev.main.get();
+        let sub = record.rev.sub;
         match &record.change {
             Change::Put { create_revision, version, lease, .. } => Self {
                 main,

@@ -202,7 +202,8 @@ impl KeyIndex {
         mut extract: impl FnMut(Entry<'_>) -> Option<T>,
         visit: &mut dyn FnMut(&[u8], T) -> ControlFlow<()>,
     ) {
-        let (mut keys, mut found) = (Vec::with_capacity(512), Vec::new());
+        let mut keys = Vec::with_capacity(512);
+        let mut found = Vec::new();
         let mut resume: Option<Vec<u8>> = None;
         let mut found_max = SCAN_KEYS_MIN;
         loop {
@@ -289,7 +290,8 @@ impl KeyIndex {
     pub fn take_dirty(&self, upto: Revision, keys_max: usize, with_unpruned: bool) -> (KeyQueue, Revision) {
         let mut keys = KeyQueue::default();
         loop {
-            let (before, mut bytes) = (keys.len(), 0);
+            let before = keys.len();
+            let mut bytes = 0;
             let dirty = &mut self.tree.write().dirty;
             while keys.len() < keys_max.min(before + KEYS_PER_LOCK)
                 && bytes < BYTES_PER_LOCK
@@ -316,7 +318,8 @@ impl KeyIndex {
             let tree = self.tree.read();
             for key in keys {
                 let entry = tree.pages.get(key);
-                let (row, versions) = (entry.map_or(RowState::Missing, Entry::row_state), entry.map(Entry::versions));
+                let row = entry.map_or(RowState::Missing, Entry::row_state);
+                let versions = entry.map(Entry::versions);
                 // Newer versions are still in the write buffer, and a row must not refer to records that the engine
                 // lacks.
                 let versions = history::until(versions.as_deref().unwrap_or_default(), revision);

@@ -84,7 +84,8 @@ impl KeyQueue {
 
     /// Visits the keys from the first, without removing them, until `visit` breaks.
     pub fn peek(&self, mut visit: impl FnMut(&[u8]) -> ControlFlow<()>) {
-        let (mut key, mut offset) = (self.last_popped.clone(), self.offset);
+        let mut key = self.last_popped.clone();
+        let mut offset = self.offset;
         for block in &self.blocks {
             let mut rest = &block[std::mem::take(&mut offset)..];
             while !rest.is_empty() {
@@ -102,7 +103,8 @@ impl KeyQueue {
     pub fn into_sorted(mut self, rank: impl Fn(&[u8]) -> u64) -> Self {
         let mut runs = Vec::new();
         while !self.is_empty() {
-            let (mut keys, mut bytes) = (Vec::new(), 0);
+            let mut keys = Vec::new();
+            let mut bytes = 0;
             while bytes < SORT_RUN_BYTES
                 && let Some(key) = self.pop(|_, key| key.to_vec())
             {
@@ -136,7 +138,9 @@ impl KeyQueue {
 
 /// Turns `key` into the next key in `bytes`, and returns its tag.
 fn read_key(bytes: &mut &[u8], key: &mut Vec<u8>) -> u64 {
-    let (tag, shared, len) = (read_varint(bytes), read_varint(bytes), read_varint(bytes));
+    let tag = read_varint(bytes);
+    let shared = read_varint(bytes);
+    let len = read_varint(bytes);
     let (rest, after) = bytes.split_at(len as usize);
     key.truncate(shared as usize);
     key.extend_from_slice(rest);
@@ -161,7 +165,8 @@ mod tests {
         fn behaves_like_a_deque_and_sorts_like_a_set(
             steps in prop::collection::vec(prop::option::weighted(0.7, (any::<u64>(), key())), 0..80),
         ) {
-            let (mut queue, mut model) = (KeyQueue::default(), VecDeque::new());
+            let mut queue = KeyQueue::default();
+            let mut model = VecDeque::new();
             for step in steps {
                 match step {
                     Some((tag, key)) => {

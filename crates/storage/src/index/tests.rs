@@ -42,7 +42,8 @@ impl Fixture {
 
     fn commit(&mut self, keys: impl IntoIterator<Item = Bytes>, change: impl Fn(Revision, Option<KeyMeta>) -> Change) {
         self.revision = self.revision.next();
-        let (mut records, mut before) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut before = Vec::new();
         for (sub, key) in (0..).zip(keys) {
             let history = self.model.entry(key.clone()).or_default();
             let old = history.last().and_then(|(_, meta)| *meta);
@@ -118,7 +119,8 @@ impl Fixture {
     }
 
     fn check_keys(&self) {
-        let (mut keys, mut versions) = (0, 0);
+        let mut keys = 0;
+        let mut versions = 0;
         for (key, history) in &self.model {
             let retained = self.retained(key);
             assert_eq!(self.index.versions(key, Revision::ZERO, NEWEST, usize::MAX), retained);
@@ -260,7 +262,8 @@ fn huge_keys_mix_with_small_ones() {
 #[test]
 fn a_long_history_grows_in_place_and_shrinks_when_compacted() {
     let mut fixture = Fixture::with_pods(10);
-    let (mut bytes, mut growths) = (fixture.heap_bytes(), 0);
+    let mut bytes = fixture.heap_bytes();
+    let mut growths = 0;
     for _ in 0..20_000 {
         fixture.put([pod(3)], 0);
         let now = fixture.heap_bytes();
@@ -290,7 +293,8 @@ fn memory_is_below_the_estimate_and_follows_the_number_of_keys() {
 fn the_estimate_is_close_for_keys_without_a_common_prefix() {
     let mut fixture = Fixture::new(PageTree::default());
     (0..5000).for_each(|i| fixture.put([pod(i).iter().rev().copied().collect()], 0));
-    let (actual, estimate) = (fixture.heap_bytes(), fixture.index.stats().bytes as usize);
+    let actual = fixture.heap_bytes();
+    let estimate = fixture.index.stats().bytes as usize;
     assert!((estimate * 4 / 5..=estimate).contains(&actual), "{actual} bytes, estimated at {estimate}");
 }
 

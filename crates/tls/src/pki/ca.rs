@@ -145,7 +145,8 @@ impl Ca {
 
     /// Explains why the CA must not renew a certificate. Renewing a foreign one would sign whatever it claims.
     pub fn check_renewable(&self, der: &[u8]) -> Result<(), String> {
-        let (parsed, issuer) = (decode(der).map_err(|error| error.to_string())?, self.certificate());
+        let parsed = decode(der).map_err(|error| error.to_string())?;
+        let issuer = self.certificate();
         if Kind::of(&parsed) == Kind::Ca {
             return Err("it is a CA certificate".into());
         }
@@ -158,7 +159,9 @@ impl Ca {
 
     /// Signs a copy of `template` that is valid for `days`, or until the CA expires if that is sooner.
     pub fn certify(&self, template: &[u8], days: Days) -> Result<Chain, Error> {
-        let (now, expiry, issuer) = (Timestamp::now(), self.expiry(), self.certificate());
+        let now = Timestamp::now();
+        let expiry = self.expiry();
+        let issuer = self.certificate();
         if expiry <= now {
             return Err(Error::file(&self.path, format!("the CA expired at {expiry}; run `quorate cert renew ca`")));
         }
@@ -184,7 +187,8 @@ impl Ca {
 
     /// Extends the CA's own validity. Its serial number stays, because issued certificates may identify it by that.
     pub fn renew(&mut self, days: Days) -> Result<(), Error> {
-        let (old, expiry) = (self.certificate(), Timestamp::now().plus(days.seconds()));
+        let old = self.certificate();
+        let expiry = Timestamp::now().plus(days.seconds());
         if !is_root(&old) {
             return Err(Error::file(&self.path, format!("it is an intermediate CA; {} must renew it", old.issuer())));
         }

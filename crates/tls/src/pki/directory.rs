@@ -118,7 +118,8 @@ impl Directory {
         let mut ca = self.load_ca()?;
         let deadline = within.map(|within| Timestamp::now().plus(within.seconds()));
         let is_due = |expiry: Timestamp| deadline.is_none_or(|deadline| expiry <= deadline);
-        let (ca_path, mut batch) = (self.pair(CA).cert, Batch::default());
+        let ca_path = self.pair(CA).cert;
+        let mut batch = Batch::default();
         let mut paths: BTreeSet<_> = names.iter().map(|name| self.pair(name.as_str()).cert).collect();
 
         // The CA goes first, because its expiry limits the others.
@@ -300,7 +301,8 @@ impl Batch {
         let summary = Summary::new(&path, &chain[0])?;
         // A CA created just before, for the same number of days, ends a moment earlier. That needs no warning.
         if ca.expiry().plus(60) < Timestamp::now().plus(days.seconds()) {
-            let (path, expiry) = (path.display(), summary.not_after);
+            let path = path.display();
+            let expiry = summary.not_after;
             self.report.warnings.push(format!("{path} expires with its CA at {expiry}, in less than {days} days"));
         }
         self.report.certificates.push(summary);

@@ -82,7 +82,8 @@ pub(super) fn replace(new: &[PemFile]) -> Result<(), Error> {
         let mut stage = || {
             let target = fs::canonicalize(path)?;
             let temporary = target.with_file_name(format!(".renew-{}-{index}.tmp", std::process::id()));
-            let (old, file) = (fs::metadata(&target)?, staged.create(&temporary, KEY_MODE)?);
+            let old = fs::metadata(&target)?;
+            let file = staged.create(&temporary, KEY_MODE)?;
             let fresh = file.metadata()?;
             if (fresh.uid(), fresh.gid()) != (old.uid(), old.gid()) {
                 fchown(&file, Some(old.uid()), Some(old.gid()))?;

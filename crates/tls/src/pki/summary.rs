@@ -102,7 +102,8 @@ impl Summary {
     pub(super) fn new(path: &Path, der: &[u8]) -> Result<Self, Error> {
         let names = Certificate::parse(der).map_err(|cause| Error::file(path, cause))?;
         let parsed = decode(der).map_err(|cause| Error::file(path, cause))?;
-        let (not_before, not_after) = (Timestamp(parsed.validity().not_before.timestamp()), Timestamp(names.not_after));
+        let not_before = Timestamp(parsed.validity().not_before.timestamp());
+        let not_after = Timestamp(names.not_after);
         let now = Timestamp::now();
         let problem = if now > not_after {
             Some("expired".to_owned())

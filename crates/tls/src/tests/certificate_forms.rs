@@ -68,7 +68,8 @@ fn forms() -> Vec<Template> {
 #[test]
 fn every_form_needs_a_valid_signature_and_date() {
     for root in [ca("root").self_signed(), ca("root").v1().self_signed()] {
-        let (verifier, impostor) = (trusting(&[&root]), ca("root").self_signed());
+        let verifier = trusting(&[&root]);
+        let impostor = ca("root").self_signed();
         for form in forms() {
             let mut cert = form.signed_by(&root);
             client(&verifier, &[&cert]).unwrap();
@@ -187,7 +188,8 @@ fn a_pinned_certificate_admits_only_itself() {
 
 #[test]
 fn cas_may_share_a_name_during_rotation() {
-    let (old, new) = (ca("root").self_signed(), ca("root").self_signed());
+    let old = ca("root").self_signed();
+    let new = ca("root").self_signed();
     for form in forms() {
         let form = form.with(|params| params.serial_number = Some(1.into()));
         let revoked = form.signed_by(&old);
@@ -212,7 +214,9 @@ fn every_crl_form_revokes_every_certificate_form() {
     let sub = ca("sub").signed_by(&root);
     for omitted in CRL_FORMS {
         for form in forms() {
-            let (good, revoked, below_sub) = (form.signed_by(&root), form.signed_by(&root), form.signed_by(&sub));
+            let good = form.signed_by(&root);
+            let revoked = form.signed_by(&root);
+            let below_sub = form.signed_by(&sub);
             for trusted in [&[&root][..], &[&good, &revoked, &sub]] {
                 let verifier = with_crl(trusted, Some(root.revoke(&[&revoked, &sub], omitted)));
                 client(&verifier, &[&good]).unwrap();
@@ -231,7 +235,9 @@ fn every_crl_form_revokes_every_certificate_form() {
 async fn both_sides_must_hold_the_key_of_their_certificate() {
     let provider = Policy::default().provider();
     let root = ca("root").self_signed();
-    let (ours, theirs, thief) = (leaf("app").v1().signed_by(&root), ca("n1").signed_by(&root), leaf("x").self_signed());
+    let ours = leaf("app").v1().signed_by(&root);
+    let theirs = ca("n1").signed_by(&root);
+    let thief = leaf("x").self_signed();
     let identity = |cert: &Cert, holder: &Cert| {
         let key = provider.key_provider.load_private_key(holder.key.serialize_der().try_into().unwrap()).unwrap();
         Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![cert.der.clone()], key)))

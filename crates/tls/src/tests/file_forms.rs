@@ -5,7 +5,8 @@ use crate::testing::Ca;
 
 #[test]
 fn encoding_and_layout_do_not_change_what_is_read() {
-    let (first, second) = (Ca::new("first"), Ca::new("second"));
+    let first = Ca::new("first");
+    let second = Ca::new("second");
     let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
     let text = [first.pem(), second.pem(), key, first.revoke(&[]), second.revoke(&[])].concat();
     let read = |file: &[u8]| {

@@ -159,7 +159,8 @@ async fn rejected_client_receives_the_reason() {
 #[tokio::test]
 async fn only_revoked_certificates_are_rejected() {
     let mut fixture = Fixture::new();
-    let (alice, mallory) = (fixture.ca.issue("alice", &[]), fixture.ca.issue("mallory", &[]));
+    let alice = fixture.ca.issue("alice", &[]);
+    let mallory = fixture.ca.issue("mallory", &[]);
     let crl = fixture.revoke(&[&mallory]);
     let server = fixture.server();
     assert_eq!(handshake(&server, fixture.client(Some(&alice))).await.0, "ok alice");
@@ -177,7 +178,8 @@ async fn only_revoked_certificates_are_rejected() {
 #[tokio::test]
 async fn allow_list_is_enforced() {
     let mut fixture = Fixture::new();
-    let (alice, bob) = (fixture.ca.issue("alice", &["a.example"]), fixture.ca.issue("bob", &["b.example"]));
+    let alice = fixture.ca.issue("alice", &["a.example"]);
+    let bob = fixture.ca.issue("bob", &["b.example"]);
     for allowed in
         [Allowed::CommonNames(vec!["carol".into(), "alice".into()]), Allowed::Hosts(vec!["a.example".into()])]
     {
@@ -234,7 +236,8 @@ async fn self_signed_certificate_is_accepted_only_if_pinned() {
     let mut fixture = Fixture::new();
     let own = Identity::self_signed("own", &[HOST]);
     let files = own.write(fixture.path(), "own");
-    let (alice, bob) = (fixture.ca.issue("alice", &[]), Identity::self_signed("own", &[HOST]));
+    let alice = fixture.ca.issue("alice", &[]);
+    let bob = Identity::self_signed("own", &[HOST]);
     fixture.server.key_pair = KeyPair { cert: files.cert.clone(), key: files.key };
     let trusting = |trusted: PathBuf, mut server: ServerOptions| {
         let ClientCertificates::Required { trusted: file, .. } = &mut server.clients else { panic!("{server:?}") };

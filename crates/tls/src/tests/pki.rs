@@ -69,7 +69,8 @@ impl Template {
 
     fn sign(&self, issuer: Option<&Cert>) -> Cert {
         static NEXT_SERIAL: AtomicU64 = AtomicU64::new(200);
-        let (mut params, key) = (self.params.clone(), KeyPair::generate().unwrap());
+        let mut params = self.params.clone();
+        let key = KeyPair::generate().unwrap();
         params.serial_number.get_or_insert_with(|| NEXT_SERIAL.fetch_add(1, Relaxed).into());
         let (issuer, issuer_key) = issuer.map_or((&params, &key), |issuer| (&issuer.params, &issuer.key));
         let signed = params.signed_by(&key, &Issuer::from_params(issuer, issuer_key)).unwrap();

@@ -64,7 +64,8 @@ impl<'a> Presented<'a> {
 
     fn validate_with_webpki(&self, anchor: &'a X509Certificate<'a>) -> Option<Path<'a>> {
         let der = |certificate: &X509Certificate<'a>| CertificateDer::from(certificate.as_raw());
-        let (leaf_der, anchor_der) = (der(self.leaf), der(anchor));
+        let leaf_der = der(self.leaf);
+        let anchor_der = der(anchor);
         let intermediates: Vec<_> = self.intermediates.iter().map(der).collect();
         let anchors = [webpki::anchor_from_trusted_cert(&anchor_der).ok()?];
         let usage = match self.purpose {
@@ -130,7 +131,8 @@ impl<'a> Presented<'a> {
     }
 
     fn check_validity(&self, certificate: &X509Certificate<'_>) -> Result<(), CertificateError> {
-        let (validity, time) = (certificate.validity(), self.now);
+        let validity = certificate.validity();
+        let time = self.now;
         let [not_before, not_after] = [validity.not_before, validity.not_after].map(|limit| {
             UnixTime::since_unix_epoch(std::time::Duration::from_secs(limit.timestamp().try_into().unwrap_or(0)))
         });

@@ -69,7 +69,8 @@ impl<'a, R: BufRead> Frames<'a, R> {
                     None => Ok(None),
                 };
             };
-            let (line, mut kind) = (self.line, Kind::Record);
+            let line = self.line;
+            let mut kind = Kind::Record;
             self.bytes.clear();
             self.brackets.clear();
             match (byte, &mut self.array) {
@@ -81,7 +82,8 @@ impl<'a, R: BufRead> Frames<'a, R> {
                 (b']', Some(_)) => {
                     self.text.consume(1);
                     let Some(page) = self.array.take().and_then(|array| array.page) else { continue };
-                    (self.bytes, kind) = (page, Kind::Page);
+                    self.bytes = page;
+                    kind = Kind::Page;
                     self.bytes.push(b']');
                     self.brackets.push(b'{');
                 }
@@ -128,13 +130,15 @@ impl<'a, R: BufRead> Frames<'a, R> {
     fn scan_object(&mut self) -> Result<End, Stop> {
         let first_line = self.line;
         let items_name = self.items_name.filter(|_| self.array.is_none());
-        let (mut is_in_string, mut is_escaped) = (false, false);
+        let mut is_in_string = false;
+        let mut is_escaped = false;
         loop {
             let buffer = self.text.fill_buf().map_err(|error| Stop::at(self.line, error))?;
             if buffer.is_empty() {
                 return Ok(End::Broken(UNFINISHED));
             }
-            let (mut count, mut end) = (0, None);
+            let mut count = 0;
+            let mut end = None;
             for &byte in buffer {
                 match byte {
                     b'\n' if is_in_string => end = Some(End::Broken(BROKEN_STRING)),

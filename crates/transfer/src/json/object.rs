@@ -96,7 +96,8 @@ pub(crate) fn string(json: &str) -> Option<Cow<'_, str>> {
 
 /// Removes the white space between the tokens of valid JSON.
 pub(crate) fn compact(json: &str) -> Vec<u8> {
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     let mut bytes = json.as_bytes().to_vec();
     bytes.retain(|byte| {
         match byte {

@@ -22,7 +22,8 @@ pub(crate) fn detect_backslashes(text: impl BufRead, collector: &mut Collector<'
     let mut first_double = None;
     let mut first_path = None;
     // The length of the current run of backslashes, and the bytes before it.
-    let (mut run, mut before) = (0_u64, [b' '; 3]);
+    let mut run = 0_u64;
+    let mut before = [b' '; 3];
     loop {
         let buffer = text.fill_buf().map_err(|error| Stop::at(line, error))?;
         if buffer.is_empty() {
@@ -43,7 +44,8 @@ pub(crate) fn detect_backslashes(text: impl BufRead, collector: &mut Collector<'
                 }
                 first_double.get_or_insert(line);
             }
-            (run, before) = (0, [before[1], before[2], byte]);
+            run = 0;
+            before = [before[1], before[2], byte];
             line += u64::from(byte == b'\n');
         }
         let count = buffer.len();

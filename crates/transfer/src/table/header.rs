@@ -74,7 +74,9 @@ pub(super) fn find(sample: &[u8], required: &[&str], options: &ImportOptions) ->
 
 /// The lines that hold more than spaces and separators.
 fn lines(sample: &[u8]) -> Vec<Line<'_>> {
-    let (mut lines, mut offset, mut number) = (Vec::new(), 0, 1);
+    let mut lines = Vec::new();
+    let mut offset = 0;
+    let mut number = 1;
     while offset < sample.len() {
         let rest = &sample[offset..];
         let text = rest.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
@@ -179,7 +181,8 @@ impl Finder<'_> {
     /// Whether most of the first rows have a cell for each name, and a name for each cell that is in use.
     fn fits(&self, layout: &Layout) -> bool {
         let mut rows = Rows::new(&self.sample[layout.offset..], layout.dialect, layout.line);
-        let (mut fitting, mut total) = (0, 0);
+        let mut fitting = 0;
+        let mut total = 0;
         while total < TRIAL_ROWS
             && let Ok(Some(row)) = rows.next()
         {
@@ -202,7 +205,8 @@ impl Finder<'_> {
             _ => "check --key, or pass --delimiter for an unusual separator, or --columns if the file has no header",
         };
         let names: Vec<String> = required.iter().map(|name| format!("{name:?}")).collect();
-        let (names, first) = (names.join(" and "), display_key(lines[0].text));
+        let names = names.join(" and ");
+        let first = display_key(lines[0].text);
         Stop::at(lines[0].number, format!("found no header with {names} (the file starts with {first}); {fix}"))
     }
 }

@@ -126,7 +126,8 @@ impl<'a, R: BufRead> Rows<'a, R> {
         row.has_quoted_cell = false;
         row.has_stray_quote = false;
         row.is_trimmed = false;
-        let (mut state, mut is_escaped) = (State::CellStart, false);
+        let mut state = State::CellStart;
+        let mut is_escaped = false;
         while !row.is_terminated {
             let buffer = self.text.fill_buf().map_err(|error| Stop::at(self.line, error))?;
             if buffer.is_empty() {

@@ -25,7 +25,8 @@ fn an_error_late_in_a_file_has_its_line() {
 
 #[test]
 fn other_encodings_must_be_named() {
-    let (text, mut options) = (b"id\ncaf\xe9\n", options(Csv, "id"));
+    let text = b"id\ncaf\xe9\n";
+    let mut options = options(Csv, "id");
     expect![[r#"
         f, line 2: the text is not valid UTF-8;
           name the file's encoding with --encoding, such as --encoding windows-1252
@@ -59,7 +60,8 @@ fn an_empty_file_has_no_records() {
 
 #[test]
 fn invalid_options_are_rejected() {
-    let (mut separator, mut encoding) = (options(JsonLines, "id"), options(Csv, "id"));
+    let mut separator = options(JsonLines, "id");
+    let mut encoding = options(Csv, "id");
     separator.separator = Some(b';');
     encoding.encoding = Some("klingon".to_owned());
     let all = [options(DynamoDb, ""), options(Csv, "a,,b"), options(Csv, "a,a"), separator, encoding];

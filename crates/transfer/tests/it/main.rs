@@ -64,7 +64,8 @@ fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 
 /// The same text as editors, shells and other systems save it.
 fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
-    let (with_bom, crlf) = (format!("\u{feff}{text}"), text.replace('\n', "\r\n"));
+    let with_bom = format!("\u{feff}{text}");
+    let crlf = text.replace('\n', "\r\n");
     let (start, end) = text.as_bytes().split_at(text.len() / 2);
     vec![
         ("BOM", with_bom.clone().into()),

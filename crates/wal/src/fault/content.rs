@@ -42,7 +42,8 @@ impl Content {
                 let page = page.get_or_insert_with(|| Arc::new([0; PAGE_BYTES]));
                 Arc::make_mut(page)[within..within + part.len()].copy_from_slice(part);
             }
-            (offset, bytes) = (offset + part.len(), rest);
+            offset += part.len();
+            bytes = rest;
         }
     }
 
@@ -57,7 +58,8 @@ impl Content {
                 Some(page) => part.copy_from_slice(&page[within..within + part.len()]),
                 None => part.fill(0),
             }
-            (offset, out) = (offset + part.len(), rest);
+            offset += part.len();
+            out = rest;
         }
         count
     }
@@ -79,10 +81,13 @@ mod tests {
         let mut rng = SurvivalRng::new(1);
         let mut random_offset =
             || [0, 1, 100, PAGE_BYTES - 1][rng.next() as usize % 4] + rng.next() as usize % 4 * PAGE_BYTES;
-        let (mut content, mut model) = (Content::default(), Vec::new());
+        let mut content = Content::default();
+        let mut model = Vec::new();
         for round in 0..500 {
-            let (clone, before) = (content.clone(), model.clone());
-            let (at, bytes) = (random_offset(), vec![(round % 5) as u8; random_offset()]);
+            let clone = content.clone();
+            let before = model.clone();
+            let at = random_offset();
+            let bytes = vec![(round % 5) as u8; random_offset()];
             if round % 3 == 0 {
                 content.set_len(at);
                 model.resize(at, 0);
@@ -91,7 +96,8 @@ mod tests {
                 model.resize(model.len().max(at + bytes.len()), 0);
                 model[at..at + bytes.len()].copy_from_slice(&bytes);
             }
-            let (from, mut out) = (random_offset(), vec![9; 8 * PAGE_BYTES]);
+            let from = random_offset();
+            let mut out = vec![9; 8 * PAGE_BYTES];
             let count = content.read(from, &mut out);
             assert!(out[..count] == model[from.min(model.len())..], "round {round}");
             assert!(content.to_vec() == model && clone.to_vec() == before, "round {round}");

@@ -114,7 +114,8 @@ impl Change {
     fn apply_torn(&self, content: &mut Content, rng: &mut SurvivalRng) {
         match self {
             Change::Write { offset, bytes, extends } => {
-                let (mut at, mut end) = (*offset, *offset + bytes.len() as u64);
+                let mut at = *offset;
+                let mut end = *offset + bytes.len() as u64;
                 if !extends {
                     // If the `set_len` that this write relied on was lost, so is the data past the old length.
                     end = end.min(content.len() as u64);
@@ -280,7 +281,8 @@ impl FaultDisk {
         let file = machine.names[path];
         let inode = machine.files.get_mut(&file).expect("a name has a file");
         for content in [&mut inode.current, &mut inode.durable] {
-            let (at, mut byte) = ((bit / 8) as usize, [0]);
+            let at = (bit / 8) as usize;
+            let mut byte = [0];
             if content.read(at, &mut byte) == 1 {
                 content.write(at, &[byte[0] ^ 1 << (bit % 8)]);
             }
@@ -554,7 +556,8 @@ mod tests {
     /// redb syncs when it closes, which may be after its replica has been deleted.
     #[test]
     fn a_failed_sync_names_a_file_that_was_removed_while_open() {
-        let (disk, path) = (FaultDisk::new(), Path::new("/replica/engine"));
+        let disk = FaultDisk::new();
+        let path = Path::new("/replica/engine");
         disk.create_dir_all(Path::new("/replica")).unwrap();
         let file = disk.create(path).unwrap();
         disk.remove(path).unwrap();

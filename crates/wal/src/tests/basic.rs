@@ -12,7 +12,8 @@ fn state_survives_reopening() {
     run(async {
         let disk = FaultDisk::new();
         let log = open(&disk, &options(4 << 10)).unwrap();
-        let (one, two) = (log.wal.group(1), log.wal.group(2));
+        let one = log.wal.group(1);
+        let two = log.wal.group(2);
         append(&one, vec![entry(1, 0, "a"), entry(1, 1, "b")]).await.unwrap();
         append(&two, vec![entry(3, 0, "x")]).await.unwrap();
         vote(&one, "term 2").await.unwrap();
@@ -24,7 +25,8 @@ fn state_survives_reopening() {
         log.close().await;
 
         let log = open(&disk, &options(4 << 10)).unwrap();
-        let (one, two) = (log.wal.group(1), log.wal.group(2));
+        let one = log.wal.group(1);
+        let two = log.wal.group(2);
         let expected = LogState {
             vote: Some("term 2".into()),
             committed: Some("2-2".into()),

@@ -139,7 +139,9 @@ fn sealed_segments_of_an_open_log_are_scrubbed_in_steps() {
         let disk = closed_log().await;
         let log = open(&disk, &options(SEGMENT_BYTES)).unwrap();
         let sealed = |after| log.wal.sealed_after(after);
-        let (mut after, mut bytes, mut steps) = (0, 0, 0);
+        let mut after = 0;
+        let mut bytes = 0;
+        let mut steps = 0;
         while let Some(mut segment) = sealed(after).unwrap() {
             after = segment.sequence();
             loop {
@@ -147,7 +149,8 @@ fn sealed_segments_of_an_open_log_are_scrubbed_in_steps() {
                 if read == 0 {
                     break;
                 }
-                (bytes, steps) = (bytes + read, steps + 1);
+                bytes += read;
+                steps += 1;
             }
         }
         assert!(after >= 2 && bytes > 4000 && steps > 10, "{after} {bytes} {steps}");

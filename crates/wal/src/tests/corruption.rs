@@ -40,7 +40,8 @@ async fn open_error(disk: &FaultDisk) -> WalError {
 fn any_flipped_bit_in_a_closed_log_is_found_or_harmless() {
     run(async {
         let (disk, expected) = closed_log().await;
-        let (mut found, mut harmless) = (0, 0);
+        let mut found = 0;
+        let mut harmless = 0;
         for name in disk.list(Path::new(DIR)).unwrap() {
             let path = Path::new(DIR).join(name);
             // Flip one bit in every byte, varying which bit.
@@ -241,7 +242,8 @@ fn corrupt_sealed_segment_is_skipped_if_its_entries_are_applied() {
             state_has: [(1, (1, applied[0])), (2, (1, applied[1]))].into(),
             ..options(SEGMENT_BYTES)
         };
-        let (mut recovered, mut rejected) = (0, 0);
+        let mut recovered = 0;
+        let mut rejected = 0;
         for sequence in 1..segments {
             for byte in (0..disk.content(&segment_path(sequence)).len() as u64).step_by(7) {
                 for applied in [0, 5, 12, 18] {

@@ -166,7 +166,8 @@ fn segments_are_freed_only_after_every_group_purges_past_them() {
     run(async {
         let disk = FaultDisk::new();
         let log = open(&disk, &options(2 << 10)).unwrap();
-        let (busy, idle) = (log.wal.group(1), log.wal.group(2));
+        let busy = log.wal.group(1);
+        let idle = log.wal.group(2);
         append(&idle, vec![entry(1, 0, "holds the first segment")]).await.unwrap();
         vote(&idle, "restated").await.unwrap();
         fill(&busy, 60).await;

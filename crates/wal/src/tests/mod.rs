@@ -66,7 +66,8 @@ impl Running {
     async fn abandon(self) {
         self.writer.abort();
         self.preparer.abort();
-        let (writer, preparer) = (self.writer.await, self.preparer.await);
+        let writer = self.writer.await;
+        let preparer = self.preparer.await;
         assert!(writer.is_ok() || writer.unwrap_err().is_cancelled());
         assert!(preparer.is_ok() || preparer.unwrap_err().is_cancelled());
     }

@@ -17,7 +17,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn open(dir: &Path, latencies: &Arc<Mutex<Vec<Duration>>>) -> (Wal, [JoinHandle<()>; 2]) {
-    let (start, latencies) = (Instant::now(), Arc::clone(latencies));
+    let start = Instant::now();
+    let latencies = Arc::clone(latencies);
     let options = WalOptions {
         segment_bytes: 32 << 10,
         cache_bytes: 8 << 10,

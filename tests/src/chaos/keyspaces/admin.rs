@@ -68,11 +68,14 @@ impl Admin {
 
     /// The keyspace may not serve yet when this returns.
     pub async fn create(&self, name: &str, zones: &[&str]) -> Result<()> {
-        let (mut request, mut settings, mut list) =
-            (KeyspaceCreateRequest::default(), KeyspaceSettings::default(), ZoneList::default());
+        let mut request = KeyspaceCreateRequest::default();
+        let mut settings = KeyspaceSettings::default();
+        let mut list = ZoneList::default();
         list.names = zones.iter().map(|&zone| zone.to_owned()).collect();
-        (settings.replicas, settings.zones) = (Some(REPLICAS), Some(list));
-        (request.name, request.settings) = (name.to_owned(), Some(settings));
+        settings.replicas = Some(REPLICAS);
+        settings.zones = Some(list);
+        request.name = name.to_owned();
+        request.settings = Some(settings);
         self.call(&format!("the creation of {name}"), async |client, is_retry| {
             match client.with_deadline(client.keyspaces().keyspace_create(request.clone())).await {
                 Err(status) if is_retry && status.code() == Code::AlreadyExists => Ok(()),
@@ -95,9 +98,11 @@ impl Admin {
     }
 
     pub async fn set_replicas(&self, name: &str, replicas: u32) -> Result<()> {
-        let (mut request, mut settings) = (KeyspaceUpdateRequest::default(), KeyspaceSettings::default());
+        let mut request = KeyspaceUpdateRequest::default();
+        let mut settings = KeyspaceSettings::default();
         settings.replicas = Some(replicas);
-        (request.name, request.settings) = (name.to_owned(), Some(settings));
+        request.name = name.to_owned();
+        request.settings = Some(settings);
         self.call(&format!("the update of {name}"), async |client, _| {
             client.with_deadline(client.keyspaces().keyspace_update(request.clone())).await.map(drop)
         })
@@ -106,7 +111,8 @@ impl Admin {
 
     pub async fn set_draining(&self, member_id: u64, is_draining: bool) -> Result<MemberDrainResponse> {
         let mut request = MemberDrainRequest::default();
-        (request.member_id, request.cancel) = (member_id, !is_draining);
+        request.member_id = member_id;
+        request.cancel = !is_draining;
         self.call("a drain request", async |client, _| {
             client.with_deadline(client.keyspaces().member_drain(request)).await
         })

@@ -26,7 +26,9 @@ pub(super) async fn converged(admin: &Admin, cluster: &Cluster, timeline: &Timel
         }
         let mut summaries = Vec::new();
         for status in named() {
-            let (name, members, target) = (&status.name, holders(status), admin.default.named(&status.name));
+            let name = &status.name;
+            let members = holders(status);
+            let target = admin.default.named(&status.name);
             let client = |&member: &usize| (member, target.client(member, Duration::from_secs(5)));
             let clients: Vec<_> = members.iter().map(client).collect();
             let revision = replicas::compare(&clients).await.map_err(|error| error.context(name.clone()))?;
@@ -59,7 +61,8 @@ pub(super) fn values_are_in_zones(
     timeline: &Timeline,
 ) -> Result<()> {
     for keyspace in layout.keyspaces.iter().filter(|keyspace| !keyspace.zones.is_empty()) {
-        let (name, prefix) = (&keyspace.name, default.named(&keyspace.name).value_prefix());
+        let name = &keyspace.name;
+        let prefix = default.named(&keyspace.name).value_prefix();
         let mut members = Vec::new();
         for member in 0..cluster.len() {
             let found = files::containing(&cluster.data_dir(member), &prefix)?;

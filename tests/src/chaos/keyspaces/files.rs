@@ -21,7 +21,8 @@ pub(super) fn replicas(data_dir: &Path) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in unless_deleted(std::fs::read_dir(data_dir.join("keyspaces")))?.into_iter().flatten() {
         let entry = entry?;
-        let (path, marker) = (entry.path(), entry.path().with_extension("replica"));
+        let path = entry.path();
+        let marker = entry.path().with_extension("replica");
         if path == marker {
             found.extend(unless_deleted(std::fs::read_to_string(&path))?.map(|name| name.trim().to_owned()));
         } else if !marker.exists() {

@@ -102,7 +102,8 @@ impl Operator {
     /// When the cluster rejects it.
     pub async fn begin(&self, operation: Operation, variant: usize) -> Result<Pending> {
         let count = self.layout.keyspaces.len();
-        let (keyspace, choice) = (&self.layout.keyspaces[variant % count], variant / count);
+        let keyspace = &self.layout.keyspaces[variant % count];
+        let choice = variant / count;
         let admin = self.admin.clone();
         let pending = match operation {
             Operation::Drain | Operation::CancelledDrain => {

@@ -115,7 +115,8 @@ where
 {
     let path = PathAndQuery::from_static(path);
     Call::new(description.into(), move |channel, metadata| {
-        let (message, path) = (message.clone(), path.clone());
+        let message = message.clone();
+        let path = path.clone();
         async move {
             let response = async {
                 let codec = ProstCodec::<Q, A>::default();
@@ -134,7 +135,8 @@ where
 {
     let path = PathAndQuery::from_static(path);
     Call::new(description.into(), move |channel, metadata| {
-        let (message, path) = (message.clone(), path.clone());
+        let message = message.clone();
+        let path = path.clone();
         async move {
             let response = async {
                 let codec = ProstCodec::<Q, A>::default();

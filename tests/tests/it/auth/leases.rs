@@ -23,7 +23,8 @@ async fn a_follower_denies_one_lease_and_the_client_keeps_the_others() {
     root.auth().user_grant_role(AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
     root.auth().auth_enable(AuthEnableRequest {}).await.unwrap();
     let bob = connect((leader + 1) % 3, "bob").await;
-    let (own, foreign) = (bob.lease_grant(60).await.unwrap().id, root.lease_grant(60).await.unwrap().id);
+    let own = bob.lease_grant(60).await.unwrap().id;
+    let foreign = root.lease_grant(60).await.unwrap().id;
 
     // The requests reach the follower before it learns that this write is committed.
     root.put("lock", "", PutOptions::new().lease(foreign)).await.unwrap();

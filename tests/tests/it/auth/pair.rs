@@ -163,7 +163,8 @@ impl Pair {
     /// Logs in to both servers and stores the tokens. Returns whether the outcomes match; the tokens are not compared.
     pub async fn log_in(&mut self, name: &str, password: &str) -> bool {
         let member = self.request_count;
-        let (theirs, ours) = (self.theirs.log_in(member, name, password), self.ours.log_in(member, name, password));
+        let theirs = self.theirs.log_in(member, name, password);
+        let ours = self.ours.log_in(member, name, password);
         let (theirs, ours) = tokio::join!(theirs, ours);
         self.compare(name, format!("log in with {password:?}"), theirs, ours)
     }

@@ -177,7 +177,8 @@ async fn nested(pair: &mut Pair) {
     }
     for user in ["range", "reader", "writer", ""] {
         for depth in 1..=3 {
-            let (one, other) = (single("k4"), single("k2"));
+            let one = single("k4");
+            let other = single("k2");
             for inner in [
                 Branches::then([Step::get(&one)]),
                 Branches::or_else([Step::get(&other)]),
@@ -380,7 +381,8 @@ async fn logins(pair: &mut Pair) {
     }
     pair.compare_call("range", get(&single("k5"))).await;
     // A second login does not invalidate the first token.
-    let (theirs, ours) = (pair.theirs.tokens["range"].clone(), pair.ours.tokens["range"].clone());
+    let theirs = pair.theirs.tokens["range"].clone();
+    let ours = pair.ours.tokens["range"].clone();
     pair.log_in("range", "pw").await;
     pair.theirs.tokens.insert("first".to_owned(), theirs);
     pair.ours.tokens.insert("first".to_owned(), ours);

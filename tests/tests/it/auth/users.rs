@@ -39,7 +39,8 @@ pub fn user_delete(name: &str) -> Call {
 }
 
 pub fn user_password(name: &str, password: &str) -> Call {
-    let (name, password) = (name.to_owned(), password.to_owned());
+    let name = name.to_owned();
+    let password = password.to_owned();
     let description = format!("user passwd {name}:{password}");
     let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
     unary::<_, AuthUserChangePasswordResponse>(description, "/etcdserverpb.Auth/UserChangePassword", request)
@@ -92,7 +93,8 @@ fn grant_request(description: String, role: &str, perm: Option<Permission>) -> C
 }
 
 pub fn role_revoke(role: &str, keys: &Keys) -> Call {
-    let (key, range_end) = (keys.key.clone(), keys.end.clone());
+    let key = keys.key.clone();
+    let range_end = keys.end.clone();
     let request = AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
     let description = format!("role revoke-permission {role:?} {}", keys.description);
     unary::<_, AuthRoleRevokePermissionResponse>(description, "/etcdserverpb.Auth/RoleRevokePermission", request)

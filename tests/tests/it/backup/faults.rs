@@ -8,7 +8,8 @@ struct Outage(PathBuf);
 impl Outage {
     fn begin(archive: &Archive) -> Outage {
         // A link is replaced in one step, so that the server never finds the path free.
-        let (path, next) = (archive.path(), archive.path().with_extension("next"));
+        let path = archive.path();
+        let next = archive.path().with_extension("next");
         std::fs::write(&next, "").unwrap();
         std::fs::rename(next, &path).unwrap();
         Outage(path)
@@ -125,7 +126,8 @@ async fn a_recreated_cluster_with_the_same_id_leaves_the_old_timeline_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_never_guesses_between_two_clusters() {
     let Some(archive) = Archive::new() else { return };
-    let (a, b) = (Cluster::start(archive.spec(1)).await.unwrap(), Cluster::start(archive.spec(1)).await.unwrap());
+    let a = Cluster::start(archive.spec(1)).await.unwrap();
+    let b = Cluster::start(archive.spec(1)).await.unwrap();
     archive.wait_for(put(&a, "a", "1").await).await;
     put(&b, "b", "1").await;
     archive.wait_for(put(&b, "b", "2").await).await;

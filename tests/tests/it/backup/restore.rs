@@ -20,7 +20,8 @@ async fn a_time_before_the_mistake_has_the_keys_leases_users_and_roles() {
     }
     cli(&archive, &cluster, &format!("put leased 1 --lease {lease}"));
     let revision = put(&cluster, "a", "1").await;
-    let (expected, time) = (keys(&cluster, 0).await, archive.wait_for(revision).await);
+    let expected = keys(&cluster, 0).await;
+    let time = archive.wait_for(revision).await;
     for command in ["del a", &format!("lease revoke {lease}"), "user delete ann", "role delete app", "compaction 5"] {
         cli(&archive, &cluster, command);
     }
@@ -112,7 +113,8 @@ async fn an_encrypted_archive_needs_its_key_and_outlives_a_rotation() {
         std::fs::write(&path, byte.repeat(32)).unwrap();
         path.display().to_string()
     });
-    let (old_key, new_key) = (format!("--encryption-key-file={old}"), format!("--encryption-key-file={new}"));
+    let old_key = format!("--encryption-key-file={old}");
+    let new_key = format!("--encryption-key-file={new}");
     let mut cluster = Cluster::start(archive.spec(1).flag(&old_key)).await.unwrap();
     archive.wait_for(put(&cluster, "secret-key", "secret-value").await).await;
     for flags in [&[][..], &[new_key.as_str()]] {
@@ -124,7 +126,8 @@ async fn an_encrypted_archive_needs_its_key_and_outlives_a_rotation() {
     // The server is configured with the path of the old key, so the files trade places.
     std::fs::write(&old, "22".repeat(32)).unwrap();
     std::fs::write(&new, "11".repeat(32)).unwrap();
-    let (new_key, retired) = (old_key, format!("--encryption-old-key-file={new}"));
+    let new_key = old_key;
+    let retired = format!("--encryption-old-key-file={new}");
     cluster.restart_with(0, &[&retired]);
     wait("a base under the new key", async || (archive.objects("base").len() == 2).then_some(())).await;
     archive.wait_for(put(&cluster, "secret-too", "secret-value").await).await;

@@ -49,7 +49,8 @@ async fn an_attack_does_not_harm_other_clients(engines: Engines) {
     for number in 0..HUGE_VALUES {
         clients[0].put(&attack::huge_key(number), &"x".repeat(1 << 20)).await.expect("a put");
     }
-    let (leader, term) = (cluster.wait_leader().await, term(&clients[0]).await);
+    let leader = cluster.wait_leader().await;
+    let term = term(&clients[0]).await;
 
     let attack = Attack::start(&cluster.endpoints());
     let acknowledged = run_normal_client(&cluster, &attack).await;
@@ -80,7 +81,9 @@ async fn term(client: &Client) -> u64 {
 /// write.
 async fn run_normal_client(cluster: &Cluster, attack: &Attack) -> BTreeMap<String, i64> {
     let clients: Vec<_> = cluster.endpoints().iter().map(|endpoint| Client::new(endpoint, attack::DEADLINE)).collect();
-    let (start, mut acknowledged, mut errors) = (Instant::now(), BTreeMap::new(), BTreeMap::new());
+    let start = Instant::now();
+    let mut acknowledged = BTreeMap::new();
+    let mut errors = BTreeMap::new();
     let mut number = 0;
     while start.elapsed() < ATTACK_MIN
         || acknowledged.len() < WRITES_MIN

@@ -19,7 +19,8 @@ async fn put_all(client: &Client, keys: impl Iterator<Item = String>, lease: i64
 async fn a_running_empty_cluster_is_seeded_and_follows_every_kind_of_revision() {
     let Some([_, etcd]) = etcd_versions() else { return };
     let (source, target) = tokio::join!(Cluster::start(&etcd, 1, &["--max-txn-ops=500"]), Cluster::quorate(1));
-    let (from, to) = (&source.client, &target.client);
+    let from = &source.client;
+    let to = &target.client;
     let kept = from.lease_grant(600).await.unwrap().id;
     for number in 0..30 {
         from.put(format!("old/{}", number % 7), number.to_string(), PutOptions::new().lease(kept)).await.unwrap();

@@ -36,7 +36,8 @@ async fn wait_for_progress(follower: &Process, source: &Cluster, target: &Cluste
 async fn revisions_stay_exact_across_failovers_and_a_killed_process() {
     let Some([_, etcd]) = etcd_versions() else { return };
     let (source, target) = tokio::join!(Cluster::start(&etcd, 3, &[]), Cluster::quorate(3));
-    let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut writers = JoinSet::new();
     (0..2).for_each(|writer| drop(writers.spawn(write_until(source.client.clone(), writer, stop.clone()))));
     let migrate = Migrate::new(&source, &target);
     let follower = migrate.follow();
@@ -69,7 +70,8 @@ async fn a_second_process_and_a_cutover_from_a_changing_source_are_rejected() {
 }
 
 async fn add_user(client: &Client, name: &str) {
-    let (auth, role) = (client.auth(), name.to_owned());
+    let auth = client.auth();
+    let role = name.to_owned();
     let user = AuthUserAddRequest { name: role.clone(), password: format!("{name}-secret"), ..Default::default() };
     auth.user_add(user).await.unwrap();
     auth.role_add(AuthRoleAddRequest { name: role.clone() }).await.unwrap();
@@ -116,7 +118,8 @@ async fn a_snapshot_seeds_a_tls_target_and_only_the_source_expires_leases() {
     let mut migrate = Migrate::between(&source.endpoints(), &target.endpoints(), target.dir());
     migrate.args.extend(source_options.into_iter().chain(target_options));
     let peer = target.peer_url(0);
-    let (cluster, urls) = (format!("--initial-cluster=m0={peer}"), format!("--initial-advertise-peer-urls={peer}"));
+    let cluster = format!("--initial-cluster=m0={peer}");
+    let urls = format!("--initial-advertise-peer-urls={peer}");
     let follower = migrate.start(&["--data-dir=m0", "--name=m0", "--initial-cluster-token=secure", &cluster, &urls]);
     wait_for_output(&follower, "quorate server --name=m0 --data-dir=m0");
     from.put("app/later", "value", None).await.unwrap();
@@ -125,7 +128,8 @@ async fn a_snapshot_seeds_a_tls_target_and_only_the_source_expires_leases() {
     let to = target.connect(target.endpoints(), Some(("root", "root-secret"))).await;
 
     // By the time the longer lease expires, the shorter one has outlived its TTL on the target.
-    let (renewed, expiring) = (from.lease_grant(5).await.unwrap().id, from.lease_grant(7).await.unwrap().id);
+    let renewed = from.lease_grant(5).await.unwrap().id;
+    let expiring = from.lease_grant(7).await.unwrap().id;
     let _alive = from.lease_keep_alive(renewed).await.unwrap();
     from.put("renewed", "value", PutOptions::new().lease(renewed)).await.unwrap();
     let written = from.put("expiring", "value", PutOptions::new().lease(expiring)).await.unwrap().revision;
@@ -155,7 +159,8 @@ async fn users_are_copied_to_a_running_target_and_later_changes_are_reported() {
     migrate.args.push("--user=root:root-secret".to_owned());
     let follower = migrate.follow();
 
-    let (from, to) = (log_in(&source, "root").await, log_in(&target, "root").await);
+    let from = log_in(&source, "root").await;
+    let to = log_in(&target, "root").await;
     add_user(&from, "late").await;
     wait_for_output(&follower, r#"user "late" is missing from the target"#);
     migrate.expect(&["--cutover"], 1, r#"role "late" is missing from the target"#);

@@ -29,7 +29,8 @@ fn restore(tool: &Path, file: &Path, cluster: &Cluster, member: usize, dir: &Pat
 
 /// Restores into a sibling directory and swaps `member/`, as restore scripts do.
 fn replace_member_dir(tool: &Path, file: &Path, cluster: &Cluster) {
-    let (staging, member) = (cluster.dir().join("beside"), cluster.data_dir(0).join("member"));
+    let staging = cluster.dir().join("beside");
+    let member = cluster.data_dir(0).join("member");
     restore(tool, file, cluster, 0, &staging, &[]);
     fs::remove_dir_all(&member).unwrap();
     fs::rename(staging.join("member"), member).unwrap();
@@ -147,7 +148,8 @@ async fn replacing_the_member_directory_restores_the_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_directory_that_does_not_match_the_data_is_rejected() {
     let Some((_, mut cluster, file)) = stopped_member().await else { return };
-    let (dir, moved) = (cluster.data_dir(0), cluster.dir().join("moved"));
+    let dir = cluster.data_dir(0);
+    let moved = cluster.dir().join("moved");
 
     fs::create_dir(dir.join("member/snap")).unwrap();
     fs::copy(file, dir.join("member/snap/db")).unwrap();
@@ -180,11 +182,13 @@ async fn a_restored_directory_can_be_defragmented_before_its_first_start() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn freshly_formatted_volumes_count_as_empty() {
     let Some((quorate, mut cluster, file)) = stopped_member().await else { return };
-    let (dir, wal_dir) = (cluster.data_dir(0), cluster.dir().join("log"));
+    let dir = cluster.data_dir(0);
+    let wal_dir = cluster.dir().join("log");
     fs::remove_dir_all(&dir).unwrap();
     let kept = [dir.join("lost+found/#12"), wal_dir.join("lost+found")];
     kept.iter().for_each(|path| fs::create_dir_all(path).unwrap());
-    let (wal, bad) = (format!("--wal-dir={}", text(&wal_dir)), cluster.dir().join("bad.db"));
+    let wal = format!("--wal-dir={}", text(&wal_dir));
+    let bad = cluster.dir().join("bad.db");
     fs::write(&bad, "x").unwrap();
     let (_, error) = quorate.run_failing(&["snapshot", "restore", text(&bad), "--data-dir", text(&dir), &wal]);
     assert!(error.contains("not a snapshot"), "{error}");

@@ -36,7 +36,8 @@ impl Etcd {
     /// Runs the tool and returns its stdout.
     fn run(&self, args: &[&str]) -> String {
         let output = program(&self.tool).env("ETCDCTL_API", "3").args(args).output().expect("etcd's tool");
-        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{} {args:?}: {stdout}{stderr}", self.tool.display());
         stdout.into_owned()
     }

@@ -76,7 +76,8 @@ fn created(hub: &mut Hub, watch_id: i64, revision: i64) {
 
 fn rejected(hub: &mut Hub, watch_id: i64, reason: &str) {
     respond(hub, watch_id, 9, |response| {
-        (response.created, response.canceled) = (true, true);
+        response.created = true;
+        response.canceled = true;
         response.cancel_reason = reason.to_owned();
     });
 }
@@ -101,7 +102,9 @@ fn reconnect(hub: &mut Hub) {
 #[tokio::test]
 async fn confirmations_are_matched_by_id_or_else_by_order() {
     let mut hub = hub();
-    let (mut a, mut b, mut c) = (watch(&mut hub, 8), watch(&mut hub, 8), watch(&mut hub, 8));
+    let mut a = watch(&mut hub, 8);
+    let mut b = watch(&mut hub, 8);
+    let mut c = watch(&mut hub, 8);
     assert_eq!(sent(&mut hub), "create 1 from 0, create 2 from 0, create 3 from 0");
     // This confirmation is out of order but has a known id.
     created(&mut hub, 2, 5);
@@ -119,7 +122,9 @@ async fn confirmations_are_matched_by_id_or_else_by_order() {
 #[tokio::test]
 async fn a_new_stream_resumes_each_watch_at_its_cursor() {
     let mut hub = hub();
-    let (mut a, mut b, mut c) = (watch(&mut hub, 8), watch(&mut hub, 8), watch(&mut hub, 8));
+    let mut a = watch(&mut hub, 8);
+    let mut b = watch(&mut hub, 8);
+    let mut c = watch(&mut hub, 8);
     created(&mut hub, 1, 5);
     created(&mut hub, 2, 5);
     events(&mut hub, 1, &[6, 7]);
@@ -203,7 +208,8 @@ async fn progress_advances_the_resume_revision() {
 #[tokio::test]
 async fn a_permanent_stream_error_ends_all_watches() {
     let mut hub = hub();
-    let (mut waiting, mut live) = (watch(&mut hub, 8), watch(&mut hub, 8));
+    let mut waiting = watch(&mut hub, 8);
+    let mut live = watch(&mut hub, 8);
     created(&mut hub, 2, 5);
     hub.handle(Input::Lost(Status::permission_denied("etcdserver: permission denied")));
     assert!(waiting.confirmation().unwrap().unwrap_err().is_permission_denied());
@@ -216,7 +222,8 @@ async fn token_rejections_are_retried_for_a_limited_time() {
     let mut hub = hub_with(ConnectOptions::new().user("app", "secret"));
     let mut reader = watch(&mut hub, 8);
     let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
-    let (started, mut round) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut round = 0;
     loop {
         round += 1;
         assert_eq!(sent(&mut hub), format!("create {round} from 0"));
@@ -237,7 +244,8 @@ async fn token_rejections_are_retried_for_a_limited_time() {
 #[tokio::test(start_paused = true)]
 async fn an_unavailable_rejection_is_retried_with_growing_backoff() {
     let mut hub = hub();
-    let (mut other, mut rejected_watch) = (watch(&mut hub, 8), watch(&mut hub, 8));
+    let mut other = watch(&mut hub, 8);
+    let mut rejected_watch = watch(&mut hub, 8);
     created(&mut hub, 1, 5);
     created(&mut hub, 2, 5);
     events(&mut hub, 2, &[6, 7]);

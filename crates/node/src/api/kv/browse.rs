@@ -163,7 +163,8 @@ impl Keyspace {
     /// # Errors
     /// As [`Keyspace::range`] for the whole prefix.
     pub async fn usage(&self, prefix: impl Into<Vec<u8>>, options: BrowseOptions) -> Result<Vec<PrefixUsage>, Error> {
-        let (prefix, mut next) = (prefix.into(), Some(options));
+        let prefix = prefix.into();
+        let mut next = Some(options);
         let mut totals: BTreeMap<Bytes, PrefixUsage> = BTreeMap::new();
         while let Some(options) = next {
             let page = self.usage_page(prefix.clone(), options).await?;

@@ -31,7 +31,8 @@ impl Keyspace {
         ttl: Duration,
         options: PutOptions,
     ) -> Result<TtlPutResponse, Error> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         // Reject an invalid put before granting anything. Any lease id will do.
         let put = options.clone().lease(LeaseId::new(1)).request(key.clone(), value.clone());
         validate::txn(Txn::of(Op::Put(put)), &self.running.config)?;

@@ -20,7 +20,9 @@ impl LocalKeyspace {
         check_embedded_key(&range)?;
         let view = self.read_view(&range, options.serializable).await?;
         let revision = resolve_revision(&view, options.revision)?;
-        let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let mut next = None;
         for rev in view.key_history(range.start(), revision, options.items_max() + 1) {
             if items.len() == options.items_max() || bytes >= PAGE_BYTES {
                 // The oldest version can predate the compaction, which is the oldest revision that can be requested.

@@ -31,7 +31,8 @@ impl LocalKeyspace {
         // Another member may just have acknowledged a change to the keys or the permissions.
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.group().linearize()).await;
         let view = self.group().state.data_view()?;
-        let (auth, caller) = (view.auth(), &self.caller);
+        let auth = view.auth();
+        let caller = &self.caller;
         // An anonymous renewer predates authentication. It stays open, with no permission on any key.
         if *caller != Caller::Anonymous {
             auth.check_user(caller)?;

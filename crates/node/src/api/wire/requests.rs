@@ -146,7 +146,8 @@ fn compare_unknown(range: KeyRange, outcome: bool) -> Compare {
 pub fn watch_create(request: pb::WatchCreateRequest) -> WatchCreate {
     use pb::watch_create_request::FilterType;
     let has = |filter: FilterType| request.filters.contains(&(filter as i32));
-    let (no_put, no_delete) = (has(FilterType::Noput), has(FilterType::Nodelete));
+    let no_put = has(FilterType::Noput);
+    let no_delete = has(FilterType::Nodelete);
     let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key };
     WatchCreate {
         watch_id: request.watch_id,

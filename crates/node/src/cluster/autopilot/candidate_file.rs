@@ -60,7 +60,8 @@ impl CandidateState {
 
 /// Durably deletes the file before the member first votes, so that losing the other files cannot bring its ID back.
 pub(crate) fn remove(dir: &Path, env: &dyn Env) -> Result<(), Error> {
-    let (disk, path) = (env.disk(), dir.join(NAME));
+    let disk = env.disk();
+    let path = dir.join(NAME);
     match disk.open_read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         _ => remove_file(disk.as_ref(), dir, &path),

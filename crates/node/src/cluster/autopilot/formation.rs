@@ -167,7 +167,9 @@ mod tests {
     }
 
     fn entry(id: u64, zone: &str, state: State) -> Entry {
-        let (peer_urls, zone, state) = (vec![url(id)], zone.to_owned(), Some(state));
+        let peer_urls = vec![url(id)];
+        let zone = zone.to_owned();
+        let state = Some(state);
         let response =
             pb::Response { member_id: id, peer_urls, zone, cluster_size: 3, state, ..pb::Response::default() };
         (Address::of(&url(id)), Ok(response))

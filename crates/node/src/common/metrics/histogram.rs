@@ -57,7 +57,8 @@ impl Histogram {
     /// Each bucket's upper bound in seconds, and its own count. The last bucket also counts the longer durations.
     pub fn buckets(&self) -> Vec<(f64, u64)> {
         let snapshot = self.snapshot();
-        let (histogram, mut counted) = (snapshot.get_histogram(), 0);
+        let histogram = snapshot.get_histogram();
+        let mut counted = 0;
         let mut buckets = Vec::new();
         for bucket in histogram.get_bucket() {
             buckets.push((bucket.upper_bound(), bucket.cumulative_count() - counted));

@@ -67,7 +67,8 @@ impl Scrape {
         for (family, _) in self.0 {
             if family.get_metric().is_empty() {
                 // The encoder rejects an empty family, but its metadata shows that the metric is supported.
-                let (name, kind) = (family.name(), format!("{:?}", family.get_field_type()).to_lowercase());
+                let name = family.name();
+                let kind = format!("{:?}", family.get_field_type()).to_lowercase();
                 out += &format!("# HELP {name} {}\n# TYPE {name} {kind}\n", family.help());
             } else {
                 TextEncoder.encode_utf8(&[family], &mut out).expect("the family has a name and samples");

@@ -76,7 +76,8 @@ impl Relay {
     /// Checks that the keyspace could be created, and starts an upload to a member that may hold it.
     pub async fn begin(fleet: Arc<Fleet>, mut request: UploadBegin) -> Result<Self, KeyspaceError> {
         fleet.cluster().linearize().await?;
-        let (catalog, survey) = (fleet.catalog()?, fleet.survey_members().await?);
+        let catalog = fleet.catalog()?;
+        let survey = fleet.survey_members().await?;
         fleet.check_members_allow(&request.settings.clone().unwrap_or_default()).await?;
         let record = new_record(request.name.clone(), request.settings.take(), &survey)?;
         check_available(&record.name, &catalog, &survey)?;
@@ -173,7 +174,8 @@ impl Drop for Relay {
 async fn wait_until_ready(fleet: &Fleet, name: &str) -> Result<(), KeyspaceError> {
     let deleted = || KeyspaceError::Upload(format!("keyspace {name:?} was deleted during its restore"));
     let id = fleet.catalog()?.find(name).ok_or_else(deleted)?.id;
-    let (mut last_survey, mut last_progress) = (Instant::now(), Instant::now());
+    let mut last_survey = Instant::now();
+    let mut last_progress = Instant::now();
     loop {
         let record = fleet.catalog()?.get(id).cloned().ok_or_else(deleted)?;
         if record.is_ready {
@@ -198,7 +200,8 @@ async fn wait_until_ready(fleet: &Fleet, name: &str) -> Result<(), KeyspaceError
 
 fn can_progress(record: &KeyspaceRecord, survey: &Survey) -> bool {
     let count = |condition| record.replicas.iter().filter(|replica| survey.condition(replica) == condition).count();
-    let (starting, running) = (count(Condition::Starting), count(Condition::Running));
+    let starting = count(Condition::Starting);
+    let running = count(Condition::Running);
     starting == record.replicas.len()
         || survey.leader(record).is_some() && starting + running > settings::replicas_wanted(record) / 2
 }

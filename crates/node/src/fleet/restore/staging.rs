@@ -96,11 +96,13 @@ impl Spool {
         if config.engine.path(&config.data_dir).is_none() {
             return invalid(format!("cannot restore into the {} engine; use redb or sled", config.engine.name()));
         }
-        let (disk, cluster) = (fleet.env().disk(), fleet.cluster());
+        let disk = fleet.env().disk();
+        let cluster = fleet.cluster();
         let quota_bytes = request.settings.as_ref().and_then(|it| it.quota_bytes).or(cluster.options.quota_bytes);
         let limits = Limits { quota_bytes, neighbour: cluster.state.store.clone() };
         limits.check(0)?;
-        let (engine, snapshot) = (config.data_dir.clone(), config.data_dir.with_extension("snapshot"));
+        let engine = config.data_dir.clone();
+        let snapshot = config.data_dir.with_extension("snapshot");
         let file = disk.create_dir_all(dir).and_then(|()| disk.create(&snapshot)).map_err(disk_error)?;
         let files = Files { engine, snapshot, env: fleet.env().clone() };
         disk.sync_dir(dir).and_then(|()| disk.create_dir_all(&files.engine)).map_err(disk_error)?;
@@ -156,7 +158,8 @@ impl Spool {
         let store = open_store(&self.config, env, self.ciphers.as_ref())?;
         store.set_compression(self.limits.neighbour.is_compressing()).map_err(Error::from)?;
         let mut installer = store.begin_install().map_err(Error::from)?;
-        let (mut loaded_bytes, mut checked_bytes) = (0, 0);
+        let mut loaded_bytes = 0;
+        let mut checked_bytes = 0;
         while let records = file.next_records()?
             && !records.is_empty()
         {

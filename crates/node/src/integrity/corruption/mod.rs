@@ -187,7 +187,8 @@ async fn check(group: &Group, hashing: &HashRunner, revision: Revision) -> Resul
 /// make the shared one time out.
 async fn fetch_hash(group: &Group, member: &Member, revision: Revision) -> Option<HashKv> {
     let request = PeerRequest::Hash(pb::HashRequest { revision: revision.get(), at_once: false });
-    let (id, urls) = (member.id.get(), &member.peer_urls);
+    let id = member.id.get();
+    let urls = &member.peer_urls;
     match group.peers().call_once(id, urls, group.state.group, request, CONNECT_TIMEOUT, HASH_TIMEOUT).await {
         Ok(PeerResponse::Hash(reply)) => Some(of_reply(&reply)),
         Ok(_) => None,

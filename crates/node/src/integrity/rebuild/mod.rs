@@ -104,7 +104,8 @@ impl IntegrityMonitor {
         attempts: u32,
     ) -> Self {
         let now = Instant::now();
-        let (group, last_logged) = (Arc::downgrade(group), String::new());
+        let group = Arc::downgrade(group);
+        let last_logged = String::new();
         Self { group, hashing, config, env, stopped, attempts, started: now, next_compare: now, last_logged }
     }
 
@@ -196,7 +197,8 @@ impl IntegrityMonitor {
 
     /// Stops the member for a rebuild once the leader grants a permit.
     async fn stop_for_rebuild(&mut self, group: &Arc<Group>, reason: &str) -> Result<(), Error> {
-        let (me, role) = (group.state.member, group.role());
+        let me = group.state.member;
+        let role = group.role();
         if role.is_leader {
             // The leader's data is copied to the others, so a quarantined member must not lead. A quarantined
             // transferee passes leadership on in the same way.

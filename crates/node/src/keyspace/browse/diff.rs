@@ -25,7 +25,9 @@ pub(crate) fn diff<V: View>(view: &V, query: &Query, from: Revision) -> Result<I
     let range = query.range_from(&query.start);
     let mut sides = [from, query.revision].map(|at| Cursor { at, rest: Some(range.clone()), batch: VecDeque::new() });
     let mut items = Vec::new();
-    let (mut scanned_keys, mut scanned_bytes, mut page_bytes) = (0, 0, 0);
+    let mut scanned_keys = 0;
+    let mut scanned_bytes = 0;
+    let mut page_bytes = 0;
     while let Some(key) = sides.iter_mut().filter_map(|side| side.peek(view)).min().cloned() {
         let is_full = items.len() == query.limit || page_bytes >= PAGE_BYTES;
         if is_full || scanned_keys == SCAN_KEYS_MAX || scanned_bytes >= SCAN_BYTES_MAX {
@@ -36,7 +38,8 @@ pub(crate) fn diff<V: View>(view: &V, query: &Query, from: Revision) -> Result<I
         if before == after {
             continue;
         }
-        let (before, after) = (load(view, before)?, load(view, after)?);
+        let before = load(view, before)?;
+        let after = load(view, after)?;
         let bytes: usize = before.iter().chain(&after).map(|kv| kv.key.len() + kv.value.len()).sum();
         scanned_bytes += bytes;
         if !matches!((&before, &after), (Some(old), Some(new)) if old.value == new.value && old.lease == new.lease) {

@@ -30,7 +30,8 @@ fn store(view: &mut MemoryView, model: &Model) -> Revision {
 }
 
 fn query(prefix: &[u8], separator: &[u8], limit: usize, revision: Revision) -> Query {
-    let (prefix, separator) = (Bytes::copy_from_slice(prefix), Bytes::copy_from_slice(separator));
+    let prefix = Bytes::copy_from_slice(prefix);
+    let separator = Bytes::copy_from_slice(separator);
     Query { prefix, separator, start: Bytes::new(), limit, revision }
 }
 
@@ -82,7 +83,8 @@ proptest! {
     #[test]
     fn a_diff_has_the_net_changes(old in model(), new in model(), prefix in bytes(0..3), limit in 1..6_usize) {
         let mut view = MemoryView::new();
-        let (from, to) = (store(&mut view, &old), store(&mut view, &new));
+        let from = store(&mut view, &old);
+        let to = store(&mut view, &new);
         let keys: BTreeSet<_> = old.keys().chain(new.keys()).filter(|key| key.starts_with(&prefix)).collect();
         let side = |model: &Model, key: &Vec<u8>| model.get(key).map(|value| (key.clone(), value.clone()));
         let expected: Vec<_> = keys.iter().map(|k| [side(&old, k), side(&new, k)]).filter(|[a, b]| a != b).collect();

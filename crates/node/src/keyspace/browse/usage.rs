@@ -19,7 +19,9 @@ pub struct PrefixUsage {
 
 pub(crate) fn usage<V: View>(view: &V, query: &Query) -> Result<Items<PrefixUsage>, V::Error> {
     let mut items: Vec<PrefixUsage> = Vec::new();
-    let (mut scanned_keys, mut scanned_bytes, mut page_bytes) = (0, 0, 0);
+    let mut scanned_keys = 0;
+    let mut scanned_bytes = 0;
+    let mut page_bytes = 0;
     let mut outcome = Ok(None);
     view.keys(&query.range_from(&query.start), query.revision, &mut |key, meta| {
         let prefix = query.child_prefix(key).unwrap_or(&query.prefix);

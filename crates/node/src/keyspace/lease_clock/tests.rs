@@ -189,7 +189,9 @@ impl Naive {
     fn grant(&mut self, now: Duration, lease: Lease) {
         self.revoke(lease.id);
         let left = if lease.remaining_ttl_seconds > 0 { lease.remaining_ttl_seconds } else { lease.ttl_seconds };
-        let (id, ttl_seconds, deadline) = (lease.id, lease.ttl_seconds, now + s(left as u64));
+        let id = lease.id;
+        let ttl_seconds = lease.ttl_seconds;
+        let deadline = now + s(left as u64);
         self.leases.push(NaiveLease {
             id,
             ttl_seconds,
@@ -273,7 +275,9 @@ fn action() -> impl Strategy<Value = Action> {
 proptest! {
     #[test]
     fn matches_the_naive_model(actions in proptest::collection::vec(action(), 1..100)) {
-        let (mut clock, mut naive, mut now) = (leader([]), Naive::default(), s(0));
+        let mut clock = leader([]);
+        let mut naive = Naive::default();
+        let mut now = s(0);
         for action in actions {
             match action {
                 Action::Advance(milliseconds) => now += ms(milliseconds),

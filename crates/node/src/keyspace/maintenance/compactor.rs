@@ -33,7 +33,8 @@ pub(super) struct Compactor {
 
 impl Compactor {
     pub(super) fn new(store: Arc<Store>, options: &MaintenanceOptions, now: Instant) -> Self {
-        let (batch_size, step_interval) = (options.compaction_batch, options.compaction_pause);
+        let batch_size = options.compaction_batch;
+        let step_interval = options.compaction_pause;
         let defragmenter = Defragmenter::new(store.clone());
         Self {
             store,

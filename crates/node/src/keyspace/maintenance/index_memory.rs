@@ -76,7 +76,8 @@ mod tests {
     #[test]
     fn a_limit_follows_what_the_other_replicas_use() {
         let memory = IndexMemory::new(1000);
-        let (mut large, mut small) = (memory.share(), memory.share());
+        let mut large = memory.share();
+        let mut small = memory.share();
         assert_eq!((large.update(800), small.update(100), large.update(800)), (800, 160, 720));
         assert_eq!((large.update(5000), small.update(100)), (720, 125));
         drop(large);

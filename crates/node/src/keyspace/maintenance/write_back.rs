@@ -38,7 +38,8 @@ pub(super) struct WriteBack {
 
 impl WriteBack {
     pub(super) fn new(state: Arc<GroupState>, options: MaintenanceOptions, now: Instant) -> Self {
-        let (store, applied) = (state.store.clone(), (state.applied().index, now));
+        let store = state.store.clone();
+        let applied = (state.applied().index, now);
         Self {
             state,
             store,

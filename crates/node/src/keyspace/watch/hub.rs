@@ -181,7 +181,8 @@ impl Shared {
         // A change is visible before it is published, so a client watching from now may already have read it.
         let visible = self.history.revision();
         let mut state = self.state.lock();
-        let (watchers_max, key_bytes) = (self.options.hub_watchers_max as u64, create.range.bytes() as u64);
+        let watchers_max = self.options.hub_watchers_max as u64;
+        let key_bytes = create.range.bytes() as u64;
         if self.metrics.watchers() >= watchers_max
             || self.metrics.watched_key_bytes() + key_bytes > watchers_max.saturating_mul(KEY_BYTES_PER_WATCHER)
         {

@@ -109,7 +109,8 @@ impl<I> Node<I> {
 
 fn insert<I: Copy + Ord>(link: &mut Link<I>, start: &Bytes, end: End, id: I, priority: u64) {
     let Some(node) = link else {
-        let (start, end_max) = (start.clone(), end.clone());
+        let start = start.clone();
+        let end_max = end.clone();
         *link = Some(Box::new(Node { start, end, ids: vec![id], priority, end_max, left: None, right: None }));
         return;
     };
@@ -166,7 +167,8 @@ fn remove<I: Copy + Ord>(link: &mut Link<I>, start: &Bytes, end: &End, id: I) {
         Ordering::Equal => {
             remove_sorted(&mut node.ids, id);
             if node.ids.is_empty() {
-                let (left, right) = (node.left.take(), node.right.take());
+                let left = node.left.take();
+                let right = node.right.take();
                 *link = merge(left, right);
             }
             return;
@@ -268,7 +270,8 @@ mod tests {
             steps in proptest::collection::vec((any::<bool>(), range(), 0u64..6), 1..80),
             keys in proptest::collection::vec(proptest::collection::vec(0u8..4, 0..4), 1..8),
         ) {
-            let (mut index, mut list) = (Index::new(), Vec::new());
+            let mut index = Index::new();
+            let mut list = Vec::new();
             for (add, range, id) in steps {
                 // As in the hub, a range that cannot match is never added.
                 if add && !range.is_empty() && !list.contains(&(range.clone(), id)) {

@@ -52,7 +52,8 @@ fn body(batches: &[(u64, &[Command])]) -> Bytes {
 
 #[test]
 fn an_entry_keeps_its_system_commands_and_the_positions_of_the_members_own() {
-    let (system, placeholder) = (Command::DowngradeCancel, Command::LeaseCheckpoint { remaining: Vec::new() });
+    let system = Command::DowngradeCancel;
+    let placeholder = Command::LeaseCheckpoint { remaining: Vec::new() };
     let mixed = [delete(), system.clone()];
     assert_eq!(filter_entry(&body(&[(1, &[delete()])]), ME).unwrap(), codec::blank_body());
     assert_eq!(
@@ -103,7 +104,8 @@ fn a_member_passes_a_change_of_its_flag_only_by_snapshot() {
     let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::new(dir.path()) };
     let (wal, _writer, _preparer) = Wal::open(Arc::new(OsDisk), options, Arc::new(|error| panic!("{error}"))).unwrap();
     let change = |flag| Bytes::from([&[codec::MEMBERSHIP][..], &membership(flag)].concat());
-    let (blank, next) = (codec::blank_body, APPLIED + 1);
+    let blank = codec::blank_body;
+    let next = APPLIED + 1;
     // The member's flag and the append, then the index that a snapshot must reach and the entries that Raft gets.
     for (flag, mut append, expected) in [
         (None, append(TERM, next, blank(), false), (None, 1)),

@@ -41,9 +41,11 @@ impl Model {
     }
 
     fn settings(replicas: u32, zones: &str) -> Option<KeyspaceSettings> {
-        let (mut settings, mut list) = (KeyspaceSettings::default(), ZoneList::default());
+        let mut settings = KeyspaceSettings::default();
+        let mut list = ZoneList::default();
         list.names = zones.chars().map(String::from).collect();
-        (settings.replicas, settings.zones) = (Some(replicas), Some(list));
+        settings.replicas = Some(replicas);
+        settings.zones = Some(list);
         Some(settings)
     }
 
@@ -192,7 +194,8 @@ fn founders_spread_over_the_allowed_zones() {
 #[test]
 fn a_drained_member_is_emptied_only_if_another_can_take_over() {
     let mut model = Model::new("aaab");
-    let (restricted, single) = (model.create(3, "a"), model.create(1, "b"));
+    let restricted = model.create(3, "a");
+    let single = model.create(1, "b");
     model.set_draining(1, true);
     model.set_draining(4, true);
     assert_eq!((model.holders(restricted), model.holders(single)), (vec![1, 2, 3], vec![4]));
@@ -275,7 +278,8 @@ fn a_retired_replica_serves_again_if_it_is_needed() {
 fn a_corrupt_leader_first_transfers_its_leadership() {
     let mut model = Model::new("aaa");
     let id = model.create(3, "");
-    let (mut survey, replicas) = (model.survey(), &model.record(id).replicas);
+    let mut survey = model.survey();
+    let replicas = &model.record(id).replicas;
     let reports = survey.members.get_mut(&replicas[0].member_id).unwrap().replicas.as_mut().unwrap();
     reports.get_mut(&replicas[0].id).unwrap().failure = "corrupt".into();
     let steps = Planner::new(&model.catalog, &survey).steps(false);

@@ -46,7 +46,8 @@ impl DuArgs {
     /// Prints the usage of each prefix, and the total.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         let mut listing = Listing::new(context, "prefixes", ["keys", "size", "prefix"])?;
-        let (prefix, limit) = (self.level.prefix(), self.level.read.limit());
+        let prefix = self.level.prefix();
+        let limit = self.level.read.limit();
         let page = context.client().await?.usage(prefix.clone(), self.level.options()).await.map_err(failure)?;
         let mut lines: Vec<Line<'_>> = page.items.iter().map(|usage| Line::of(usage, &prefix)).collect();
         if self.sort_by == SortBy::Keys {

@@ -20,7 +20,8 @@ impl LsArgs {
     /// Lists the keys and prefixes.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         let listing = Listing::new(context, "entries", ["key", "type", "version", "mod revision", "lease"])?;
-        let (level, client) = (self.level, context.client().await?);
+        let level = self.level;
+        let client = context.client().await?;
         let read = async |options| client.list(level.prefix(), options).await;
         level.read.print_pages(listing, level.options(), read).await
     }

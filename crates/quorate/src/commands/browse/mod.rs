@@ -52,7 +52,8 @@ impl ReadArgs {
         mut options: BrowseOptions,
         read: impl AsyncFn(BrowseOptions) -> Result<Page<T>, Error>,
     ) -> Result<(), CliError> {
-        let (mut left, mut revision) = (self.limit(), None);
+        let mut left = self.limit();
+        let mut revision = None;
         loop {
             let page = read(options.limit(u32::try_from(left).unwrap_or(0))).await.map_err(failure)?;
             let revision = *revision.get_or_insert(page.revision);

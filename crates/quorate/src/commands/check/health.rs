@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_single_flag_moves_the_default_that_contradicts_it() {
-        let (rising, falling) = (Levels::new(80, 90), Levels::new(30, 7));
+        let rising = Levels::new(80, 90);
+        let falling = Levels::new(30, 7);
         for (flags, defaults, expected) in [
             ((None, None), rising, Ok((80, 90))),
             ((Some(50), None), rising, Ok((50, 90))),

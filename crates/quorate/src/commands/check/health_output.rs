@@ -33,7 +33,8 @@ fn performance_data(assessment: &Assessment, thresholds: &Thresholds) -> String 
     let values = &assessment.measurements;
     let seconds = |duration: std::time::Duration| duration.as_micros() as f64 / 1e6;
     let in_seconds = |levels: Levels<_>| Levels::new(seconds(levels.warning), seconds(levels.critical));
-    let (fsync, backup_lag) = (in_seconds(thresholds.fsync), in_seconds(thresholds.backup_lag));
+    let fsync = in_seconds(thresholds.fsync);
+    let backup_lag = in_seconds(thresholds.backup_lag);
     // In a Nagios range, `N:` alerts below N.
     let days = format!("{}:;{}:", thresholds.certificate_days.warning, thresholds.certificate_days.critical);
     let is_known = values.voters > 0;
@@ -175,7 +176,8 @@ mod tests {
         member.name = "a|x=1\r\nOK".into();
         member.liveness = Liveness::Down("b|\u{2028}".into());
         let mut observation = Observation::unavailable("");
-        (observation.quorum_error, observation.members) = (None, vec![member]);
+        observation.quorum_error = None;
+        observation.members = vec![member];
         let assessment = evaluate(&observation, &Thresholds::default());
         let text = nagios(&assessment, &Thresholds::default());
         assert!(text.starts_with("QUORATE WARNING - member a?x=1??OK is down: b?? | voters_up=0;"), "{text}");
@@ -189,8 +191,12 @@ mod tests {
         let mut assessment = evaluate(&Observation::unavailable(""), &Thresholds::default());
         assert_eq!(performance_data(&assessment, &Thresholds::default()), "voters_up=0;;;0");
         let values = &mut assessment.measurements;
-        (values.voters, values.voters_up, values.lag_entries, values.certificate_days) = (3, 2, Some(4), Some(-1));
-        (values.disk_percent, values.quota_percent) = (Some(12.5), Some(0.0));
+        values.voters = 3;
+        values.voters_up = 2;
+        values.lag_entries = Some(4);
+        values.certificate_days = Some(-1);
+        values.disk_percent = Some(12.5);
+        values.quota_percent = Some(0.0);
         values.fsync = Some(Duration::from_micros(7));
         assert_eq!(
             performance_data(&assessment, &Thresholds::default()),

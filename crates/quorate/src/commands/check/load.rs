@@ -149,7 +149,9 @@ pub async fn perf(PerfArgs { prefix, common }: PerfArgs, context: &Context) -> R
             print_line(error)?;
         }
     }
-    let (per_second, slowest, deviation) = (report.per_second(), report.slowest(), report.deviation());
+    let per_second = report.per_second();
+    let slowest = report.slowest();
+    let deviation = report.deviation();
     let target = workload.per_second.unwrap_or_default() as f64;
     let checks = [
         (
@@ -225,10 +227,13 @@ fn key(prefix: &str, number: u64) -> Vec<u8> {
 }
 
 async fn write(client: &Client, prefix: &str, workload: Workload) -> LoadReport {
-    let (next, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
+    let next = Arc::new(AtomicU64::new(0));
+    let start = Instant::now();
     let mut clients = JoinSet::new();
     for _ in 0..workload.clients {
-        let (client, prefix, next) = (client.clone(), prefix.to_owned(), Arc::clone(&next));
+        let client = client.clone();
+        let prefix = prefix.to_owned();
+        let next = Arc::clone(&next);
         clients.spawn(async move {
             let mut report = LoadReport::default();
             loop {

@@ -78,7 +78,9 @@ impl ExportArgs {
         // A bar would overwrite records that go to the same terminal.
         let shows_progress = self.path().is_some() || !io::stdout().is_terminal();
         let progress = Progress::new("exporting", Unit::Keys);
-        let (mut leases, mut count, mut detached) = (HashMap::new(), 0, 0_u64);
+        let mut leases = HashMap::new();
+        let mut count = 0;
+        let mut detached = 0_u64;
         while let Some(page) = scan.next_page().await? {
             for kv in &page {
                 let lease = look_up_lease(client, kv.lease, &mut leases).await?;

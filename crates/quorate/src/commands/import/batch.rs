@@ -57,7 +57,8 @@ impl<'a> Batches<'a> {
 
     /// Returns `None` after the last batch.
     pub fn next(&mut self) -> Result<Option<Batch>, Failure> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < self.limits.ops
             && let Some((mut record, location)) =
                 self.next.take().map(Ok).or_else(|| self.records.next()).transpose()?
@@ -92,13 +93,15 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, Failure>> + Send + 'static,
 {
-    let (progress, mut done) = (Progress::new(label, Unit::Keys), 0);
+    let progress = Progress::new(label, Unit::Keys);
+    let mut done = 0;
     let mut in_flight = JoinSet::new();
     loop {
         while in_flight.len() < CONCURRENCY
             && let Some(batch) = batches.next()?
         {
-            let (count, task) = (batch.len() as u64, work(batch));
+            let count = batch.len() as u64;
+            let task = work(batch);
             in_flight.spawn(async move { (count, task.await) });
         }
         let Some(joined) = in_flight.join_next().await else { break };

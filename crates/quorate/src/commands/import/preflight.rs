@@ -64,7 +64,8 @@ impl Survey {
 
     /// Whether the cluster may have any of the keys.
     pub async fn has_existing_keys(&self, client: &Client) -> Result<bool, Error> {
-        let (key, range_end) = (self.first_key.clone().into(), [&self.last_key[..], b"\0"].concat().into());
+        let key = self.first_key.clone().into();
+        let range_end = [&self.last_key[..], b"\0"].concat().into();
         match client.kv().range(RangeRequest { key, range_end, count_only: true, ..Default::default() }).await {
             Err(error) if error.is_permission_denied() => Ok(true),
             counted => Ok(counted?.count > 0),
@@ -90,10 +91,12 @@ pub async fn check_limits(
     let bytes = largest_accepted(batch_bytes, wanted, async |size| accepts(sized_probe(&key, size)).await);
     let bytes = bytes.await?;
     if bytes < survey.request_bytes_max {
-        let (mut problems, mut batches) = (Problems::default(), args.batches(staged, Limits::DEFAULT));
+        let mut problems = Problems::default();
+        let mut batches = args.batches(staged, Limits::DEFAULT);
         while let Some(batch) = batches.next()? {
             for (record, location) in batch {
-                let (key, size) = (display_key(&record.key), request_bytes(record, args.existing));
+                let key = display_key(&record.key);
+                let size = request_bytes(record, args.existing);
                 if size > bytes {
                     let limit = format!("the server accepts {bytes} (--max-request-bytes)");
                     problems
@@ -134,12 +137,14 @@ async fn largest_accepted(
     wanted: usize,
     accepts: impl AsyncFn(usize) -> Result<bool, Error>,
 ) -> Result<usize, Error> {
-    let (mut accepted, mut rejected) = (0, first);
+    let mut accepted = 0;
+    let mut rejected = first;
     while accepts(rejected).await? {
         if rejected >= wanted {
             return Ok(wanted);
         }
-        (accepted, rejected) = (rejected, wanted.min(rejected * 2));
+        accepted = rejected;
+        rejected = wanted.min(rejected * 2);
     }
     while rejected - accepted > 1 {
         let middle = accepted.midpoint(rejected);

@@ -122,8 +122,10 @@ impl Writer {
     }
 
     async fn read(&self, batch: &Batch) -> Result<HashMap<Bytes, KeyValue>, Error> {
-        let (kv, mut stored) = (self.client.kv(), HashMap::new());
-        let (mut remaining, mut keys_per_request) = (&batch[..], batch.len());
+        let kv = self.client.kv();
+        let mut stored = HashMap::new();
+        let mut remaining = &batch[..];
+        let mut keys_per_request = batch.len();
         while !remaining.is_empty() {
             let (now, later) = remaining.split_at(keys_per_request.min(remaining.len()));
             let success = now.iter().map(|(record, _)| range_op(record.key.clone().into())).collect();

@@ -81,7 +81,8 @@ impl Output {
         }
         let row = |keyspace: &KeyspaceStatus| {
             let members: Vec<String> = keyspace.replicas.iter().map(member_name).collect();
-            let (keys, size) = (keyspace.keys.to_string(), human_bytes(keyspace.size_bytes));
+            let keys = keyspace.keys.to_string();
+            let size = human_bytes(keyspace.size_bytes);
             [keyspace.name.clone(), keyspace.state.clone(), keys, size, members.join(",")]
         };
         self.rows(["name", "state", "keys", "size", "members"], keyspaces.iter().map(row).collect())?;
@@ -112,7 +113,8 @@ impl Output {
         print_line("")?;
         let row = |replica: &ReplicaStatus| {
             let role = if replica.is_leaving { format!("{} (leaving)", replica.role) } else { replica.role.clone() };
-            let (id, revision) = (format!("{:x}", replica.member_id), replica.revision.to_string());
+            let id = format!("{:x}", replica.member_id);
+            let revision = replica.revision.to_string();
             let zone = if replica.zone.is_empty() { "-".to_owned() } else { replica.zone.clone() };
             [member_name(replica), id, zone, role, revision, replica.client_urls.join(",")]
         };
@@ -167,7 +169,9 @@ fn zones(settings: &KeyspaceSettings) -> &[String] {
 /// `backups` is the number of backups that the keyspace's leader runs.
 fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static str, String); 8] {
     let or = |number: u64, text: String, unset: &str| if number == 0 { unset.to_owned() } else { text };
-    let (replicas, quota, rate) = (settings.replicas(), settings.quota_bytes(), settings.requests_per_second());
+    let replicas = settings.replicas();
+    let quota = settings.quota_bytes();
+    let rate = settings.requests_per_second();
     let retention = match (settings.retention_seconds(), settings.retention_revisions()) {
         (0, 0) => "member default".to_owned(),
         (0, revisions) => format!("{revisions} revisions"),

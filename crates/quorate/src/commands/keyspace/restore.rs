@@ -48,7 +48,8 @@ pub struct RestoreArgs {
 impl RestoreArgs {
     pub async fn run(self, context: &Context, output: Output) -> Result<(), CliError> {
         let Self { keyspace, source, point, timeline, from_keyspace, content, keys } = self;
-        let (password, keyring) = (keyspace.root_password()?, keys.keyring()?);
+        let password = keyspace.root_password()?;
+        let keyring = keys.keyring()?;
         let name = keyspace.name;
         let bump = content.bump.bump(1)?;
         let mut options =
@@ -65,7 +66,8 @@ impl RestoreArgs {
             let mut source = Source::open(source, selection, &name, keyring.as_ref()).await?;
             let options = options.bump_revision(source.bump_amount(bump, keyring.as_ref()).await);
             let mut upload = client.begin_keyspace_restore(&name, options).await.map_err(failure)?;
-            let (progress, total) = (Progress::new("uploading", Unit::Bytes), source.remaining_bytes());
+            let progress = Progress::new("uploading", Unit::Bytes);
+            let total = source.remaining_bytes();
             while let Some(chunk) = source.next().await? {
                 upload.write(&chunk).await.map_err(failure)?;
                 progress.update(total - source.remaining_bytes(), total);

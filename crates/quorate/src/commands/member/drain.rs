@@ -65,7 +65,8 @@ impl DrainArgs {
         }
         let MemberDrainResponse { keyspaces, problems, .. } = &drain;
         if is_json {
-            let (id, state) = (format!("{id:x}"), if keyspaces.is_empty() { "drained" } else { "draining" });
+            let id = format!("{id:x}");
+            let state = if keyspaces.is_empty() { "drained" } else { "draining" };
             return print_line(json!({ "id": id, "state": state, "keyspaces": keyspaces, "problems": problems }));
         }
         problems.iter().for_each(|problem| eprintln!("Warning: {problem}"));
@@ -88,7 +89,8 @@ enum DrainError {
 
 /// Polls until the member is empty, and reports progress on standard error.
 async fn wait(client: &Client, id: u64, mut drain: MemberDrainResponse) -> Result<MemberDrainResponse, DrainError> {
-    let (mut stall, mut reported) = (Stall::new(Instant::now()), (Vec::new(), Vec::new()));
+    let mut stall = Stall::new(Instant::now());
+    let mut reported = (Vec::new(), Vec::new());
     while !drain.keyspaces.is_empty() {
         if drain.keyspaces != reported.0 {
             eprintln!("{}", progress(id, &drain.keyspaces));

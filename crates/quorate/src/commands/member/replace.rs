@@ -175,7 +175,8 @@ mod tests {
     #[test]
     fn replacement_is_planned_and_resumes_after_interruption() {
         let three = [member(1, "a"), member(2, "b"), member(3, "c")];
-        let (new, same) = ("http://4:1", "http://3:1");
+        let new = "http://4:1";
+        let same = "http://3:1";
         assert_eq!(decide(&three, &[1, 2], new), Ok(vec![Step::Remove, Step::Add]));
         assert_eq!(decide(&three, &[1, 2], same), Ok(vec![Step::Remove, Step::Add]));
         assert_eq!(decide(&three[..2], &[1, 2], new), Ok(vec![Step::Add]));

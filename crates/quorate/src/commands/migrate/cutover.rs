@@ -20,7 +20,8 @@ const ATTEMPTS_MAX: usize = 3;
 
 /// Cuts over whenever another process requests it, until one attempt succeeds.
 pub async fn serve_requests(migration: &Migration, auth: &AuthComparison) -> Result<()> {
-    let (target, retries) = (&migration.target, Retries::default());
+    let target = &migration.target;
+    let retries = Retries::default();
     loop {
         sleep(POLL_INTERVAL).await;
         if retries.tolerate(control::exists(target, REQUEST).await)? != Some(true) {
@@ -51,7 +52,8 @@ pub async fn cut_over(migration: &Migration, auth: &AuthComparison) -> Result<()
 
 async fn attempt(migration: &Migration, auth: &AuthComparison) -> Result<()> {
     let Migration { source, target, leases, writing, .. } = migration;
-    let (revision, quiet_until) = (source.revision().await?, Instant::now() + QUIET_PERIOD);
+    let revision = source.revision().await?;
+    let quiet_until = Instant::now() + QUIET_PERIOD;
     while migration.verified.get() < revision {
         // Replay and verification wait out any outage, but a cutover must fail instead.
         tokio::try_join!(source.revision(), target.revision())?;

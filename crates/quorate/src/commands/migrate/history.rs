@@ -50,7 +50,8 @@ impl Base {
         if revision > REVISIONS_MAX {
             return Err(needs_snapshot(&format!("the source has compacted more than {REVISIONS_MAX} revisions")));
         }
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         let mut next = Some((FIRST_KEY, FIRST_PAGE_LIMIT));
         while let Some((key, limit)) = next {
             let page = source.page(key, limit, revision).await?;
@@ -72,7 +73,8 @@ impl Base {
     /// Brings the target from revision 1 to this state.
     pub async fn write(self, migration: &Migration) -> Result<()> {
         print_line(format_args!("Seeding the target with {} keys at revision {}", self.keys.len(), self.revision))?;
-        let (last, progress) = (self.revision, Progress::new("seeding", Unit::Revisions));
+        let last = self.revision;
+        let progress = Progress::new("seeding", Unit::Revisions);
         let mut replayer = Replayer::new(migration);
         let mut revisions = self.history();
         while migration.applied.get() < last {

@@ -86,7 +86,8 @@ impl MigrateArgs {
                 "--data-dir creates the default keyspace of a new cluster; omit it to migrate into a named keyspace",
             ));
         }
-        let (started, mut signals) = (Instant::now(), Signals::new()?);
+        let started = Instant::now();
+        let mut signals = Signals::new()?;
         let (migration, base) = interruptible(&mut signals, self.prepare(context)).await?;
         let auth = AuthComparison::new(migration.source.clone(), migration.target.clone());
         let mut is_locked = false;

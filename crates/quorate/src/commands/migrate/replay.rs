@@ -106,7 +106,8 @@ impl<'a> Replayer<'a> {
             Some(member) => member,
             None => self.member.insert(self.migration.target.member().await?).clone(),
         };
-        let (expected, found) = (self.migration.applied.get(), member.revision().await?);
+        let expected = self.migration.applied.get();
+        let found = member.revision().await?;
         if !(expected..=expected.max(self.unconfirmed)).contains(&found) {
             return Err(Error::ForeignWrite { expected, found });
         }
@@ -158,7 +159,8 @@ impl<'a> Replayer<'a> {
         let must_be_first = |revision: &Revision| {
             is_bulk_delete(revision) || revision.bytes() > LARGE_REVISION_BYTES || revision.leases().any(is_reused)
         };
-        let (mut window, mut bytes) = (Vec::new(), 0);
+        let mut window = Vec::new();
+        let mut bytes = 0;
         for revision in self.pending.iter().take(self.window) {
             if !window.is_empty() && (bytes > WINDOW_BYTES_MAX || must_be_first(revision)) {
                 break;

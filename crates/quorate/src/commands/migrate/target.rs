@@ -20,7 +20,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Connects to the target once it serves requests. With `waits`, there is no time limit.
 pub async fn connect(context: &Context, waits: bool) -> Result<Cluster> {
-    let (deadline, retries) = (Instant::now() + context.options.command_timeout, Retries::default());
+    let deadline = Instant::now() + context.options.command_timeout;
+    let retries = Retries::default();
     loop {
         let result = async {
             let target = Cluster::connect("target", context).await?;

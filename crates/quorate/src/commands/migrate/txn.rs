@@ -74,7 +74,9 @@ fn delete(key: Bytes, range_end: Bytes) -> RequestOp {
 
 /// The operation that causes `event`.
 pub fn operation(Event { kind, kv, .. }: &Event) -> RequestOp {
-    let (key, value, lease) = (kv.key.clone(), kv.value.clone(), kv.lease);
+    let key = kv.key.clone();
+    let value = kv.value.clone();
+    let lease = kv.lease;
     match kind {
         EventKind::Put => op(Request::RequestPut(PutRequest { key, value, lease, ..Default::default() })),
         EventKind::Delete => delete(key, Bytes::new()),
@@ -117,7 +119,8 @@ async fn merge_deletes(target: &Cluster, revision: &Revision, range_keys_min: us
             operations.extend(run.iter().map(operation));
             continue;
         }
-        let (start, end) = (run[0].kv.key.clone(), successor(&run[run.len() - 1].kv.key));
+        let start = run[0].kv.key.clone();
+        let end = successor(&run[run.len() - 1].kv.key);
         // A transaction may not put a key inside a range that it deletes.
         if puts.range::<&Bytes, _>(&start..&end).next().is_none()
             && target.count(start.clone(), end.clone(), revision.number - 1).await? == run.len() as i64

@@ -30,7 +30,8 @@ const READS_MAX: usize = 64;
 pub async fn verify(migration: &Migration) -> Result<Infallible> {
     let retries = Retries::default();
     loop {
-        let (revision, changed) = (migration.applied.get(), migration.changed.replace(Some(BTreeSet::new())));
+        let revision = migration.applied.get();
+        let changed = migration.changed.replace(Some(BTreeSet::new()));
         match changed {
             Some(keys) => compare_changed(migration, &Vec::from_iter(keys), &retries).await?,
             None => compare_all(migration, &retries).await?,
@@ -42,7 +43,9 @@ pub async fn verify(migration: &Migration) -> Result<Infallible> {
 
 async fn compare_all(migration: &Migration, retries: &Retries) -> Result<()> {
     let progress = Progress::new("verifying", Unit::Keys);
-    let (mut key, mut limit, mut done) = (FIRST_KEY, FIRST_PAGE_LIMIT, 0);
+    let mut key = FIRST_KEY;
+    let mut limit = FIRST_PAGE_LIMIT;
+    let mut done = 0;
     loop {
         let compare = async |revision| compare_page(migration, key.clone(), limit, revision).await;
         let page = at_applied(migration, retries, compare).await?;
@@ -52,7 +55,8 @@ async fn compare_all(migration: &Migration, retries: &Retries) -> Result<()> {
             progress.clear();
             return Ok(print_line(format_args!("Verified all {done} keys; new writes are verified as they arrive"))?);
         };
-        (key, limit) = (successor(&last.key), next_page_limit(&page));
+        key = successor(&last.key);
+        limit = next_page_limit(&page);
     }
 }
 
@@ -68,7 +72,8 @@ pub async fn compare_page(migration: &Migration, key: Bytes, limit: i64, revisio
     let mut differences = differences(&original.kvs[..comparable(&original)], &copy.kvs[..comparable(&copy)]);
     if original.count != copy.count {
         let surplus = copy.count - original.count;
-        let (amount, comparison) = (surplus.abs(), if surplus > 0 { "more" } else { "fewer" });
+        let amount = surplus.abs();
+        let comparison = if surplus > 0 { "more" } else { "fewer" };
         differences.push(format!("the target has {amount} {comparison} key(s) than the source at revision {revision}"));
     }
     if differences.is_empty() { Ok(original) } else { Err(Error::Mismatch(differences)) }

@@ -107,7 +107,8 @@ pub(super) fn operation(bytes: &[u8]) -> Result<RequestOp, CliError> {
         let command = Command::new("txn").no_binary_name(true).subcommand_required(true).disable_help_subcommand(true);
         with_go_flag_syntax(Operation::augment_subcommands(command))
     });
-    let (words, line) = (tokenizer::split(bytes)?, excerpt(bytes));
+    let words = tokenizer::split(bytes)?;
+    let line = excerpt(bytes);
     if words.len() < 2 {
         return Err(invalid(format!("invalid txn compare request: {line}")));
     }

@@ -58,7 +58,8 @@ fn read_section<T>(
     parse: impl Fn(&[u8]) -> Result<T, CliError>,
 ) -> Result<Vec<T>, CliError> {
     let invalid = |message: String| CliError::new(Exit::InvalidInput, message);
-    let (mut section, mut unparsed) = (Vec::new(), Vec::new());
+    let mut section = Vec::new();
+    let mut unparsed = Vec::new();
     for _ in 0..=SECTION_LINES_MAX {
         let line = input.line().map_err(|error| invalid(error.to_string()))?;
         let is_truncated = !line.ends_with(b"\n");

@@ -84,7 +84,8 @@ fn compare_uses_the_operand_that_matches_its_target() {
 #[test]
 fn unknown_compare_targets_and_operators_behave_as_in_etcd() {
     let wire = |target, result| pb::Compare { key: "a".into(), target, result, ..Default::default() };
-    let (always, never) = ((CompareResult::NotEqual, -1), (CompareResult::Equal, -1));
+    let always = (CompareResult::NotEqual, -1);
+    let never = (CompareResult::Equal, -1);
     let exists = (CompareResult::Greater, 0);
     // Results: equal, greater, less, not equal, unknown. Targets: 3 is the value, 9 unknown.
     for (target, result, expected) in

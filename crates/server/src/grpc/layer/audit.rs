@@ -19,7 +19,8 @@ pub fn audit(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<UnaryCall, B
 }
 
 async fn audited(inner: impl Handler<UnaryCall, Bytes>, call: UnaryCall) -> Result<Bytes, Status> {
-    let (shared, requester) = (Arc::clone(call.ctx.shared()), call.requester.clone());
+    let shared = Arc::clone(call.ctx.shared());
+    let requester = call.requester.clone();
     let request = call.message.as_ref().ok().cloned();
     let guard = shared.audit.as_ref().map(|audit| audit.guard(&requester, call.method, request));
     let result = inner.oneshot(call).await;

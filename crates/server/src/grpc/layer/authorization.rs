@@ -31,7 +31,8 @@ pub fn authorization(inner: impl Handler<Box<Call>, Body>) -> impl Handler<Box<C
 
 /// Counts and audits a call that failed authorization, and returns the client's error.
 async fn reject(mut call: Box<Call>, failure: Status) -> Status {
-    let (shared, method) = (Arc::clone(call.ctx.shared()), call.method);
+    let shared = Arc::clone(call.ctx.shared());
+    let method = call.method;
     // In etcd these services fail on their internal KV requests, so the code is `Unknown`.
     let failure = if method.is_concurrency_api() { unknown(failure) } else { failure };
     CallTracker::start(&*shared, &mut call).fail(&failure);

@@ -14,7 +14,8 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
     service_fn(move |mut call: Box<Call>| {
         // The scope is still active when a canceled future drops its tracker.
         stages::scope(async move {
-            let (shared, method) = (Arc::clone(call.ctx.shared()), call.method);
+            let shared = Arc::clone(call.ctx.shared());
+            let method = call.method;
             let mut tracker = CallTracker::start(&*shared, &mut call);
             // The reader holds the request's memory reservation until the call ends.
             let mut reader = call.reader();

@@ -147,7 +147,9 @@ impl Forward {
         let responses =
             messages(Reader::new(Source::local(data), Encoding::Gzip, Arc::clone(&budget.inflight), usize::MAX));
         let items = stream::unfold(Some((responses, permit)), move |open| {
-            let (shared, budget, invalid) = (Arc::clone(&shared), Arc::clone(&budget), Arc::clone(&invalid));
+            let shared = Arc::clone(&shared);
+            let budget = Arc::clone(&budget);
+            let invalid = Arc::clone(&invalid);
             async move {
                 let (mut responses, permit) = open?;
                 let next = tokio::select! {

@@ -141,6 +141,8 @@ fn change(change: KeyChange) -> pb::KeyChange {
 
 fn usage(usage: PrefixUsage) -> pb::PrefixUsage {
     let mut converted = pb::PrefixUsage::default();
-    (converted.prefix, converted.keys, converted.bytes) = (usage.prefix, usage.keys, usage.bytes);
+    converted.prefix = usage.prefix;
+    converted.keys = usage.keys;
+    converted.bytes = usage.bytes;
     converted
 }

@@ -199,7 +199,9 @@ impl Waiter {
             }
         };
         let is_owner = owner.is_none_or(|owner| owner.create_revision == revision);
-        let (name, key, lease) = (name.clone(), key.clone(), session.lease);
+        let name = name.clone();
+        let key = key.clone();
+        let lease = session.lease;
         Ok(Some(Self { key, revision, lease, header, name, is_owner, cleanup }))
     }
 

@@ -136,7 +136,8 @@ async fn step(ctx: &mut RequestContext, name: &Bytes, phase: &mut Phase, out: &m
             Some((_, records)) => {
                 let Some(kv) = records.into_iter().find_map(Record::into_key_value) else { return Ok(()) };
                 check_access(ctx, name).await?;
-                let (key, revision) = (kv.key.clone(), kv.mod_revision.get());
+                let key = kv.key.clone();
+                let revision = kv.mod_revision.get();
                 send(ctx, revision, convert::key_value(kv), out);
                 follow(ctx, key, revision)
             }

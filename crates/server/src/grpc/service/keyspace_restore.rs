@@ -49,9 +49,11 @@ impl Restore {
         let Some(start) = request.start.filter(|_| request.data.is_empty() && !request.is_last) else {
             return Err(Status::invalid_argument("quorate: the first request must have `start` and nothing else"));
         };
-        let (ctx, mut restore) = (&self.session.ctx, KeyspaceRestore::default());
+        let ctx = &self.session.ctx;
+        let mut restore = KeyspaceRestore::default();
         restore.settings = ctx.checked(start.settings)?;
-        (restore.revision_bump, restore.skip_hash_check) = (start.revision_bump, start.skip_hash_check);
+        restore.revision_bump = start.revision_bump;
+        restore.skip_hash_check = start.skip_hash_check;
         let (hash, generated_password) = ctx.root_password(start.root_password).await?;
         restore.root_password = hash;
         let upload = ctx.node.begin_keyspace_restore(&start.name, restore).await.map_err(keyspace_status)?;
@@ -75,7 +77,8 @@ impl Restore {
             failure = self.session.end.reached(&self.session.ctx) => return Err(failure),
         };
         let mut response = KeyspaceRestoreResponse::default();
-        (response.keyspace, response.has_backup_auth) = (Some(restored.status), restored.has_backup_auth);
+        response.keyspace = Some(restored.status);
+        response.has_backup_auth = restored.has_backup_auth;
         if !restored.has_backup_auth {
             response.root_password = generated_password;
         }

@@ -129,7 +129,8 @@ impl ResponseStream for RangeResponses {
         // Only the last message carries `header`, `more` and `count`.
         if let Some(totals) = chunk.totals {
             response.header = Some(convert::header(reader.header()));
-            (response.more, response.count) = (totals.more, totals.count);
+            response.more = totals.more;
+            response.count = totals.count;
             self.reader = None;
         }
         out.push(&pb::RangeStreamResponse { range_response: Some(response) });

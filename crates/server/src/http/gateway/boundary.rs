@@ -69,13 +69,16 @@ mod tests {
         let text = br#" {"a":"}\"","b":[{}]} "x\"" 12 {}"#;
         let expected = [r#" {"a":"}\"","b":[{}]}"#.len(), r#" "x\"""#.len(), " 12 ".len(), "{}".len()];
         for step in 1..text.len() {
-            let (mut ends, mut rest, mut end) = (Vec::new(), &text[..], EndFinder::default());
+            let mut ends = Vec::new();
+            let mut rest = &text[..];
+            let mut end = EndFinder::default();
             let mut received = 0;
             while received < rest.len() {
                 received = (received + step).min(rest.len());
                 while let Some(length) = end.find(&rest[..received]) {
                     ends.push(length);
-                    (rest, end) = (&rest[length..], EndFinder::default());
+                    rest = &rest[length..];
+                    end = EndFinder::default();
                     received -= length;
                 }
             }

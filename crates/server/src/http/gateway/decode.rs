@@ -110,7 +110,8 @@ impl<'de> Visitor<'de> for Container<'_> {
             while map.next_entry::<&RawValue, IgnoredAny>()?.is_some() {}
             return Ok(self.wrong_type("object"));
         };
-        let (mut by_name, mut by_json_name) = (BTreeMap::new(), BTreeMap::new());
+        let mut by_name = BTreeMap::new();
+        let mut by_json_name = BTreeMap::new();
         while let Some(name) = map.next_key::<&RawValue>()? {
             let name = scalar::string(name.get()).unwrap_or_default();
             let (field, values) = if let Some(field) = message.get_field_by_json_name(&name) {

@@ -81,7 +81,9 @@ pub fn error_line(status: &Status) -> Bytes {
         http_status: &'a str,
         code: i32,
     }
-    let (code, message, http) = (status.code().into(), status.message(), http_status(status.code()));
+    let code = status.code().into();
+    let message = status.message();
+    let http = http_status(status.code());
     let http_status = http.canonical_reason().unwrap_or_default();
     line("error", &StreamFailure { grpc_code: code, http_code: http.as_u16(), message, http_status, code }, 0)
 }

@@ -116,7 +116,8 @@ impl Layout<'_> {
 
     /// The file that records the import of etcd's database in its present state.
     pub fn import_receipt(self) -> Result<PathBuf, Error> {
-        let (db, mut head) = (self.etcd_db(), Vec::new());
+        let db = self.etcd_db();
+        let mut head = Vec::new();
         let read = std::fs::File::open(&db).and_then(|file| file.take(FINGERPRINT_BYTES).read_to_end(&mut head));
         read.map_err(files::at(&db))?;
         let fingerprint = Sha256::digest(head)[..8].iter().fold(0, |all, byte| (all << 8) | u64::from(*byte));

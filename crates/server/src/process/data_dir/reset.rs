@@ -26,7 +26,8 @@ pub(crate) fn schedule(config: &Config) -> Result<(), Error> {
 /// Executes a scheduled reset. Afterwards the member only joins an existing cluster, and never forms a new one.
 pub(super) async fn finish(config: &mut Config) -> Result<(), Error> {
     let layout = Layout(&config.data_dir);
-    let (pending, removed) = (layout.0.join(PENDING), layout.0.join(REMOVED));
+    let pending = layout.0.join(PENDING);
+    let removed = layout.0.join(REMOVED);
     if pending.exists() {
         let _lock = lock(config).await?;
         files::remove(&removed)?;

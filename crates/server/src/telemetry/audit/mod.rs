@@ -297,7 +297,10 @@ struct Writer {
 impl Writer {
     fn run(mut self) {
         while let Some(message) = self.messages.blocking_recv() {
-            let (mut bytes, mut permits, mut lines, mut flushed) = (Vec::new(), Vec::new(), 0, Vec::new());
+            let mut bytes = Vec::new();
+            let mut permits = Vec::new();
+            let mut lines = 0;
+            let mut flushed = Vec::new();
             let mut next = Some(message);
             while let Some(message) = next {
                 match message {
@@ -366,7 +369,8 @@ mod tests {
         let request = pb::PutRequest { key: key.to_owned().into(), value: "s3cret".into(), ..Default::default() };
         let reply =
             pb::PutResponse { header: Some(pb::ResponseHeader { revision: 7, ..Default::default() }), prev_kv: None };
-        let (request, reply) = (request.encode_to_vec().into(), reply.encode_to_vec());
+        let request = request.encode_to_vec().into();
+        let reply = reply.encode_to_vec();
         log.guard(&ANONYMOUS, Method::Put, Some(request)).end(Some(&reply), (Code::Ok, "")).await;
     }
 

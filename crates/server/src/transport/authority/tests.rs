@@ -68,7 +68,8 @@ fn block(field: u8, authority: &str, huffman: bool) -> Vec<u8> {
 }
 
 fn filtered_in_chunks(bytes: &[u8], chunk_bytes: usize) -> Vec<u8> {
-    let (mut filter, mut output) = (InboundFilter::default(), vec![0; 2 * bytes.len()]);
+    let mut filter = InboundFilter::default();
+    let mut output = vec![0; 2 * bytes.len()];
     let mut buf = ReadBuf::new(&mut output);
     for chunk in bytes.chunks(chunk_bytes) {
         filter.push(chunk, |_| ());
@@ -208,7 +209,8 @@ fn complex_requests(authority: &str) -> Vec<u8> {
 
 #[tokio::test(start_paused = true)]
 async fn only_invalid_authorities_change_wherever_reads_are_split() {
-    let (valid, invalid) = (complex_requests("a:1"), complex_requests("http://127.0.0.1:2379/"));
+    let valid = complex_requests("a:1");
+    let invalid = complex_requests("http://127.0.0.1:2379/");
     for chunk_bytes in 1..invalid.len() {
         assert_eq!(filtered_in_chunks(&valid, chunk_bytes), valid);
         assert_eq!(filtered_in_chunks(&invalid, chunk_bytes), filtered(&invalid));

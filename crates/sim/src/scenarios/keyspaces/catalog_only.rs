@@ -16,7 +16,8 @@ fn node(fleet: &Fleet, machine: usize) -> Node {
 /// Machines 0 to 2 vote and have a key, a lease and a named keyspace. Machine 3 is off.
 fn with_data(zones: &str, wal_keep_bytes: u64) -> Fleet {
     let mut fleet = start(zones, 3, |config| {
-        (config.wal_segment_bytes, config.wal_keep_bytes) = (8 << 10, wal_keep_bytes);
+        config.wal_segment_bytes = 8 << 10;
+        config.wal_keep_bytes = wal_keep_bytes;
         config.flush_interval = Duration::from_millis(500);
     });
     fleet.create_keyspace("orders", settings(3, ""));
@@ -122,7 +123,8 @@ fn a_learner_copies_the_data_before_it_replaces_a_dead_voter() {
     fleet.wait_voters(&[0, 1, 3]);
     fleet.eventually(Fleet::check_default_keyspace);
 
-    let (leader, id) = (fleet.wait_leader(), node(&fleet, 3).member_id());
+    let leader = fleet.wait_leader();
+    let id = node(&fleet, 3).member_id();
     fleet.cluster.call(leader, move |node| async move { node.move_leader(id).await }).unwrap();
     assert_value(&mut fleet, DEFAULT_KEYSPACE, SECRET);
     assert_eq!(node(&fleet, 3).lease_count(), 1);

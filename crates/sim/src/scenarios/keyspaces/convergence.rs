@@ -70,7 +70,8 @@ impl Fleet {
             let listed: Vec<_> = statuses.iter().filter(is_here).map(|status| status.name.as_str()).collect();
             require(running == listed, || format!("m{machine} runs {running:?} instead of {listed:?}"))?;
             let expected = replicas.iter().flat_map(|(id, _)| [format!("{id}.replica"), format!("{id}/engine.redb")]);
-            let (expected, files) = (expected.collect::<BTreeSet<_>>(), replica_files(&self.cluster.machines[machine]));
+            let expected = expected.collect::<BTreeSet<_>>();
+            let files = replica_files(&self.cluster.machines[machine]);
             require(files == expected, || format!("m{machine} has the files {files:?} instead of {expected:?}"))?;
         }
         Ok(statuses)
@@ -80,7 +81,8 @@ impl Fleet {
     pub fn check_default_keyspace(&mut self) -> Result<(), String> {
         let [_, learners] = self.membership().ok_or("the default keyspace has no leader")?;
         for (machine, node) in self.nodes() {
-            let (status, is_catalog_only) = (node.status(), node.is_catalog_only());
+            let status = node.status();
+            let is_catalog_only = node.is_catalog_only();
             let is_learner = learners.contains(&Some(machine));
             require(is_learner == is_catalog_only, || format!("m{machine} is changing its role: {status:?}"))?;
             let is_empty = status.revision == Revision::INITIAL && status.keys == 0 && node.lease_count() == 0;
@@ -90,7 +92,8 @@ impl Fleet {
     }
 
     fn check_replicas(&mut self, status: &KeyspaceStatus) -> Result<(), String> {
-        let (name, settings) = (&status.name, status.settings.as_ref().unwrap());
+        let name = &status.name;
+        let settings = status.settings.as_ref().unwrap();
         let serving = self.serving(name);
         let is_placed = serving.len() == settings.replicas() as usize
             && serving.iter().all(|(machine, _)| is_allowed(settings, &self.cluster.machines[*machine]));
@@ -100,7 +103,8 @@ impl Fleet {
     }
 
     fn check_hashes(&mut self, name: &str) -> Result<(), String> {
-        let (mut machines, mut hashes) = (Vec::new(), Vec::new());
+        let mut machines = Vec::new();
+        let mut hashes = Vec::new();
         for (machine, replica) in self.serving(name) {
             machines.push(machine);
             let hash = self.cluster.call(machine, |_| async move { replica.hash_kv(Revision::new(0)).await });

@@ -37,7 +37,8 @@ fn the_only_replica_restarts_after_its_engine_fails() {
 fn a_keyspace_without_a_quorum_does_not_make_the_log_grow() {
     const SEGMENT_BYTES: u64 = 32 << 10;
     let mut fleet = start("abc", 3, |config| {
-        (config.wal_segment_bytes, config.wal_keep_bytes) = (SEGMENT_BYTES, SEGMENT_BYTES);
+        config.wal_segment_bytes = SEGMENT_BYTES;
+        config.wal_keep_bytes = SEGMENT_BYTES;
         config.flush_interval = Duration::from_millis(200);
     });
     fleet.create_keyspace("busy", settings(3, ""));
@@ -66,7 +67,8 @@ fn a_keyspace_without_a_quorum_does_not_make_the_log_grow() {
 #[test]
 fn the_scrubber_finds_a_corrupt_value_that_no_client_reads() {
     let mut fleet = start("abc", 3, |config| {
-        (config.scrub_interval, config.initial_corrupt_check_bytes_max) = (Duration::from_secs(2), 0);
+        config.scrub_interval = Duration::from_secs(2);
+        config.initial_corrupt_check_bytes_max = 0;
     });
     fleet.create_keyspace("orders", settings(3, ""));
     fleet.wait_healthy();
@@ -74,8 +76,8 @@ fn the_scrubber_finds_a_corrupt_value_that_no_client_reads() {
     put(&mut fleet, "orders", "current");
     fleet.run_for(Duration::from_secs(3));
     let id = replica_id(&fleet, 2, "orders").unwrap();
-    let (file, machine) =
-        (PathBuf::from(format!("/m2/{KEYSPACES_DIR}/{id}/engine.redb")), &mut fleet.cluster.machines[2]);
+    let file = PathBuf::from(format!("/m2/{KEYSPACES_DIR}/{id}/engine.redb"));
+    let machine = &mut fleet.cluster.machines[2];
     machine.kill();
     for (at, _) in machine.disk.content(&file).windows(12).enumerate().filter(|(_, text)| text == b"an old value") {
         machine.disk.flip_bit(&file, at as u64 * 8);
@@ -107,7 +109,8 @@ fn a_restarted_member_waits_to_rejoin_its_keyspaces_but_not_forever() {
 #[test]
 fn a_replica_that_has_diverged_is_replaced_and_its_alarm_cleared() {
     check_divergence_is_repaired(|config| {
-        (config.corrupt_check_interval, config.initial_corrupt_check_bytes_max) = (Duration::from_secs(2), 0);
+        config.corrupt_check_interval = Duration::from_secs(2);
+        config.initial_corrupt_check_bytes_max = 0;
     });
 }
 
@@ -153,7 +156,8 @@ fn a_failed_flush_of_the_catalog_stops_the_member_at_once() {
         fleet.boot(&[0]);
         fleet.wait_formed(1);
         fleet.run_for(Duration::from_secs(3));
-        let (disk, node) = (fleet.cluster.machines[0].disk.clone(), fleet.cluster.handles[0].node().unwrap());
+        let disk = fleet.cluster.machines[0].disk.clone();
+        let node = fleet.cluster.handles[0].node().unwrap();
         disk.fail_sync_at(disk.syncs() + sync);
         drop(fleet.cluster.spawn(0, |node| async move { node.create_keyspace("a", settings(1, ""), None).await }));
         fleet.cluster.run_until("the failed sync", |_| disk.failed_syncs() > 0);
@@ -190,7 +194,8 @@ fn a_failed_replica_on_a_live_member_does_not_justify_removing_another() {
     fleet.create_keyspace("orders", settings(3, ""));
     fleet.wait_healthy();
     let leader = fleet.wait_leader();
-    let (failed, removed) = ((leader + 1) % 3, (leader + 2) % 3);
+    let failed = (leader + 1) % 3;
+    let removed = (leader + 2) % 3;
     // Without the keyspace's quorum, the failed replica is not replaced.
     for machine in [failed, removed] {
         let file =
@@ -200,7 +205,8 @@ fn a_failed_replica_on_a_live_member_does_not_justify_removing_another() {
         fleet.boot(&[machine]);
     }
     fleet.run_for(Duration::from_secs(10));
-    let (leader, id) = (fleet.wait_leader(), fleet.cluster.handles[removed].node().unwrap().member_id());
+    let leader = fleet.wait_leader();
+    let id = fleet.cluster.handles[removed].node().unwrap().member_id();
     let remove = |fleet: &mut Fleet| {
         fleet.cluster.call(leader, move |node| async move { node.member_remove(id).await.map(drop) })
     };

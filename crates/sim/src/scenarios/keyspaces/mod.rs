@@ -26,9 +26,11 @@ fn new_fleet(zones: &str, size: usize, seed: u64) -> Fleet {
 
 /// Each letter of `zones` is a zone. Without any, all are allowed.
 fn settings(replicas: usize, zones: &str) -> KeyspaceSettings {
-    let (mut settings, mut list) = (KeyspaceSettings::default(), ZoneList::default());
+    let mut settings = KeyspaceSettings::default();
+    let mut list = ZoneList::default();
     list.names = zones.chars().map(String::from).collect();
-    (settings.replicas, settings.zones) = (Some(replicas as u32), Some(list));
+    settings.replicas = Some(replicas as u32);
+    settings.zones = Some(list);
     settings
 }
 
@@ -52,13 +54,15 @@ impl Fleet {
 
     #[track_caller]
     fn create_keyspace(&mut self, name: &str, settings: KeyspaceSettings) {
-        let (leader, name) = (self.wait_leader(), name.to_owned());
+        let leader = self.wait_leader();
+        let name = name.to_owned();
         self.cluster.call(leader, |node| async move { node.create_keyspace(&name, settings, None).await }).unwrap();
     }
 
     #[track_caller]
     fn update_keyspace(&mut self, name: &str, settings: KeyspaceSettings) {
-        let (leader, name) = (self.wait_leader(), name.to_owned());
+        let leader = self.wait_leader();
+        let name = name.to_owned();
         self.cluster.call(leader, |node| async move { node.update_keyspace(&name, settings).await }).unwrap();
     }
 

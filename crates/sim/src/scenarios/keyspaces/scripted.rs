@@ -14,7 +14,8 @@ use std::time::Duration;
 
 /// Starts the first `running` machines, of which three vote.
 pub(super) fn start(zones: &str, running: usize, configure: impl Fn(&mut Config)) -> Fleet {
-    let (mut fleet, running) = (new_fleet(zones, 3, 1), Vec::from_iter(0..running));
+    let mut fleet = new_fleet(zones, 3, 1);
+    let running = Vec::from_iter(0..running);
     fleet.cluster.machines.iter_mut().for_each(|machine| configure(machine.config_mut()));
     fleet.set_dns(&Vec::from_iter(0..zones.len()), &running);
     fleet.boot(&running);
@@ -58,7 +59,8 @@ pub(super) fn replica_id(fleet: &Fleet, machine: usize, keyspace: &str) -> Optio
 fn idle_keyspaces_do_not_make_the_log_grow() {
     const SEGMENT_BYTES: u64 = 32 << 10;
     let mut fleet = start("abc", 3, |config| {
-        (config.wal_segment_bytes, config.wal_keep_bytes) = (SEGMENT_BYTES, 2 * SEGMENT_BYTES);
+        config.wal_segment_bytes = SEGMENT_BYTES;
+        config.wal_keep_bytes = 2 * SEGMENT_BYTES;
         config.flush_interval = Duration::from_millis(200);
     });
     for keyspace in ["busy", "idle"] {

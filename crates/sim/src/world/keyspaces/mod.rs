@@ -52,7 +52,8 @@ impl World {
     /// As [`World::new`], but the plan's workload runs in a named keyspace, beside others with lighter ones.
     pub fn with_keyspaces(plan: Plan) -> World {
         let mut world = World::new(plan);
-        let (load, mut random) = (world.plan.load.clone(), Random::new(world.plan.seed).fork("keyspaces"));
+        let load = world.plan.load.clone();
+        let mut random = Random::new(world.plan.seed).fork("keyspaces");
         // With authentication in the default keyspace, the others would start with a root password.
         world.tenants[DEFAULT].load = Load { clients: 1, auth: false, snapshots: false, ..lighter(&load, 0) };
         world.tenants.push(Tenant::new(BUSY, load.clone()));
@@ -82,8 +83,11 @@ impl World {
             log: self.admin_log.clone(),
             voters: self.plan.autopilot.map(|_| self.plan.members),
         };
-        let (first, second, surveyor) = (operator("operator 1"), operator("operator 2"), operator("surveyor"));
-        let (creation, scratch) = (self.clients.spawn(operator("creator").create(BUSY)), keyspaces.scratch.clone());
+        let first = operator("operator 1");
+        let second = operator("operator 2");
+        let surveyor = operator("surveyor");
+        let creation = self.clients.spawn(operator("creator").create(BUSY));
+        let scratch = keyspaces.scratch.clone();
         let late_creator = operator("late creator");
         if !self.wait_until(RECOVERY * 2, |_| creation.is_finished()) {
             self.violation(Rule::Recovery, "a new cluster cannot create a keyspace".into());

@@ -101,7 +101,8 @@ impl Operator {
     }
 
     async fn send(&mut self, request: Request) -> Option<Result<(), KeyspaceError>> {
-        let (machine, description) = (self.any_machine(), request.describe());
+        let machine = self.any_machine();
+        let description = request.describe();
         let outcome = self.rpc.call_member(machine, move |node| request.execute(node)).await;
         self.log.lock().push(format!("{description} via m{machine}: {outcome:?}"));
         outcome
@@ -145,7 +146,8 @@ impl Operator {
                 }
                 self.survey.lock().drained.insert(member);
             }
-            let (deletes, seen) = (matches!(request, Request::DeleteScratch), self.survey.lock().seen.clone());
+            let deletes = matches!(request, Request::DeleteScratch);
+            let seen = self.survey.lock().seen.clone();
             if self.send(request).await == Some(Ok(())) && deletes {
                 self.survey.lock().deleted.extend(seen);
             }
@@ -174,7 +176,8 @@ impl Operator {
     pub async fn survey(mut self) {
         loop {
             tokio::time::sleep(SURVEY_INTERVAL).await;
-            let (machine, started) = (self.any_machine(), self.rpc.clock.world_now());
+            let machine = self.any_machine();
+            let started = self.rpc.clock.world_now();
             let Some(Ok(mut all)) = self.rpc.call_member(machine, |node| async move { node.keyspaces().await }).await
             else {
                 continue;

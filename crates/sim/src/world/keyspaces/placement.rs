@@ -54,7 +54,8 @@ impl World {
     }
 
     fn misplacement(&self, status: &KeyspaceStatus) -> Option<String> {
-        let (settings, name) = (status.settings.clone().unwrap_or_default(), &status.name);
+        let settings = status.settings.clone().unwrap_or_default();
+        let name = &status.name;
         let zones = settings.zones.clone().unwrap_or_default().names;
         let serving: Vec<_> = (0..self.machines.len()).filter(|it| self.handles[*it].replica(name).is_some()).collect();
         let is_allowed = |machine: &usize| zones.is_empty() || zones.iter().any(|allowed| allowed == zone(*machine));

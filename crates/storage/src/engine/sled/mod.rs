@@ -220,7 +220,8 @@ impl SledEngine {
         // Registers the first leaf with the cache even if it yields no row.
         tree.get(from)?;
         let mut rows = tree.range::<&[u8], _>(from..);
-        let (mut last, mut resume) = (None, None);
+        let mut last = None;
+        let mut resume = None;
         while let Some((key, value)) = reader.next(&mut rows)? {
             let key: &[u8] = last.insert(key);
             if key >= until || visit(key, &value).is_break() {
@@ -313,7 +314,8 @@ impl Handle {
 
 /// Returns the total size of all rows after `batch`, given the size `before`, and the memory that its deletes may pin.
 fn batch_cost(tree: &Tree, before: u64, batch: &Batch) -> io::Result<(u64, usize)> {
-    let (mut used, mut pinned) = (before, 0);
+    let mut used = before;
+    let mut pinned = 0;
     let mut written: HashMap<&[u8], usize> = HashMap::new();
     for (key, value) in batch.operations() {
         let new = value.map_or(0, |value| key.len() + value.len());

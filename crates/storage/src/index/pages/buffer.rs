@@ -60,7 +60,8 @@ pub(super) fn append<T>(items: &mut Vec<T>, tail: impl IntoIterator<Item = T, In
 
 /// Replaces `bytes[range]` with `new`. Returns the distance that later bytes moved, to be added with wrapping.
 pub(super) fn splice(bytes: &mut Vec<u8>, range: Range<usize>, new: &[u8]) -> usize {
-    let (old_len, new_end) = (bytes.len(), range.start + new.len());
+    let old_len = bytes.len();
+    let new_end = range.start + new.len();
     if new_end > range.end {
         reserve(bytes, new_end - range.end);
         bytes.resize(old_len + new_end - range.end, 0);

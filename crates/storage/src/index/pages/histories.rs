@@ -100,8 +100,10 @@ impl HistoryColumn {
     }
 
     pub fn replace(&mut self, index: usize, History { versions, row }: History) {
-        let (was_long, is_long) = (self.slots[index].is_long, versions.len() > SHORT_VERSIONS_MAX);
-        let (mut bytes, mut len) = ([0; PACKED_BYTES_MAX], 0);
+        let was_long = self.slots[index].is_long;
+        let is_long = versions.len() > SHORT_VERSIONS_MAX;
+        let mut bytes = [0; PACKED_BYTES_MAX];
+        let mut len = 0;
         if is_long {
             let long_index = self.long_index(index);
             if !was_long {
@@ -141,7 +143,8 @@ impl HistoryColumn {
 
     /// Removes and returns the histories from `index` on.
     pub fn split_off(&mut self, index: usize) -> Self {
-        let (offset, long_index) = (self.offset(index), self.long_index(index));
+        let offset = self.offset(index);
+        let long_index = self.long_index(index);
         let mut slots = buffer::split_off(&mut self.slots, index);
         shift(&mut slots, (offset as u16).wrapping_neg());
         let packed = buffer::split_off(&mut self.packed, offset);

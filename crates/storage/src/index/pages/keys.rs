@@ -69,7 +69,8 @@ impl<O: Offset> KeyColumn<O> {
         let Some(suffix) = key.strip_prefix(self.prefix()) else {
             return Err(if key < self.prefix() { 0 } else { self.len() });
         };
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             match compare(self.suffix(middle), suffix) {
@@ -91,7 +92,8 @@ impl<O: Offset> KeyColumn<O> {
             self.search(key)
         });
         let (Ok(index) | Err(index)) = found;
-        (self.last_update, self.is_sequential) = (index as u32, index.wrapping_sub(last) <= 1);
+        self.last_update = index as u32;
+        self.is_sequential = index.wrapping_sub(last) <= 1;
         found
     }
 
@@ -164,7 +166,8 @@ impl<O: Offset> KeyColumn<O> {
     /// Removes and returns the keys from `index` on. Neither part may be empty.
     pub fn split_off(&mut self, index: usize) -> Self {
         let [head, tail] = [0..index, index..self.len()].map(|range| {
-            let (first, last) = (self.suffix(range.start), self.suffix(range.end - 1));
+            let first = self.suffix(range.start);
+            let last = self.suffix(range.end - 1);
             let prefix = [self.prefix(), &first[..common_prefix_len(first, last)]].concat();
             Self::pack(&prefix, &[(self, range)])
         });

@@ -89,7 +89,8 @@ impl Leaf {
 
     /// The shortest string that is greater than this leaf's keys and not greater than those of `next`.
     pub fn separator(&self, next: &Self) -> Vec<u8> {
-        let (last, mut first) = (self.keys.key(self.len() - 1), next.keys.key(0));
+        let last = self.keys.key(self.len() - 1);
+        let mut first = next.keys.key(0);
         first.truncate(common_prefix_len(&last, &first) + 1);
         first
     }

@@ -117,7 +117,8 @@ fn update_leaf<T>(
 ) -> T {
     let position = leaf.keys.search_to_update(key, || leaf.histories.prefetch());
     let mut history = position.map_or_else(|_| History::vacant(), |index| leaf.histories.take(index));
-    let (was_empty, was_live) = (history.versions().is_empty(), history.is_live());
+    let was_empty = history.versions().is_empty();
+    let was_live = history.is_live();
     let result = change(&mut history);
     let live = i64::from(history.is_live()) - i64::from(was_live);
     let since = history.versions().last().map_or(Revision::ZERO, |newest| newest.rev().main);

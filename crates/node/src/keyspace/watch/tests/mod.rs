@@ -722,7 +722,9 @@ async fn requests_are_bounded() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_waits_is_woken() {
     let mut fixture = setup(WatchOptions { queue_events_max: 1, ..WatchOptions::default() });
-    let (store, hub, control) = (fixture.store.clone(), fixture.hub.clone(), fixture.control.clone());
+    let store = fixture.store.clone();
+    let hub = fixture.hub.clone();
+    let control = fixture.control.clone();
     let actions: [(&dyn Fn(), &str); 6] = [
         (&|| control.create(create("..", 0)), "0 created @1"),
         (

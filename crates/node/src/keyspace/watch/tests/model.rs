@@ -219,7 +219,8 @@ fn watch_create() -> impl Strategy<Value = WatchCreate> {
     let flags = any::<(bool, bool, bool)>();
     (range, prop_oneof![4 => Just(0), 1 => 1..4i64], flags, 0..12u8).prop_map(|(range, id, flags, filter)| {
         let (progress_notify, prev_kv, _) = flags;
-        let (no_put, no_delete) = (filter == 0, filter == 1);
+        let no_put = filter == 0;
+        let no_delete = filter == 1;
         WatchCreate { watch_id: id, progress_notify, prev_kv, no_put, no_delete, ..create(range, 0) }
     })
 }

@@ -74,8 +74,8 @@ impl Store {
                 }
                 None => {
                     let (key, value) = op.split_once('=').expect("a put has a value");
-                    let (key, value) =
-                        (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));
+                    let key = Bytes::copy_from_slice(key.as_bytes());
+                    let value = Bytes::copy_from_slice(value.as_bytes());
                     let old = state.keys.get(&key).copied();
                     let create_revision = old.map_or(main, |old| old.create_revision);
                     let version = old.map_or(1, |old| old.version + 1);

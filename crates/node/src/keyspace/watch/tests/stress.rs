@@ -57,7 +57,8 @@ async fn guarantees_hold_under_concurrency() {
     let (store, hub) = store_and_hub(options);
     let done = Arc::new(AtomicBool::new(false));
     let writer = std::thread::spawn({
-        let (store, done) = (store.clone(), done.clone());
+        let store = store.clone();
+        let done = done.clone();
         move || {
             for round in 0..REVISIONS {
                 store.txn(["a=1 c=1", "b=1 -a", "c=2", "d=1 e=1"][round as usize % 4]);

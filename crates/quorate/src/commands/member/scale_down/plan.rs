@@ -127,7 +127,8 @@ fn priority<'a>(member: &'a Candidate, members: &[Candidate]) -> impl Ord + use<
 /// Whether the healthy voters among `members` are a majority of their voters.
 pub fn check_quorum(members: &[Candidate]) -> Result<(), Rejection> {
     let voters = members.iter().filter(|member| !member.is_learner);
-    let (healthy, voters) = (voters.clone().filter(|member| member.is_healthy).count(), voters.count());
+    let healthy = voters.clone().filter(|member| member.is_healthy).count();
+    let voters = voters.count();
     match voters {
         0 => Err(Rejection::NoVoter),
         _ if healthy <= voters / 2 => Err(Rejection::NoQuorum { healthy, voters }),

@@ -33,7 +33,8 @@ pub async fn survey(client: &Client, contact_timeout: Duration, skip: &BTreeSet<
     let list = client.cluster().member_list(MemberListRequest { linearizable: true }).await?;
     let mut tasks = JoinSet::new();
     for member in list.members.iter().filter(|member| !skip.contains(&member.id)) {
-        let (client, member) = (client.with_timeout(contact_timeout), member.clone());
+        let client = client.with_timeout(contact_timeout);
+        let member = member.clone();
         tasks.spawn(async move { Some((member.id, contact(&client, &member).await?)) });
     }
     // Members see each other even where this client cannot reach their advertised URLs.
