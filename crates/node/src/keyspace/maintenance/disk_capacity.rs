@@ -25,6 +25,13 @@ pub(super) struct DiskUsage {
     pub rows: u64,
 }
 
+impl DiskUsage {
+    /// How many bytes of rows the files can probably hold without growing.
+    fn estimated_rows_max(self) -> u64 {
+        self.rows.max(self.files / 100 * FULL_FILE_PERCENT)
+    }
+}
+
 /// Where space for new data is available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Capacity {
@@ -49,28 +56,46 @@ impl Capacity {
 
     /// The state after a new measurement.
     pub fn next(self, usage: DiskUsage) -> Self {
-        let DiskUsage { free, reserve, files, rows } = usage;
-        let full_file = files / 100 * FULL_FILE_PERCENT;
-        let rows_max = match self {
-            Self::OnDisk if free >= reserve => return self,
-            // Require a margin above the reserve, so that the alarm does not flap.
-            Self::Exhausted { .. } if free >= reserve + reserve / 8 => return Self::OnDisk,
-            // Require a wide margin. The log's size fluctuates, and each return to `InFiles` trims the files, which
-            // blocks other work.
-            Self::InFiles { .. } if free >= reserve * 2 => return Self::OnDisk,
-            Self::InFiles { .. } if free >= reserve => return Self::in_files(usage, rows.max(full_file)),
-            Self::InFiles { rows_max, files_max } if rows < rows_max && (files <= files_max || free >= reserve / 2) => {
-                return self;
-            }
-            Self::OnDisk => rows.max(full_file),
-            // Fewer rows than `rows_max` means that the free pages were overestimated.
-            Self::InFiles { rows_max, .. } => rows_max.min(rows),
-            // Estimate again once half of the rows are deleted. Otherwise a small `rows_max` would never recover.
-            Self::Exhausted { rows_max } if rows <= rows_max / 2 => rows_max.max(full_file),
-            // The files can hold at least as much as they have held before.
-            Self::Exhausted { rows_max } => rows_max.max(rows),
-        };
-        if rows + reserve / 2 <= rows_max { Self::in_files(usage, rows_max) } else { Self::Exhausted { rows_max } }
+        match self {
+            Self::OnDisk if usage.free >= usage.reserve => self,
+            Self::OnDisk => Self::below_reserve(usage, usage.estimated_rows_max()),
+            Self::InFiles { rows_max, files_max } => Self::after_in_files(usage, rows_max, files_max),
+            Self::Exhausted { rows_max } => Self::after_exhausted(usage, rows_max),
+        }
+    }
+
+    fn after_in_files(usage: DiskUsage, rows_max: u64, files_max: u64) -> Self {
+        // Require a wide margin. The log's size fluctuates, and each return to `InFiles` trims the files, which blocks
+        // other work.
+        if usage.free >= usage.reserve * 2 {
+            return Self::OnDisk;
+        }
+        if usage.free >= usage.reserve {
+            return Self::in_files(usage, usage.estimated_rows_max());
+        }
+        let has_grown_into_reserve = usage.files > files_max && usage.free < usage.reserve / 2;
+        if usage.rows < rows_max && !has_grown_into_reserve {
+            return Self::InFiles { rows_max, files_max };
+        }
+        // Fewer rows than `rows_max` means that the free pages were overestimated.
+        Self::below_reserve(usage, rows_max.min(usage.rows))
+    }
+
+    fn after_exhausted(usage: DiskUsage, rows_max: u64) -> Self {
+        // Require a margin above the reserve, so that the alarm does not flap.
+        if usage.free >= usage.reserve + usage.reserve / 8 {
+            return Self::OnDisk;
+        }
+        // Estimate again once half of the rows are deleted. Otherwise a small `rows_max` would never recover.
+        let has_halved = usage.rows <= rows_max / 2;
+        let rows_that_fit = if has_halved { usage.estimated_rows_max() } else { usage.rows };
+        Self::below_reserve(usage, rows_max.max(rows_that_fit))
+    }
+
+    /// The state while only the files' free pages can take more data.
+    fn below_reserve(usage: DiskUsage, rows_max: u64) -> Self {
+        let has_free_pages = usage.rows + usage.reserve / 2 <= rows_max;
+        if has_free_pages { Self::in_files(usage, rows_max) } else { Self::Exhausted { rows_max } }
     }
 
     /// Updates the state given that the files held a peak of `rows` bytes since the last check.
