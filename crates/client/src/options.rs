@@ -188,7 +188,10 @@ impl Default for ConnectOptions {
 impl fmt::Debug for ConnectOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Keep the password out of logs.
-        f.debug_struct("ConnectOptions")
+        let mut fields = f.debug_struct("ConnectOptions");
+        #[cfg(feature = "tls")]
+        fields.field("tls", &self.tls);
+        fields
             .field("user", &self.user.as_ref().map(|(name, _)| name))
             .field("timeout", &self.timeout)
             .field("connect_timeout", &self.connect_timeout)
@@ -199,7 +202,6 @@ impl fmt::Debug for ConnectOptions {
             .field("zone", &self.zone)
             .field("keyspace", &self.keyspace)
             .field("direct", &self.direct)
-            .field("tls", &self.tls)
             .field("connector", &self.connector.is_some())
             .field("dialer", &self.dialer.is_some())
             .finish()

@@ -47,7 +47,7 @@
 //! | `common` | Configuration, errors and other shared types |
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
-#![cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only a scrape reads the counters"))]
+#![cfg_attr(not(feature = "metrics"), allow(dead_code, unused_imports, reason = "only a scrape reads the counters"))]
 
 mod api;
 mod cluster;

@@ -1,4 +1,4 @@
-//! Everything that Quorate does differently on Linux and on other Unix systems, such as macOS.
+//! The facilities that only Linux has, and what replaces them on other Unix systems, such as macOS.
 //!
 //! Durability needs nothing here. Quorate, redb and sled sync through [`std::fs::File`], which uses `F_FULLFSYNC` on
 //! macOS, where a plain `fsync` leaves the data in the drive's cache.

@@ -12,6 +12,7 @@
 //! - Every row is checksummed, and missing rows are detected. A read returns [`StorageError::Corrupt`] with the
 //!   location instead of wrong data.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+#![cfg_attr(not(all(feature = "redb", feature = "sled")), allow(unused, reason = "some helpers serve one engine"))]
 #![deny(unsafe_code)]
 
 mod cache;

@@ -16,7 +16,9 @@ const TARGET: &str = "aarch64-apple-darwin";
 const RUST_VERSION: &str = "1.96.0";
 
 /// Stands in for the C compiler in build scripts. It writes empty object files, which a type check never reads.
+/// Questions about the compiler go to the host's.
 const NO_COMPILER: &str = r#"#!/bin/sh
+case " $* " in *" -c "*) ;; *) exec cc "$@" ;; esac
 while [ $# -gt 1 ]; do
     if [ "$1" = -o ]; then : > "$2"; fi
     shift

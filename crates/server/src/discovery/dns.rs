@@ -3,10 +3,10 @@
 //! Host names are left to the system resolver.
 
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ServerOrderingStrategy};
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts, ServerOrderingStrategy};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData};
-use hickory_resolver::system_conf::parse_resolv_conf;
+use hickory_resolver::system_conf;
 use std::cmp::Reverse;
 use std::io;
 use std::net::SocketAddr;
@@ -44,14 +44,25 @@ pub async fn lookup_srv(server: Option<SocketAddr>, name: &str) -> io::Result<Ve
     Ok(records.iter().map(|srv| format!("{}:{}", srv.target.to_ascii().trim_end_matches('.'), srv.port)).collect())
 }
 
-fn resolver(server: Option<SocketAddr>) -> io::Result<TokioResolver> {
+/// macOS keeps these settings in a database instead of the file.
+#[cfg(target_vendor = "apple")]
+fn system_settings(_server: Option<SocketAddr>) -> io::Result<(ResolverConfig, ResolverOpts)> {
+    system_conf::read_system_conf().map_err(io::Error::other)
+}
+
+#[cfg(not(target_vendor = "apple"))]
+fn system_settings(server: Option<SocketAddr>) -> io::Result<(ResolverConfig, ResolverOpts)> {
     let system = std::fs::read(RESOLV_CONF);
     let text = match server {
         // The file is optional here, but the parser insists on a name server.
         Some(server) => [system.unwrap_or_default(), format!("\nnameserver {}\n", server.ip()).into_bytes()].concat(),
         None => system?,
     };
-    let (mut config, mut options) = parse_resolv_conf(text).map_err(io::Error::other)?;
+    system_conf::parse_resolv_conf(text).map_err(io::Error::other)
+}
+
+fn resolver(server: Option<SocketAddr>) -> io::Result<TokioResolver> {
+    let (mut config, mut options) = system_settings(server)?;
     if let Some(server) = server {
         let mut only = NameServerConfig::udp_and_tcp(server.ip());
         only.connections.iter_mut().for_each(|connection| connection.port = server.port());

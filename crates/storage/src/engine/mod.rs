@@ -4,7 +4,6 @@
 //! never changes its meaning.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "engines manage their own files")]
-#![cfg_attr(not(all(feature = "redb", feature = "sled")), allow(unused, reason = "the engines share helpers"))]
 
 pub(crate) mod bulk;
 mod encrypted;
