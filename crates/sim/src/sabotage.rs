@@ -43,7 +43,7 @@ fn enable(_seed: u64, _bug: Option<&str>) -> Result<()> {
 pub fn simulation_for(bug: &str) -> &'static str {
     match quorate_sabotage::Bug::by_name(bug).map(quorate_sabotage::Bug::area) {
         Some("front" | "client") => "full",
-        Some("placement" | "autopilot" | "recovery" | "encryption" | "backup") => "keyspaces",
+        Some("placement" | "autopilot" | "recovery" | "encryption" | "backup" | "quiescence") => "keyspaces",
         Some(_) | None => "fast",
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! The leader's member then lists the group in its *pulses*: one message to each peer for all such groups, which
 //! openraft never sees. A follower does not campaign while they arrive. The leader resumes its heartbeats before it
-//! serves a request, and as soon as a follower misses or rejects a pulse.
+//! appends an entry, and as soon as a follower misses or rejects a pulse.
 //!
 //! Pulses decide only when an election may start and which members count as reachable. They never confirm a read or
 //! commit an entry.
 
 use super::handle::{RaftGroup, leader_lease};
 use super::state_machine::ApplyHooks;
+use super::types::LogId;
 use crate::env::thread_random_u64;
 use openraft::ReadPolicy;
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Ticks without a request before a group quiesces. The next request then takes one more round trip, so a keyspace
+/// Ticks without a write before a group quiesces. The next write then takes one more round trip, so a keyspace
 /// that is written every few seconds should stay awake.
 const IDLE_TICKS_MIN: u32 = 25;
 
@@ -131,7 +132,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let index = self.last_index();
         let Some(followers) = self.settled_followers(index) else { return false };
         let mut leading = self.quiescence.leading.lock();
-        // A request may have arrived meanwhile.
+        // A write may have arrived meanwhile.
         if leading.idle_ticks == idle_ticks {
             *leading = Leading { idle_ticks, is_quiescent: true, needs_lease: true, term, index, followers };
         }
@@ -157,7 +158,20 @@ impl<H: ApplyHooks> RaftGroup<H> {
         followers.collect()
     }
 
-    /// Prepares a leader for a request. After a quiescence, this waits for one round of heartbeats.
+    /// The index for a linearizable read that leaves the group quiescent. The caller must still confirm the term.
+    ///
+    /// The entry was committed in this leader's term when the group quiesced. A leader replicates only what is in its
+    /// log, so while that ends there, it has committed nothing later.
+    pub(super) fn quiescent_log_end(&self) -> Option<LogId> {
+        let end = {
+            let leading = self.quiescence.leading.lock();
+            leading.is_quiescent.then_some(LogId { term: leading.term, index: leading.index })?
+        };
+        let is_log_end = self.log.state().last == Some((end.term.get(), end.index));
+        (is_log_end && self.replica_term()?.term == end.term.get()).then_some(end)
+    }
+
+    /// Prepares a leader for a write or a transfer. After a quiescence, this waits for one round of heartbeats.
     pub(super) async fn wake(&self) {
         self.quiescence.wake();
         if self.quiescence.leading.lock().needs_lease {

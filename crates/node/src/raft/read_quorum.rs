@@ -64,9 +64,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ///
     /// If the read arrived at another member, `reader` is the term that it had afterwards.
     pub(crate) async fn read_index(&self, reader: Option<pb::ReplicaTerm>) -> Result<LogId, ProposeError> {
-        self.wake().await;
-        // openraft responds at once within its lease. That only supplies the index, and confirms nothing.
-        let id = self.read_log_id(LinearizerOption::new(None, true)).await?;
+        let id = match self.quiescent_log_end() {
+            Some(id) => id,
+            // openraft responds at once within its lease. That only supplies the index, and confirms nothing.
+            None => self.read_log_id(LinearizerOption::new(None, true)).await?,
+        };
         let mut evidence = Evidence { term: id.term, membership: self.membership(), members: [self.id].into() };
         reader.into_iter().for_each(|reader| self.add_evidence(&mut evidence, reader));
         if evidence.is_sufficient() {

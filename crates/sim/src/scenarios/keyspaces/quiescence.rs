@@ -70,16 +70,25 @@ fn a_quiescent_keyspace_stays_healthy_and_serves_at_once_under_the_same_leader()
     let term = idle.term();
     idle.fleet.run_for(Duration::from_secs(12));
     idle.fleet.check_healthy().unwrap();
-    for request in [put, assert_value] {
+    // A backup reads every keyspace every few seconds, so a read must not wake it.
+    for (request, stays_quiescent) in [put, assert_value].into_iter().zip([0, 1]) {
         idle.quiesce();
         let began = idle.fleet.cluster.now;
         request(&mut idle.fleet, NAME, "second");
         let took = idle.fleet.cluster.now - began;
         // To the leader, its heartbeats, and its quorum.
         assert!(took < ROUND_TRIP * 7 / 2, "{took:?} of simulated time");
-        assert_eq!(idle.metric(idle.leader, "is_quiescent"), 0);
+        assert_eq!(idle.metric(idle.leader, "is_quiescent"), stays_quiescent);
     }
     assert_eq!(idle.term(), term);
+}
+
+#[test]
+fn a_quiescent_leader_serves_no_read_without_its_quorum() {
+    let mut idle = Idle::start();
+    idle.fleet.partition(&[idle.leader]);
+    let keyspace = idle.replica(idle.leader).keyspace();
+    assert!(idle.fleet.cluster.call(idle.leader, |_| async move { keyspace.get("k").await }).is_err());
 }
 
 #[test]
