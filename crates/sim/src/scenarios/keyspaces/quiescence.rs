@@ -107,6 +107,9 @@ fn a_leader_that_can_send_but_not_receive_is_replaced_and_reports_no_quorum() {
     idle.fleet.run_for(idle.election * 11 / 10);
     assert_eq!(idle.metric(idle.leader, "has_leader"), 0);
     idle.fleet.run_for(idle.election);
+    assert!(idle.replica(idle.followers[0]).header().raft_term.get() > idle.term(), "no election has begun");
+    // The vote can split, with or without quiescence.
+    idle.fleet.run_for(idle.election * 2);
     assert!(idle.a_follower_leads());
 }
 
