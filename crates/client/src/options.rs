@@ -69,6 +69,15 @@ impl ConnectOptions {
         self
     }
 
+    /// Whether there is a user or a client certificate to log in with.
+    pub fn has_credentials(&self) -> bool {
+        #[cfg(feature = "tls")]
+        if self.tls.as_ref().is_some_and(TlsOptions::has_identity) {
+            return true;
+        }
+        self.user.is_some()
+    }
+
     /// Sets the timeout for a call, including all retries. Default 5 s. See also
     /// [`Client::with_timeout`](crate::Client::with_timeout).
     pub fn timeout(mut self, timeout: Duration) -> Self {

@@ -29,6 +29,10 @@ impl TlsOptions {
         TlsOptions { inner: ClientOptions { protocols: &["h2"], ..ClientOptions::default() } }
     }
 
+    pub(crate) fn has_identity(&self) -> bool {
+        self.inner.key_pair.is_some()
+    }
+
     /// Trusts only the CA certificates in this file.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.inner.trust = Trust::File(path.into());

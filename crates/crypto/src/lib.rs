@@ -53,6 +53,9 @@ pub use stream::{CHUNK_BYTES, Decryptor, Encryptor, HEADER_BYTES, STORED_CHUNK_B
 /// The size of master keys and data keys.
 pub const KEY_BYTES: usize = 32;
 
+/// The context with which a snapshot file is encrypted.
+pub const SNAPSHOT_CONTEXT: &[u8] = b"quorate snapshot";
+
 /// The size of an authentication tag.
 const TAG_BYTES: usize = 16;
 

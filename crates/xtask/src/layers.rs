@@ -57,7 +57,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("quorate-client", &["quorate-proto", "quorate-tls", "quorate-endpoint"]),
-    ("quorate-admin", &["quorate-client", "quorate-proto"]),
+    ("quorate-admin", &["quorate-bolt", "quorate-client", "quorate-crypto", "quorate-proto", "quorate-transfer"]),
     ("quorate-operator", &["quorate-admin", "quorate-client", "quorate-proto", "quorate-tls"]),
     (
         "quorate",
@@ -68,7 +68,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-crypto",
             "quorate-os",
             "quorate-transfer",
-            "quorate-bolt",
             "quorate-client",
             "quorate-endpoint",
             "quorate-proto",

@@ -184,10 +184,15 @@ pub fn print_line(text: impl std::fmt::Display) -> Result<(), CliError> {
 
 /// Writes to a stream and flushes it. A broken pipe fails silently, since the reader closed it deliberately.
 pub fn write(bytes: &[u8], mut stream: impl io::Write) -> Result<(), CliError> {
-    stream.write_all(bytes).and_then(|()| stream.flush()).map_err(|error| match error.kind() {
+    stream.write_all(bytes).and_then(|()| stream.flush()).map_err(write_error)
+}
+
+/// The error for output that could not be written.
+pub fn write_error(error: io::Error) -> CliError {
+    match error.kind() {
         io::ErrorKind::BrokenPipe => CliError::silent(Exit::Error),
         _ => CliError::failed(format!("cannot write the output: {error}")),
-    })
+    }
 }
 
 /// The name that etcdctl prints for an event type.

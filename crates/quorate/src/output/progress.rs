@@ -5,6 +5,8 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
+use quorate_admin::report;
+pub use quorate_admin::report::Unit;
 use quorate_client::Client;
 use quorate_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use quorate_proto::quorate_v1::{MaintenanceProgressRequest, Work};
@@ -13,13 +15,22 @@ use crate::go_compat::human_bytes;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a bar counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
-    Bytes,
-    Keys,
-    Revisions,
-    Writes,
+/// Shows the messages and the progress of `quorate-admin`.
+pub struct TerminalReporter;
+
+impl report::Reporter for TerminalReporter {
+    fn status(&self, message: &str) -> std::io::Result<()> {
+        use std::io::Write as _;
+        writeln!(std::io::stdout(), "{message}")
+    }
+
+    fn warning(&self, message: &str) {
+        eprintln!("Warning: {message}");
+    }
+
+    fn progress(&self, step: &str, unit: Unit) -> Box<dyn report::Progress> {
+        Box::new(Progress::new(step, unit))
+    }
 }
 
 /// A progress bar. It appears at the first update and stays on screen when dropped.
@@ -48,6 +59,16 @@ impl Progress {
     }
 }
 
+impl report::Progress for Progress {
+    fn update(&self, done: u64, total: u64) {
+        Progress::update(self, done, total);
+    }
+
+    fn clear(self: Box<Self>) {
+        Progress::clear(*self);
+    }
+}
+
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.0.length().is_some() && !self.0.is_finished() {
@@ -66,9 +87,7 @@ fn bar_style(unit: Unit) -> ProgressStyle {
         let total = state.len().unwrap_or_default();
         let _ = match unit {
             Unit::Bytes => write!(out, "{} of {}", human_bytes(done), human_bytes(total)),
-            Unit::Keys => write!(out, "{done} of {total} keys"),
-            Unit::Revisions => write!(out, "{done} of {total} revisions"),
-            Unit::Writes => write!(out, "{done} of {total} writes"),
+            _ => write!(out, "{done} of {total} {}", unit.name()),
         };
     };
     style("{prefix} [{bar:30}] {percent:>3} %  {amount}").progress_chars("= ").with_key("amount", amount)

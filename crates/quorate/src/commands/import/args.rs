@@ -4,14 +4,15 @@ use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
+use quorate_admin::import::{self, Importer};
 use quorate_transfer::{Backslashes, Cells, ImportFormat, ImportOptions, Quotes};
 
-use super::batch::Leases;
-use super::writer::Existing;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::output::progress::TerminalReporter;
 
 /// Arguments of `import`.
 #[derive(Debug, Clone, Args)]
@@ -47,11 +48,11 @@ pub struct ImportArgs {
 
     /// What to do with a key that exists with a different value or lease
     #[arg(long, value_enum, default_value = "overwrite", value_name = "ACTION")]
-    pub(super) existing: Existing,
+    existing: Existing,
 
     /// What to do with exported keys that had a lease
     #[arg(long, value_enum, default_value = "restore", value_name = "ACTION")]
-    pub(super) leases: Leases,
+    leases: Leases,
 
     /// Character encoding, such as windows-1252 [default: UTF-8 or UTF-16, by content]
     #[arg(long, value_name = "NAME")]
@@ -119,6 +120,26 @@ enum Escaping {
     Double,
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Leases {
+    /// Attach the key to its lease, granting that again if needed
+    Restore,
+    /// Write the key without a lease, so that it never expires
+    Detach,
+    /// Do not write the key
+    Skip,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Existing {
+    /// Replace it
+    Overwrite,
+    /// Keep it
+    Skip,
+    /// Report it and write nothing
+    Fail,
+}
+
 fn parse_delimiter(text: &str) -> Result<u8, &'static str> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
@@ -128,6 +149,20 @@ fn parse_delimiter(text: &str) -> Result<u8, &'static str> {
 }
 
 impl ImportArgs {
+    pub(super) fn importer(&self) -> Importer {
+        let existing = match self.existing {
+            Existing::Overwrite => import::Existing::Overwrite,
+            Existing::Skip => import::Existing::Skip,
+            Existing::Fail => import::Existing::Fail,
+        };
+        let leases = match self.leases {
+            Leases::Restore => import::Leases::Restore,
+            Leases::Detach => import::Leases::Detach,
+            Leases::Skip => import::Leases::Skip,
+        };
+        Importer::new().existing(existing).leases(leases).dry_run(self.dry_run).reporter(Arc::new(TerminalReporter))
+    }
+
     pub(super) fn options(&self) -> ImportOptions {
         let mut options = ImportOptions::default();
         options.format = self.format.map(|format| match format {
@@ -157,7 +192,6 @@ impl ImportArgs {
             CellSyntax::Encoded => Cells::Encoded,
             CellSyntax::Literal => Cells::Literal,
         });
-        options.allows_unknown_ttl = self.leases != Leases::Restore;
         options
     }
 

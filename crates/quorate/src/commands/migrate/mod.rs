@@ -1,42 +1,20 @@
 //! `migrate`: seeds a Quorate cluster from a running etcd, follows it, and verifies the result at cutover.
-//!
-//! Revision N of the target always has the same keys as revision N of the source. The target's revision is therefore
-//! the only state, and a restarted migration continues from there.
 
-mod auth;
-mod cluster;
-mod control;
-mod credentials;
-mod cutover;
-mod error;
-mod follow;
-mod history;
-mod leases;
-mod passwords;
-mod replay;
 mod seed;
-mod snapshot_file;
-mod state;
-mod target;
-mod txn;
-mod verify;
 
-use std::convert::Infallible;
+use std::sync::Arc;
 
 use clap::Args;
+use quorate_admin::migrate::{Error, Migrator};
+use quorate_client::{Client, Error as ClientError};
 use tokio::time::Instant;
 
-use self::auth::AuthComparison;
-use self::cluster::Cluster;
-use self::control::Response;
-use self::error::Result;
-use self::history::Base;
 use self::seed::SeedOptions;
-use self::state::Migration;
 use crate::context::Context;
 use crate::error::{CliError, Exit};
 use crate::options::GlobalOptions;
-use crate::output::print_line;
+use crate::output::progress::TerminalReporter;
+use crate::output::{print_line, write_error};
 use crate::signals::Signals;
 
 /// Arguments of `migrate`.
@@ -88,24 +66,12 @@ impl MigrateArgs {
         }
         let started = Instant::now();
         let mut signals = Signals::new()?;
-        let (migration, base) = interruptible(&mut signals, self.prepare(context)).await?;
-        let auth = AuthComparison::new(migration.source.clone(), migration.target.clone());
-        let mut is_locked = false;
-        let work = async {
-            tokio::select! {
-                result = self.lock_and_follow(&migration, &auth, base, &mut is_locked) => result,
-                // Renewal starts before the wait for the lock, in case its holder was killed.
-                never = migration.leases.keep_alive() => match never? {},
-            }
+        // The futures are boxed, because they are too large for the stack frame that every command shares.
+        let migrator = tokio::select! {
+            result = Box::pin(self.prepare(context)) => result?,
+            () = signals.next() => return Err(Error::Interrupted.into()),
         };
-        let result = interruptible(&mut signals, work).await;
-        // A lease that cannot be revoked expires soon.
-        if is_locked && !matches!(result, Err(error::Error::AlreadyRunning)) {
-            let _ = leases::revoke(&migration.target, control::LOCK).await;
-        } else if self.cutover && result.is_err() {
-            let _ = leases::revoke(&migration.target, control::REQUEST).await;
-        }
-        let revision = result?;
+        let revision = Box::pin(migrator.run(signals.next())).await?;
         let duration =
             if self.cutover { format!(" in {:.1} s", started.elapsed().as_secs_f64()) } else { String::new() };
         print_line(format_args!(
@@ -114,20 +80,17 @@ impl MigrateArgs {
         ))
     }
 
-    /// Connects to both clusters, and checks that the target can follow the source.
-    async fn prepare(&self, context: &Context) -> Result<(Migration, Option<Base>)> {
-        let source = Cluster::connect("source", &self.source_context(context)).await?;
-        // This also fails early if the user lacks the root role.
-        let accounts = auth::Accounts::read(&source).await?;
-        self.seed.run(&source, context).await?;
-        let target = target::connect(context, self.seed.is_requested()).await?;
-        let (target, base) = target::prepare(&source, accounts, target, context).await?;
-        let migration = Migration::new(source, target, self.max_txn_ops as usize);
-        if base.is_none() {
-            target::check_origin(&migration).await?;
-        }
-        migration.leases.adopt().await?;
-        Ok((migration, base))
+    /// Connects to the source, and seeds the target's data directory if there is one.
+    async fn prepare(&self, context: &Context) -> Result<Migrator, CliError> {
+        let source = connect("source", &self.source_context(context)).await?;
+        let endpoints = context.endpoints().await?;
+        let migrator = Migrator::new(source, &endpoints, context.connect_options(&endpoints)?)
+            .cutover(self.cutover)
+            .max_txn_ops(self.max_txn_ops as usize)
+            .target_wait((!self.seed.is_requested()).then_some(context.options.command_timeout))
+            .reporter(Arc::new(TerminalReporter));
+        self.seed.run(&migrator, context).await?;
+        Ok(migrator)
     }
 
     /// The context for the source. The global keyspace, discovery, TLS and credential options apply only to the target.
@@ -147,73 +110,23 @@ impl MigrateArgs {
         };
         Context::new(options, context.has_explicit_timeout)
     }
-
-    /// Returns the revision at which the cutover succeeded.
-    async fn lock_and_follow(
-        &self,
-        migration: &Migration,
-        auth: &AuthComparison,
-        base: Option<Base>,
-        is_locked: &mut bool,
-    ) -> Result<i64> {
-        let target = &migration.target;
-        if self.cutover {
-            match control::request_cutover(target).await? {
-                Response::Done { has_unverified_passwords } => {
-                    if has_unverified_passwords {
-                        eprintln!(
-                            "Warning: passwords that were set on the target could not be compared; the other \
-                             `quorate migrate` names the users"
-                        );
-                    }
-                    return target.revision().await;
-                }
-                Response::Failed => return Err(cutover::diagnose(migration, auth).await),
-                Response::Locked => {}
-            }
-        } else {
-            control::lock(target).await?;
-        }
-        *is_locked = true;
-        let work = async {
-            if let Some(base) = base {
-                migration.applied.set(1);
-                base.write(migration).await?;
-            } else {
-                migration.applied.set(target.revision().await?);
-            }
-            print_line(format_args!("Following the source from revision {}", migration.applied.get()))?;
-            tokio::select! {
-                result = cutover::cut_over(migration, auth), if self.cutover => result,
-                result = cutover::serve_requests(migration, auth), if !self.cutover => result,
-                never = follow(migration, auth) => match never? {},
-            }
-        };
-        tokio::select! {
-            result = work => result.map(|()| migration.applied.get()),
-            never = control::hold_lock(target) => match never? {},
-        }
-    }
 }
 
-/// Keeps the target up to date and verified until something fails.
-async fn follow(migration: &Migration, auth: &AuthComparison) -> Result<Infallible> {
-    tokio::select! {
-        never = follow::replay(migration) => never,
-        never = follow::mirror_leases_and_compactions(migration) => never,
-        never = follow::report_lag(migration) => never,
-        never = verify::verify(migration) => never,
-        never = auth.report_changes() => never,
-    }
+async fn connect(side: &'static str, context: &Context) -> Result<Client, CliError> {
+    let endpoints = context.endpoints().await?;
+    let client = Client::connect(&endpoints, context.connect_options(&endpoints)?).await;
+    client.map_err(|source| Error::Request { side, source }.into())
 }
 
-async fn interruptible<T>(signals: &mut Signals, work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::select! {
-        // Boxed, because the future is too large for the stack frame that every command shares.
-        result = Box::pin(work) => result,
-        () = signals.next() => {
-            let message = "interrupted before the cutover; to resume, run the command again before a lease expires";
-            Err(CliError::new(Exit::Interrupted, message).into())
+impl From<Error> for CliError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Request { side, source: ClientError::InvalidArgument(message) } => {
+                CliError::usage(format!("{side}: {message}"))
+            }
+            Error::Report(error) => write_error(error),
+            Error::Interrupted => CliError::new(Exit::Interrupted, error),
+            other => CliError::failed(other),
         }
     }
 }

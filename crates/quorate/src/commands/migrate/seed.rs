@@ -5,14 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_admin::migrate::{self, Error, Migrator};
 use quorate_crypto::Keyring;
 use quorate_server::ServerConfig;
 use quorate_server::offline::{self, RestoreRequest};
 
-use super::cluster::Cluster;
-use super::credentials::Credentials;
-use super::error::{Error, Result, is_transient};
-use super::snapshot_file::SnapshotFile;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::keys::KeyArgs;
@@ -70,7 +67,7 @@ impl SeedOptions {
     }
 
     /// Restores the data directory, if one is given and an earlier run has not.
-    pub async fn run(&self, source: &Cluster, context: &Context) -> Result<()> {
+    pub async fn run(&self, migrator: &Migrator, context: &Context) -> Result<(), CliError> {
         let Some(data_dir) = &self.data_dir else { return Ok(()) };
         let flags = self.flags(data_dir);
         ServerConfig::parse(flags.clone(), []).and_then(|config| config.check_bootstrap()).map_err(CliError::usage)?;
@@ -79,35 +76,25 @@ impl SeedOptions {
         match (has_data, is_running(context).await?) {
             (true, true) => return Ok(()),
             (true, false) if self.snapshot_file.exists() => {}
-            (true, false) => return Err(Error::Unsuitable(format!("{} already holds data", data_dir.display()))),
+            (true, false) => return Err(Error::Unsuitable(format!("{} already holds data", data_dir.display())).into()),
             (false, true) => {
                 return Err(Error::Unsuitable(
                     "a cluster is already running at --endpoints. Give the endpoints that the new cluster will have, \
                      or omit --data-dir to migrate into the running one"
                         .to_owned(),
-                ));
+                )
+                .into());
             }
             (false, false) => {
-                self.save(source, keyring.as_ref(), context).await?;
+                migrator.save_snapshot(&self.snapshot_file, keyring.as_ref()).await?;
+                print_line(format_args!("Snapshot saved at {}", self.snapshot_file.display()))?;
                 self.restore(flags.clone(), keyring.as_ref()).await?;
             }
         }
         self.print_next_steps(&flags, keyring.is_some(), &context.endpoints().await?)
     }
 
-    async fn save(&self, source: &Cluster, keyring: Option<&Keyring>, context: &Context) -> Result<()> {
-        let directory = self.snapshot_file.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let file = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")))?;
-        let progress = Progress::new("saving", Unit::Bytes);
-        let snapshot = SnapshotFile::download(source, file.as_file().try_clone()?, keyring, Some(&progress)).await?;
-        drop(progress);
-        Credentials::read(snapshot)?.check_login(context)?;
-        file.as_file().sync_all()?;
-        file.persist(&self.snapshot_file).map_err(|error| error.error)?;
-        Ok(print_line(format_args!("Snapshot saved at {}", self.snapshot_file.display()))?)
-    }
-
-    async fn restore(&self, flags: Vec<OsString>, keyring: Option<&Keyring>) -> Result<()> {
+    async fn restore(&self, flags: Vec<OsString>, keyring: Option<&Keyring>) -> Result<(), CliError> {
         let request =
             RestoreRequest { snapshot: self.snapshot_file.clone(), check_hash: true, revision_bump: 0, flags };
         let progress = Progress::new("restoring", Unit::Bytes);
@@ -117,7 +104,7 @@ impl SeedOptions {
         if restored.alarms > 0 {
             eprintln!("Warning: the target keeps the source's alarms; clear them with `quorate alarm disarm`");
         }
-        Ok(print_line(format_args!("Restored revision {} in {}", restored.revision, data_dir.display()))?)
+        print_line(format_args!("Restored revision {} in {}", restored.revision, data_dir.display()))
     }
 
     /// The server flags that identify the member.
@@ -134,7 +121,7 @@ impl SeedOptions {
         values.into_iter().filter_map(|(flag, value)| Some(OsString::from_iter([flag.as_ref(), value?]))).collect()
     }
 
-    fn print_next_steps(&self, flags: &[OsString], is_encrypted: bool, endpoints: &[String]) -> Result<()> {
+    fn print_next_steps(&self, flags: &[OsString], is_encrypted: bool, endpoints: &[String]) -> Result<(), CliError> {
         let members: Vec<_> = self.initial_cluster.split(',').filter_map(|member| member.split_once('=')).collect();
         let position = members.iter().position(|(name, _)| *name == self.name);
         let endpoint = position.and_then(|position| endpoints.get(position)).unwrap_or(&endpoints[0]);
@@ -160,13 +147,13 @@ impl SeedOptions {
             // Not repeated here, because a key command may contain credentials.
             print_line("The data is encrypted: add the same --encryption-* options to each command above\n")?;
         }
-        Ok(print_line(format_args!("Waiting for the target at {}", endpoints.join(",")))?)
+        print_line(format_args!("Waiting for the target at {}", endpoints.join(",")))
     }
 }
 
 /// Whether a cluster responds at the target's endpoints, even if only with a rejection.
-async fn is_running(context: &Context) -> Result<bool> {
+async fn is_running(context: &Context) -> Result<bool, CliError> {
     let options = GlobalOptions { command_timeout: PROBE_TIMEOUT, user: None, ..context.options.clone() };
-    let target = Cluster::connect("target", &Context::new(options, true)).await?;
-    Ok(!target.revision().await.is_err_and(|error| error.is(is_transient)))
+    let target = super::connect("target", &Context::new(options, true)).await?;
+    Ok(migrate::is_running(&target).await)
 }

@@ -21,7 +21,7 @@ const ATTEMPTS_MAX: usize = 3;
 /// Cuts over whenever another process requests it, until one attempt succeeds.
 pub async fn serve_requests(migration: &Migration, auth: &AuthComparison) -> Result<()> {
     let target = &migration.target;
-    let retries = Retries::default();
+    let retries = Retries::new(&target.reporter);
     loop {
         sleep(POLL_INTERVAL).await;
         if retries.tolerate(control::exists(target, REQUEST).await)? != Some(true) {
@@ -32,7 +32,7 @@ pub async fn serve_requests(migration: &Migration, auth: &AuthComparison) -> Res
             Ok(()) if retries.tolerate(control::exists(target, REQUEST).await)? != Some(true) => {}
             Ok(()) => return control::confirm_cutover(target, auth.has_unverified_passwords().await).await,
             Err(error) => {
-                eprintln!("Warning: the cutover failed, so the migration continues: {error}");
+                target.reporter.warning(&format!("the cutover failed, so the migration continues: {error}"));
                 retries.tolerate(revoke(target, REQUEST).await)?;
             }
         }

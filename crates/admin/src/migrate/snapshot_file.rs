@@ -5,12 +5,13 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 
 use quorate_bolt::Source;
-use quorate_crypto::{CHUNK_BYTES, Encryptor, HEADER_BYTES, Keyring, MasterKey, STORED_CHUNK_BYTES, StreamKey};
-use quorate_server::offline::SNAPSHOT_CONTEXT;
+use quorate_crypto::{
+    CHUNK_BYTES, Encryptor, HEADER_BYTES, Keyring, MasterKey, SNAPSHOT_CONTEXT, STORED_CHUNK_BYTES, StreamKey,
+};
 
 use super::cluster::Cluster;
 use super::error::Result;
-use crate::output::progress::Progress;
+use crate::report::{Progress, Silent};
 
 /// The plaintext of a downloaded snapshot.
 pub struct SnapshotFile {
@@ -24,7 +25,7 @@ impl SnapshotFile {
         cluster: &Cluster,
         mut file: File,
         keyring: Option<&Keyring>,
-        progress: Option<&Progress>,
+        progress: &dyn Progress,
     ) -> Result<Self> {
         let endpoints = cluster.member().await?.client.endpoints();
         let mut snapshot = cluster.tag(cluster.client.snapshot(&endpoints[0]).await)?;
@@ -42,7 +43,7 @@ impl SnapshotFile {
                 file.write_all(&chunk)?;
             }
             written += chunk.len() as u64;
-            progress.inspect(|progress| progress.update(written, written + snapshot.remaining_bytes()));
+            progress.update(written, written + snapshot.remaining_bytes());
         }
         let Some(encryptor) = encryptor else { return Ok(Self { file, key: None }) };
         encryptor.finish(&mut sealed).map_err(io::Error::other)?;
@@ -57,7 +58,7 @@ impl SnapshotFile {
     pub async fn download_temporary(cluster: &Cluster) -> Result<Self> {
         let mut key = [0; 32];
         File::open("/dev/urandom")?.read_exact(&mut key)?;
-        Self::download(cluster, tempfile::tempfile()?, Some(&Keyring::new(MasterKey::new(key))), None).await
+        Self::download(cluster, tempfile::tempfile()?, Some(&Keyring::new(MasterKey::new(key))), &Silent).await
     }
 
     fn read_chunk(&self, key: &StreamKey, index: u64) -> io::Result<Vec<u8>> {

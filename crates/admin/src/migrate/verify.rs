@@ -9,17 +9,18 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_client::{Error as ClientError, KeyValue};
 use quorate_proto::etcdserverpb::RangeResponse;
+use quorate_transfer::display_key;
 use tokio::time::sleep;
 
-use super::cluster::{FIRST_KEY, FIRST_PAGE_LIMIT, next_page_limit, successor};
+use super::cluster::{FIRST_KEY, FIRST_PAGE_LIMIT, next_page_limit};
 use super::error::{Error, Result, Retries};
 use super::state::Migration;
-use crate::go_compat::quote;
-use crate::output::print_line;
-use crate::output::progress::{Progress, Unit};
+use crate::report::Unit;
+use crate::requests::successor;
 
 const PASS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -28,12 +29,12 @@ const READS_MAX: usize = 64;
 
 /// Advances [`Migration::verified`], and fails at the first difference.
 pub async fn verify(migration: &Migration) -> Result<Infallible> {
-    let retries = Retries::default();
+    let retries = Retries::new(&migration.target.reporter);
     loop {
         let revision = migration.applied.get();
-        let changed = migration.changed.replace(Some(BTreeSet::new()));
+        let changed = migration.changed.lock().replace(BTreeSet::new());
         match changed {
-            Some(keys) => compare_changed(migration, &Vec::from_iter(keys), &retries).await?,
+            Some(keys) => compare_changed(migration, keys, &retries).await?,
             None => compare_all(migration, &retries).await?,
         }
         migration.verified.set(revision);
@@ -42,18 +43,20 @@ pub async fn verify(migration: &Migration) -> Result<Infallible> {
 }
 
 async fn compare_all(migration: &Migration, retries: &Retries) -> Result<()> {
-    let progress = Progress::new("verifying", Unit::Keys);
+    let progress = migration.target.reporter.progress("verifying", Unit::Keys);
     let mut key = FIRST_KEY;
     let mut limit = FIRST_PAGE_LIMIT;
     let mut done = 0;
     loop {
-        let compare = async |revision| compare_page(migration, key.clone(), limit, revision).await;
+        let compare = |revision| compare_page(migration, key.clone(), limit, revision);
         let page = at_applied(migration, retries, compare).await?;
         progress.update(done, done + page.count.unsigned_abs());
         done += page.kvs.len() as u64;
         let Some(last) = page.kvs.last().filter(|_| page.more) else {
             progress.clear();
-            return Ok(print_line(format_args!("Verified all {done} keys; new writes are verified as they arrive"))?);
+            return migration
+                .target
+                .report(&format!("Verified all {done} keys; new writes are verified as they arrive"));
         };
         key = successor(&last.key);
         limit = next_page_limit(&page);
@@ -79,10 +82,11 @@ pub async fn compare_page(migration: &Migration, key: Bytes, limit: i64, revisio
     if differences.is_empty() { Ok(original) } else { Err(Error::Mismatch(differences)) }
 }
 
-async fn compare_changed(migration: &Migration, keys: &[Bytes], retries: &Retries) -> Result<()> {
+async fn compare_changed(migration: &Migration, keys: BTreeSet<Bytes>, retries: &Retries) -> Result<()> {
     let Migration { source, target, .. } = migration;
-    let compare = async |key: &Bytes| {
-        let read_both = async |revision| tokio::try_join!(source.get(key, revision), target.get(key, revision));
+    let compare = |key: Bytes| async move {
+        let key = &key;
+        let read_both = |revision| try_join(source.get(key, revision), target.get(key, revision));
         let (original, copy) = at_applied(migration, retries, read_both).await?;
         let differences = differences(original.as_slice(), copy.as_slice());
         if differences.is_empty() { Ok(()) } else { Err(Error::Mismatch(differences)) }
@@ -91,7 +95,11 @@ async fn compare_changed(migration: &Migration, keys: &[Bytes], retries: &Retrie
 }
 
 /// Runs `read` at the target's latest revision until both clusters can serve it.
-async fn at_applied<T>(migration: &Migration, retries: &Retries, read: impl AsyncFn(i64) -> Result<T>) -> Result<T> {
+async fn at_applied<T, F: Future<Output = Result<T>>>(
+    migration: &Migration,
+    retries: &Retries,
+    read: impl Fn(i64) -> F,
+) -> Result<T> {
     loop {
         match read(migration.applied.get()).await {
             // The target either catches up from events that it has received, or the watch reports the compaction.
@@ -129,7 +137,7 @@ fn differences(originals: &[KeyValue], copies: &[KeyValue]) -> Vec<String> {
             [Some(_), None] => "is missing from the target".to_owned(),
             [None, _] => "exists only on the target".to_owned(),
         };
-        Some(format!("key {} {difference}", quote(key)))
+        Some(format!("key {} {difference}", display_key(key)))
     };
     pairs.into_iter().filter_map(describe).collect()
 }

@@ -1,12 +1,11 @@
 //! Groups staged records into batches that fit in a transaction, and runs a limited number of them concurrently.
 
-use clap::ValueEnum;
 use quorate_transfer::{Location, Record, Records, Staged};
 use tokio::task::JoinSet;
 
-use super::Failure;
+use super::Error;
 use super::writer::Existing;
-use crate::output::progress::{Progress, Unit};
+use crate::report::Progress;
 
 /// Batches in flight. With the batch size, this limits the memory of an import and its load on the cluster.
 const CONCURRENCY: usize = 16;
@@ -17,13 +16,14 @@ pub const OP_OVERHEAD_BYTES: usize = 64;
 pub type Batch = Vec<(Record, Location)>;
 
 /// What to do with a record that has a lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Leases {
-    /// Attach the key to its lease, granting that again if needed
+    /// Attach the key to its lease, granting that again if needed.
     Restore,
-    /// Write the key without a lease, so that it never expires
+    /// Write the key without a lease, so that it never expires.
     Detach,
-    /// Do not write the key
+    /// Do not write the key.
     Skip,
 }
 
@@ -56,7 +56,7 @@ impl<'a> Batches<'a> {
     }
 
     /// Returns `None` after the last batch.
-    pub fn next(&mut self) -> Result<Option<Batch>, Failure> {
+    pub fn next(&mut self) -> Result<Option<Batch>, Error> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while batch.len() < self.limits.ops
@@ -81,19 +81,18 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// Runs `work` on every batch, with a progress bar, and passes the results to `collect` in any order. Stops at the
+/// Runs `work` on every batch, and passes the results to `collect` in any order. Stops at the
 /// first failure.
 pub async fn for_each_batch<T, F>(
-    label: &str,
+    progress: Box<dyn Progress>,
     mut batches: Batches<'_>,
     work: impl Fn(Batch) -> F,
-    mut collect: impl FnMut(T),
-) -> Result<(), Failure>
+    mut collect: impl FnMut(T) -> Result<(), Error>,
+) -> Result<(), Error>
 where
     T: Send + 'static,
-    F: Future<Output = Result<T, Failure>> + Send + 'static,
+    F: Future<Output = Result<T, Error>> + Send + 'static,
 {
-    let progress = Progress::new(label, Unit::Keys);
     let mut done = 0;
     let mut in_flight = JoinSet::new();
     loop {
@@ -105,8 +104,8 @@ where
             in_flight.spawn(async move { (count, task.await) });
         }
         let Some(joined) = in_flight.join_next().await else { break };
-        let (count, result) = joined.expect("a panic ends the process, and no task is aborted");
-        collect(result?);
+        let (count, result) = joined.expect("a task neither panics nor is aborted");
+        collect(result?)?;
         done += count;
         progress.update(done, batches.record_count);
     }

@@ -6,13 +6,14 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Error as ClientError};
 use quorate_proto::etcdserverpb::{AuthStatusRequest, PutRequest, RangeRequest, TxnRequest};
 use quorate_transfer::{Location, Problems, Record, Staged, display_key};
 
 use super::batch::{Batch, Batches, Limits, OP_OVERHEAD_BYTES, for_each_batch};
-use super::writer::{Existing, is_too_large, lease_id, put_op, range_op, request_bytes, with_retries};
-use super::{Failure, ImportArgs};
+use super::writer::{Existing, lease_id, request_bytes, with_retries};
+use super::{Error, Importer};
+use crate::requests::{is_too_large, put_op, range_op, successor};
 
 /// How many of a batch's keys are reported as not permitted. Finding each takes a request.
 const DENIED_KEYS_MAX: usize = 5;
@@ -33,7 +34,7 @@ pub struct Survey {
 
 impl Survey {
     /// Returns `None` if there are no records.
-    pub fn of(mut batches: Batches<'_>, existing: Existing) -> Result<Option<Self>, Failure> {
+    pub fn of(mut batches: Batches<'_>, existing: Existing) -> Result<Option<Self>, Error> {
         let mut survey = None;
         while let Some(batch) = batches.next()? {
             for (record, _) in batch {
@@ -63,9 +64,9 @@ impl Survey {
     }
 
     /// Whether the cluster may have any of the keys.
-    pub async fn has_existing_keys(&self, client: &Client) -> Result<bool, Error> {
+    pub async fn has_existing_keys(&self, client: &Client) -> Result<bool, ClientError> {
         let key = self.first_key.clone().into();
-        let range_end = [&self.last_key[..], b"\0"].concat().into();
+        let range_end = successor(&self.last_key);
         match client.kv().range(RangeRequest { key, range_end, count_only: true, ..Default::default() }).await {
             Err(error) if error.is_permission_denied() => Ok(true),
             counted => Ok(counted?.count > 0),
@@ -78,25 +79,25 @@ pub async fn check_limits(
     client: &Client,
     survey: &Survey,
     staged: &Staged,
-    args: &ImportArgs,
-) -> Result<Limits, Failure> {
+    importer: &Importer,
+) -> Result<Limits, Error> {
     let key = Bytes::from(survey.shortest_key.clone());
-    let accepts = async |probe| is_within_limits(client, probe).await;
+    let accepts = |probe| is_within_limits(client, probe);
     let with_ops = |count| TxnRequest { failure: vec![range_op(key.clone()); count], ..Default::default() };
-    let ops = largest_accepted(Limits::DEFAULT.ops, Limits::DEFAULT.ops, async |count| accepts(with_ops(count)).await);
+    let ops = largest_accepted(Limits::DEFAULT.ops, Limits::DEFAULT.ops, |count| accepts(with_ops(count)));
     let ops = ops.await?.max(1);
 
     let batch_bytes = Limits::DEFAULT.bytes.min(survey.request_bytes_total);
     let wanted = survey.request_bytes_max.max(batch_bytes);
-    let bytes = largest_accepted(batch_bytes, wanted, async |size| accepts(sized_probe(&key, size)).await);
+    let bytes = largest_accepted(batch_bytes, wanted, |size| accepts(sized_probe(&key, size)));
     let bytes = bytes.await?;
     if bytes < survey.request_bytes_max {
         let mut problems = Problems::default();
-        let mut batches = args.batches(staged, Limits::DEFAULT);
+        let mut batches = importer.batches(staged, Limits::DEFAULT);
         while let Some(batch) = batches.next()? {
             for (record, location) in batch {
                 let key = display_key(&record.key);
-                let size = request_bytes(record, args.existing);
+                let size = request_bytes(record, importer.existing);
                 if size > bytes {
                     let limit = format!("the server accepts {bytes} (--max-request-bytes)");
                     problems
@@ -110,7 +111,7 @@ pub async fn check_limits(
 }
 
 /// A size that no accepted request exceeds: `first`, doubled until the server rejects it.
-pub async fn request_bytes_bound(client: &Client, first: usize) -> Result<usize, Error> {
+pub async fn request_bytes_bound(client: &Client, first: usize) -> Result<usize, ClientError> {
     let key = Bytes::from_static(b"probe");
     let mut bytes = first;
     while bytes <= BOUND_PROBE_BYTES_MAX {
@@ -122,7 +123,7 @@ pub async fn request_bytes_bound(client: &Client, first: usize) -> Result<usize,
     Ok(usize::MAX)
 }
 
-async fn is_within_limits(client: &Client, probe: TxnRequest) -> Result<bool, Error> {
+async fn is_within_limits(client: &Client, probe: TxnRequest) -> Result<bool, ClientError> {
     // The server checks limits before permissions, so a denied probe is within them.
     match send(client, probe).await {
         Err(error) if is_too_large(&error) || error.to_string().contains("too many operations") => Ok(false),
@@ -132,11 +133,11 @@ async fn is_within_limits(client: &Client, probe: TxnRequest) -> Result<bool, Er
 }
 
 /// Finds the largest accepted size up to `wanted`. It grows from `first`, so that no probe is far above the limit.
-async fn largest_accepted(
+async fn largest_accepted<F: Future<Output = Result<bool, ClientError>>>(
     first: usize,
     wanted: usize,
-    accepts: impl AsyncFn(usize) -> Result<bool, Error>,
-) -> Result<usize, Error> {
+    accepts: impl Fn(usize) -> F,
+) -> Result<usize, ClientError> {
     let mut accepted = 0;
     let mut rejected = first;
     while accepts(rejected).await? {
@@ -169,33 +170,31 @@ fn sized_probe(key: &Bytes, bytes: usize) -> TxnRequest {
 pub async fn check_permissions(
     client: &Client,
     staged: &Staged,
-    args: &ImportArgs,
+    importer: &Importer,
     limits: Limits,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     // An error leaves the question open: etcd 3.4 lacks this call, and later versions reserve it for root.
     if client.auth().auth_status(AuthStatusRequest {}).await.is_ok_and(|status| !status.enabled) {
         return Ok(());
     }
-    let needs_read = args.existing != Existing::Overwrite;
+    let needs_read = importer.existing != Existing::Overwrite;
     let access = if needs_read { "read and write" } else { "write" };
-    let check = |batch| authorize(client.clone(), batch, needs_read);
-    match for_each_batch("authorizing", args.batches(staged, limits), check, drop).await {
-        Err(Failure::Denied(denied)) => {
-            let mut problems = Problems::default();
-            for (record, location) in denied {
-                let message = format!("permission denied: the user may not {access} key {}", display_key(&record.key));
-                problems.push(staged.position(location), message);
-            }
-            Ok(problems.into_result()?)
+    let check = |batch| denied_records(client.clone(), batch, needs_read);
+    let reject = |denied: Batch| {
+        let mut problems = Problems::default();
+        for (record, location) in denied {
+            let message = format!("permission denied: the user may not {access} key {}", display_key(&record.key));
+            problems.push(staged.position(location), message);
         }
-        result => result,
-    }
+        Ok(problems.into_result()?)
+    };
+    for_each_batch(importer.progress("authorizing"), importer.batches(staged, limits), check, reject).await
 }
 
-/// Fails with [`Failure::Denied`] if any record of the batch is not permitted.
-async fn authorize(client: Client, batch: Batch, needs_read: bool) -> Result<(), Failure> {
+/// The first records of the batch that are not permitted.
+async fn denied_records(client: Client, batch: Batch, needs_read: bool) -> Result<Batch, Error> {
     if is_permitted(&client, &batch, needs_read).await? {
-        return Ok(());
+        return Ok(Batch::new());
     }
     let mut denied = Vec::new();
     for entry in batch {
@@ -203,10 +202,10 @@ async fn authorize(client: Client, batch: Batch, needs_read: bool) -> Result<(),
             denied.push(entry);
         }
     }
-    if denied.is_empty() { Ok(()) } else { Err(Failure::Denied(denied)) }
+    Ok(denied)
 }
 
-async fn is_permitted(client: &Client, batch: &[(Record, Location)], needs_read: bool) -> Result<bool, Error> {
+async fn is_permitted(client: &Client, batch: &[(Record, Location)], needs_read: bool) -> Result<bool, ClientError> {
     let keys = || batch.iter().map(|(record, _)| (Bytes::from(record.key.clone()), lease_id(record)));
     let writes = keys().map(|(key, lease)| put_op(PutRequest { key, lease, ..Default::default() })).collect();
     let reads = needs_read.then(|| keys().map(|(key, _)| range_op(key)).collect());
@@ -219,7 +218,7 @@ async fn is_permitted(client: &Client, batch: &[(Record, Location)], needs_read:
     Ok(true)
 }
 
-async fn send(client: &Client, probe: TxnRequest) -> Result<(), Error> {
+async fn send(client: &Client, probe: TxnRequest) -> Result<(), ClientError> {
     debug_assert!(probe.compare.is_empty() && probe.success.is_empty(), "a probe must not execute anything");
     let kv = client.kv();
     with_retries(|| kv.txn(probe.clone())).await.map(drop)
@@ -232,7 +231,7 @@ mod tests {
     #[tokio::test]
     async fn the_limit_is_found_exactly() {
         for (limit, wanted, expected) in [(0, 8, 0), (5, 8, 5), (8, 8, 8), (99, 8, 8), (99, 50, 50), (99, 1000, 99)] {
-            let found = largest_accepted(8, wanted, async |size| Ok(size <= limit)).await;
+            let found = largest_accepted(8, wanted, |size| async move { Ok(size <= limit) }).await;
             assert_eq!(found, Ok(expected), "limit {limit}, wanted {wanted}");
         }
     }

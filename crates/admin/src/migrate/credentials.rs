@@ -7,12 +7,12 @@ use std::io;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_bolt::{Database, ReadError};
+use quorate_client::ConnectOptions;
 use quorate_proto::authpb::User;
 
 use super::cluster::Cluster;
 use super::error::{Error, Result};
 use super::snapshot_file::SnapshotFile;
-use crate::context::Context;
 
 #[derive(Default)]
 pub struct Credentials {
@@ -44,8 +44,8 @@ impl Credentials {
     }
 
     /// Checks that the options can log in to a target that has these credentials.
-    pub fn check_login(&self, context: &Context) -> Result<()> {
-        if !self.is_enabled || context.user().is_some() || context.options.cert.is_some() {
+    pub fn check_login(&self, options: &ConnectOptions) -> Result<()> {
+        if !self.is_enabled || options.has_credentials() {
             return Ok(());
         }
         let reason = "the target will require authentication, as the source does; add --user or --cert for it";

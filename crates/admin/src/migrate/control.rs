@@ -47,7 +47,7 @@ pub async fn lock(target: &Cluster) -> Result<()> {
 
 /// Keeps the lock. If it expires during an outage, takes it again unless another process has.
 pub async fn hold_lock(target: &Cluster) -> Result<Infallible> {
-    let retries = Retries::default();
+    let retries = Retries::new(&target.reporter);
     loop {
         sleep(RENEW_INTERVAL).await;
         let mut has_expired = false;
@@ -76,7 +76,7 @@ pub async fn request_cutover(target: &Cluster) -> Result<Response> {
     revoke(target, DONE).await?;
     revoke(target, UNVERIFIED).await?;
     grant(target, REQUEST, REQUEST_TTL).await?;
-    let retries = Retries::default();
+    let retries = Retries::new(&target.reporter);
     loop {
         sleep(POLL_INTERVAL).await;
         let mut is_requested = true;

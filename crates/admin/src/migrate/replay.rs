@@ -17,9 +17,10 @@ use quorate_proto::etcdserverpb::{LeaseRevokeRequest, RequestOp};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::error::{Error, Result, Retries, is_too_large, is_transient};
+use super::error::{Error, Result, Retries, is_transient};
 use super::state::{LARGE_REVISION_BYTES, Migration, Revision};
 use super::txn;
+use crate::requests::is_too_large;
 
 /// Limits on the transactions in flight. Longer bursts arrive out of order, so the rest would only be sent again.
 const WINDOW_MAX: usize = 128;
@@ -80,7 +81,7 @@ impl<'a> Replayer<'a> {
             window: WINDOW_MAX,
             form: Form::Plain,
             reused_leases: None,
-            retries: Retries::default(),
+            retries: Retries::new(&migration.target.reporter),
         }
     }
 

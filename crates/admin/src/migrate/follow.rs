@@ -13,7 +13,6 @@ use super::cluster::FIRST_KEY;
 use super::error::{Error, Result, Retries};
 use super::replay::Replayer;
 use super::state::{Migration, Revision};
-use crate::output::print_line;
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -47,7 +46,7 @@ pub async fn replay(migration: &Migration) -> Result<Infallible> {
 }
 
 async fn open_watch(Migration { source, applied, .. }: &Migration) -> Result<Watch> {
-    let retries = Retries::default();
+    let retries = Retries::new(&source.reporter);
     loop {
         let options = WatchOptions::new().from_key().start_revision(applied.get() + 1);
         if let Some(watch) = retries.tolerate(source.tag(source.client.watch(FIRST_KEY, options).await))? {
@@ -85,7 +84,7 @@ impl Assembler {
 
 /// Mirrors what the watch does not report: leases without keys, and compactions.
 pub async fn mirror_leases_and_compactions(migration: &Migration) -> Result<Infallible> {
-    let retries = Retries::default();
+    let retries = Retries::new(&migration.target.reporter);
     let mut compacted = 1;
     loop {
         let result = async {
@@ -109,11 +108,11 @@ pub async fn compact_target(Migration { target, .. }: &Migration, revision: i64)
     }
 }
 
-/// Prints the lag once a second, unless nothing has changed.
+/// Reports the lag once a second, unless nothing has changed.
 pub async fn report_lag(migration: &Migration) -> Result<Infallible> {
-    let retries = Retries::default();
+    let retries = Retries::new(&migration.target.reporter);
     let mut samples: VecDeque<(i64, Instant)> = VecDeque::new();
-    let mut printed = String::new();
+    let mut reported = String::new();
     loop {
         let before = migration.applied.get();
         if let Some(found) = retries.tolerate(migration.source.revision().await)? {
@@ -129,9 +128,9 @@ pub async fn report_lag(migration: &Migration) -> Result<Infallible> {
             let seconds = samples.front().map_or(0, |(_, seen)| seen.elapsed().as_secs());
             let line =
                 format!("Source revision {source}, target revision {applied}, lag {} ({seconds} s)", source - applied);
-            if line != printed {
-                print_line(&line)?;
-                printed = line;
+            if line != reported {
+                migration.target.report(&line)?;
+                reported = line;
             }
         }
         sleep(TICK).await;

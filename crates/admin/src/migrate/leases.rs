@@ -3,7 +3,6 @@
 //! Only the source decides when a lease ends. Its copy is renewed until the deletion of its keys has been replayed,
 //! because an expiry on the target would use up a revision.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -38,12 +37,12 @@ pub struct Leases {
     source: Cluster,
     target: Cluster,
     /// The target's leases, and when each is next renewed.
-    due: RefCell<BTreeMap<i64, Instant>>,
+    due: parking_lot::Mutex<BTreeMap<i64, Instant>>,
 }
 
 impl Leases {
     pub fn new(source: Cluster, target: Cluster) -> Self {
-        Leases { source, target, due: RefCell::default() }
+        Leases { source, target, due: parking_lot::Mutex::default() }
     }
 
     /// Starts renewing all leases that the target has, and returns them.
@@ -54,16 +53,16 @@ impl Leases {
     }
 
     fn track(&self, id: i64) {
-        self.due.borrow_mut().entry(id).or_insert_with(Instant::now);
+        self.due.lock().entry(id).or_insert_with(Instant::now);
     }
 
     /// Records that a lease may be missing from the target.
     pub fn forget(&self, id: i64) {
-        self.due.borrow_mut().remove(&id);
+        self.due.lock().remove(&id);
     }
 
     pub async fn keep_alive(&self) -> Result<Infallible> {
-        let retries = Retries::default();
+        let retries = Retries::new(&self.target.reporter);
         loop {
             retries.tolerate(self.renew_due(Some(Instant::now())).await)?;
             sleep(RENEW_TICK).await;
@@ -73,12 +72,12 @@ impl Leases {
     /// Renews the leases that are due by `deadline`, or all of them.
     pub async fn renew_due(&self, deadline: Option<Instant>) -> Result<()> {
         let is_due = |due: &Instant| deadline.is_none_or(|deadline| *due <= deadline);
-        let ids = self.due.borrow().iter().filter(|(_, due)| is_due(due)).map(|(id, _)| *id).collect();
+        let ids = self.due.lock().iter().filter(|(_, due)| is_due(due)).map(|(id, _)| *id).collect();
         let started = Instant::now();
         renew(&self.target, ids, |id, ttl| match u64::try_from(ttl) {
             Ok(ttl @ 1..) => {
                 let next = started + Duration::from_secs(ttl) / RENEWALS_PER_TTL;
-                self.due.borrow_mut().entry(id).and_modify(|due| *due = next);
+                self.due.lock().entry(id).and_modify(|due| *due = next);
             }
             Ok(0) | Err(_) => self.forget(id),
         })
@@ -87,8 +86,8 @@ impl Leases {
 
     /// Grants those of `ids` that the target lacks.
     pub async fn ensure(&self, ids: &BTreeSet<i64>) -> Result<()> {
-        let missing: Vec<i64> = ids.iter().copied().filter(|id| !self.due.borrow().contains_key(id)).collect();
-        let copy = async |id| {
+        let missing: Vec<i64> = ids.iter().copied().filter(|id| !self.due.lock().contains_key(id)).collect();
+        let copy = |id| async move {
             let ttl = granted_ttl(&self.source, id).await?.unwrap_or(ENDED_LEASE_TTL);
             grant(&self.target, id, ttl).await.map(|_| self.track(id))
         };
@@ -102,8 +101,8 @@ impl Leases {
         let originals = list(&self.source).await?;
         self.ensure(&originals).await?;
         // A lagging etcd member may omit a new lease from its list, but the leader reports the TTL.
-        let has_ended = async |id| Ok(granted_ttl(&self.source, id).await?.is_none().then_some(id));
-        let ended = for_each(copies.difference(&originals).copied(), has_ended).await?;
+        let has_ended = |id| async move { Ok(granted_ttl(&self.source, id).await?.is_none().then_some(id)) };
+        let ended = for_each(&copies - &originals, has_ended).await?;
         self.revoke_unused(ended.into_iter().flatten().collect(), writing).await
     }
 
@@ -113,7 +112,7 @@ impl Leases {
             return Ok(());
         }
         let _writing = writing.lock().await;
-        for_each(ids, async |id| self.revoke_if_unused(id).await).await.map(drop)
+        for_each(ids, |id| self.revoke_if_unused(id)).await.map(drop)
     }
 
     /// Returns whether the lease is now missing from the target. The caller must hold the lock for writing.
@@ -130,7 +129,7 @@ impl Leases {
     /// Those of `ids` that the source has granted again with another TTL. Grants the ones that the target lacks.
     pub async fn find_reused(&self, ids: BTreeSet<i64>) -> Result<BTreeSet<i64>> {
         self.ensure(&ids).await?;
-        let check = async |id| {
+        let check = |id| async move {
             let (original, copy) = tokio::try_join!(granted_ttl(&self.source, id), granted_ttl(&self.target, id))?;
             Ok((original.is_some() && original != copy).then_some(id))
         };
@@ -141,7 +140,7 @@ impl Leases {
     pub async fn differences(&self) -> Result<BTreeMap<i64, String>> {
         let (mut ids, copies) = tokio::try_join!(list(&self.source), list(&self.target))?;
         ids.extend(copies);
-        let compare = async |id| {
+        let compare = |id| async move {
             let difference = match tokio::try_join!(granted_ttl(&self.source, id), granted_ttl(&self.target, id))? {
                 (Some(_), None) => "is missing from the target".to_owned(),
                 (None, Some(_)) => "exists only on the target".to_owned(),
@@ -156,8 +155,11 @@ impl Leases {
     }
 }
 
-async fn for_each<T>(ids: impl IntoIterator<Item = i64>, call: impl AsyncFn(i64) -> Result<T>) -> Result<Vec<T>> {
-    stream::iter(ids).map(|id| call(id)).buffer_unordered(REQUESTS_MAX).try_collect().await
+async fn for_each<T, F: Future<Output = Result<T>>>(
+    ids: impl IntoIterator<Item = i64>,
+    call: impl Fn(i64) -> F,
+) -> Result<Vec<T>> {
+    stream::iter(ids).map(call).buffer_unordered(REQUESTS_MAX).try_collect().await
 }
 
 async fn list(cluster: &Cluster) -> Result<BTreeSet<i64>> {

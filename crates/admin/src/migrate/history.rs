@@ -9,13 +9,13 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use quorate_client::{Event, EventKind, KeyValue};
 
-use super::cluster::{Cluster, FIRST_KEY, FIRST_PAGE_LIMIT, next_page_limit, successor};
+use super::cluster::{Cluster, FIRST_KEY, FIRST_PAGE_LIMIT, next_page_limit};
 use super::error::{Error, Result};
 use super::follow::compact_target;
 use super::replay::Replayer;
 use super::state::{LARGE_REVISION_BYTES, Migration, Revision};
-use crate::output::print_line;
-use crate::output::progress::{Progress, Unit};
+use crate::report::Unit;
+use crate::requests::successor;
 
 /// Limits on what is seeded this way. It must end before the source compacts again, and the keys are held in memory.
 const REVISIONS_MAX: i64 = 500_000;
@@ -72,9 +72,13 @@ impl Base {
 
     /// Brings the target from revision 1 to this state.
     pub async fn write(self, migration: &Migration) -> Result<()> {
-        print_line(format_args!("Seeding the target with {} keys at revision {}", self.keys.len(), self.revision))?;
+        migration.target.report(&format!(
+            "Seeding the target with {} keys at revision {}",
+            self.keys.len(),
+            self.revision
+        ))?;
         let last = self.revision;
-        let progress = Progress::new("seeding", Unit::Revisions);
+        let progress = migration.target.reporter.progress("seeding", Unit::Revisions);
         let mut replayer = Replayer::new(migration);
         let mut revisions = self.history();
         while migration.applied.get() < last {

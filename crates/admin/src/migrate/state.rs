@@ -1,7 +1,7 @@
 //! The state that the concurrent activities of a migration share. They all run in one task.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 use quorate_client::Event;
@@ -35,6 +35,20 @@ impl Revision {
     }
 }
 
+/// A revision number that one activity sets and others read.
+#[derive(Default)]
+pub struct SharedRevision(AtomicI64);
+
+impl SharedRevision {
+    pub fn get(&self) -> i64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub fn set(&self, revision: i64) {
+        self.0.store(revision, Ordering::Relaxed);
+    }
+}
+
 pub struct Migration {
     pub source: Cluster,
     pub target: Cluster,
@@ -44,11 +58,11 @@ pub struct Migration {
     /// Held while revisions are in flight, and while a lease is revoked for having no keys.
     pub writing: Mutex<()>,
     /// The revision that the target has reached.
-    pub applied: Cell<i64>,
+    pub applied: SharedRevision,
     /// The newest revision at which all keys are known to match, or 0.
-    pub verified: Cell<i64>,
+    pub verified: SharedRevision,
     /// The keys written since the verifier last took this set. `None` if it must compare all keys.
-    pub changed: RefCell<Option<BTreeSet<Bytes>>>,
+    pub changed: parking_lot::Mutex<Option<BTreeSet<Bytes>>>,
 }
 
 impl Migration {
@@ -59,16 +73,16 @@ impl Migration {
             target,
             txn_ops_max,
             writing: Mutex::default(),
-            applied: Cell::default(),
-            verified: Cell::default(),
-            changed: RefCell::default(),
+            applied: SharedRevision::default(),
+            verified: SharedRevision::default(),
+            changed: parking_lot::Mutex::default(),
         }
     }
 
     /// Records that the target has applied `revision`.
     pub fn record_applied(&self, revision: &Revision) {
         self.applied.set(revision.number);
-        let mut changed = self.changed.borrow_mut();
+        let mut changed = self.changed.lock();
         if let Some(keys) = changed.as_mut() {
             // Copied, because an event's key shares the buffer of a whole watch response.
             keys.extend(revision.events.iter().map(|event| Bytes::copy_from_slice(&event.kv.key)));

@@ -18,7 +18,6 @@ use super::cluster::{Cluster, FIRST_KEY};
 use super::credentials::Credentials;
 use super::error::{Result, Retries, list};
 use super::passwords::Passwords;
-use crate::output::print_line;
 
 /// etcd executes even reads of users through Raft, so they are kept infrequent.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -46,12 +45,12 @@ impl Accounts {
 
     async fn request(cluster: &Cluster) -> Result<Self, ClientError> {
         let auth = &cluster.client.auth();
-        let users = stream::iter(auth.user_list(AuthUserListRequest {}).await?.users).map(async |name| {
+        let users = stream::iter(auth.user_list(AuthUserListRequest {}).await?.users).map(|name| async move {
             let response = auth.user_get(AuthUserGetRequest { name: name.clone() }).await;
             response.map(|user| (name, BTreeSet::from_iter(user.roles)))
         });
         let users = users.buffer_unordered(REQUESTS_MAX).try_collect().await?;
-        let roles = stream::iter(auth.role_list(AuthRoleListRequest {}).await?.roles).map(async |role| {
+        let roles = stream::iter(auth.role_list(AuthRoleListRequest {}).await?.roles).map(|role| async move {
             let response = auth.role_get(AuthRoleGetRequest { role: role.clone() }).await;
             // Root may do everything, which etcd versions report in different ways.
             response.map(|it| (role.clone(), if role == "root" { Permissions::new() } else { normalize(it.perm) }))
@@ -135,22 +134,22 @@ impl AuthComparison {
         !self.passwords.lock().await.unverified.is_empty()
     }
 
-    /// Prints a warning whenever the differences change.
+    /// Warns whenever the differences change.
     pub async fn report_changes(&self) -> Result<Infallible> {
-        let retries = Retries::default();
+        let retries = Retries::new(&self.target.reporter);
         let mut reported = Vec::new();
         loop {
             if let Some(found) = retries.tolerate(self.differences(Depth::Periodic).await)?
                 && found != reported
             {
                 if found.is_empty() {
-                    print_line("Users and roles match again")?;
+                    self.target.report("Users and roles match again")?;
                 } else {
-                    eprintln!(
-                        "Warning: changes to users and roles are not copied. Repeat them on the target before the \
+                    self.target.reporter.warning(&format!(
+                        "changes to users and roles are not copied. Repeat them on the target before the \
                          cutover:{}",
                         list(&found)
-                    );
+                    ));
                 }
                 reported = found;
             }
@@ -195,7 +194,8 @@ impl AuthComparison {
             passwords.compare(&source.hashes, &target.hashes);
             passwords.revisions = Some(revisions);
             for name in &passwords.unverified {
-                eprintln!("Warning: the password of user {name:?} was set on the target and cannot be compared");
+                let message = format!("the password of user {name:?} was set on the target and cannot be compared");
+                self.target.reporter.warning(&message);
             }
         }
         Ok(passwords.different.iter().map(|name| format!("user {name:?} has a different password")).collect())

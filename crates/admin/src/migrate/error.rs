@@ -1,11 +1,12 @@
 //! Why a migration stops, and which failures it waits out instead.
 
-use std::cell::RefCell;
 use std::io;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_client::{Code, Error as ClientError};
 
-use crate::error::{CliError, Exit};
+use crate::report::Reporter;
 
 const SEED_AGAIN: &str = "wipe the target and migrate again";
 
@@ -16,57 +17,113 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A failure of a migration.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
+    /// A request failed.
     #[error("{side}: {source}")]
-    Request { side: &'static str, source: ClientError },
+    Request {
+        /// "source" or "target".
+        side: &'static str,
+        /// The cause.
+        source: ClientError,
+    },
 
+    /// One of the clusters cannot take part.
     #[error("cannot migrate: {0}")]
     Unsuitable(String),
 
+    /// Another migration holds the target's lock.
     #[error("another `quorate migrate` is writing to this target; use --cutover to finish that migration")]
     AlreadyRunning,
 
+    /// The source has compacted revisions that the target lacks.
     #[error(
         "the source has compacted its history up to revision {compacted}, but the target is at revision {applied}; \
          {SEED_AGAIN}"
     )]
-    Overtaken { applied: i64, compacted: i64 },
+    Overtaken {
+        /// The target's revision.
+        applied: i64,
+        /// The source's oldest revision.
+        compacted: i64,
+    },
 
+    /// The source's watch skipped a revision.
     #[error("the source did not send revision {missing}, probably because it was compacted; {SEED_AGAIN}")]
-    Gap { missing: i64 },
+    Gap {
+        /// That revision.
+        missing: i64,
+    },
 
+    /// The source's revision has decreased.
     #[error("the source went back from revision {applied} to {found}, so it was restored or replaced; {SEED_AGAIN}")]
-    SourceRewound { applied: i64, found: i64 },
+    SourceRewound {
+        /// The target's revision.
+        applied: i64,
+        /// The source's revision.
+        found: i64,
+    },
 
+    /// Something else has written to the target.
     #[error(
         "the target is at revision {found} instead of {expected}: another client wrote to it, or a lease expired on \
          it; {SEED_AGAIN}"
     )]
-    ForeignWrite { expected: i64, found: i64 },
+    ForeignWrite {
+        /// The last revision that the migration wrote.
+        expected: i64,
+        /// The target's revision.
+        found: i64,
+    },
 
+    /// The keys that a revision changes were not as expected.
     #[error("the target's keys do not match the source's before revision {revision}; {SEED_AGAIN}")]
-    GuardFailed { revision: i64 },
+    GuardFailed {
+        /// The revision that could not be applied.
+        revision: i64,
+    },
 
+    /// The target rejected a write. The migration can be resumed.
     #[error("the target rejected revision {revision}: {source}; correct the cause and run this command again")]
-    Replay { revision: i64, source: ClientError },
+    Replay {
+        /// The revision that could not be applied.
+        revision: i64,
+        /// The cause.
+        source: ClientError,
+    },
 
+    /// The source was written during the cutover.
     #[error("the source is still changing (revision {from}, then {to}); stop its clients and cut over again")]
-    StillChanging { from: i64, to: i64 },
+    StillChanging {
+        /// Its revision at the start.
+        from: i64,
+        /// Its revision at the end.
+        to: i64,
+    },
 
+    /// The clusters differ in these ways.
     #[error("the source and the target differ:{}", list(.0))]
     Mismatch(Vec<String>),
 
+    /// The migration that holds the lock could not cut over.
     #[error("the cutover failed; the running `quorate migrate` reports why, and continues to follow the source")]
     CutoverFailed,
 
+    /// A snapshot could not be written to disk.
     #[error("cannot store the snapshot: {0}")]
     Io(#[from] io::Error),
 
+    /// A snapshot could not be parsed.
     #[error("cannot read the users in the snapshot: {0}")]
     Snapshot(#[from] quorate_bolt::ReadError),
 
-    #[error("{}", .0.message.as_deref().unwrap_or_default())]
-    Cli(CliError),
+    /// The [`Reporter`] failed.
+    #[error("cannot report the progress: {0}")]
+    Report(#[source] io::Error),
+
+    /// The caller stopped the migration.
+    #[error("interrupted before the cutover; to resume, run the command again before a lease expires")]
+    Interrupted,
 }
 
 /// Formats differences as indented lines, each preceded by a newline.
@@ -80,7 +137,7 @@ pub fn list(differences: &[String]) -> String {
 
 impl Error {
     /// Whether this is a failed request whose error satisfies `predicate`.
-    pub fn is(&self, predicate: impl FnOnce(&ClientError) -> bool) -> bool {
+    pub(super) fn is(&self, predicate: impl FnOnce(&ClientError) -> bool) -> bool {
         matches!(self, Error::Request { source, .. } if predicate(source))
     }
 }
@@ -97,45 +154,29 @@ pub fn is_transient(error: &ClientError) -> bool {
     }
 }
 
-/// Whether a request exceeded the server's request limit or gRPC's message limit.
-pub fn is_too_large(error: &ClientError) -> bool {
-    let message = error.to_string();
-    ["request is too large", "larger than max"].iter().any(|it| message.contains(it))
-}
-
-impl From<CliError> for Error {
-    fn from(error: CliError) -> Self {
-        Error::Cli(error)
-    }
-}
-
-impl From<Error> for CliError {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::Cli(error) => error,
-            other => CliError::new(Exit::Error, other),
-        }
-    }
-}
-
 /// Reports the transient failures of one repeated activity, without repeating itself.
-#[derive(Default)]
 pub struct Retries {
-    reported: RefCell<String>,
+    reporter: Arc<dyn Reporter>,
+    reported: Mutex<String>,
 }
 
 impl Retries {
+    pub fn new(reporter: &Arc<dyn Reporter>) -> Self {
+        Retries { reporter: reporter.clone(), reported: Mutex::default() }
+    }
+
     /// Turns a transient failure into a warning and `None`. The caller then tries again.
     pub fn tolerate<T>(&self, result: Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => {
-                self.reported.take();
+                self.reported.lock().clear();
                 Ok(Some(value))
             }
             Err(error) if error.is(is_transient) => {
                 let message = error.to_string();
-                if self.reported.replace(message.clone()) != message {
-                    eprintln!("Warning: {message}; retrying");
+                let previous = std::mem::replace(&mut *self.reported.lock(), message.clone());
+                if previous != message {
+                    self.reporter.warning(&format!("{message}; retrying"));
                 }
                 Ok(None)
             }

@@ -6,17 +6,16 @@ use std::ops::AddAssign;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::ValueEnum;
 use prost::Message as _;
-use quorate_client::{Client, Code, Error, KeyValue};
+use quorate_client::{Client, Code, Error as ClientError, KeyValue};
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::etcdserverpb::{Compare, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{Compare, LeaseGrantRequest, PutRequest, TxnRequest};
 use quorate_transfer::Record;
 
-use super::Failure;
+use super::Error;
 use super::batch::{Batch, Limits};
+use crate::requests::{put_op, range_op};
 
 /// How often a request is sent when its outcome is unknown or the server is overloaded.
 const ATTEMPTS: u32 = 7;
@@ -26,25 +25,31 @@ const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const ROUNDS: u32 = 10;
 
 /// What to do with a key that exists with a different value or lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Existing {
-    /// Replace it
+    /// Replace it.
     Overwrite,
-    /// Keep it
+    /// Keep it.
     Skip,
-    /// Report it and write nothing
+    /// Report it and write nothing.
     Fail,
 }
 
 /// What happened to the records.
-#[derive(Debug, Clone, Copy, Default, serde::Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
 pub struct Counts {
+    /// Keys that were created or replaced.
     pub written: u64,
+    /// Keys that already had the record's value and lease.
     pub unchanged: u64,
+    /// Records that [`Existing::Skip`] or [`Leases::Skip`](super::Leases::Skip) left out.
     pub skipped: u64,
 }
 
 impl Counts {
+    /// The number of records.
     pub fn total(self) -> u64 {
         self.written + self.unchanged + self.skipped
     }
@@ -81,17 +86,17 @@ impl Writer {
     }
 
     /// Returns what writing the batch would do, and the records that `--existing fail` rejects.
-    pub async fn forecast(self, batch: Batch) -> Result<(Counts, Batch), Failure> {
+    pub async fn forecast(self, batch: Batch) -> Result<(Counts, Batch), Error> {
         let Plan { counts, writes, conflicts } = self.plan(batch).await?;
         Ok((Counts { written: writes.len() as u64, ..counts }, conflicts))
     }
 
-    pub async fn write(mut self, mut batch: Batch) -> Result<Counts, Failure> {
+    pub async fn write(mut self, mut batch: Batch) -> Result<Counts, Error> {
         let mut counts = Counts::default();
         for _ in 0..ROUNDS {
             let mut plan = self.plan(batch).await?;
             if let Some((record, _)) = plan.conflicts.pop() {
-                return Err(Failure::Created(record.key));
+                return Err(Error::Created(record.key));
             }
             counts += plan.counts;
             batch = plan.writes;
@@ -103,10 +108,10 @@ impl Writer {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(Failure::Contended)
+        Err(Error::Contended)
     }
 
-    async fn plan(&self, batch: Batch) -> Result<Plan, Error> {
+    async fn plan(&self, batch: Batch) -> Result<Plan, ClientError> {
         let stored = if self.expects_existing_keys { self.read(&batch).await? } else { HashMap::new() };
         let mut plan = Plan::default();
         for entry in batch {
@@ -121,7 +126,7 @@ impl Writer {
         Ok(plan)
     }
 
-    async fn read(&self, batch: &Batch) -> Result<HashMap<Bytes, KeyValue>, Error> {
+    async fn read(&self, batch: &Batch) -> Result<HashMap<Bytes, KeyValue>, ClientError> {
         let kv = self.client.kv();
         let mut stored = HashMap::new();
         let mut remaining = &batch[..];
@@ -151,7 +156,7 @@ impl Writer {
     }
 
     /// Returns false, having written nothing, if a key that must not be overwritten exists.
-    async fn commit(&self, batch: &Batch) -> Result<bool, Error> {
+    async fn commit(&self, batch: &Batch) -> Result<bool, ClientError> {
         let kv = self.client.kv();
         let puts: Vec<PutRequest> = batch.iter().map(|(record, _)| put(record.clone())).collect();
         match &puts[..] {
@@ -165,7 +170,7 @@ impl Writer {
         }
     }
 
-    async fn grant_leases(&self, batch: &Batch) -> Result<(), Error> {
+    async fn grant_leases(&self, batch: &Batch) -> Result<(), ClientError> {
         let leases: HashMap<i64, i64> =
             batch.iter().filter_map(|(record, _)| record.lease).map(|lease| (lease.id, lease.ttl_seconds)).collect();
         let service = self.client.lease();
@@ -181,7 +186,9 @@ impl Writer {
 
 /// Repeats an idempotent request after a leader change or an overload. The client itself already waits for a cluster
 /// that is unreachable.
-pub async fn with_retries<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
+pub async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
+    request: impl Fn() -> F,
+) -> Result<T, ClientError> {
     for attempt in 0..ATTEMPTS - 1 {
         match request().await {
             Err(error) if error.is_unknown_outcome() || error.to_string().contains("too many requests") => {
@@ -191,11 +198,6 @@ pub async fn with_retries<T, F: Future<Output = Result<T, Error>>>(request: impl
         }
     }
     request().await
-}
-
-pub fn is_too_large(error: &Error) -> bool {
-    let message = error.to_string();
-    message.contains("request is too large") || message.contains("larger than max")
 }
 
 /// The size of the request that writes only this record.
@@ -223,12 +225,4 @@ pub fn lease_id(record: &Record) -> i64 {
 
 fn put(record: Record) -> PutRequest {
     PutRequest { lease: lease_id(&record), key: record.key.into(), value: record.value.into(), ..Default::default() }
-}
-
-pub fn put_op(put: PutRequest) -> RequestOp {
-    RequestOp { request: Some(Request::RequestPut(put)) }
-}
-
-pub fn range_op(key: Bytes) -> RequestOp {
-    RequestOp { request: Some(Request::RequestRange(RangeRequest { key, ..Default::default() })) }
 }

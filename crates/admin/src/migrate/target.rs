@@ -6,6 +6,7 @@ use quorate_client::Error as ClientError;
 use quorate_proto::quorate_v1::MaintenanceProgressRequest;
 use tokio::time::{Instant, sleep};
 
+use super::Migrator;
 use super::auth::{Accounts, AuthComparison, Depth};
 use super::cluster::{Cluster, FIRST_KEY, FIRST_PAGE_LIMIT};
 use super::credentials::{Credentials, is_bcrypt};
@@ -13,24 +14,23 @@ use super::error::{Error, Result, Retries, is_transient, list};
 use super::history::{Base, needs_snapshot};
 use super::state::Migration;
 use super::verify::compare_page;
-use crate::context::Context;
-use crate::output::print_line;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Connects to the target once it serves requests. With `waits`, there is no time limit.
-pub async fn connect(context: &Context, waits: bool) -> Result<Cluster> {
-    let deadline = Instant::now() + context.options.command_timeout;
-    let retries = Retries::default();
+/// Connects to the target once it serves requests.
+pub async fn connect(migrator: &Migrator) -> Result<Cluster> {
+    let started = Instant::now();
+    let has_timed_out = || migrator.target_wait.is_some_and(|wait| started.elapsed() >= wait);
+    let retries = Retries::new(&migrator.reporter);
     loop {
         let result = async {
-            let target = Cluster::connect("target", context).await?;
+            let target = migrator.connect_to_target().await?;
             target.revision().await?;
             // A new cluster serves users only after its members have agreed on a version.
             Accounts::read(&target).await.map(|_| target)
         };
         match result.await {
-            Err(error) if error.is(is_transient) && !waits && Instant::now() >= deadline => {
+            Err(error) if error.is(is_transient) && has_timed_out() => {
                 return Err(Error::Unsuitable(format!(
                     "{error}. Start an empty Quorate cluster at --endpoints, or add --data-dir to create one"
                 )));
@@ -51,7 +51,7 @@ pub async fn prepare(
     source: &Cluster,
     accounts: Accounts,
     target: Cluster,
-    context: &Context,
+    migrator: &Migrator,
 ) -> Result<(Cluster, Option<Base>)> {
     if !is_quorate(&target).await? {
         return Err(Error::Unsuitable("--endpoints must name the new cluster, but it is not Quorate".to_owned()));
@@ -72,14 +72,14 @@ pub async fn prepare(
         }
     } else if !accounts.is_empty() {
         let credentials = Credentials::download(source).await?;
-        credentials.check_login(context)?;
+        credentials.check_login(&migrator.target_options)?;
         if !credentials.hashes.values().all(|hash| is_bcrypt(hash)) {
             return Err(needs_snapshot("some passwords of the source are not hashed with bcrypt"));
         }
         target.tag(accounts.copy_to(&target, &credentials).await)?;
-        print_line("Copied the users and roles")?;
+        target.report("Copied the users and roles")?;
         // The old client found authentication disabled, and would not log in if it also has a certificate.
-        return Ok((Cluster::connect("target", context).await?, base));
+        return Ok((migrator.connect_to_target().await?, base));
     }
     Ok((target, base))
 }

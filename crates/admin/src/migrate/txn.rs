@@ -8,9 +8,10 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
-use super::cluster::{Cluster, probe, successor};
+use super::cluster::{Cluster, probe};
 use super::error::Result;
 use super::state::Revision;
+use crate::requests::successor;
 
 /// Runs of deletes shorter than this are not worth a request to find out whether they are contiguous, unless the
 /// transaction must be as small as possible.

@@ -3,6 +3,7 @@
 //! The source must never be sent a transaction. etcd 3.5.1 panics if a read-only one is canceled (etcd issue 14110),
 //! which a signal, a timeout or a broken connection can do at any time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,8 +12,7 @@ use quorate_client::{Client, Error as ClientError, KeyValue};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 use super::error::{Error, Result};
-use crate::context::Context;
-use crate::error::CliError;
+use crate::report::Reporter;
 
 /// The smallest key. As a range end, it means that the range has no end.
 pub const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
@@ -25,16 +25,13 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Cluster {
     pub name: &'static str,
     pub client: Client,
+    pub reporter: Arc<dyn Reporter>,
 }
 
 impl Cluster {
-    pub async fn connect(name: &'static str, context: &Context) -> Result<Self> {
-        let endpoints = context.endpoints().await?;
-        match Client::connect(&endpoints, context.connect_options(&endpoints)?).await {
-            Ok(client) => Ok(Cluster { name, client }),
-            Err(ClientError::InvalidArgument(message)) => Err(CliError::usage(format!("{name}: {message}")).into()),
-            Err(source) => Err(Error::Request { side: name, source }),
-        }
+    /// Tells the operator what the migration is doing.
+    pub fn report(&self, message: &str) -> Result<()> {
+        self.reporter.status(message).map_err(Error::Report)
     }
 
     /// Attributes the failure of a request to this side.
@@ -55,7 +52,7 @@ impl Cluster {
     pub async fn member(&self) -> Result<Cluster> {
         let probes = self.client.endpoints().into_iter().map(|endpoint| {
             Box::pin(async move {
-                let member = Cluster { name: self.name, client: self.tag(self.client.at(&endpoint))? };
+                let member = Cluster { client: self.tag(self.client.at(&endpoint))?, ..self.clone() };
                 member.revision().await.map(|_| member)
             })
         });
@@ -109,11 +106,6 @@ impl Cluster {
 /// The cheapest read that fails unless `revision` exists and is not compacted.
 pub fn probe(revision: i64) -> RangeRequest {
     RangeRequest { key: FIRST_KEY, revision, count_only: true, ..Default::default() }
-}
-
-/// The smallest key after `key`.
-pub fn successor(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
 }
 
 /// The number of keys to request after `page`: as many as fill about 8 MiB, because a limit cannot be given in bytes.

@@ -1,0 +1,258 @@
+//! Seeds a Quorate cluster from a running etcd, follows it, and verifies the result at cutover.
+//!
+//! Revision N of the target always has the same keys as revision N of the source. The target's revision is therefore
+//! the only state, and a restarted migration continues from there.
+//!
+//! ```no_run
+//! use quorate_admin::migrate::Migrator;
+//! use quorate_client::{Client, ConnectOptions};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let source = Client::connect(["etcd:2379"], ConnectOptions::new()).await?;
+//! let migrator = Migrator::new(source, ["quorate:2379"], ConnectOptions::new()).cutover(true);
+//! let migration = tokio::spawn(migrator.run(std::future::pending()));
+//! println!("the clusters match at revision {}", migration.await??);
+//! # Ok(())
+//! # }
+//! ```
+
+mod auth;
+mod cluster;
+mod control;
+mod credentials;
+mod cutover;
+mod error;
+mod follow;
+mod history;
+mod leases;
+mod passwords;
+mod replay;
+mod snapshot_file;
+mod state;
+mod target;
+mod txn;
+mod verify;
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use quorate_client::{Client, ConnectOptions};
+use quorate_crypto::Keyring;
+
+use self::auth::AuthComparison;
+use self::cluster::Cluster;
+use self::control::Response;
+use self::credentials::Credentials;
+pub use self::error::Error;
+use self::error::Result;
+use self::history::Base;
+use self::snapshot_file::SnapshotFile;
+use self::state::Migration;
+use crate::report::{Reporter, Silent, Unit};
+
+/// Replaying a revision needs room for its guards beside the operations.
+const TXN_OPS_MIN: usize = 8;
+
+/// A migration that has not started. `quorate migrate` is built on it, and its messages name that command's flags.
+#[must_use]
+pub struct Migrator {
+    source: Client,
+    target_endpoints: Vec<String>,
+    target_options: ConnectOptions,
+    target_wait: Option<Duration>,
+    cutover: bool,
+    txn_ops_max: usize,
+    reporter: Arc<dyn Reporter>,
+}
+
+impl Migrator {
+    /// Migrates from `source`, whose user needs the root role. The target need not be running yet. Its options need
+    /// credentials if the source has authentication enabled.
+    pub fn new(
+        source: Client,
+        target_endpoints: impl IntoIterator<Item = impl Into<String>>,
+        target_options: ConnectOptions,
+    ) -> Self {
+        Migrator {
+            source,
+            target_endpoints: target_endpoints.into_iter().map(Into::into).collect(),
+            target_options,
+            target_wait: Some(Duration::from_secs(5)),
+            cutover: false,
+            txn_ops_max: 128,
+            reporter: Arc::new(Silent),
+        }
+    }
+
+    /// Whether to finish now, which needs a source that has stopped changing. By default, the migration follows the
+    /// source until a second one asks for the cutover.
+    pub fn cutover(mut self, cutover: bool) -> Self {
+        self.cutover = cutover;
+        self
+    }
+
+    /// The target's limit on operations per transaction: at least 8, and 128 by default.
+    pub fn max_txn_ops(mut self, ops: usize) -> Self {
+        self.txn_ops_max = ops;
+        self
+    }
+
+    /// How long to wait for the target to start. `None` has no limit, and the default is 5 s.
+    pub fn target_wait(mut self, wait: Option<Duration>) -> Self {
+        self.target_wait = wait;
+        self
+    }
+
+    /// Where progress and warnings go. By default, they are discarded.
+    pub fn reporter(mut self, reporter: Arc<dyn Reporter>) -> Self {
+        self.reporter = reporter;
+        self
+    }
+
+    /// Saves a snapshot of the source, encrypted if there is a keyring. Restore the target's members from it without a
+    /// revision bump, and then [run](Self::run) the migration.
+    ///
+    /// # Errors
+    /// The source or the disk fails, or the target would need credentials that its options lack. `path` is unchanged.
+    pub async fn save_snapshot(&self, path: &Path, keyring: Option<&Keyring>) -> Result<(), Error> {
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let file = tempfile::NamedTempFile::new_in(directory.unwrap_or(Path::new(".")))?;
+        let progress = self.reporter.progress("saving", Unit::Bytes);
+        let snapshot = SnapshotFile::download(&self.source(), file.as_file().try_clone()?, keyring, &*progress).await?;
+        drop(progress);
+        Credentials::read(snapshot)?.check_login(&self.target_options)?;
+        file.as_file().sync_all()?;
+        file.persist(path).map_err(|error| error.error)?;
+        Ok(())
+    }
+
+    /// Runs until the cutover succeeds, and returns the revision at which the clusters match.
+    ///
+    /// # Errors
+    /// [`Error::Interrupted`] once `stop` completes. That releases the target's lock, which otherwise takes a few
+    /// seconds to expire. An outage of either cluster is no error while following.
+    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<i64, Error> {
+        if self.txn_ops_max < TXN_OPS_MIN {
+            return Err(Error::Unsuitable(format!("the target must allow {TXN_OPS_MIN} operations per transaction")));
+        }
+        let mut stop = pin!(stop);
+        let (migration, base) = interruptible(&mut stop, self.prepare()).await?;
+        let auth = AuthComparison::new(migration.source.clone(), migration.target.clone());
+        let mut is_locked = false;
+        let work = async {
+            tokio::select! {
+                result = self.lock_and_follow(&migration, &auth, base, &mut is_locked) => result,
+                // Renewal starts before the wait for the lock, in case its holder was killed.
+                never = migration.leases.keep_alive() => match never? {},
+            }
+        };
+        let result = interruptible(&mut stop, work).await;
+        // A lease that cannot be revoked expires soon.
+        if is_locked && !matches!(result, Err(Error::AlreadyRunning)) {
+            let _ = leases::revoke(&migration.target, control::LOCK).await;
+        } else if self.cutover && result.is_err() {
+            let _ = leases::revoke(&migration.target, control::REQUEST).await;
+        }
+        result
+    }
+
+    fn source(&self) -> Cluster {
+        Cluster { name: "source", client: self.source.clone(), reporter: self.reporter.clone() }
+    }
+
+    async fn connect_to_target(&self) -> Result<Cluster> {
+        let client = Client::connect(self.target_endpoints.clone(), self.target_options.clone()).await;
+        let client = client.map_err(|source| Error::Request { side: "target", source })?;
+        Ok(Cluster { name: "target", client, reporter: self.reporter.clone() })
+    }
+
+    /// Connects to both clusters, and checks that the target can follow the source.
+    async fn prepare(&self) -> Result<(Migration, Option<Base>)> {
+        let source = self.source();
+        // This also fails early if the user lacks the root role.
+        let accounts = auth::Accounts::read(&source).await?;
+        let target = target::connect(self).await?;
+        let (target, base) = target::prepare(&source, accounts, target, self).await?;
+        let migration = Migration::new(source, target, self.txn_ops_max);
+        if base.is_none() {
+            target::check_origin(&migration).await?;
+        }
+        migration.leases.adopt().await?;
+        Ok((migration, base))
+    }
+
+    /// Returns the revision at which the cutover succeeded.
+    async fn lock_and_follow(
+        &self,
+        migration: &Migration,
+        auth: &AuthComparison,
+        base: Option<Base>,
+        is_locked: &mut bool,
+    ) -> Result<i64> {
+        let target = &migration.target;
+        if self.cutover {
+            match control::request_cutover(target).await? {
+                Response::Done { has_unverified_passwords } => {
+                    if has_unverified_passwords {
+                        self.reporter.warning(
+                            "passwords that were set on the target could not be compared; the other \
+                             `quorate migrate` names the users",
+                        );
+                    }
+                    return target.revision().await;
+                }
+                Response::Failed => return Err(cutover::diagnose(migration, auth).await),
+                Response::Locked => {}
+            }
+        } else {
+            control::lock(target).await?;
+        }
+        *is_locked = true;
+        let work = async {
+            if let Some(base) = base {
+                migration.applied.set(1);
+                base.write(migration).await?;
+            } else {
+                migration.applied.set(target.revision().await?);
+            }
+            target.report(&format!("Following the source from revision {}", migration.applied.get()))?;
+            tokio::select! {
+                result = cutover::cut_over(migration, auth), if self.cutover => result,
+                result = cutover::serve_requests(migration, auth), if !self.cutover => result,
+                never = follow(migration, auth) => match never? {},
+            }
+        };
+        tokio::select! {
+            result = work => result.map(|()| migration.applied.get()),
+            never = control::hold_lock(target) => match never? {},
+        }
+    }
+}
+
+/// Keeps the target up to date and verified until something fails.
+async fn follow(migration: &Migration, auth: &AuthComparison) -> Result<Infallible> {
+    tokio::select! {
+        never = follow::replay(migration) => never,
+        never = follow::mirror_leases_and_compactions(migration) => never,
+        never = follow::report_lag(migration) => never,
+        never = verify::verify(migration) => never,
+        never = auth.report_changes() => never,
+    }
+}
+
+/// Whether a cluster responds to `client`, even if only with a rejection. One that does cannot be seeded from a snapshot.
+pub async fn is_running(client: &Client) -> bool {
+    !client.kv().range(cluster::probe(0)).await.is_err_and(|error| error::is_transient(&error))
+}
+
+async fn interruptible<T>(stop: impl Future<Output = ()>, work: impl Future<Output = Result<T>> + Send) -> Result<T> {
+    tokio::select! {
+        // Boxed, because the future is very large.
+        result = work.boxed() => result,
+        () = stop => Err(Error::Interrupted),
+    }
+}

@@ -1,0 +1,228 @@
+//! Copies keys to another cluster, then streams their changes as one transaction per revision.
+//!
+//! Revisions, leases and users are not kept; [`migrate`](crate::migrate) keeps them.
+//!
+//! ```no_run
+//! use quorate_admin::mirror::Mirroring;
+//!
+//! # fn example(source: quorate_client::Client, destination: quorate_client::Client) {
+//! let mirroring = Mirroring::new(source, destination).prefix("config/");
+//! tokio::spawn(async move {
+//!     let Err(error) = mirroring.run().await;
+//!     eprintln!("stopped after {} keys: {error}", mirroring.copied());
+//! });
+//! # }
+//! ```
+
+use std::convert::Infallible;
+use std::iter::Peekable;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_client::{Client, Event, EventKind, WatchOptions};
+use quorate_proto::Span;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+
+use crate::requests::{put_op, successor};
+
+/// Keys per range request.
+const PAGE_KEYS: i64 = 1000;
+/// Maximum transaction size: just under the destination's default request limit of 1.5 MiB.
+const TXN_BYTES_MAX: usize = 1535 << 10;
+
+/// Why mirroring stopped.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A request to either cluster failed.
+    #[error(transparent)]
+    Request(#[from] quorate_client::Error),
+    /// The watch of the source failed, for example because its next revision was compacted.
+    #[error(transparent)]
+    Watch(quorate_client::Error),
+    /// The watch of the source ended without a reason.
+    #[error("the watch has ended")]
+    WatchEnded,
+}
+
+/// A one-way copy between two clusters, as in `quorate make-mirror`.
+#[must_use]
+pub struct Mirroring {
+    from: Client,
+    to: Client,
+    prefix: Bytes,
+    destination_prefix: Option<Bytes>,
+    start_revision: i64,
+    txn_ops_max: usize,
+    copied: AtomicU64,
+}
+
+impl Mirroring {
+    /// Mirrors all keys under their own names.
+    pub fn new(from: Client, to: Client) -> Self {
+        Mirroring {
+            from,
+            to,
+            prefix: Bytes::new(),
+            destination_prefix: None,
+            start_revision: 0,
+            txn_ops_max: 128,
+            copied: AtomicU64::new(0),
+        }
+    }
+
+    /// Mirrors only the keys with this prefix.
+    pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
+        self.prefix = prefix.into();
+        self
+    }
+
+    /// Replaces the [prefix](Self::prefix) in the destination. It may be empty.
+    pub fn destination_prefix(mut self, prefix: impl Into<Bytes>) -> Self {
+        self.destination_prefix = Some(prefix.into());
+        self
+    }
+
+    /// If positive, skips the initial copy and mirrors the changes from this revision on.
+    pub fn start_revision(mut self, revision: i64) -> Self {
+        self.start_revision = revision;
+        self
+    }
+
+    /// The destination's limit on operations per transaction, 128 by default. A larger revision is split.
+    pub fn max_txn_ops(mut self, ops: usize) -> Self {
+        self.txn_ops_max = ops;
+        self
+    }
+
+    /// The number of puts and deletes that the destination has acknowledged.
+    pub fn copied(&self) -> u64 {
+        self.copied.load(Relaxed)
+    }
+
+    /// Mirrors until the future is dropped.
+    ///
+    /// # Errors
+    /// A request or the watch fails.
+    pub async fn run(&self) -> Result<Infallible, Error> {
+        let start = if self.start_revision > 0 { self.start_revision } else { self.copy_all().await? + 1 };
+        let (key, _) = self.range();
+        let options = WatchOptions::new().start_revision(start);
+        let options = if self.prefix.is_empty() { options.from_key() } else { options.prefix() };
+        let mut watch = self.from.watch(key, options).await?;
+        while let Some(batch) = watch.next().await {
+            let events = batch.map_err(Error::Watch)?.events;
+            // Apply each revision atomically, unless it exceeds the destination's transaction limits.
+            for revision in events.chunk_by(|one, next| one.kv.mod_revision == next.kv.mod_revision) {
+                self.apply(revision.iter().map(|event| self.operation(event)).collect()).await?;
+            }
+        }
+        Err(Error::WatchEnded)
+    }
+
+    /// Copies all existing keys at a single revision, and returns that revision.
+    async fn copy_all(&self) -> Result<i64, Error> {
+        let (mut key, range_end) = self.range();
+        let mut revision = 0;
+        loop {
+            let request = RangeRequest {
+                key: key.clone(),
+                range_end: range_end.clone(),
+                limit: PAGE_KEYS,
+                revision,
+                ..Default::default()
+            };
+            let page = self.from.kv().range(request).await?;
+            if revision == 0 {
+                revision = page.header.as_ref().map_or(0, |header| header.revision);
+            }
+            let Some(last) = page.kvs.last() else { return Ok(revision) };
+            key = successor(&last.key);
+            self.apply(page.kvs.iter().map(|kv| put(self.renamed(&kv.key), kv.value.to_vec())).collect()).await?;
+            if !page.more {
+                return Ok(revision);
+            }
+        }
+    }
+
+    /// The key range to mirror.
+    fn range(&self) -> (Bytes, Bytes) {
+        Span::Prefix.bounds(self.prefix.clone())
+    }
+
+    fn renamed(&self, key: &[u8]) -> Vec<u8> {
+        let rest = key.strip_prefix(&self.prefix[..]).unwrap_or(key);
+        [self.destination_prefix.as_ref().unwrap_or(&self.prefix), rest].concat()
+    }
+
+    fn operation(&self, event: &Event) -> RequestOp {
+        let key = self.renamed(&event.kv.key);
+        match event.kind {
+            EventKind::Put => put(key, event.kv.value.to_vec()),
+            EventKind::Delete => {
+                let delete = DeleteRangeRequest { key: key.into(), ..Default::default() };
+                RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
+            }
+        }
+    }
+
+    async fn apply(&self, operations: Vec<RequestOp>) -> Result<(), Error> {
+        let mut operations = operations.into_iter().peekable();
+        while operations.peek().is_some() {
+            let success = next_batch(&mut operations, self.txn_ops_max);
+            let count = success.len() as u64;
+            // A put that just fits the request limit is too large inside a transaction.
+            if let [RequestOp { request: Some(Request::RequestPut(put)) }] = &success[..] {
+                self.to.kv().put(put.clone()).await?;
+            } else {
+                self.to.kv().txn(TxnRequest { success, ..Default::default() }).await?;
+            }
+            self.copied.fetch_add(count, Relaxed);
+        }
+        Ok(())
+    }
+}
+
+/// Takes the operations for the next transaction: always at least one, whatever its size.
+fn next_batch(operations: &mut Peekable<impl Iterator<Item = RequestOp>>, ops_max: usize) -> Vec<RequestOp> {
+    let mut batch: Vec<RequestOp> = operations.next().into_iter().collect();
+    let mut bytes = batch.iter().map(bytes_in_txn).sum::<usize>();
+    while let Some(next) =
+        operations.next_if(|next| batch.len() < ops_max && bytes + bytes_in_txn(next) <= TXN_BYTES_MAX)
+    {
+        bytes += bytes_in_txn(&next);
+        batch.push(next);
+    }
+    batch
+}
+
+/// Encoded size, including the field tag and length prefix.
+fn bytes_in_txn(operation: &RequestOp) -> usize {
+    let length = operation.encoded_len();
+    1 + prost::length_delimiter_len(length) + length
+}
+
+fn put(key: Vec<u8>, value: Vec<u8>) -> RequestOp {
+    put_op(PutRequest { key: key.into(), value: value.into(), ..Default::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transactions_are_split_at_the_destination_limits() {
+        let batches = |kib: &[usize], ops_max| {
+            let mut operations = kib.iter().map(|&kib| put(b"key".to_vec(), vec![0; kib << 10])).peekable();
+            let batches =
+                std::iter::from_fn(|| Some(next_batch(&mut operations, ops_max)).filter(|batch| !batch.is_empty()));
+            batches.map(|batch| batch.len()).collect::<Vec<_>>()
+        };
+        assert_eq!(batches(&[1; 5], 2), [2, 2, 1]);
+        assert_eq!(batches(&[1; 2], 0), [1, 1]);
+        assert_eq!(batches(&[500, 500, 500, 500], 128), [3, 1]);
+        assert_eq!(batches(&[1535, 1, 1600, 1], 128), [1, 1, 1, 1]);
+    }
+}
