@@ -139,7 +139,8 @@ impl Plan {
     /// Adds operations on named keyspaces, and leaves the faults as they are.
     pub fn add_operations(&mut self) {
         // A replacement may drain its member, and two drains at once would leave too few members.
-        let steps = self.steps.iter_mut().filter(|step| step.fault != Fault::Replace);
+        // A burst requires unbroken streams, and those end when their replica moves.
+        let steps = self.steps.iter_mut().filter(|step| !matches!(step.fault, Fault::Replace | Fault::Burst));
         steps.zip(OPERATIONS.iter().cycle()).for_each(|(step, operation)| step.operation = *operation);
     }
 }
