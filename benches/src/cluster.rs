@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_testkit::relay::{Delay, Relay};
-use quorate_testkit::{Member, Process, free_address};
+use quorate_testkit::{Process, ProcessCluster, free_address};
 
 use crate::tls::{self, Credentials};
 
@@ -60,21 +60,11 @@ impl System {
         text.lines().next().unwrap_or_default().to_owned()
     }
 
-    /// Starts one member that advertises `peer_url`. It listens for peers and clients with the scheme of that URL.
-    pub fn start(&self, member: &Member, peer_url: &str, flags: &[String]) -> Result<Process> {
-        let (scheme, _) = peer_url.split_once("://").context("the peer URL has no scheme")?;
-        let client_url = format!("{scheme}://127.0.0.1:{}", member.client_port);
+    /// The command to which a member's flags are added.
+    pub fn command(&self, flags: &[String]) -> Command {
         let mut command = Command::new(&self.binary);
         command.args(&self.args).args(["--initial-cluster-token", "bench", "--log-level", "error"]).args(flags);
-        command.args([
-            format!("--name={}", member.name),
-            format!("--data-dir={}", member.data_dir.display()),
-            format!("--listen-client-urls={client_url}"),
-            format!("--advertise-client-urls={client_url}"),
-            format!("--listen-peer-urls={scheme}://127.0.0.1:{}", member.peer_port),
-            format!("--initial-advertise-peer-urls={peer_url}"),
-        ]);
-        Process::start(command, member.log_path())
+        command
     }
 }
 
@@ -117,9 +107,8 @@ pub enum Network {
 
 /// A running cluster. Dropping it kills the members; their data stays in the directory.
 pub struct Cluster {
-    members: Vec<Process>,
+    members: ProcessCluster,
     client_ports: Vec<u16>,
-    data_dirs: Vec<PathBuf>,
     _relays: Vec<Relay>,
     /// What clients need to connect, if the cluster uses TLS.
     pub credentials: Option<Credentials>,
@@ -137,44 +126,42 @@ impl Cluster {
     /// Like [`Cluster::start`], with `size` members on `network`.
     pub fn start_with(system: &System, dir: &Path, size: usize, network: Network) -> Result<Cluster> {
         std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
-        let members: Vec<_> = (0..size).map(|index| Member::new(dir, &format!("m{index}"))).collect::<Result<_>>()?;
-        let (credentials, mut flags) = if network == Network::Tls {
+        let (credentials, flags) = if network == Network::Tls {
             tls::generate(dir).map(|(credentials, flags)| (Some(credentials), flags))?
         } else {
             (None, Vec::new())
         };
         let scheme = if credentials.is_some() { "https" } else { "http" };
         let mut relays = Vec::new();
-        let mut peer_urls = Vec::new();
-        for member in &members {
-            let mut address = format!("127.0.0.1:{}", member.peer_port);
+        let mut members = ProcessCluster::in_dir(dir);
+        for _ in 0..size {
+            let member = members.add_on_loopback()?;
+            member.client.scheme = scheme;
+            member.peer.scheme = scheme;
             if let Network::Delayed(round_trip) = network {
-                let relay;
-                (relay, address) = delay(address, round_trip)?;
+                let (relay, address) = delay(member.peer.address.clone(), round_trip)?;
+                member.relay_target = Some(relay.target().to_owned());
+                member.peer.address = address;
                 relays.push(relay);
             }
-            peer_urls.push(format!("{scheme}://{address}"));
         }
-        let peers: Vec<_> = members.iter().zip(&peer_urls).map(|(it, url)| format!("{}={url}", it.name)).collect();
-        flags.push(format!("--initial-cluster={}", peers.join(",")));
-        let processes = members.iter().zip(&peer_urls).map(|(member, url)| system.start(member, url, &flags));
-        Ok(Cluster {
-            members: processes.collect::<Result<_>>()?,
-            client_ports: members.iter().map(|member| member.client_port).collect(),
-            data_dirs: members.into_iter().map(|member| member.data_dir).collect(),
-            _relays: relays,
-            credentials,
-        })
+        members.bootstrap(|| system.command(&flags))?;
+        let client_ports = members.members().map(|member| member.client.port()).collect();
+        Ok(Cluster { members, client_ports, _relays: relays, credentials })
+    }
+
+    fn processes(&self) -> impl Iterator<Item = &Process> {
+        (0..self.members.len()).map(|member| self.members.process(member))
     }
 
     /// Kills every member with SIGKILL and starts it again. Does not wait for the members to become ready.
     pub fn restart(&mut self) {
-        self.members.iter_mut().for_each(Process::restart);
+        (0..self.members.len()).for_each(|member| self.members.run_again(member));
     }
 
     /// The members' data directories.
-    pub fn data_dirs(&self) -> &[PathBuf] {
-        &self.data_dirs
+    pub fn data_dirs(&self) -> Vec<PathBuf> {
+        self.members.members().map(|member| member.data_dir.clone()).collect()
     }
 
     /// Ports of the members' client listeners on 127.0.0.1.
@@ -184,7 +171,7 @@ impl Cluster {
 
     /// The members' process IDs.
     pub fn pids(&self) -> impl Iterator<Item = u32> {
-        self.members.iter().map(Process::id)
+        self.processes().map(Process::id)
     }
 
     /// Checks that all members are still running.
@@ -192,12 +179,12 @@ impl Cluster {
     /// # Errors
     /// If a member has exited.
     pub fn check_alive(&self) -> Result<()> {
-        self.members.iter().try_for_each(Process::check_running)
+        self.processes().try_for_each(Process::check_running)
     }
 
     /// Returns the total CPU time of all members, with a resolution of 10 ms.
     pub fn cpu_time(&self) -> Result<CpuTime> {
-        CpuTime::of(self.members.iter().map(Process::id))
+        CpuTime::of(self.pids())
     }
 
     /// Resident memory of one member, in bytes.
@@ -205,13 +192,13 @@ impl Cluster {
     /// # Errors
     /// If the member has exited.
     pub fn rss_bytes(&self, member: usize) -> Result<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.members[member].id()))?;
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.members.pid(member)))?;
         Ok(status_kib(&status, "VmRSS:").context("/proc/PID/status has no VmRSS")? * 1024)
     }
 
     /// Peak resident memory of the largest member so far, in bytes.
     pub fn peak_rss_bytes(&self) -> Result<u64> {
-        self.members.iter().try_fold(0, |peak, member| Ok(peak_rss_bytes(member)?.max(peak)))
+        self.processes().try_fold(0, |peak, member| Ok(peak_rss_bytes(member)?.max(peak)))
     }
 }
 

@@ -1,11 +1,11 @@
-//! A cluster that uses TLS with its own CA.
+//! A [`ProcessCluster`] that uses TLS with its own CA.
 //!
 //! Unlike in [`crate::cluster`], each member has its own flags, which a test may change between restarts. Tests connect
 //! with etcdctl or `quorate-client`, which handle TLS themselves.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -16,26 +16,13 @@ use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, StatusRequest,
 };
-use quorate_testkit::{Process, Server, free_address, log_tail, read_log};
+use quorate_testkit::{ProcessCluster, Server, free_address};
 use quorate_tls::testing::{Ca, Identity, IdentityFiles};
-use tempfile::TempDir;
 
 use crate::cluster::WAIT_TIMEOUT;
 use crate::tools::{Etcdctl, scratch_dir};
 
-/// One member.
-#[derive(Debug)]
-struct Member {
-    client: String,
-    peer: String,
-    metrics: String,
-    /// The scheme of its peer URL.
-    scheme: &'static str,
-    flags: Vec<String>,
-    process: Option<Process>,
-}
-
-/// A TLS cluster. Dropping it kills the processes and, if the test failed, prints the tail of each log.
+/// A TLS cluster.
 pub struct SecureCluster {
     /// The CA that signs all valid certificates.
     pub ca: Ca,
@@ -45,8 +32,10 @@ pub struct SecureCluster {
     /// Whether the test passes the bootstrap flags itself.
     omits_initial_cluster: bool,
     ca_is_system_wide: bool,
-    members: Vec<Member>,
-    dir: TempDir,
+    /// The extra flags of each member.
+    flags: Vec<Vec<String>>,
+    metrics_addresses: Vec<String>,
+    processes: ProcessCluster,
 }
 
 impl SecureCluster {
@@ -67,22 +56,25 @@ impl SecureCluster {
         let dir = scratch_dir().expect("a directory");
         let ca = Ca::new("test authority");
         ca.write(dir.path(), "ca");
-        let members = (0..nodes).map(|index| {
-            let client = free_address();
-            let peer = free_address();
-            let metrics = free_address();
-            let is_path = peer_scheme.starts_with("unix");
-            let peer = if is_path { dir.path().join(format!("p{index}")).display().to_string() } else { peer };
-            Member { client, peer, metrics, scheme: peer_scheme, flags: Vec::new(), process: None }
-        });
+        let mut processes = ProcessCluster::new(dir);
+        for index in 0..nodes {
+            let socket = processes.dir().join(format!("p{index}"));
+            let member = processes.add_on_loopback().expect("free ports");
+            member.client.scheme = "https";
+            member.peer.scheme = peer_scheme;
+            if peer_scheme.starts_with("unix") {
+                member.peer.address = socket.display().to_string();
+            }
+        }
         SecureCluster {
             ca,
             server,
             omits_listen_client_urls: false,
             omits_initial_cluster: false,
             ca_is_system_wide: false,
-            members: members.collect(),
-            dir,
+            flags: vec![Vec::new(); nodes],
+            metrics_addresses: (0..nodes).map(|_| free_address()).collect(),
+            processes,
         }
     }
 
@@ -155,7 +147,7 @@ impl SecureCluster {
     pub async fn wait_leader(&self) -> usize {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            for member in (0..self.len()).filter(|&member| self.members[member].process.is_some()) {
+            for member in self.running() {
                 let client = self.connect(vec![self.endpoint(member)], Some(("root", "secret"))).await;
                 let status = client.with_timeout(Duration::from_secs(2)).maintenance().status(StatusRequest {}).await;
                 if let Ok(status) = status
@@ -175,7 +167,7 @@ impl SecureCluster {
     /// # Panics
     /// On timeout.
     pub async fn connect_to_survivor(&self) -> Client {
-        let member = self.members.iter().position(|member| member.process.is_some()).expect("a running member");
+        let member = self.running()[0];
         self.wait_healthy(member);
         self.connect(vec![self.endpoint(member)], Some(("root", "secret"))).await
     }
@@ -185,22 +177,7 @@ impl SecureCluster {
         self.server.is_quorate()
     }
 
-    /// The number of members.
-    pub fn len(&self) -> usize {
-        self.members.len()
-    }
-
-    /// Whether the cluster has no members.
-    pub fn is_empty(&self) -> bool {
-        self.members.is_empty()
-    }
-
-    /// Certificates, data and logs.
-    pub fn dir(&self) -> &Path {
-        self.dir.path()
-    }
-
-    /// The path of a file in [`dir`](Self::dir), as a string.
+    /// The path of a file in [`dir`](ProcessCluster::dir), as a string.
     pub fn file(&self, name: &str) -> String {
         self.dir().join(name).display().to_string()
     }
@@ -212,7 +189,7 @@ impl SecureCluster {
 
     /// Replaces a member's extra flags.
     pub fn set_flags(&mut self, member: usize, flags: &[&str]) {
-        self.members[member].flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+        self.flags[member] = flags.iter().map(|&flag| flag.to_owned()).collect();
     }
 
     /// Omits the default `--listen-client-urls`, so that the test can pass its own.
@@ -247,32 +224,17 @@ impl SecureCluster {
 
     /// A member's client address, as `host:port`.
     pub fn client_address(&self, member: usize) -> &str {
-        &self.members[member].client
-    }
-
-    /// A member's client URL.
-    pub fn endpoint(&self, member: usize) -> String {
-        format!("https://{}", self.members[member].client)
+        &self.member(member).client.address
     }
 
     /// A member's peer address: `host:port` or a socket path.
     pub fn peer_address(&self, member: usize) -> &str {
-        &self.members[member].peer
-    }
-
-    /// A member's peer URL.
-    pub fn peer_url(&self, member: usize) -> String {
-        format!("{}://{}", self.members[member].scheme, self.members[member].peer)
+        &self.member(member).peer.address
     }
 
     /// Changes the scheme of a member's peer URL from its next start.
     pub fn set_peer_scheme(&mut self, member: usize, scheme: &'static str) {
-        self.members[member].scheme = scheme;
-    }
-
-    /// The client URLs of all members.
-    pub fn endpoints(&self) -> Vec<String> {
-        (0..self.len()).map(|member| self.endpoint(member)).collect()
+        self.member_mut(member).peer.scheme = scheme;
     }
 
     /// Starts a member's process.
@@ -280,29 +242,23 @@ impl SecureCluster {
     /// # Panics
     /// When the member is already running or cannot be started.
     pub fn spawn(&mut self, member: usize) {
-        assert!(self.members[member].process.is_none(), "m{member} is already running");
-        let all: Vec<_> = (0..self.len()).map(|i| format!("m{i}={}", self.peer_url(i))).collect();
-        let Member { client, peer, metrics, scheme, flags, .. } = &self.members[member];
+        let mut standard_flags = self.member(member).flags();
+        if self.omits_listen_client_urls {
+            standard_flags.retain(|flag| !flag.starts_with("--listen-client-urls="));
+        }
         let mut command = self.server.command();
         command
-            .args(["--name", &format!("m{member}")])
-            .args(["--data-dir", &self.file(&format!("m{member}"))])
-            .args(["--advertise-client-urls", &format!("https://{client}")])
-            .args(["--listen-peer-urls", &format!("{scheme}://{peer}")])
-            .args(["--initial-advertise-peer-urls", &format!("{scheme}://{peer}")])
-            .args(["--listen-metrics-urls", &format!("http://{metrics}")])
+            .args(standard_flags)
+            .args(["--listen-metrics-urls", &format!("http://{}", self.metrics_addresses[member])])
             .args(["--initial-cluster-token", "secure"])
-            .args(flags);
+            .args(&self.flags[member]);
         if self.ca_is_system_wide {
             command.env("SSL_CERT_FILE", self.file("ca.pem")).env_remove("SSL_CERT_DIR");
         }
-        if !self.omits_listen_client_urls {
-            command.args(["--listen-client-urls", &format!("https://{client}")]);
-        }
         if !self.omits_initial_cluster {
-            command.args(["--initial-cluster", &all.join(",")]);
+            command.arg(self.initial_cluster_flag(0..self.len()));
         }
-        self.members[member].process = Some(Process::start(command, self.log_path(member)).expect("a process"));
+        self.processes.run(member, command).expect("a process");
     }
 
     /// Starts all members.
@@ -310,30 +266,13 @@ impl SecureCluster {
         (0..self.len()).for_each(|member| self.spawn(member));
     }
 
-    /// Kills a member with SIGKILL.
-    ///
-    /// # Panics
-    /// When the member is not running.
-    pub fn kill9(&mut self, member: usize) {
-        self.members[member].process.take().expect("a running member").kill();
-    }
-
     /// Waits for a member to exit on its own and returns its log.
     ///
     /// # Panics
     /// On timeout.
     pub fn wait_failed_start(&mut self, member: usize) -> String {
-        self.members[member].process.take().expect("a running member").wait_exit();
+        self.expect_exit(member);
         self.log(member)
-    }
-
-    /// Returns a member's log.
-    pub fn log(&self, member: usize) -> String {
-        read_log(&self.log_path(member))
-    }
-
-    fn log_path(&self, member: usize) -> PathBuf {
-        self.dir().join(format!("m{member}.log"))
     }
 
     /// Repeats a command until it succeeds.
@@ -370,7 +309,7 @@ impl SecureCluster {
     /// On timeout, or as soon as the member has exited.
     #[track_caller]
     pub fn wait_healthy(&self, member: usize) {
-        let process = self.members[member].process.as_ref().expect("a running member");
+        let process = self.process(member);
         process.wait_until(&format!("m{member} to be healthy"), || self.http(member, "/health").is_ok());
     }
 
@@ -394,7 +333,7 @@ impl SecureCluster {
     /// # Errors
     /// When the request fails or the status is not 200.
     pub fn http(&self, member: usize, path: &str) -> Result<String> {
-        let mut stream = TcpStream::connect(&self.members[member].metrics)?;
+        let mut stream = TcpStream::connect(&self.metrics_addresses[member])?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")?;
         let mut response = String::new();
@@ -406,14 +345,17 @@ impl SecureCluster {
     }
 }
 
-impl Drop for SecureCluster {
-    fn drop(&mut self) {
-        for member in 0..self.len() {
-            // A process prints the tail of its own log when it is dropped.
-            if self.members[member].process.take().is_none() && std::thread::panicking() {
-                eprintln!("{}", log_tail(&self.log_path(member)));
-            }
-        }
+impl Deref for SecureCluster {
+    type Target = ProcessCluster;
+
+    fn deref(&self) -> &ProcessCluster {
+        &self.processes
+    }
+}
+
+impl DerefMut for SecureCluster {
+    fn deref_mut(&mut self) -> &mut ProcessCluster {
+        &mut self.processes
     }
 }
 

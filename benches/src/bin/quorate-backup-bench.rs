@@ -46,13 +46,13 @@ async fn main() -> Result<()> {
     };
 
     let server = start("24h")?;
-    let first_base = wait_for_base(member.client_port, 0).await;
+    let first_base = wait_for_base(member.client.port(), 0).await;
     let keys = args.megabytes * 1_000_000 / args.value_bytes as u64;
     let began = Instant::now();
     let mut lag_millis = 0;
-    let mut fill = std::pin::pin!(fill(member.client_port, keys, args.value_bytes));
+    let mut fill = std::pin::pin!(fill(member.client.port(), keys, args.value_bytes));
     while tokio::time::timeout(POLL_INTERVAL, &mut fill).await.ok().transpose()?.is_none() {
-        lag_millis = lag_millis.max(report(member.client_port).await?.lag_millis);
+        lag_millis = lag_millis.max(report(member.client.port()).await?.lag_millis);
     }
     let rate = keys as f64 / began.elapsed().as_secs_f64();
     println!("{keys} puts at {rate:.0} a second; the oldest write not archived was {lag_millis} ms old");
@@ -60,7 +60,7 @@ async fn main() -> Result<()> {
     restore(&binary, dir.path(), &url, "log")?;
 
     let server = start("1s")?;
-    wait_for_base(member.client_port, first_base).await;
+    wait_for_base(member.client.port(), first_base).await;
     stop(server);
     restore(&binary, dir.path(), &url, "base")
 }

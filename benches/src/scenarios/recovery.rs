@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, RangeRequest, SnapshotRequest};
-use quorate_testkit::Member;
+use quorate_testkit::{Member, Process};
 use tokio::time::{Instant, sleep};
 
 use super::figure::Figure;
@@ -57,12 +57,13 @@ pub async fn catch_up(fixture: &Fixture) -> Result<Vec<Figure>> {
     let peers = format!("--initial-cluster={}", peers.collect::<Vec<_>>().join(","));
 
     let start = Instant::now();
-    let process =
-        fixture.system.start(&learner, &learner.peer_url(), &[peers, "--initial-cluster-state=existing".to_owned()])?;
+    let mut command = fixture.system.command(&learner.flags());
+    command.args([&peers, "--initial-cluster-state=existing"]);
+    let process = Process::start(command, learner.log_path())?;
     // A learner serves only serializable reads, and rejects one at a revision that it has not applied.
     let key = fixture.data.key(fixture.data.keys - 1);
     let request = RangeRequest { key, revision, serializable: true, ..Default::default() };
-    let read = async || anyhow::Ok(Connection::open(learner.client_port).await?.kv().range(request.clone()).await?);
+    let read = async || anyhow::Ok(Connection::open(learner.client.port()).await?.kv().range(request.clone()).await?);
     while !read().await.is_ok_and(|response| response.get_ref().count == 1) {
         process.check_running()?;
         fixture.cluster.check_alive()?;

@@ -109,7 +109,13 @@ async fn a_rejected_unlock_is_retried_in_the_background() {
     let held = session.lock("l").await.unwrap();
     alarm(&client, AlarmAction::Activate).await;
     held.unlock().await.unwrap_err();
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    let rejections = || -> f64 {
+        let metrics = cluster.processes.member(0).metrics().unwrap();
+        let series =
+            metrics.lines().filter(|line| line.starts_with("grpc_server_handled") && line.contains("DataLoss"));
+        series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+    };
+    wait_until("the background cleanup has failed too", async || rejections() >= 2.0).await;
     alarm(&client, AlarmAction::Deactivate).await;
     wait_keys(&client, "l/", 0).await;
     assert!(session.is_alive());

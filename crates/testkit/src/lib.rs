@@ -1,5 +1,6 @@
-//! Helpers shared by the tests and benchmarks of all crates: programs, ports, processes and delayed links.
+//! Helpers shared by the tests and benchmarks of all crates: programs, ports, processes, clusters and delayed links.
 
+mod cluster;
 mod layers;
 mod member;
 mod ports;
@@ -8,8 +9,9 @@ mod programs;
 pub mod relay;
 mod server;
 
+pub use cluster::ProcessCluster;
 pub use layers::assert_layers;
-pub use member::Member;
+pub use member::{Member, Url};
 pub use ports::{free_address, free_port, free_port_range};
 pub use process::{Process, Signal, log_tail, read_log};
 pub use programs::{bundled, in_path, program, scratch_dir, target_dir};

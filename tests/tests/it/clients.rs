@@ -35,7 +35,7 @@ async fn the_npm_package_etcd3() {
         node.arg("--no-deprecation").arg(script("etcd3_tour.js"));
         node
     });
-    tour(command, SecureCluster::endpoint).await;
+    tour(command, |cluster, member| cluster.endpoint(member)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -153,8 +153,7 @@ async fn a_compaction_triggers_a_hash_comparison() {
     cluster.wait_serving().await;
     let diverged = id(&cluster.client(1)).await;
     let client = cluster.client(0);
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(corrupt_alarms(&client).await, [0; 0], "nothing was compacted");
+    assert_eq!(corrupt_alarms(&client).await, [0; 0], "the startup check is off");
     let revision = client.put("more", "1").await.expect("a put");
     let compaction = CompactionRequest { revision, physical: true };
     client.with_deadline(client.kv().compact(compaction)).await.expect("a compaction");

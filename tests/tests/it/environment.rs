@@ -66,7 +66,7 @@ async fn a_member_serves_and_stops_while_its_log_is_not_read() {
     let dir = tempfile::tempdir().unwrap();
     let member = Member::new(dir.path(), "m").unwrap();
     let (mut child, _unread) = start_with_blocked_log(&server, &member).await;
-    let alive = http::request(&format!("127.0.0.1:{}", member.client_port), "GET /livez").await.unwrap();
+    let alive = http::request(&format!("127.0.0.1:{}", member.client.port()), "GET /livez").await.unwrap();
     assert_eq!(alive.body, "ok\n");
     kill_process(Pid::from_child(&child.0), Signal::TERM).unwrap();
     eventually("the exit", TIMEOUT, async || child.0.try_wait().unwrap().is_some()).await;
@@ -156,7 +156,7 @@ async fn write_without_descriptors(flags: &[&str], descriptors: u64, puts: usize
     let limit = Rlimit { current: Some(descriptors), maximum: Some(descriptors) };
     prlimit(Pid::from_raw(process.id().cast_signed()), Resource::Nofile, limit).unwrap();
     let _idle: Vec<_> =
-        (0..descriptors).map(|_| TcpStream::connect(("127.0.0.1", member.client_port)).unwrap()).collect();
+        (0..descriptors).map(|_| TcpStream::connect(("127.0.0.1", member.client.port())).unwrap()).collect();
     process.wait_until("a failed accept", || process.log().contains("Too many open files"));
     for _ in 0..puts {
         client.put("key", &incompressible(600_000)).await.unwrap();

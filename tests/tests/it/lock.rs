@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_tests::client::{Client, bytes};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
+use quorate_tests::poll::eventually;
 
 const CLIENTS: usize = 8;
 /// The timeout for the whole test, including one election per kill.
@@ -126,8 +127,11 @@ async fn a_partitioned_member_does_not_release_a_lock_later() {
 
     cluster.links().heal().expect("heal the partition");
     cluster.wait_serving().await;
-    // Give the member time to clean up after the first attempt.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The cleanup after the first attempt counts as a request until it has ended. etcd has no such metric.
+    let is_idle = async || cluster.member(isolated).metrics().unwrap().contains("\nquorate_requests_open 0\n");
+    if cluster.is_quorate() {
+        eventually("the cleanup has ended", WAIT_TIMEOUT, is_idle).await;
+    }
     let held = client.get_prefix("l/").await.expect("a read").kvs;
     assert_eq!(held.len(), 1, "the cleanup released a held lock");
 }

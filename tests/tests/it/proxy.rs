@@ -283,7 +283,8 @@ async fn a_hung_member_receives_no_more_requests() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
     let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start");
-    cluster.stop((cluster.wait_leader().await + 1) % 3);
+    let follower = (cluster.wait_leader().await + 1) % 3;
+    cluster.stop(follower);
     // Each connection picks a member at random.
     let all_are_served = async || {
         for _ in 0..30 {

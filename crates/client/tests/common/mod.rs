@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Code, ConnectOptions, Error};
 use quorate_proto::etcdserverpb::StatusRequest;
-use quorate_testkit::{Member, Process, Signal, in_path, program, skip};
-use tempfile::TempDir;
+use quorate_testkit::{ProcessCluster, Signal, in_path, program, skip};
 
 /// The limit for anything that should finish promptly. Only a hang reaches it, even on an overloaded machine.
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,9 +40,9 @@ pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> b
     }
 }
 
+/// A [`ProcessCluster`] that is reached through the client under test.
 pub struct Cluster {
-    members: Vec<(Member, Process)>,
-    _directory: TempDir,
+    pub processes: ProcessCluster,
 }
 
 /// Returns the command that starts a server, or reports a skip and returns `None`.
@@ -68,12 +67,12 @@ impl Cluster {
     pub async fn start_with(size: usize, flags: &[&str]) -> Option<Cluster> {
         let words = server_command()?;
         let directory = tempfile::tempdir().unwrap();
-        let members = Member::start_cluster(directory.path(), size, || {
+        let processes = ProcessCluster::start(directory, size, || {
             let mut command = program(words[0].as_ref());
             command.args(&words[1..]).args(flags);
             command
         });
-        let cluster = Cluster { members: members.unwrap(), _directory: directory };
+        let cluster = Cluster { processes: processes.unwrap() };
         for i in 0..size {
             cluster.wait_until_ready(i).await;
         }
@@ -81,11 +80,11 @@ impl Cluster {
     }
 
     pub fn urls(&self) -> Vec<String> {
-        self.members.iter().map(|(member, _)| member.client_url()).collect()
+        self.processes.endpoints()
     }
 
     pub fn url(&self, i: usize) -> String {
-        self.members[i].0.client_url()
+        self.processes.endpoint(i)
     }
 
     pub async fn client(&self) -> Client {
@@ -98,20 +97,20 @@ impl Cluster {
 
     /// Kills a member with SIGKILL.
     pub fn kill(&mut self, i: usize) {
-        self.members[i].1.check_running().unwrap();
-        self.members[i].1.kill();
+        self.processes.process(i).check_running().unwrap();
+        self.processes.kill9(i);
     }
 
     /// Suspends or resumes a member's process. While it is suspended, its connections stay open but it does not
     /// respond.
     pub fn freeze(&self, i: usize, frozen: bool) {
-        let (_, process) = &self.members[i];
+        let process = self.processes.process(i);
         if frozen { process.pause() } else { process.signal(Signal::CONT) }
     }
 
     /// Restarts a killed member with its existing data.
     pub async fn restart(&mut self, i: usize) {
-        self.members[i].1.restart();
+        self.processes.run_again(i);
         self.wait_until_ready(i).await;
     }
 
@@ -149,7 +148,7 @@ impl Cluster {
                 Err(Error::Rejected { code: Code::InvalidArgument, .. }) => return,
                 Ok(_) | Err(_) => {}
             }
-            self.members[i].1.check_running().unwrap();
+            self.processes.process(i).check_running().unwrap();
             assert!(started.elapsed() < HANG_TIMEOUT, "member {i} not ready: {status:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -35,7 +35,7 @@ fn the_manuals_file_is_applied_once() {
     site.ok("--keyspace team-a --user root:team-secret user list");
 
     let revisions = auth();
-    let file = File::open(site.dir.path().join("cluster.yaml")).unwrap();
+    let file = File::open(site.cluster.dir().join("cluster.yaml")).unwrap();
     assert_eq!(succeeded(site.command("apply -f - --prune").stdin(file).output().unwrap()), "No changes.\n");
     site.ok("apply -f cluster.yaml --check");
     assert_eq!(auth(), revisions);
@@ -48,7 +48,7 @@ fn the_manuals_file_is_applied_once() {
 #[test]
 fn every_setting_is_set_kept_and_reset() {
     let site = Site::mutual_tls(&["--zone=z1"]);
-    let url = format!("file://{}/backup", site.dir.path().display());
+    let url = format!("file://{}/backup", site.cluster.dir().display());
     let all = format!("replicas: 1, zones: [z1], quota: 5MB, rate-limit: 8, retention: 90m, backup-url: '{url}'");
     let all = format!("{all}, leader-zone: z1, weight: 7");
     // The rate limit also applies to the requests that create these users.
@@ -208,7 +208,7 @@ fn concurrent_runs_finish_what_a_killed_one_began() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_library_takes_json_and_rechecks_a_keyspace_before_deleting_it() {
     let site = Site::plain(1);
-    let cluster = Cluster::new([site.members[0].0.client_url()], ConnectOptions::new());
+    let cluster = Cluster::new([site.cluster.endpoint(0)], ConnectOptions::new());
     let users = json!([{"name": "root", "password": "team-secret"}]);
     let keyspace = json!({"name": "a", "replicas": 1, "quota": 1 << 30, "auth": true, "users": users});
     let desired = Desired::from_json(json!({"keyspaces": [keyspace]})).unwrap();
@@ -309,7 +309,7 @@ fn files_are_read_as_windows_saves_them() {
     let utf16 = |text: &str| -> Vec<u8> {
         format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
     };
-    std::fs::create_dir(site.dir.path().join("config")).unwrap();
+    std::fs::create_dir(site.cluster.dir().join("config")).unwrap();
     site.write("config/pw", utf16("sécret\n"));
     site.write(
         "config/c.yaml",

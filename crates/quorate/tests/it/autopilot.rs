@@ -2,11 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
+use std::ops::{Deref, DerefMut};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use quorate_testkit::{Member, Process, Signal, read_log};
+use quorate_testkit::{Member, ProcessCluster, Signal};
 
 use crate::programs::QUORATE;
 
@@ -14,18 +14,32 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Four members, of which the first `size` are listed in `--join`.
 struct Cluster {
-    processes: [Option<Process>; 4],
-    members: [Member; 4],
+    processes: ProcessCluster,
     size: usize,
-    dir: tempfile::TempDir,
+}
+
+impl Deref for Cluster {
+    type Target = ProcessCluster;
+
+    fn deref(&self) -> &ProcessCluster {
+        &self.processes
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut ProcessCluster {
+        &mut self.processes
+    }
 }
 
 impl Cluster {
     /// Starts the first `size` members, and writes a key.
     fn form(size: usize, flags: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let members = [0, 1, 2, 3].map(|member| Member::new(dir.path(), &format!("n{member}")).unwrap());
-        let mut cluster = Self { processes: Default::default(), members, size, dir };
+        let mut processes = ProcessCluster::new(tempfile::tempdir().unwrap());
+        for member in 0..4 {
+            processes.add(Member::new(processes.dir(), &format!("n{member}")).unwrap());
+        }
+        let mut cluster = Self { processes, size };
         (0..size).for_each(|member| cluster.start(member, flags));
         (0..size).for_each(|member| cluster.wait_ready(member));
         cluster.wait_members(&["n0", "n1", "n2"][..size].join(" "));
@@ -33,46 +47,32 @@ impl Cluster {
         cluster
     }
 
-    fn data_dir(&self, member: usize) -> &Path {
-        &self.members[member].data_dir
-    }
-
-    fn log(&self, member: usize) -> String {
-        read_log(&self.members[member].log_path())
-    }
-
     fn start(&mut self, index: usize, flags: &[&str]) {
-        let member = &self.members[index];
-        let join: Vec<_> = self.members[..self.size].iter().map(Member::peer_url).collect();
+        let member = self.member(index);
+        let join: Vec<_> = self.members().take(self.size).map(Member::peer_url).collect();
         let mut command = Command::new(QUORATE);
         // Autopilot derives the advertised URLs.
         command.env_clear().arg("server").args(member.flags().iter().filter(|flag| !flag.contains("advertise-")));
         command.args(["--join", &join.join(","), "--cluster-size", &self.size.to_string()]).args(flags);
-        self.processes[index] = Some(Process::start(command, member.log_path()).unwrap());
-    }
-
-    fn kill(&mut self, member: usize) {
-        self.processes[member] = None;
+        self.run(index, command).unwrap();
     }
 
     fn terminate(&self, member: usize) {
-        self.processes[member].as_ref().unwrap().signal(Signal::TERM);
+        self.process(member).signal(Signal::TERM);
     }
 
     fn exit_code(&mut self, member: usize) -> Option<i32> {
-        let process = self.processes[member].take().unwrap();
-        self.wait_for("the member to exit", || process.exit_status().is_some());
-        process.wait_exit().code()
+        self.expect_exit(member).code()
     }
 
     fn cli(&self, member: usize, args: &[&str]) -> Output {
-        let endpoint = format!("--endpoints=127.0.0.1:{}", self.members[member].client_port);
+        let endpoint = format!("--endpoints=127.0.0.1:{}", self.member(member).client.port());
         Command::new(QUORATE).env_clear().args([&endpoint, "--command-timeout=30s"]).args(args).output().unwrap()
     }
 
     /// The status code, or `None` if the member does not respond.
     fn http(&self, member: usize, method: &str, path: &str) -> Option<u16> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.members[member].client_port)).ok()?;
+        let mut stream = TcpStream::connect(("127.0.0.1", self.member(member).client.port())).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         write!(stream, "{method} {path} HTTP/1.0\r\n\r\n").ok()?;
         let mut response = String::new();
@@ -94,20 +94,20 @@ impl Cluster {
     }
 
     /// The fields of `member list`, as member 0 sees them: ID, status, name, peer URL, client URL, is learner.
-    fn members(&self) -> Vec<Vec<String>> {
+    fn member_list(&self) -> Vec<Vec<String>> {
         let listed = String::from_utf8(self.cli(0, &["member", "list"]).stdout).unwrap();
         listed.lines().map(|line| line.split(", ").map(str::to_owned).collect()).collect()
     }
 
     fn id(&self, member: usize) -> String {
-        self.members().into_iter().find(|fields| fields[2] == format!("n{member}")).unwrap().remove(0)
+        self.member_list().into_iter().find(|fields| fields[2] == format!("n{member}")).unwrap().remove(0)
     }
 
     /// Waits for these members, with learners in parentheses.
     #[track_caller]
     fn wait_members(&self, expected: &str) {
         self.wait_for(expected, || {
-            let mut members = self.members();
+            let mut members = self.member_list();
             members.sort_by(|a, b| a[2].cmp(&b[2]));
             let names = members.iter().map(|m| if m[5] == "true" { format!("({})", m[2]) } else { m[2].clone() });
             names.collect::<Vec<_>>().join(" ") == expected
@@ -123,7 +123,7 @@ impl Cluster {
 fn a_member_with_an_empty_disk_rejoins_under_a_new_identity() {
     let mut cluster = Cluster::form(3, &[]);
     let old = cluster.id(2);
-    cluster.kill(2);
+    cluster.kill9(2);
     std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
     cluster.start(2, &[]);
     cluster.wait_ready(2);
@@ -136,7 +136,7 @@ fn a_member_with_an_empty_disk_rejoins_under_a_new_identity() {
 fn the_health_check_warns_of_too_few_voters() {
     let mut cluster = Cluster::form(3, &[]);
     let id = cluster.id(2);
-    cluster.kill(2);
+    cluster.kill9(2);
     cluster.wait_for("the removal", || cluster.cli(0, &["member", "remove", &id]).status.success());
     cluster.wait_for("the warning", || {
         let output = cluster.cli(0, &["check", "health"]);
@@ -151,7 +151,7 @@ fn joining_needs_the_token_and_an_operators_removal_is_final() {
     cluster.wait_for("the rejection", || cluster.log(1).contains("the join token does not match"));
     cluster.wait_members("n0");
 
-    cluster.kill(1);
+    cluster.kill9(1);
     cluster.start(1, &["--join-token=right"]);
     cluster.wait_members("n0 (n1)");
     assert!(cluster.cli(0, &["member", "remove", &cluster.id(1)]).status.success());
@@ -164,7 +164,7 @@ fn joining_needs_the_token_and_an_operators_removal_is_final() {
 #[test]
 fn status_explains_why_the_only_keyspace_is_degraded() {
     let mut cluster = Cluster::form(1, &[]);
-    cluster.kill(0);
+    cluster.kill9(0);
     cluster.size = 3;
     cluster.start(0, &[]);
     cluster.wait_for("the warning", || {
@@ -201,16 +201,16 @@ mod slow {
         let timeout = "--dead-member-timeout=5s";
         let mut cluster = Cluster::form(3, &[timeout]);
         // With a separate WAL directory, which the rejoin must clear as well.
-        let wal_dir = format!("--wal-dir={}", cluster.dir.path().join("wal").display());
+        let wal_dir = format!("--wal-dir={}", cluster.dir().join("wal").display());
         cluster.start(3, &[timeout, &wal_dir]);
         cluster.wait_members("n0 n1 n2 (n3)");
-        cluster.kill(2);
+        cluster.kill9(2);
         cluster.wait_members("n0 n1 n3");
         cluster.start(2, &[timeout]);
         cluster.wait_members("n0 n1 (n2) n3");
         assert!(cluster.data_dir(2).join("removed/IDENTITY").exists());
 
-        cluster.kill(3);
+        cluster.kill9(3);
         cluster.wait_members("n0 n1 n2");
         cluster.start(3, &[timeout, &wal_dir]);
         cluster.wait_members("n0 n1 n2 (n3)");
@@ -244,7 +244,7 @@ fn check_restart_protects_quorums_and_encrypted_data() {
     assert_fails(&cluster, &rotated[..3], "would not start again");
     assert!(check(&cluster, &rotated).status.success());
 
-    cluster.kill(0);
+    cluster.kill9(0);
     let hazard = "keyspace default would lose its quorum without n2; first bring back n0";
     assert_fails(&cluster, &["n2", "n1", "n0"], hazard);
     assert_fails(&cluster, &["n2", "--wait=1s"], hazard);

@@ -10,8 +10,8 @@ fn a_member_is_chosen_although_others_are_down() {
     site.ok("put k v");
     assert!(site.fails("snapshot save listed.db", 5).contains("one selected node, not multiple"));
 
-    let mut endpoints: Vec<_> = site.members.iter().map(|(member, _)| member.client_url()).collect();
-    endpoints.insert(0, format!("unix://{}/absent", site.dir.path().display()));
+    let mut endpoints = site.cluster.endpoints();
+    endpoints.insert(0, format!("unix://{}/absent", site.cluster.dir().display()));
     site.write("context.json", json!({ "endpoints": endpoints }).to_string());
     site.options = vec!["--context=./context.json".to_owned()];
     let keys = |file: &str| {
@@ -21,15 +21,14 @@ fn a_member_is_chosen_although_others_are_down() {
     assert!(String::from_utf8_lossy(&site.run("check restart").stderr).contains("name the members"));
     site.ok("snapshot save all.db");
     assert_eq!(keys("all.db"), 1);
-    site.members[0].1.wait_until("a leadership transfer", || site.run("move-leader m1").status.success());
+    site.cluster.process(0).wait_until("a leadership transfer", || site.run("move-leader m1").status.success());
     site.ok(&format!("--endpoints={} get k", endpoints[3]));
 
-    site.members[0].1.kill();
-    site.members[1].1.kill();
-    let survivor = &site.members[2];
-    survivor.1.wait_until("a snapshot without a quorum", || {
+    site.cluster.process(0).kill();
+    site.cluster.process(1).kill();
+    site.cluster.process(2).wait_until("a snapshot without a quorum", || {
         let output = site.run("snapshot save last.db --command-timeout=1s");
-        let warning = format!("using {}, which may lack recent writes", survivor.0.client_url());
+        let warning = format!("using {}, which may lack recent writes", site.cluster.endpoint(2));
         output.status.success() && String::from_utf8_lossy(&output.stderr).contains(&warning)
     });
     assert_eq!(keys("last.db"), 1);

@@ -23,7 +23,7 @@ fn a_learner_accepts_no_client_until_authentication_is_on() {
     let mut site = Site::mutual_tls(&flags);
     site.ok("put k v");
     let url = site.start_with_tls(&[flags.as_slice(), &["--enable-auth"]].concat());
-    let learner = &site.members[1].1;
+    let learner = site.cluster.process(1);
     learner.wait_until("the learner to wait", || learner.log().contains("waiting for a voter to enable"));
     let mut at_learner = site.options.clone();
     at_learner[0] = format!("--endpoints={url}");

@@ -15,7 +15,7 @@ fn report(site: &Site, line: &str) -> (Option<i32>, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn an_alarm_in_a_named_keyspace_is_critical() {
     let site = Site::plain(1);
-    let url = site.members[0].0.client_url();
+    let url = site.cluster.endpoint(0);
     for (keyspace, alarm) in [("full", AlarmType::Nospace), ("split", AlarmType::Corrupt)] {
         site.ok(&format!("keyspace create {keyspace}"));
         let options = ConnectOptions::new().keyspace(keyspace).timeout(std::time::Duration::from_secs(60));
@@ -41,8 +41,8 @@ fn a_user_without_a_role_learns_of_problems_but_not_of_names() {
     let site = Site::mutual_tls(&["--client-cert-auth"]);
     site.ok("keyspace create team-a --quota 1MiB");
     let put = format!("--keyspace team-a put key {}", "x".repeat(100_000));
-    site.members[0].1.wait_until("a full keyspace", || !site.run(&put).status.success());
-    site.members[0].1.wait_until("the alarm", || site.ok("keyspace status team-a").contains("alarm NOSPACE"));
+    site.cluster.process(0).wait_until("a full keyspace", || !site.run(&put).status.success());
+    site.cluster.process(0).wait_until("the alarm", || site.ok("keyspace status team-a").contains("alarm NOSPACE"));
     for line in ["user add root --no-password", "user add admin --no-password", "auth enable"] {
         site.ok(line);
     }

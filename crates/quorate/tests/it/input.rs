@@ -93,7 +93,7 @@ fn log_format_selects_the_json_keys() {
         [("etcd", r#"{"level":"info","ts":""#, r#""msg":"#), ("json", r#"{"timestamp":""#, r#""message":"#)]
     {
         let server = Etcd::start(&[quorate_server(), vec![format!("--log-format={format}")]].concat());
-        let log = server.process.log();
+        let log = server.cluster.log(0);
         assert!(log.lines().any(|line| line.starts_with(start) && line.contains(message)), "{log}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_testkit::{Member, Process, program};
+use quorate_testkit::{Member, Process, Url, program};
 
 use crate::programs::{QUORATE, is_healthy};
 
@@ -58,12 +58,14 @@ fn memory_is_locked_or_startup_fails_with_a_reason() {
 fn a_port_is_shared_only_if_all_servers_set_reuse_port() {
     let first = Server::start(&["--socket-reuse-port"]);
     assert_eq!(first.failure(), None);
-    let ports = (first.member.client_port, first.member.peer_port);
-    let same_ports = |member: &mut Member| (member.client_port, member.peer_port) = ports;
+    let same_ports = |member: &mut Member| {
+        member.client = first.member.client.clone();
+        member.peer = first.member.peer.clone();
+    };
     // Without the flag, a server cannot bind the shared ports.
     Server::start_on(same_ports, &[]).process.wait_exit();
     let second = Server::start_on(same_ports, &["--socket-reuse-port"]);
-    second.process.wait_until("a second listener", || listeners(ports.0) >= 2);
+    second.process.wait_until("a second listener", || listeners(first.member.client.port()) >= 2);
     drop(first);
     assert_eq!(second.failure(), None);
 }
@@ -86,7 +88,7 @@ fn clients_connect_over_a_unix_socket() {
     let socket = format!("unix://{}", dir.path().join("q.sock").display());
     let port = quorate_testkit::free_port().unwrap();
     let listen = format!("--listen-client-urls=http://127.0.0.1:{port},{socket}");
-    let server = Server::start_on(|member| member.client_port = port, &[&listen]);
+    let server = Server::start_on(|member| member.client = Url::loopback(port), &[&listen]);
     assert_eq!(server.failure(), None);
     let run = |args: &[&str]| {
         let output = Command::new(QUORATE).args(["--endpoints", &socket]).args(args).env_clear().output().unwrap();
@@ -110,7 +112,7 @@ fn a_data_directory_created_by_auto_tls_is_private() {
 #[test]
 fn a_port_in_use_is_reported_and_nothing_is_written() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let server = Server::start_on(|member| member.peer_port = taken.local_addr().unwrap().port(), &[]);
+    let server = Server::start_on(|member| member.peer = Url::loopback(taken.local_addr().unwrap().port()), &[]);
     let error = server.failure().expect("startup fails");
     assert!(error.contains("cannot listen for peers on") && error.contains("another process listens there"), "{error}");
     let data = &server.member.data_dir;

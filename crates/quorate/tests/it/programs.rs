@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub use quorate_testkit::skip;
-use quorate_testkit::{Member, Process, in_path, program};
-use tempfile::TempDir;
+use quorate_testkit::{Member, ProcessCluster, in_path, program};
 
 /// The binary under test.
 pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
@@ -77,38 +76,35 @@ pub fn is_healthy(member: &Member) -> bool {
 
 /// A single-member server, killed on drop.
 pub struct Etcd {
-    pub process: Process,
-    member: Member,
-    dir: TempDir,
+    pub cluster: ProcessCluster,
 }
 
 impl Etcd {
     /// Starts a server and waits until it is healthy.
     pub fn start(server: &[String]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let members = Member::start_cluster(dir.path(), 1, || {
+        let cluster = ProcessCluster::start(dir, 1, || {
             let mut command = program(server[0].as_ref());
             command.args(&server[1..]);
             command
         });
-        let (member, process) = members.unwrap().remove(0);
-        let server = Etcd { process, member, dir };
-        server.process.wait_until("a healthy server", || is_healthy(&server.member));
-        server
+        let cluster = cluster.unwrap();
+        cluster.process(0).wait_until("a healthy server", || is_healthy(cluster.member(0)));
+        Etcd { cluster }
     }
 
     /// A temporary directory that is removed with the server.
     pub fn dir(&self) -> &Path {
-        self.dir.path()
+        self.cluster.dir()
     }
 
     /// The client address.
     pub fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.member.client_port)
+        self.cluster.member(0).client.address.clone()
     }
 
     /// The peer address.
     pub fn peer(&self) -> String {
-        format!("127.0.0.1:{}", self.member.peer_port)
+        self.cluster.member(0).peer.address.clone()
     }
 }

@@ -37,14 +37,14 @@ fn socket_activation_and_watchdog_notifications_work() {
     let member = Member::new(dir.path(), "default").unwrap();
     let mut command = program("python3".as_ref());
     command
-        .args(["-c", LAUNCHER, &member.client_port.to_string(), QUORATE, "server", "--storage-engine", "memory"])
+        .args(["-c", LAUNCHER, &member.client.port().to_string(), QUORATE, "server", "--storage-engine", "memory"])
         .args(member.flags())
         .arg(format!("--initial-cluster=default={}", member.peer_url()))
         .env("NOTIFY_SOCKET", dir.path().join("notify"))
         .env("WATCHDOG_USEC", "500000");
     let process = Process::start(command, member.log_path()).unwrap();
     // The socket is listening before the server starts, so connections wait in its backlog.
-    process.wait_until("the socket", || TcpStream::connect(("127.0.0.1", member.client_port)).is_ok());
+    process.wait_until("the socket", || TcpStream::connect(("127.0.0.1", member.client.port())).is_ok());
     let starting = "EXTEND_TIMEOUT_USEC=30000000\nWATCHDOG=1";
     let mut expected = vec![starting, "READY=1", "WATCHDOG=1", "WATCHDOG=1", "STOPPING=1"];
     let mut is_terminated = false;

@@ -3,17 +3,15 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use quorate_testkit::{Member, Process};
-use tempfile::TempDir;
+use quorate_testkit::ProcessCluster;
 
 use crate::programs::QUORATE;
 
 /// A working directory with password files, and optionally members.
 pub struct Site {
-    pub members: Vec<(Member, Process)>,
+    pub cluster: ProcessCluster,
     /// The global options of every command.
     pub options: Vec<String>,
-    pub dir: TempDir,
 }
 
 impl Site {
@@ -21,7 +19,7 @@ impl Site {
     pub fn offline() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let options = vec![format!("--endpoints=unix://{}/absent", dir.path().display())];
-        let site = Self { members: Vec::new(), options, dir };
+        let site = Self { cluster: ProcessCluster::new(dir), options };
         site.write("root.password", "root-secret\n");
         site.write("team-a.password", "\u{feff}team-secret\r\n");
         site
@@ -29,8 +27,12 @@ impl Site {
 
     pub fn plain(size: usize) -> Self {
         let mut site = Self::offline();
-        site.members = Member::start_cluster(site.dir.path(), size, || site.server()).unwrap();
-        let urls: Vec<_> = site.members.iter().map(|(member, _)| member.client_url()).collect();
+        for _ in 0..size {
+            site.cluster.add_on_loopback().unwrap();
+        }
+        let dir = site.cluster.dir().to_owned();
+        site.cluster.bootstrap(|| Self::server(&dir)).unwrap();
+        let urls = site.cluster.endpoints();
         site.ready(vec![format!("--endpoints={}", urls.join(","))])
     }
 
@@ -48,38 +50,37 @@ impl Site {
 
     /// Starts another member and returns its client URL. In `flags`, `FIRST` stands for the first member's peer URL.
     pub fn start_with_tls(&mut self, flags: &[&str]) -> String {
-        let member = Member::new(self.dir.path(), &format!("m{}", self.members.len())).unwrap();
-        let first = self.members.first().map_or(&member, |(first, _)| first).peer_url();
-        let url = member.client_url().replace("http:", "https:");
-        let mut server = self.server();
-        server.args(member.flags().map(|flag| flag.replace(&member.client_url(), &url)));
+        let member = self.cluster.len();
+        self.cluster.add_on_loopback().unwrap().client.scheme = "https";
+        let first = self.cluster.peer_url(0);
+        let mut server = Self::server(self.cluster.dir());
+        server.args(self.cluster.member(member).flags());
         server.args(flags.iter().map(|flag| flag.replace("FIRST", &first)));
         server.args(["--cert-file=certs/member.crt", "--key-file=certs/member.key", "--trusted-ca-file=certs/ca.crt"]);
-        let process = Process::start(server, member.log_path()).unwrap();
-        self.members.push((member, process));
-        url
+        self.cluster.run(member, server).unwrap();
+        self.cluster.endpoint(member)
     }
 
-    fn server(&self) -> Command {
+    fn server(dir: &Path) -> Command {
         let mut command = Command::new(QUORATE);
-        command.env_clear().current_dir(self.dir.path()).arg("server");
+        command.env_clear().current_dir(dir).arg("server");
         command
     }
 
     fn ready(mut self, options: Vec<String>) -> Self {
         self.options = options;
         let is_healthy = || self.run("endpoint health --command-timeout=1s").status.success();
-        self.members[0].1.wait_until("healthy members", is_healthy);
+        self.cluster.process(0).wait_until("healthy members", is_healthy);
         self
     }
 
     pub fn write(&self, name: impl AsRef<Path>, content: impl AsRef<[u8]>) {
-        std::fs::write(self.dir.path().join(name), content).unwrap();
+        std::fs::write(self.cluster.dir().join(name), content).unwrap();
     }
 
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(QUORATE);
-        command.env_clear().env("APP_PASSWORD", "app-secret").current_dir(self.dir.path());
+        command.env_clear().env("APP_PASSWORD", "app-secret").current_dir(self.cluster.dir());
         command.args(&self.options).arg("--command-timeout=60s").args(line.split_whitespace());
         command
     }

@@ -1,13 +1,11 @@
 //! Clusters of etcd and Quorate, and `quorate migrate` between them.
 
-use std::io::Write as _;
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, GetOptions, KeyValue};
-use quorate_testkit::{Member, Process, Server};
+use quorate_testkit::{Process, ProcessCluster, Server};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{bundled, in_path, scratch_dir, skip};
 
@@ -24,9 +22,8 @@ pub fn etcd_versions() -> Option<[Server; 2]> {
 }
 
 pub struct Cluster {
-    pub members: Vec<(Member, Process)>,
     pub client: Client,
-    dir: tempfile::TempDir,
+    processes: ProcessCluster,
 }
 
 impl Cluster {
@@ -37,11 +34,10 @@ impl Cluster {
             command.args(flags);
             command
         };
-        let members = Member::start_cluster(dir.path(), size, command).unwrap();
-        let endpoints: Vec<_> = members.iter().map(|(member, _)| member.client_url()).collect();
-        let client = Client::connect(endpoints, ConnectOptions::new().timeout(TIMEOUT)).await.unwrap();
+        let processes = ProcessCluster::start(dir, size, command).unwrap();
+        let client = Client::connect(processes.endpoints(), ConnectOptions::new().timeout(TIMEOUT)).await.unwrap();
         client.get("ready", None).await.unwrap();
-        Cluster { members, client, dir }
+        Cluster { client, processes }
     }
 
     pub async fn quorate(size: usize) -> Cluster {
@@ -50,17 +46,14 @@ impl Cluster {
 
     /// The Prometheus metrics of the first member.
     pub fn metrics(&self) -> String {
-        let url = self.members[0].0.client_url();
-        let mut socket = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
-        socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-        std::io::read_to_string(socket).unwrap()
+        self.processes.member(0).metrics().unwrap()
     }
 
     pub async fn kill_leader(&self) {
-        for (member, process) in self.members.iter().cycle() {
-            let status = self.client.status(&member.client_url()).await.unwrap();
+        for member in (0..self.processes.len()).cycle() {
+            let status = self.client.status(&self.processes.endpoint(member)).await.unwrap();
             if status.header.unwrap().member_id == status.leader {
-                return process.kill();
+                return self.processes.process(member).kill();
             }
         }
     }
@@ -74,7 +67,7 @@ pub struct Migrate {
 
 impl Migrate {
     pub fn new(source: &Cluster, target: &Cluster) -> Migrate {
-        Migrate::between(&source.client.endpoints(), &target.client.endpoints(), target.dir.path())
+        Migrate::between(&source.client.endpoints(), &target.client.endpoints(), target.processes.dir())
     }
 
     pub fn between(source: &[String], target: &[String], dir: &Path) -> Migrate {

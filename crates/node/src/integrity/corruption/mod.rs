@@ -245,6 +245,8 @@ mod tests {
         let hashing = HashRunner::new(Arc::new(OsEnv::new()), Arc::new(store), Permits::new(1));
         let schedule = Schedule { interval: Duration::ZERO, compaction_interval: Duration::from_secs(1) };
         let mut checks = CorruptionChecks::new(Weak::new(), hashing, schedule);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(checks.due(), None, "nothing was compacted");
         checks.idle_after(Duration::from_secs(10));
         let mut writer = checks.hashing.store().writer();
         writer.commit(Delta { compacted: Some(Revision::INITIAL), ..Delta::default() }, Applied::default());
