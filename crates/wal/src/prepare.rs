@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 /// The background task that preallocates and recycles segments, returned by [`Wal::open`](crate::Wal::open). It does
-/// blocking IO inline in 1 MiB steps, spawns no tasks and needs no timer.
+/// blocking IO inline in small steps, spawns no tasks and needs no timer.
 pub struct Preparer {
     shared: Arc<Shared>,
 }

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Files are zero-filled in steps of this size, so that no write waits for a whole segment.
-const ZERO_STEP_BYTES: u64 = 1 << 20;
+/// Files are zero-filled in steps of this size, because a write of any group can wait behind one.
+const ZERO_STEP_BYTES: u64 = 256 << 10;
 /// Linux caches the file in units of these writes, and counts a whole unit as written whenever a batch touches it.
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 

@@ -86,7 +86,8 @@ impl Census {
 
     fn divide(&self) {
         let busy = || self.meters.iter().filter(|meter| meter.is_busy());
-        let total = if self.meters.iter().any(Meter::is_quiet) {
+        let has_quiet = self.meters.iter().any(Meter::is_quiet);
+        let total = if has_quiet {
             Some(CONCURRENCY_PER_CORE.map(|per_core| per_core * self.cores))
         } else {
             (busy().count() > 1).then_some([self.cores.max(CONCURRENCY_MIN); 3])
@@ -96,7 +97,8 @@ impl Census {
             let Some(share) = meter.share.upgrade() else { continue };
             let concurrency =
                 total.filter(|_| meter.is_busy()).map(|lanes| lanes.map(|total| total * meter.weight / weights));
-            *share.standing.lock() = Standing { concurrency, load: meter.load };
+            let delays_quiet_neighbour = has_quiet && meter.is_busy();
+            *share.standing.lock() = Standing { concurrency, delays_quiet_neighbour, load: meter.load };
         }
     }
 }

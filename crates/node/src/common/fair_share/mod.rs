@@ -52,6 +52,7 @@ pub(crate) struct Share {
 struct Standing {
     /// The average number of steps in progress that each lane allows. `None` for any number.
     concurrency: Option<[f64; 3]>,
+    delays_quiet_neighbour: bool,
     /// The cost per second over the last minutes.
     load: f64,
 }
@@ -99,6 +100,11 @@ impl Share {
     /// Whether bulk work must now be done in steps of [`STEP_BYTES`], each in its [turn](Self::turn).
     pub fn is_paced(&self) -> bool {
         self.standing().concurrency.is_some()
+    }
+
+    /// Whether this keyspace is busy, and another is quiet.
+    pub fn delays_quiet_neighbour(&self) -> bool {
+        self.standing().delays_quiet_neighbour
     }
 
     /// Waits until the next step may start. Hold the result until the step has ended. Cancel-safe.

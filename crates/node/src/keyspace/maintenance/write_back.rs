@@ -3,8 +3,10 @@
 use super::MaintenanceOptions;
 use super::space_monitor::SpaceMonitor;
 use crate::common::config::FsyncObserver;
+use crate::common::fair_share::STEP_BYTES;
 use crate::keyspace::GroupState;
 use crate::raft::last_of;
+use quorate_storage::engine::with_small_syncs;
 use quorate_storage::{Progress, StorageError, Store};
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +94,7 @@ impl WriteBack {
             return Ok(());
         }
         loop {
-            let report = self.store.write_back(WRITE_BACK_BYTES)?;
+            let report = self.share_disk(|| self.store.write_back(WRITE_BACK_BYTES))?;
             // Update the quota now. Otherwise these bytes would go uncounted until the next check, which may wait for a
             // flush.
             space.update_engine_bytes()?;
@@ -127,6 +129,15 @@ impl WriteBack {
         Ok(true)
     }
 
+    /// Runs a write to the engine. A quiet keyspace's WAL fsyncs queue behind its fsyncs, so beside one those are small,
+    /// unless that is too slow: a full buffer holds up committed entries.
+    fn share_disk<T>(&self, write: impl FnOnce() -> T) -> T {
+        let yields = self.unflushed_bytes + self.store.write_buffer_bytes() > STEP_BYTES
+            && !self.store.write_buffer_is_full()
+            && self.state.share.delays_quiet_neighbour();
+        if yields { with_small_syncs(write) } else { write() }
+    }
+
     fn flush_is_due(&self, space: &SpaceMonitor) -> bool {
         let since = self.last_flush.elapsed();
         let is_quiet = self.applied.1.elapsed() >= self.options.quiet;
@@ -141,7 +152,7 @@ impl WriteBack {
     /// Returns the log index up to which everything is durable in the engine.
     pub(super) fn flush(&mut self) -> Result<u64, StorageError> {
         let began = Instant::now();
-        let durable = self.store.flush()?;
+        let durable = self.share_disk(|| self.store.flush())?;
         self.last_flush = Instant::now();
         if let Some(FsyncObserver(observe)) = &self.options.flush_observer {
             observe(self.last_flush - began);

@@ -4,6 +4,7 @@
 //! the WAL's fsync, which clients wait for, would be stuck behind it for hundreds of milliseconds. Each part is
 //! synced in the background while the next one is written, so that the disk and the processor work at the same time.
 
+use crate::engine::small_syncs::SYNC_BYTES_MAX;
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{BackendError, Builder, Database, DatabaseError, StorageBackend};
@@ -42,9 +43,9 @@ pub(super) fn open_in(builder: &Builder, file: File) -> Result<Database, Databas
     builder.create_with_backend(PacedFile::new(FileBackend::new(file)?))
 }
 
-/// Runs a write transaction, with an fsync for every `sync_bytes`.
+/// Runs a write transaction, with an fsync for every `sync_bytes` at most.
 pub(super) fn write<T>(sync_bytes: usize, transaction: impl FnOnce() -> T) -> T {
-    UNSYNCED_BYTES_MAX.set(sync_bytes);
+    UNSYNCED_BYTES_MAX.set(sync_bytes.min(SYNC_BYTES_MAX.get()));
     let result = transaction();
     UNSYNCED_BYTES_MAX.set(usize::MAX);
     result
@@ -156,6 +157,7 @@ impl<B: StorageBackend> StorageBackend for PacedFile<B> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::small_syncs::{SMALL_SYNC_BYTES, with_small_syncs};
 
     /// Counts fsyncs, and fails the third.
     #[derive(Debug, Default)]
@@ -196,5 +198,17 @@ mod tests {
         write(SYNC_BYTES, || write_halves(1)).unwrap();
         assert_eq!(file.sync_data().unwrap_err().to_string(), "lost pages");
         assert!(file.sync_data().is_err());
+    }
+
+    #[test]
+    fn small_syncs_last_only_as_long_as_their_work() {
+        let file = PacedFile::new(Disk::default());
+        let write_three_parts = || {
+            write(SYNC_BYTES, || (0..3).try_for_each(|_| file.write(0, &vec![0; SMALL_SYNC_BYTES]))).unwrap();
+            file.syncs.lock().wait().unwrap();
+            file.file.0.swap(0, Relaxed)
+        };
+        assert_eq!(with_small_syncs(write_three_parts), 2);
+        assert_eq!(write_three_parts(), 0);
     }
 }
