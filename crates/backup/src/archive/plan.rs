@@ -95,13 +95,8 @@ impl Plan {
         keyspaces: &[Arc<Keyspaces>],
         target: Target,
     ) -> Result<Self> {
-        let (catalog, span) = choose(catalogs, target).map_err(|reason| {
-            let lines = catalogs.iter().map(Timeline::new).flat_map(|Timeline { id, windows, problems, .. }| {
-                let lines = windows.into_iter().map(|window| window.to_string()).chain(problems);
-                lines.map(move |line| format!("\n  timeline {id}: {line}"))
-            });
-            BackupError::Target(format!("{target} {reason}:{}", lines.collect::<String>()))
-        })?;
+        let (catalog, span) = choose(catalogs, target)
+            .map_err(|reason| BackupError::Target(format!("{target} {reason}:{}", describe_timelines(catalogs))))?;
         if let Some(point) = last_point_before_wrong_clock(&span, target) {
             return Err(BackupError::Target(format!(
                 "the leader's clock was wrong around {target}, so it is not known which writes after {} (revision {}) \
@@ -177,6 +172,17 @@ impl Plan {
     }
 }
 
+/// The windows and problems of each timeline, as indented lines that each start with a newline.
+fn describe_timelines(catalogs: &[Catalog]) -> String {
+    let mut text = String::new();
+    for Timeline { id, windows, problems, .. } in catalogs.iter().map(Timeline::new) {
+        for line in windows.iter().map(Window::to_string).chain(problems) {
+            text += &format!("\n  timeline {id}: {line}");
+        }
+    }
+    text
+}
+
 /// Chooses the timeline to restore. Several clusters can share a URL, so if more than one timeline covers the target
 /// and they do not continue each other, this fails. It also fails if the latest write is wanted and cannot be restored.
 pub(super) fn choose(catalogs: &[Catalog], target: Target) -> std::result::Result<(&Catalog, Span), &'static str> {
@@ -201,10 +207,12 @@ pub(super) fn choose(catalogs: &[Catalog], target: Target) -> std::result::Resul
     };
     // Without a base, nothing shows how far a timeline has come.
     let may_be_newer = |other: &Catalog| other.bases.is_empty() && !catalog.succeeds(other);
-    if candidates.iter().any(is_rival) || target == Target::Latest && catalogs.iter().any(may_be_newer) {
+    let latest_is_unknown = target == Target::Latest && catalogs.iter().any(may_be_newer);
+    if latest_is_unknown || candidates.iter().any(is_rival) {
         return Err("could be in more than one timeline; choose one with --timeline");
     }
-    if target == Target::Latest && span.end_index < catalog.end_index() {
+    let ends_at_gap = span.end_index < catalog.end_index();
+    if target == Target::Latest && ends_at_gap {
         return Err("cannot be restored; choose an earlier point with --to-time or --to-revision");
     }
     Ok((catalog, span))
@@ -214,15 +222,21 @@ pub(super) fn choose(catalogs: &[Catalog], target: Target) -> std::result::Resul
 pub(super) fn last_point_before_wrong_clock(span: &Span, target: Target) -> Option<Point> {
     let times = span.segment_times();
     let late = times::first_after(&times, span.start_time_ms, target.time_ms()?)?;
-    times::is_contradicted(&times, span.start_time_ms, late).then(|| {
-        let mut before = span.segments[..late].iter().map(|(segment, _)| segment);
-        let last = before.rfind(|segment| segment.revision != Revision::ZERO && segment.time_ms >= span.start_time_ms);
-        last.map_or(Window::new(span).start, |last| Point { time: system_time(last.time_ms), revision: last.revision })
-    })
+    if !times::is_contradicted(&times, span.start_time_ms, late) {
+        return None;
+    }
+    for (segment, _) in span.segments[..late].iter().rev() {
+        let has_plausible_time = segment.time_ms >= span.start_time_ms;
+        if has_plausible_time && segment.revision != Revision::ZERO {
+            return Some(Point { time: system_time(segment.time_ms), revision: segment.revision });
+        }
+    }
+    Some(Window::new(span).start)
 }
 
 /// Drops the bases and segments after the target.
 pub(super) fn trim(mut span: Span, target: Target) -> Span {
+    // The first segment that ends after the target may still begin before it, so it is the last one to keep.
     let last = match target.time_ms() {
         Some(target_ms) => times::first_after(&span.segment_times(), span.start_time_ms, target_ms),
         None => span.segments.iter().position(|(segment, _)| target.precedes(segment.time_ms, segment.revision)),

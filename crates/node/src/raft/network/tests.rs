@@ -1,0 +1,192 @@
+use super::*;
+use crate::env::{Env, OsEnv};
+use crate::peer::{Identity, PeerService, serve};
+use futures::StreamExt;
+use openraft::raft::AppendError;
+use quorate_proto::autopilot_v1::Envelope;
+use quorate_storage::StoreConfig;
+use quorate_storage::engine::MemoryEngine;
+use std::io;
+use tokio::sync::mpsc;
+
+fn options(election: Duration) -> RaftOptions {
+    RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None }
+}
+
+fn empty_source() -> SnapshotSource {
+    let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
+    SnapshotSource { store: Arc::new(store), hold_log: Arc::new(|_| Box::new(())) }
+}
+
+/// A peer that stalls on the first append for longer than the append timeout.
+struct SlowPeer;
+
+impl PeerService for SlowPeer {
+    type Incoming = ();
+    type Outgoing = ();
+
+    async fn autopilot(&self, _: Envelope) -> Envelope {
+        Envelope::default()
+    }
+
+    fn hello(&self, _: &pb::Hello) -> pb::HelloReply {
+        pb::HelloReply::default()
+    }
+
+    fn members(&self) -> io::Result<String> {
+        Ok(String::new())
+    }
+
+    fn version(&self) -> String {
+        String::new()
+    }
+
+    fn traffic(&self, _: u64) -> Arc<Traffic> {
+        Arc::default()
+    }
+
+    fn appends(
+        &self,
+        _: GroupId,
+        reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
+    ) -> Option<mpsc::Sender<(u64, pb::Append)>> {
+        let (sender, mut appends) = mpsc::channel(16);
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(1200)).await;
+            while let Some((id, _)) = appends.recv().await {
+                let matching = pb::append_reply::Result::Matching(pb::Matching::default());
+                reply(id, Ok(pb::AppendReply { result: Some(matching) }));
+            }
+        });
+        Some(sender)
+    }
+
+    async fn handle(&self, _: GroupId, request: PeerRequest) -> PeerResponse {
+        if let PeerRequest::Hash(_) = request {
+            std::future::pending::<()>().await;
+        }
+        PeerResponse::Failure(pb::Failure::default())
+    }
+
+    async fn snapshot(
+        &self,
+        _: GroupId,
+        _: Option<()>,
+        _: PeerRequest,
+    ) -> Result<(Option<()>, pb::SnapshotReply), pb::Failure> {
+        Err(pb::Failure::default())
+    }
+
+    fn pull(&self, _: GroupId, _: Option<()>, _: PeerRequest) -> Result<(Option<()>, PeerResponse), pb::Failure> {
+        Err(pb::Failure::default())
+    }
+}
+
+#[tokio::test]
+async fn retry_timeout_allows_for_timed_out_appends() {
+    let dir = tempfile::tempdir().unwrap();
+    let env = OsEnv::new();
+    let url = format!("unix://{}", dir.path().join("peer").display());
+    tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), Arc::new(SlowPeer)));
+    let peers = Peers::for_test(Duration::from_secs(60));
+    let timeout = Duration::from_millis(100);
+    let mut factory = NetworkFactory::new(peers, empty_source(), &options(timeout), Arc::default(), Arc::default());
+    let mut network = factory.new_client(2, &MemberNode { peer_urls: vec![url], ..MemberNode::default() }).await;
+    // Takes 400 ms on the slowest supported link.
+    let body = bytes::Bytes::from(vec![codec::NORMAL; 50_000]);
+    let request = AppendEntriesRequest::<Types> {
+        vote: Vote::new_committed(1, 1),
+        prev_log_id: None,
+        entries: vec![codec::entry_from_body(1, 0, body).unwrap()],
+        leader_commit: None,
+    };
+    for (appends, is_acknowledged) in [(3, false), (1, true)] {
+        let requests = futures::stream::iter(vec![request.clone(); appends]);
+        let mut responses = network.stream_append(requests, RPCOption::new(timeout)).await.unwrap();
+        let response = responses.next().await.unwrap();
+        assert_eq!(response.is_ok(), is_acknowledged, "{response:?}");
+    }
+}
+
+#[tokio::test]
+async fn hash_request_is_canceled_when_its_connection_closes() {
+    let dir = tempfile::tempdir().unwrap();
+    let env = OsEnv::new();
+    let url = format!("unix://{}", dir.path().join("peer").display());
+    let peer = Arc::new(SlowPeer);
+    tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), peer.clone()));
+    let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, ..Identity::default() };
+    let timeout = Duration::from_secs(10);
+    let connection = Peers::connect_once(&env, &identity, &[url], timeout, timeout).await.unwrap();
+    let _answer = connection.send(GroupId::DEFAULT, PeerRequest::Hash(pb::HashRequest::default()));
+    let wait_for_ref_count = async |count: usize| {
+        while Arc::strong_count(&peer) != count {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(timeout, wait_for_ref_count(4))
+        .await
+        .expect("held by the test, listener, connection and hash request");
+    drop(connection);
+    tokio::time::timeout(timeout, wait_for_ref_count(2)).await.expect("held by the test and the listener");
+}
+
+async fn unconnected_network() -> Network {
+    let timeout = Duration::from_secs(1);
+    let peers = Peers::for_test(timeout);
+    let mut factory = NetworkFactory::new(peers, empty_source(), &options(timeout), Arc::default(), Arc::default());
+    factory.new_client(2, &MemberNode::default()).await
+}
+
+fn heartbeat(term: u64) -> AppendEntriesRequest<Types> {
+    let vote = Vote::new_committed(term, 1);
+    AppendEntriesRequest::<Types> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
+}
+
+#[tokio::test]
+async fn a_commit_of_a_later_term_is_never_sent() {
+    let network = unconnected_network().await;
+    for (commit_term, is_sent) in [(1, true), (2, true), (3, false)] {
+        let request = AppendEntriesRequest { leader_commit: Some(codec::log_id(commit_term, 9)), ..heartbeat(2) };
+        assert_eq!(network.send_append(&request).is_ok(), is_sent, "term {commit_term}");
+    }
+}
+
+#[tokio::test]
+async fn a_conflict_at_an_acknowledged_entry_is_an_error() {
+    let network = unconnected_network().await;
+    let send = |term| network.send_append(&heartbeat(term)).unwrap();
+    let earlier = send(1);
+    network.check_match(&send(1), Ok(Some(codec::log_id(1, 5)))).unwrap().unwrap();
+    for (sent, index, is_loss) in [(send(1), 5, true), (send(1), 6, false), (send(2), 5, false), (earlier, 5, false)] {
+        let result =
+            network.check_match(&sent, Err(AppendError::Conflict { log_id: codec::log_id(1, index), hint: None }));
+        assert_eq!(result.is_err(), is_loss, "{index} with {}", sent.vote);
+    }
+}
+
+#[tokio::test]
+async fn forced_purge_stops_appends_to_a_lagging_follower() {
+    let timeout = Duration::from_secs(1);
+    let purge_target = Arc::<PurgeTarget>::default();
+    let peers = Peers::for_test(timeout);
+    let mut factory =
+        NetworkFactory::new(peers, empty_source(), &options(timeout), purge_target.clone(), Arc::default());
+    // The peer has no URL, so any request that is sent fails immediately with a different error.
+    let mut network = factory.new_client(2, &MemberNode::default()).await;
+    purge_target.next(10, 0);
+    purge_target.force();
+    for (prev, entries, expected) in [(9, 1, true), (10, 1, false), (9, 0, false)] {
+        let entry = |index| codec::entry_from_body(1, index, bytes::Bytes::from_static(&[0])).unwrap();
+        let request = AppendEntriesRequest::<Types> {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: Some(codec::log_id(1, prev)),
+            entries: (0..entries).map(|i| entry(prev + 1 + i)).collect(),
+            leader_commit: None,
+        };
+        let requests = futures::stream::iter([request]);
+        let mut responses = network.stream_append(requests, RPCOption::new(timeout)).await.unwrap();
+        let error = responses.next().await.unwrap().unwrap_err().to_string();
+        assert_eq!(error.contains("follower needs a snapshot"), expected, "{entries} after {prev}: {error}");
+    }
+}
