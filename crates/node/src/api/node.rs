@@ -2,6 +2,7 @@
 
 use super::local::LocalKeyspace;
 use crate::cluster::membership;
+use crate::common::settings::Settings;
 use crate::env::{Env, OsEnv};
 use crate::keyspace::Group;
 use crate::lifecycle::{self, Running};
@@ -53,7 +54,8 @@ impl Node {
     /// As [`Node::start`]; [`Error::Removed`] if the member was removed before it could rebuild itself. With autopilot,
     /// treat that as [`Node::should_rejoin`].
     pub async fn start_with(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Self, Error> {
-        let running = lifecycle::start(config, options, env).await?;
+        let settings = Settings::new(config, options, env.authenticates_peers())?;
+        let running = lifecycle::start(Arc::new(settings), env).await?;
         super::forward::accept_calls(&running);
         Ok(Self { default: LocalKeyspace { replica: running.fleet.default.clone(), running, caller: Caller::System } })
     }
@@ -94,7 +96,7 @@ impl Node {
 
     /// This member's [zone](NodeOptions::zone).
     pub fn zone(&self) -> Option<&str> {
-        self.running().zone.as_deref()
+        self.running().config.zone.as_deref()
     }
 
     /// Whether this member stopped because it was removed, and should start again with an empty data directory. That is

@@ -1,7 +1,7 @@
 //! Publishes this member's name and client URLs to the cluster.
 
-use crate::Config;
 use crate::cluster::membership;
+use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::keyspace::Group;
 use quorate_core::{Command, MemberAttributes, MemberId};
@@ -13,7 +13,7 @@ const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Publishes this member's name and client URLs whenever the cluster lacks them. They can be lost again: a leader that
 /// starts to remove this member while it publishes may overwrite them with a tombstone.
-pub(crate) async fn publish(group: Weak<Group>, config: Arc<Config>, identity: DataIdentity) {
+pub(crate) async fn publish(group: Weak<Group>, config: Arc<Settings>, identity: DataIdentity) {
     let member = MemberId::new(identity.member_id);
     let attributes = MemberAttributes {
         name: config.name.clone(),

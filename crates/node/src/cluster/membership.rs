@@ -5,6 +5,7 @@
 
 use crate::cluster::Member;
 use crate::cluster::catalog::Catalog;
+use crate::common::settings::Settings;
 use crate::keyspace::Group;
 use crate::raft::{MemberNode, ProposeError, RaftMember};
 use crate::{Config, Error};
@@ -97,7 +98,7 @@ pub(crate) struct ChangeOutcome {
 }
 
 /// Changes the membership. Leader only.
-pub(crate) async fn change(group: &Arc<Group>, config: &Arc<Config>, change: Change) -> Result<ChangeOutcome, Error> {
+pub(crate) async fn change(group: &Arc<Group>, config: &Arc<Settings>, change: Change) -> Result<ChangeOutcome, Error> {
     let (reply, outcome) = oneshot::channel();
     let queued = QueuedChange { group: Arc::clone(group), config: Arc::clone(config), change, reply };
     tokio::spawn(queued.run());
@@ -113,7 +114,7 @@ pub(crate) async fn change(group: &Arc<Group>, config: &Arc<Config>, change: Cha
 /// when Raft stops.
 struct QueuedChange {
     group: Arc<Group>,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     change: Change,
     reply: oneshot::Sender<Result<ChangeOutcome, Error>>,
 }

@@ -4,8 +4,8 @@
 //! This module only chooses the addresses; the peer links handle the response. A "removed" response is as reliable here
 //! as on any other link: it comes from the applied log and is permanent.
 
-use crate::Config;
 use crate::cluster::membership;
+use crate::common::settings::Settings;
 use crate::keyspace::Group;
 use crate::peer::Peers;
 use futures::StreamExt;
@@ -21,11 +21,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct RemovalProbe {
     group: Weak<Group>,
     peers: Arc<Peers>,
-    config: Arc<Config>,
+    config: Arc<Settings>,
 }
 
 impl RemovalProbe {
-    pub(crate) fn new(group: &Arc<Group>, peers: Arc<Peers>, config: Arc<Config>) -> Self {
+    pub(crate) fn new(group: &Arc<Group>, peers: Arc<Peers>, config: Arc<Settings>) -> Self {
         Self { group: Arc::downgrade(group), peers, config }
     }
 

@@ -1,6 +1,7 @@
 //! The `GENERATION` file, which exists once the directory has been rolled back or has forced a new cluster.
 
 use crate::Error;
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, verify_checksum, with_checksum, write_text};
 use crate::env::Env;
 use std::path::Path;
@@ -22,13 +23,7 @@ impl Generation {
     pub fn read(data_dir: &Path, env: &dyn Env) -> Result<Self, Error> {
         let path = data_dir.join(FILE);
         let Some(text) = read_text(env.disk().as_ref(), &path)? else { return Ok(Self::default()) };
-        Self::parse(&text).ok_or_else(|| {
-            Error::Fatal(format!(
-                "{}: invalid checksum or format, so it is unknown whether the member's data is current; remove the \
-                 member and add it again with an empty data directory",
-                path.display()
-            ))
-        })
+        Self::parse(&text).ok_or_else(|| DataDirError::CorruptGeneration { path: path.clone() }.into())
     }
 
     pub fn write(&self, data_dir: &Path, env: &dyn Env) -> Result<(), Error> {

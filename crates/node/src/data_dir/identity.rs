@@ -1,6 +1,7 @@
 //! The `IDENTITY` file, which binds a data directory to one member, and the derivation of member and cluster ids.
 
 use crate::common::error::Context;
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, verify_checksum, with_checksum, write_text};
 use crate::env::Env;
 use crate::{Config, EngineKind, Error};
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Version of the layout of the data directory.
-const FORMAT: &str = "quorate-data-1";
+pub(super) const FORMAT: &str = "quorate-data-1";
 
 /// Adds the data key. Only encrypted directories have this version, so that builds without encryption reject them.
 const FORMAT_ENCRYPTED: &str = "quorate-data-2";
@@ -21,7 +22,7 @@ const FORMAT_ENCRYPTED: &str = "quorate-data-2";
 const FORMAT_CATALOG: &str = "quorate-data-3";
 
 /// Encrypted with subkeys, which earlier builds would take for corruption. A line says whether there is a catalog.
-const FORMAT_SUBKEYS: &str = "quorate-data-4";
+pub(super) const FORMAT_SUBKEYS: &str = "quorate-data-4";
 
 /// The line that stands for [`DataIdentity::has_catalog`] in [`FORMAT_SUBKEYS`].
 const CATALOG: &str = "catalog";
@@ -113,7 +114,7 @@ pub(crate) fn mentions_data_key(data_dir: &Path, env: &dyn Env) -> bool {
 
 /// The error of an offline tool for a directory without an identity.
 pub(crate) fn missing_identity(dir: &Path) -> Error {
-    Error::Fatal(format!("{}: this is not the data directory of a member: there is no {IDENTITY_FILE}", dir.display()))
+    DataDirError::NoIdentity { dir: dir.into() }.into()
 }
 
 /// Whether a data directory belongs to no member yet. It need not be empty, since a failed first start leaves files
@@ -145,10 +146,7 @@ pub(crate) fn configured_members(config: &Config) -> Result<ConfiguredMembers, E
         crate::common::urls::parse(url).context("--initial-cluster")?;
         if !seen.insert(url) {
             let all: Vec<_> = config.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
-            return Err(Error::Fatal(format!(
-                "initial cluster {} has duplicate url: give each member its own peer URL",
-                all.join(",")
-            )));
+            return Err(DataDirError::DuplicatePeerUrl { initial_cluster: all.join(",") }.into());
         }
         by_name.entry(name).or_default().push(url.clone());
     }
@@ -160,13 +158,11 @@ pub(crate) fn configured_members(config: &Config) -> Result<ConfiguredMembers, E
 
 /// Finds this member's id by its name.
 pub(crate) fn local_member(config: &Config, members: &ConfiguredMembers) -> Result<u64, Error> {
-    members.iter().find(|(_, (name, _))| *name == config.name).map(|(id, _)| *id).ok_or_else(|| {
-        Error::Fatal(format!(
-            "couldn't find local name {:?} in the initial cluster configuration: add {}=<peer URL> to \
-             --initial-cluster",
-            config.name, config.name
-        ))
-    })
+    members
+        .iter()
+        .find(|(_, (name, _))| *name == config.name)
+        .map(|(id, _)| *id)
+        .ok_or_else(|| DataDirError::NameNotListed { name: config.name.clone() }.into())
 }
 
 pub(crate) fn new_identity(
@@ -229,24 +225,14 @@ fn parse_data_key(field: &str) -> Option<WrappedKey> {
 }
 
 fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {
-    let bad = |what: &str| {
-        Error::Fatal(format!(
-            "{}: {what}; the member's identity is unreadable; restore the file from a backup, or remove the \
-             member and add it again with an empty data directory",
-            path.display()
-        ))
-    };
+    let bad = |what: &str| Error::from(DataDirError::CorruptIdentity { path: path.into(), what: what.into() });
     let has_catalog = text.starts_with(&format!("{FORMAT_CATALOG}\n"));
     let has_single_keys =
         text.starts_with(&format!("{FORMAT_ENCRYPTED}\n")) || has_catalog && text.contains("\ndata_key ");
     let is_encrypted = has_single_keys || text.starts_with(&format!("{FORMAT_SUBKEYS}\n"));
     if !is_encrypted && !has_catalog && !text.starts_with(&format!("{FORMAT}\n")) {
         let first = text.lines().next().unwrap_or_default();
-        return Err(Error::Fatal(format!(
-            "{}: the data directory has format {first:?}, this version knows {FORMAT:?} to {FORMAT_SUBKEYS:?}: \
-             start the version of Quorate that wrote it",
-            path.display()
-        )));
+        return Err(DataDirError::UnknownFormat { path: path.to_path_buf(), first: first.to_owned() }.into());
     }
     let body = verify_checksum(text).ok_or_else(|| bad("the checksum does not match"))?;
     let field = |name: &str| {

@@ -1,5 +1,6 @@
 //! Locks the data and WAL directories, so that only one process uses each.
 
+use crate::data_dir::error::DataDirError;
 use crate::env::Env;
 use crate::{Config, Error};
 use std::path::Path;
@@ -13,13 +14,13 @@ pub(super) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn lock_data_dir(config: &Config, env: &dyn Env) -> Result<Box<dyn Send + Sync>, Error> {
     let dir = &config.data_dir;
-    env.disk().create_dir_all(dir).map_err(|error| lock_error(dir, &error))?;
-    env.lock_dir(dir).map_err(|error| lock_error(dir, &error))
+    env.disk().create_dir_all(dir).map_err(|error| lock_error(dir, error))?;
+    env.lock_dir(dir).map_err(|error| lock_error(dir, error))
 }
 
 pub(crate) async fn lock_data_dir_with_retry(config: &Config, env: &dyn Env) -> Result<Box<dyn Send + Sync>, Error> {
     let dir = &config.data_dir;
-    lock_with_retry(dir, env).await.map_err(|error| lock_error(dir, &error))
+    lock_with_retry(dir, env).await.map_err(|error| lock_error(dir, error))
 }
 
 /// Locks a separate `--wal-dir`, which the data directory's lock does not cover. Otherwise a second member could
@@ -30,13 +31,10 @@ pub(crate) async fn lock_wal_dir_with_retry(
 ) -> Result<Option<Box<dyn Send + Sync>>, Error> {
     let Some(dir) = config.wal_dir.as_ref().filter(|dir| **dir != config.data_dir) else { return Ok(None) };
     let guard = lock_with_retry(dir, env).await.map_err(|error| {
-        Error::Fatal(if error.kind() == std::io::ErrorKind::WouldBlock {
-            format!(
-                "{}: the write-ahead log is in use by another process: stop it, or give this member its own --wal-dir",
-                dir.display()
-            )
+        Error::from(if error.kind() == std::io::ErrorKind::WouldBlock {
+            DataDirError::WalInUse { dir: dir.into() }
         } else {
-            format!("{}: cannot use the directory of the write-ahead log: {error} (--wal-dir)", dir.display())
+            DataDirError::WalInaccessible { dir: dir.into(), source: error }
         })
     })?;
     Ok(Some(guard))
@@ -46,7 +44,7 @@ pub(crate) async fn lock_wal_dir_with_retry(
 /// created.
 pub(crate) fn lock_if_used(dir: &Path, env: &dyn Env) -> Result<Option<Box<dyn Send + Sync>>, Error> {
     let is_used = env.disk().open_read(&dir.join("LOCK")).is_ok();
-    is_used.then(|| env.lock_dir(dir).map_err(|error| lock_error(dir, &error))).transpose()
+    is_used.then(|| env.lock_dir(dir).map_err(|error| lock_error(dir, error))).transpose()
 }
 
 async fn lock_with_retry(dir: &Path, env: &dyn Env) -> std::io::Result<Box<dyn Send + Sync>> {
@@ -63,13 +61,10 @@ async fn lock_with_retry(dir: &Path, env: &dyn Env) -> std::io::Result<Box<dyn S
 }
 
 /// Explains why a data directory cannot be locked.
-pub(crate) fn lock_error(dir: &Path, error: &std::io::Error) -> Error {
-    Error::Fatal(if error.kind() == std::io::ErrorKind::WouldBlock {
-        format!(
-            "{}: the data directory is in use by another process: stop it, or give this member its own --data-dir",
-            dir.display()
-        )
+pub(crate) fn lock_error(dir: &Path, error: std::io::Error) -> Error {
+    Error::from(if error.kind() == std::io::ErrorKind::WouldBlock {
+        DataDirError::InUse { dir: dir.into() }
     } else {
-        format!("{}: cannot use the data directory: {error}", dir.display())
+        DataDirError::Inaccessible { dir: dir.into(), source: error }
     })
 }

@@ -6,6 +6,7 @@
 
 use crate::common::error::Context;
 use crate::data_dir::encryption::Ciphers;
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::read_text;
 use crate::env::Env;
 use crate::{Config, Error};
@@ -94,11 +95,11 @@ impl StoredReplica {
         env: &dyn Env,
     ) -> Result<Option<&'a Ciphers>, Error> {
         if self.has_marker(ENCRYPTING, env)? {
-            return Err(Error::Fatal(format!(
-                "{}: encrypting keyspace {} was interrupted; start the member with its key to finish",
-                self.engine_dir.display(),
-                self.keyspace
-            )));
+            return Err(DataDirError::ReplicaEncryptionInterrupted {
+                dir: self.engine_dir.clone(),
+                keyspace: self.keyspace.clone(),
+            }
+            .into());
         }
         Ok(if self.has_marker(UNENCRYPTED, env)? { None } else { ciphers })
     }

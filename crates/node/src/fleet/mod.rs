@@ -40,12 +40,13 @@ pub(crate) use settings::is_in_cluster_backup;
 pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
 pub(crate) use status::{drain_progress, redact, statuses};
 
+use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::env::Env;
 use crate::keyspace::Group;
 use crate::replica::{Replica, StartChecks};
-use crate::{Config, Error, NodeOptions};
 use forwarded_calls::ForwardedCalls;
 use parking_lot::{Mutex, RwLock};
 use quorate_core::GroupId;
@@ -60,8 +61,7 @@ use tokio::time::Instant;
 
 /// This member's replicas, and the resources that they share.
 pub(crate) struct Fleet {
-    pub(crate) config: Arc<Config>,
-    options: NodeOptions,
+    pub(crate) config: Arc<Settings>,
     wal: Wal,
     ciphers: Option<Ciphers>,
     /// See [`Generation::first_trusted_id`](crate::data_dir::generation::Generation::first_trusted_id).
@@ -93,8 +93,7 @@ pub(crate) struct Fleet {
 
 impl Fleet {
     pub fn new(
-        config: Arc<Config>,
-        options: NodeOptions,
+        config: Arc<Settings>,
         wal: Wal,
         ciphers: Option<Ciphers>,
         first_trusted_id: u32,
@@ -105,7 +104,6 @@ impl Fleet {
             forwarded_calls: ForwardedCalls::new(default.group.state.member.get(), config.waiting_max),
             start_checks: StartChecks::new(config.clone()),
             config,
-            options,
             wal,
             ciphers,
             first_trusted_id,

@@ -39,7 +39,7 @@ impl Fleet {
             flush_observer: None,
             // Well below the period of the ticks, so that every tick finds a heartbeat due.
             heartbeat_interval: (self.tick_period() / 2).max(Duration::from_millis(1)),
-            ..config.clone()
+            ..Config::clone(config)
         }
     }
 

@@ -3,10 +3,10 @@
 use crate::cluster::autopilot::{self, Rpc};
 use crate::common::start_stage::StartStage;
 use crate::data_dir::identity::{
-    ConfiguredMembers, DataIdentity, IDENTITY_FILE, cluster_id, configured_members, local_member, new_identity,
-    stored_identity,
+    ConfiguredMembers, DataIdentity, cluster_id, configured_members, local_member, new_identity, stored_identity,
 };
 use crate::env::Env;
+use crate::lifecycle::error::StartError;
 use crate::peer::{PeerError, Peers};
 use crate::{Config, EngineKind, Error, InitialClusterState};
 use futures::StreamExt;
@@ -40,13 +40,12 @@ pub(crate) async fn identity(config: &Config, env: &dyn Env, rpc: Option<&Rpc>) 
     let disk = env.disk();
     if let Some(identity) = stored_identity(&config.data_dir, env)? {
         if identity.engine != config.engine {
-            return Err(Error::Fatal(format!(
-                "{}: the data directory was created with --storage-engine {}, not {}: start it with that engine (to \
-                 change engines, remove the member, delete its data directory, and add it again)",
-                config.data_dir.display(),
-                identity.engine.name(),
-                config.engine.name(),
-            )));
+            return Err(StartError::WrongEngine {
+                dir: config.data_dir.clone(),
+                stored: identity.engine.name(),
+                configured: config.engine.name(),
+            }
+            .into());
         }
         return Ok((identity, false));
     }
@@ -68,12 +67,7 @@ pub(crate) fn reject_missing_wal(env: &dyn Env, wal_dir: &Path) -> Result<(), Er
     match env.disk().list(wal_dir) {
         // Only segments count. The directory may also hold spare files, a lock or the operator's own files.
         Ok(names) if names.iter().any(|name| name.ends_with(".wal") && !name.starts_with("spare-")) => Ok(()),
-        Ok(_) | Err(_) => Err(Error::Fatal(format!(
-            "{}: the write-ahead log is missing, and entries stored only there are lost: restore the directory, or \
-             remove the member (`quorate member remove`), add it again (`quorate member add`), and start it with an \
-             empty data directory and --initial-cluster-state existing",
-            wal_dir.display()
-        ))),
+        Ok(_) | Err(_) => Err(StartError::WalMissing { dir: wal_dir.into() }.into()),
     }
 }
 
@@ -84,13 +78,7 @@ fn reject_missing_identity(disk: &dyn Disk, config: &Config) -> Result<(), Error
     let exists = |path: &Path| disk.open_read(path).is_ok();
     let mut paths = EngineKind::ALL.into_iter().filter_map(|engine| engine.path(&config.data_dir));
     match paths.find(|path| exists(path)) {
-        Some(path) => Err(Error::Fatal(format!(
-            "{}: found {} but no {IDENTITY_FILE}: a `snapshot restore` was interrupted (remove the directory and \
-             restore again), or the file was lost (restore it, or remove the member and add it again with an empty \
-             data directory)",
-            config.data_dir.display(),
-            path.display()
-        ))),
+        Some(path) => Err(StartError::DataWithoutIdentity { dir: config.data_dir.clone(), path: path.clone() }.into()),
         None => Ok(()),
     }
 }
@@ -98,11 +86,7 @@ fn reject_missing_identity(disk: &dyn Disk, config: &Config) -> Result<(), Error
 /// Never write to a directory that holds etcd's files.
 fn reject_etcd_directory(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
     if disk.open_read(&dir.join("member/snap/db")).is_ok() {
-        return Err(Error::Fatal(format!(
-            "{}: this is a data directory of etcd; run `quorate server` on it, which imports it or prints the \
-             migration command",
-            dir.display()
-        )));
+        return Err(StartError::EtcdDirectory { dir: dir.into() }.into());
     }
     Ok(())
 }
@@ -157,11 +141,7 @@ async fn join(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
     let others: Vec<String> =
         config.initial_cluster.iter().filter(|(name, _)| *name != config.name).map(|(_, url)| url.clone()).collect();
     if others.is_empty() {
-        return Err(Error::Fatal(
-            "--initial-cluster-state existing: --initial-cluster names no other member to join through: use the \
-             value that `quorate member add` printed"
-                .into(),
-        ));
+        return Err(StartError::NoMemberToJoin.into());
     }
     let query = async |url| Peers::cluster_info(env, &[url], true, JOIN_REQUEST_TIMEOUT).await;
     let info = fetch_cluster_info(&others, query).await?;
@@ -169,14 +149,9 @@ async fn join(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
     let listed: Vec<String> =
         config.initial_cluster.iter().filter(|(name, _)| *name == config.name).map(|(_, url)| url.clone()).collect();
     let mine = if listed.is_empty() { &config.initial_advertise_peer_urls } else { &listed };
-    let me = find_by_peer_urls(env, &info, mine).await.ok_or_else(|| {
-        let name = &config.name;
-        let urls = mine.join(",");
-        Error::Fatal(format!(
-            "the cluster has no member with the peer URLs {urls}: add it first (`quorate member add {name} \
-             --peer-urls={urls}`)"
-        ))
-    })?;
+    let me = find_by_peer_urls(env, &info, mine)
+        .await
+        .ok_or_else(|| StartError::NotAdded { name: config.name.clone(), urls: mine.join(",") })?;
     reject_if_started(&info, me)?;
     Ok(new_identity(config, env, ClusterId::new(info.cluster_id), me, BTreeMap::new()))
 }
@@ -236,7 +211,7 @@ where
                  when the cluster has a leader"
             ),
         };
-        Error::Fatal(format!("cannot fetch cluster info from peer urls: {reason}"))
+        StartError::PeersUnreachable { reason: reason.to_string() }.into()
     })
 }
 
@@ -244,11 +219,7 @@ where
 /// and lose acknowledged writes.
 fn reject_if_started(info: &pb::ClusterInfoReply, me: u64) -> Result<(), Error> {
     match info.members.iter().find(|m| m.id == me) {
-        Some(member) if member.started => Err(Error::Fatal(format!(
-            "member {me:x} has already been bootstrapped with a different data directory: restore that directory, or \
-             remove the member (`quorate member remove {me:x}`), add it again (`quorate member add`), and start with \
-             --initial-cluster-state existing and an empty data directory"
-        ))),
+        Some(member) if member.started => Err(StartError::AlreadyBootstrapped { me }.into()),
         Some(_) | None => Ok(()),
     }
 }

@@ -11,14 +11,16 @@
 use super::survivors::Survivors;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::common::error::Context;
+use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::storage::wal_completion;
 use crate::data_dir::text_file::remove_file;
 use crate::env::Env;
 use crate::integrity::new_group::NewGroup;
 use crate::integrity::rebuild::RebuildMarker;
+use crate::lifecycle::error::StartError;
 use crate::raft::{self, LogId, MemberNode};
-use crate::{Config, Error, NodeOptions};
+use crate::{Config, Error};
 use bytes::Bytes;
 use quorate_core::{GroupId, Term};
 use quorate_storage::{CatalogRows, Store};
@@ -35,8 +37,7 @@ const MARK: &str = "FORCED-NEW-CLUSTER";
 /// # Errors
 /// [`Error::Fatal`] if this member is the wrong one for it, or the disk fails.
 pub(crate) async fn apply_flag(
-    config: &Config,
-    options: &NodeOptions,
+    config: &Settings,
     env: &dyn Env,
     identity: &DataIdentity,
     wal: &Wal,
@@ -54,7 +55,7 @@ pub(crate) async fn apply_flag(
             Ok(())
         }
         (true, false) => {
-            force(config, options, env, identity, wal, store).await?;
+            force(config, env, identity, wal, store).await?;
             if RebuildMarker::read(&config.data_dir, env)?.is_some() {
                 // There are no peers left to rebuild from.
                 RebuildMarker::remove(&config.data_dir, env)?;
@@ -81,8 +82,7 @@ fn is_marked(config: &Config, env: &dyn Env) -> Result<bool, Error> {
 }
 
 async fn force(
-    config: &Config,
-    options: &NodeOptions,
+    config: &Settings,
     env: &dyn Env,
     identity: &DataIdentity,
     wal: &Wal,
@@ -97,13 +97,8 @@ async fn force(
     let me = identity.member_id;
     let members = raft::members_of(&store.membership())?;
     let mine = members.iter().find(|member| member.id == me);
-    if mine.is_some_and(|member| member.node.catalog_only) && !options.force_new_cluster_without_keys {
-        return Err(Error::Fatal(format!(
-            "{}: this member is catalog-only and has no keys of the default keyspace; use --force-new-cluster on one \
-             of the former voters. If all of them are lost, add --force-new-cluster-without-keys to keep the named \
-             keyspaces and start with an empty default keyspace",
-            config.data_dir.display()
-        )));
+    if mine.is_some_and(|member| member.node.catalog_only) && !config.force_new_cluster_without_keys {
+        return Err(StartError::ForcedWithoutKeys { dir: config.data_dir.clone() }.into());
     }
     let survivors = Survivors::ask(env, identity, &members).await?;
     survivors.check_may_force(last)?;

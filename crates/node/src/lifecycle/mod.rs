@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod encryption;
+pub(crate) mod error;
 mod force_new_cluster;
 mod lost_files;
 mod peer_service;

@@ -1,11 +1,13 @@
 //! Handles requests from peers.
 
 use super::snapshot_receiver::{Incoming, SnapshotReceiver};
+use crate::Error;
 use crate::cluster::autopilot::{self, Agent};
 use crate::cluster::expulsion::{removed_message, wiped_message};
 use crate::cluster::health::{self, Reporter};
 use crate::cluster::membership::{self, ChangeOutcome};
 use crate::common::error_code;
+use crate::common::settings::Settings;
 use crate::common::version::{API_VERSION, version_json};
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{ByteStream, blocking};
@@ -13,11 +15,11 @@ use crate::fleet::Fleet;
 use crate::integrity::corruption;
 use crate::integrity::rebuild::{Outgoing, PullServer, RebuildPermit};
 use crate::keyspace::Group;
+use crate::peer::error::ProtocolError;
 use crate::peer::{Compression, PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
 use crate::raft::ProposeError;
 use crate::replica::Replica;
 use crate::snapshot::member_json;
-use crate::{Config, Error};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{GroupId, MemberId, Revision, Term};
@@ -39,7 +41,7 @@ pub(crate) type TunnelHandler = OnceLock<Box<dyn Fn(Box<dyn ByteStream>) + Send 
 
 /// Dispatches peer requests to this member's groups.
 pub(crate) struct Service {
-    pub(crate) config: Arc<Config>,
+    pub(crate) config: Arc<Settings>,
     pub(crate) identity: DataIdentity,
     /// The default keyspace's group.
     pub(crate) group: Arc<Group>,
@@ -164,7 +166,7 @@ impl Service {
             | PeerRequest::Append(_)
             | PeerRequest::SnapshotBegin(_)
             | PeerRequest::SnapshotChunk(_)
-            | PeerRequest::SnapshotEnd(_) => Err(Error::Fatal("unexpected request type".into())),
+            | PeerRequest::SnapshotEnd(_) => Err(ProtocolError::UnexpectedRequest.into()),
         }
     }
 
@@ -310,7 +312,7 @@ impl PeerService for Service {
                 Ok((None, pb::SnapshotReply { vote: Some(vote), records: 0 }))
             }
             (PeerRequest::SnapshotChunk(_) | PeerRequest::SnapshotEnd(_), None) => {
-                Err(failure(&Error::Fatal("received part of a snapshot before SnapshotBegin".into())))
+                Err(failure(&ProtocolError::SnapshotNotBegun.into()))
             }
             (
                 PeerRequest::Append(_)
@@ -332,7 +334,7 @@ impl PeerService for Service {
                 | PeerRequest::Hash(_)
                 | PeerRequest::Fleet(_),
                 _,
-            ) => Err(failure(&Error::Fatal("unexpected request during a snapshot transfer".into()))),
+            ) => Err(failure(&ProtocolError::RequestDuringSnapshot.into())),
         }
     }
 

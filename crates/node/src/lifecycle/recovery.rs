@@ -4,6 +4,7 @@
 
 use super::wal::{OpenWal, open_wal, reject_stale_wal, retry_space};
 use crate::cluster::autopilot::{self, Rpc};
+use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::generation::Generation;
@@ -18,7 +19,7 @@ use crate::lifecycle::{bootstrap, encryption, force_new_cluster, rollback};
 use crate::peer::{Peers, open_listeners};
 use crate::raft::{LogId, last_of, members_of};
 use crate::replica::{has_replicas, open_engine, suspect_all_engines};
-use crate::{Config, Error, NodeOptions};
+use crate::{Config, Error};
 use quorate_core::{GroupId, MemberId};
 use quorate_storage::Store;
 use quorate_wal::Wal;
@@ -47,13 +48,12 @@ pub(super) struct Recovered {
 ///
 /// Returns `None` after staging the encrypted copy of a plaintext directory. The next call switches to that copy.
 pub(super) async fn recover(
-    config: &Config,
+    config: &Settings,
     env: &Arc<dyn Env>,
-    options: &NodeOptions,
     rpc: Option<&Rpc>,
     log: &mut Option<OpenWal>,
 ) -> Result<Option<Recovered>, Error> {
-    let keyring = options.encryption.as_ref();
+    let keyring = config.encryption.as_ref();
     config.start_progress.enter(StartStage::Opening);
     let lock = lock_data_dir_with_retry(config, env.as_ref()).await?;
     let (mut identity, fresh) = bootstrap::identity(config, env.as_ref(), rpc).await?;
@@ -97,11 +97,11 @@ pub(super) async fn recover(
         identity::store_identity(config, env.as_ref(), &identity)?;
     }
     autopilot::remove_candidate_file(&config.data_dir, env.as_ref())?;
-    let rebuilds = if forced { 0 } else { rebuild_if_due(config, options, env, &identity, ciphers, &wal).await? };
+    let rebuilds = if forced { 0 } else { rebuild_if_due(config, env, &identity, ciphers, &wal).await? };
     let store = open_or_rebuild(config, env.as_ref(), ciphers, &wal, &others).await?;
     // Engines do not sync the directory entry of a new file, and an earlier process may have crashed before it did.
     // Without this, a power failure could lose the state after the log has been purged.
-    env.disk().sync_dir(&config.data_dir).map_err(|error| lock_error(&config.data_dir, &error))?;
+    env.disk().sync_dir(&config.data_dir).map_err(|error| lock_error(&config.data_dir, error))?;
     align_log(&wal, &store).await?;
     if let Some(keyring) = convert_with {
         rollback::check_before_conversion(config, env.as_ref(), &identity, &wal, &others).await?;
@@ -118,7 +118,7 @@ pub(super) async fn recover(
         };
     }
     // After the alignment, because the entry that this appends must be the last in the log.
-    force_new_cluster::apply_flag(config, options, env.as_ref(), &identity, &wal, &store).await?;
+    force_new_cluster::apply_flag(config, env.as_ref(), &identity, &wal, &store).await?;
     // The data directory's lock is released last, so a process waiting for it finds the WAL unlocked.
     let lock = Box::new((log_lock, lock));
     Ok(Some(Recovered {
@@ -215,8 +215,7 @@ async fn align_log(wal: &Wal, store: &Store) -> Result<(), Error> {
 
 /// Runs a pending rebuild, if any. Returns the number of consecutive rebuilds.
 async fn rebuild_if_due(
-    config: &Config,
-    options: &NodeOptions,
+    config: &Settings,
     env: &Arc<dyn Env>,
     identity: &DataIdentity,
     ciphers: Option<&Ciphers>,
@@ -231,8 +230,7 @@ async fn rebuild_if_due(
     }
     if marker.due.is_some() {
         config.start_progress.enter(StartStage::Rebuilding);
-        rebuild::pull(&rebuild::Puller { config, options, env, identity, ciphers }, wal, marker, is_rolled_back)
-            .await?;
+        rebuild::pull(&rebuild::Puller { config, env, identity, ciphers }, wal, marker, is_rolled_back).await?;
         config.start_progress.enter(StartStage::Opening);
     }
     Ok(attempts)

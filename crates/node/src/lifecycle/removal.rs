@@ -6,6 +6,7 @@
 
 use crate::cluster::autopilot::{Rpc, has_retirement_notice};
 use crate::cluster::expulsion::Expulsion;
+use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::data_dir::identity::{missing_identity, stored_identity};
 use crate::env::{Env, blocking};
@@ -24,7 +25,7 @@ const LOG_EVERY: u32 = 30;
 
 pub(super) async fn stop_when_removed(
     expulsion: Expulsion,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     env: Arc<dyn Env>,
     rpc: Option<Arc<Rpc>>,
     stopped: watch::Sender<Option<Error>>,

@@ -7,6 +7,7 @@
 //! under new IDs. `docs/adr/2026-12-27-incidents.md` has the full argument.
 
 use crate::cluster::catalog::Catalog;
+use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::data_dir::generation::Generation;
 use crate::data_dir::identity::DataIdentity;
@@ -90,7 +91,7 @@ pub(super) fn record(config: &Config, env: &dyn Env, known: DiskMark) -> Error {
 /// Stops the node once a peer that was unreachable at the start shows a rollback.
 pub(super) async fn watch(
     witness: Arc<Witness>,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     env: Arc<dyn Env>,
     stopped: watch::Sender<Option<Error>>,
 ) {

@@ -2,13 +2,14 @@
 
 use super::peer_service::TunnelHandler;
 use super::wal::close_wal;
+use crate::Error;
 use crate::cluster::autopilot::Agent;
 use crate::cluster::health::Reporter;
+use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
 use crate::fleet::Fleet;
 use crate::keyspace::Group;
-use crate::{Config, Error};
 use parking_lot::Mutex;
 use quorate_wal::Wal;
 use std::sync::Arc;
@@ -22,9 +23,7 @@ pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node.
 pub(crate) struct Running {
-    pub(crate) config: Arc<Config>,
-    pub(crate) zone: Option<String>,
-    pub(crate) keyring: Option<quorate_crypto::Keyring>,
+    pub(crate) config: Arc<Settings>,
     pub(crate) autopilot: Option<Arc<Agent>>,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) env: Arc<dyn Env>,

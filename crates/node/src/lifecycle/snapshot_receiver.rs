@@ -6,6 +6,7 @@
 use crate::Error;
 use crate::env::blocking;
 use crate::keyspace::{Group, GroupState};
+use crate::peer::error::ProtocolError;
 use crate::peer::{SNAPSHOT_RESUME_TIMEOUT, decode_record};
 use crate::raft;
 use parking_lot::Mutex;
@@ -113,7 +114,7 @@ impl Incoming {
     pub(super) async fn end(self, group: &Group, end: pb::SnapshotEnd) -> Result<pb::Vote, Error> {
         let Transfer { begin, meta, mut installer, records } = self.slot.lock().take().ok_or_else(no_transfer)?;
         if records != end.records {
-            return Err(Error::Fatal(format!("received {records} snapshot records, but {} were sent", end.records)));
+            return Err(ProtocolError::SnapshotIncomplete { sent: end.records, records }.into());
         }
         // A full disk here fails only the transfer. Once Raft has the snapshot, it would block everything until space
         // is freed.
@@ -129,7 +130,7 @@ impl Drop for Incoming {
 }
 
 fn no_transfer() -> Error {
-    Error::Fatal("this snapshot transfer is no longer in progress".into())
+    ProtocolError::SnapshotAbandoned.into()
 }
 
 /// A full disk or an invalid snapshot aborts only the transfer. An engine failure stops the member, because nothing

@@ -10,8 +10,8 @@ use crate::cluster::autopilot::{Agent, Rpc};
 use crate::cluster::expulsion::Expulsion;
 use crate::cluster::peer_links::{known_directory, on_rejection};
 use crate::common::error::Context;
+use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
-use crate::common::urls;
 use crate::env::Env;
 use crate::fleet::{DEFAULT_KEYSPACE, Fleet};
 use crate::integrity::corruption::HashRunner;
@@ -22,7 +22,7 @@ use crate::lifecycle::snapshot_receiver::SnapshotReceiver;
 use crate::peer::{self, Compression, Identity, Peers, Witness, open_listeners};
 use crate::raft::MemberNode;
 use crate::replica::{Launch, keyspace_span};
-use crate::{Config, Error, NodeOptions};
+use crate::{Config, Error};
 use parking_lot::Mutex;
 use quorate_core::{GroupId, MemberId};
 use quorate_wal::LogState;
@@ -33,39 +33,20 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::Instrument;
 
 /// Opens the data directory and starts all tasks on the runtime that `env` provides.
-pub(crate) async fn start(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Arc<Running>, Error> {
-    let mut config = config.normalized()?;
-    check_config(&config)?;
-    check_features(&config, &options)?;
-    options.check(&config, env.authenticates_peers())?;
-    if options.autopilot.is_some() {
-        config.initial_cluster.clear();
-    }
+pub(crate) async fn start(config: Arc<Settings>, env: Arc<dyn Env>) -> Result<Arc<Running>, Error> {
     let runtime = env.runtime().context("cannot start the node's threads")?;
-    let Some(runtime) = runtime else { return start_with_rebuild(config, options, env).await };
+    let Some(runtime) = runtime else { return start_with_rebuild(config, env).await };
     // Tasks spawned during startup inherit this runtime. Dropping the set cancels the startup.
     let mut starting = JoinSet::new();
-    starting.spawn_on(start_with_rebuild(config, options, env), &runtime);
+    starting.spawn_on(start_with_rebuild(config, env), &runtime);
     starting.join_next().await.ok_or(Error::Stopped)?.context("node startup failed")?
 }
 
-/// Fails before anything is written if the configuration needs a Cargo feature that this build lacks.
-fn check_features(config: &Config, options: &NodeOptions) -> Result<(), Error> {
-    let missing = if !config.engine.is_available() {
-        config.engine.name()
-    } else if options.encryption.is_some() && !cfg!(feature = "encryption") {
-        "encryption"
-    } else {
-        return Ok(());
-    };
-    Err(Error::Fatal(format!("this build has no {missing}; enable the `{missing}` feature of quorate-node")))
-}
-
 /// Restarts the startup whenever it schedules a rebuild.
-async fn start_with_rebuild(config: Config, options: NodeOptions, env: Arc<dyn Env>) -> Result<Arc<Running>, Error> {
+async fn start_with_rebuild(config: Arc<Settings>, env: Arc<dyn Env>) -> Result<Arc<Running>, Error> {
     loop {
         let mut log = None;
-        let outcome = start_once(config.clone(), &options, env.clone(), &mut log).await;
+        let outcome = start_once(config.clone(), env.clone(), &mut log).await;
         if outcome.is_err()
             && let Some((wal, ended)) = &log
         {
@@ -77,7 +58,7 @@ async fn start_with_rebuild(config: Config, options: NodeOptions, env: Arc<dyn E
             Err(Error::Rebuild(why)) => tracing::error!(why, "restarting to rebuild"),
             // The member was removed while it was rebuilding.
             Err(removed @ Error::Removed(_)) => {
-                wait_for_release(&config, env.as_ref(), Rpc::new(&config, &options, &env).as_deref()).await?;
+                wait_for_release(&config, env.as_ref(), Rpc::new(&config, &env).as_deref()).await?;
                 return Err(removed);
             }
             outcome => return outcome,
@@ -86,16 +67,15 @@ async fn start_with_rebuild(config: Config, options: NodeOptions, env: Arc<dyn E
 }
 
 async fn start_once(
-    config: Config,
-    options: &NodeOptions,
+    config: Arc<Settings>,
     env: Arc<dyn Env>,
     log: &mut Option<OpenWal>,
 ) -> Result<Arc<Running>, Error> {
-    let rpc = Rpc::new(&config, options, &env);
+    let rpc = Rpc::new(&config, &env);
     // Encrypting the WAL advances its position, which must not hide a rollback.
     let mut position_before_conversion = None;
     let Recovered { identity, wal, log_ended, log_retries, store, ciphers, rebuilds, forced, lock } = loop {
-        if let Some(recovered) = recover(&config, &env, options, rpc.as_deref(), log).await? {
+        if let Some(recovered) = recover(&config, &env, rpc.as_deref(), log).await? {
             break recovered;
         }
         position_before_conversion = log.as_ref().map(|(wal, _)| wal.durable_end().position());
@@ -107,7 +87,7 @@ async fn start_once(
     let generation = rollback::settle(&config, env.as_ref(), &store, forced)?;
     let position = position_before_conversion.unwrap_or(wal.durable_end().position());
     let witness = Witness::new(identity.data_dir_id, env.random_u64(), generation.number, position, wal.durable_end());
-    let compression = Arc::new(Compression::new(options));
+    let compression = Arc::new(Compression::new(&config));
     let is_sole_founder = !has_run && identity.initial_members.len() == 1;
     if is_sole_founder || store.has_compressed() {
         compression.record_support_by_all();
@@ -152,11 +132,10 @@ async fn start_once(
     let group = default.group.clone();
     let wal_writes = group.state.metrics.wal_writes.clone();
     wal.observe_writes(move |took| wal_writes.observe(took));
-    group.archive_hold.enable(options.archive_log_bytes);
+    group.archive_hold.enable(config.archive_log_bytes);
     start_maintenance(&config, env.as_ref(), &group, maintenance);
-    let config = Arc::new(config);
     let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone(), expulsion.clone()));
-    let fleet = Fleet::new(config.clone(), options.clone(), wal.clone(), ciphers, generation.first_trusted_id, default);
+    let fleet = Fleet::new(config.clone(), wal.clone(), ciphers, generation.first_trusted_id, default);
     let service = Arc::new(Service {
         config: config.clone(),
         identity: identity.clone(),
@@ -182,8 +161,6 @@ async fn start_once(
     }
     let running = Running {
         config,
-        zone: options.zone.clone(),
-        keyring: options.encryption.clone(),
         autopilot,
         reporter,
         env,
@@ -199,23 +176,8 @@ async fn start_once(
         tasks: Mutex::new(listening),
         _lock: lock,
     };
-    running.start_tasks(options, rebuilds, expulsion, witness);
+    running.start_tasks(rebuilds, expulsion, witness);
     Ok(Arc::new(running))
-}
-
-fn check_config(config: &Config) -> Result<(), Error> {
-    let urls = config.listen_peer_urls.iter().chain(&config.initial_advertise_peer_urls);
-    for url in urls {
-        urls::address(url).map_err(Error::Fatal)?;
-    }
-    if config.election_timeout < config.heartbeat_interval * 5 {
-        return Err(Error::Fatal(format!(
-            "--election-timeout[{}ms] should be at least as 5 times as --heartbeat-interval[{}ms]",
-            config.election_timeout.as_millis(),
-            config.heartbeat_interval.as_millis()
-        )));
-    }
-    Ok(())
 }
 
 async fn listen(config: &Config, env: &dyn Env, service: &Arc<Service>) -> Result<Vec<JoinHandle<()>>, Error> {

@@ -7,6 +7,7 @@ use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
+use crate::lifecycle::error::StartError;
 use crate::peer::{Identity, Peers, fleet_call};
 use crate::raft::{self, LogId, RaftMember};
 use futures::future::join_all;
@@ -73,19 +74,11 @@ impl Survivors {
     /// Fails if forcing this member, whose log ends at `last`, would destroy committed writes that are not lost.
     pub fn check_may_force(&self, last: LogId) -> Result<(), Error> {
         if let Some(leader) = self.0.iter().find(|known| known.leads) {
-            return Err(Error::Fatal(format!(
-                "--force-new-cluster: the cluster has a quorum, with member {:x} as its leader; start this member \
-                 without the flag",
-                leader.member
-            )));
+            return Err(StartError::ForcedDespiteQuorum { leader: leader.member }.into());
         }
         let with_keys = self.0.iter().filter(|known| known.has_keys() && known.applied.index > last.index);
         match with_keys.max_by_key(|known| known.applied.index) {
-            Some(ahead) => Err(Error::Fatal(format!(
-                "--force-new-cluster: member {:x} has writes that this member lacks; use the flag on that member \
-                 instead, or stop it to give those writes up",
-                ahead.member
-            ))),
+            Some(ahead) => Err(StartError::ForcedBehindSurvivor { survivor: ahead.member }.into()),
             None => Ok(()),
         }
     }

@@ -10,6 +10,7 @@ use crate::cluster::membership;
 use crate::cluster::peer_links::{close_stray_links, watch_membership};
 use crate::cluster::removal_probe::RemovalProbe;
 use crate::cluster::versions::{VersionMonitor, wait_for_compression_support};
+use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::env::{BoxFuture, Env};
 use crate::fleet::{Fleet, Host, Monitor, send_pulses};
@@ -18,19 +19,13 @@ use crate::integrity::scrub::{NamedGroups, Scrub};
 use crate::keyspace::Group;
 use crate::peer::Witness;
 use crate::reconcile::Reconciler;
-use crate::{Config, Error, NodeOptions};
+use crate::{Config, Error};
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
 impl Running {
     /// Spawns the background tasks.
-    pub(super) fn start_tasks(
-        &self,
-        options: &NodeOptions,
-        rebuilds: u32,
-        expulsion: Expulsion,
-        witness: Arc<Witness>,
-    ) {
+    pub(super) fn start_tasks(&self, rebuilds: u32, expulsion: Expulsion, witness: Arc<Witness>) {
         let Self { config, env, identity, group, wal, stopped, fleet, autopilot, .. } = self;
         let hashing = fleet.default.hashing.clone();
         let weak = || Arc::downgrade(group);
@@ -57,7 +52,7 @@ impl Running {
         tasks.push(tokio::spawn(Host::new(fleet).run()));
         tasks.push(tokio::spawn(Monitor::new(fleet).run()));
         tasks.push(tokio::spawn(send_pulses(Arc::downgrade(fleet))));
-        tasks.push(tokio::spawn(Reconciler::new(fleet, options, autopilot.clone()).run()));
+        tasks.push(tokio::spawn(Reconciler::new(fleet, autopilot.clone()).run()));
         let files = FileMonitor::new(weak(), wal.clone(), &config.data_dir, env.as_ref(), stopped.clone());
         env.spawn_dedicated("quorate-files", Box::pin(files.run()));
     }
@@ -88,7 +83,7 @@ pub(super) fn start_maintenance(config: &Config, env: &dyn Env, group: &Group, m
 
 async fn watch_failure(
     group: Weak<Group>,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     env: Arc<dyn Env>,
     stopped: watch::Sender<Option<Error>>,
 ) {

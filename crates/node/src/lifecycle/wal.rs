@@ -7,6 +7,7 @@ use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::storage::wal_options;
 use crate::env::Env;
+use crate::lifecycle::error::StartError;
 use crate::{Config, Error};
 use quorate_core::GroupId;
 use quorate_wal::{FatalHook, LogState, Preparer, Wal, WalError, WalOptions};
@@ -87,9 +88,5 @@ pub(super) fn reject_stale_wal(wal: &Wal, wal_dir: &Path) -> Result<(), Error> {
     if wal.group(GroupId::DEFAULT.get()).state() == LogState::default() {
         return Ok(());
     }
-    Err(Error::Fatal(format!(
-        "{}: the write-ahead log belongs to a member that has run before, but the data directory is new: to start a \
-         new member, empty this directory, too (--wal-dir); to start the old one, restore its data directory",
-        wal_dir.display()
-    )))
+    Err(StartError::WalOfAnotherMember { dir: wal_dir.into() }.into())
 }

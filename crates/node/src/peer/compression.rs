@@ -4,7 +4,7 @@
 //! a version that can read it, so that a rolling upgrade can be rolled back until then. A member that knows this says
 //! so in its handshakes, which tells a new member before it receives any data.
 
-use crate::NodeOptions;
+use crate::common::settings::Settings;
 use quorate_proto::peer as pb;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -34,9 +34,9 @@ impl CompressedFrames {
 }
 
 impl Compression {
-    pub fn new(options: &NodeOptions) -> Self {
-        let zone = options.zone.clone().unwrap_or_default();
-        let is_wanted = cfg!(feature = "compression") && !options.disable_compression;
+    pub fn new(config: &Settings) -> Self {
+        let zone = config.zone.clone().unwrap_or_default();
+        let is_wanted = cfg!(feature = "compression") && !config.disable_compression;
         Self { is_wanted, zone, is_supported_by_all: AtomicBool::new(false) }
     }
 

@@ -9,6 +9,7 @@ mod bulk;
 mod client_calls;
 mod compression;
 mod connection;
+pub(crate) mod error;
 pub(crate) mod fleet_call;
 mod frame;
 mod listen;

@@ -14,7 +14,7 @@ use crate::cluster::autopilot::Agent;
 use crate::cluster::membership;
 use crate::fleet::survey::Survey;
 use crate::fleet::{Fleet, KeyspaceError};
-use crate::{Autopilot, Error, NodeOptions};
+use crate::{Autopilot, Error};
 use observer::Observer;
 use quorate_proto::fleet_v1::Replica;
 use std::sync::{Arc, Weak};
@@ -31,9 +31,9 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
-    pub fn new(fleet: &Arc<Fleet>, options: &NodeOptions, autopilot: Option<Arc<Agent>>) -> Self {
+    pub fn new(fleet: &Arc<Fleet>, autopilot: Option<Arc<Agent>>) -> Self {
         let dead_member_timeout =
-            options.autopilot.as_ref().map_or(Autopilot::DEAD_MEMBER_TIMEOUT, |it| it.dead_member_timeout);
+            fleet.config.autopilot.as_ref().map_or(Autopilot::DEAD_MEMBER_TIMEOUT, |it| it.dead_member_timeout);
         Self { fleet: Arc::downgrade(fleet), autopilot, dead_member_timeout, observer: None }
     }
 

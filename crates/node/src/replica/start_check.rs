@@ -3,7 +3,7 @@
 //! A replica that has diverged must not lead: its snapshots would turn the correct replicas into the minority.
 
 use super::Replica;
-use crate::Config;
+use crate::common::settings::Settings;
 use crate::integrity::corruption::check_at_start;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,12 +20,12 @@ pub(super) const DIVERGED: &str = "its data differs from that of the other repli
 /// Runs the checks of one member's replicas. Clones share the permits.
 #[derive(Clone)]
 pub(crate) struct StartChecks {
-    config: Arc<Config>,
+    config: Arc<Settings>,
     permits: Arc<Semaphore>,
 }
 
 impl StartChecks {
-    pub fn new(config: Arc<Config>) -> Self {
+    pub fn new(config: Arc<Settings>) -> Self {
         Self { config, permits: Arc::new(Semaphore::new(CONCURRENT_MAX)) }
     }
 

@@ -7,6 +7,7 @@ use super::encrypted::decrypted;
 use crate::Error;
 use crate::common::error::Context;
 use crate::snapshot::SNAPSHOT_MAGIC;
+use crate::snapshot::error::SnapshotError;
 use quorate_core::{Record, Revision};
 use quorate_crypto::Keyring;
 use quorate_storage::{Installer, SnapshotMeta};
@@ -101,7 +102,7 @@ impl InputFile {
     }
 
     pub fn reject(&self, offset: u64, reason: impl Display) -> Error {
-        Error::Fatal(format!("{}: at offset {offset}: {reason}", self.path.display()))
+        SnapshotError::Corrupt { path: self.path.clone(), offset, reason: reason.to_string() }.into()
     }
 
     /// The error for a file that lacks a required hash.

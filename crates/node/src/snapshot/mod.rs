@@ -9,6 +9,7 @@ mod blocks;
 mod database;
 #[cfg_attr(not(feature = "encryption"), path = "without_encryption.rs")]
 mod encrypted;
+pub(crate) mod error;
 mod etcd;
 mod etcd_wal;
 mod file;
@@ -63,4 +64,4 @@ impl RegionSums {
 }
 
 /// The context with which a snapshot file is [encrypted](quorate_crypto::Encryptor::new).
-pub const SNAPSHOT_CONTEXT: &[u8] = b"quorate snapshot";
+pub const SNAPSHOT_CONTEXT: &[u8] = quorate_crypto::SNAPSHOT_CONTEXT;

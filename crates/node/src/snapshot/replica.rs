@@ -12,6 +12,7 @@ use crate::data_dir::lock::lock_if_used;
 use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::env::Env;
 use crate::raft::{self, LogId};
+use crate::snapshot::error::SnapshotError;
 use crate::{EngineKind, Error};
 use bytes::Bytes;
 use quorate_core::{GroupId, Revision};
@@ -25,7 +26,7 @@ use std::sync::Arc;
 
 /// The WAL directory that stands for a lost log. A missing or empty directory does not, because it may only be
 /// unmounted.
-const NO_WAL: &str = "/dev/null";
+pub(super) const NO_WAL: &str = "/dev/null";
 
 /// Streams a snapshot file of a stopped member's replica. No member can start on the directory until this is dropped.
 pub struct ReplicaSnapshot {
@@ -116,11 +117,12 @@ fn find_replica(data_dir: &Path, keyspace: &str, env: &dyn Env) -> Result<Stored
     let replicas = stored_replicas(data_dir, env)?;
     let names: BTreeSet<String> = replicas.iter().map(|replica| replica.keyspace.clone()).collect();
     replicas.into_iter().rfind(|replica| replica.keyspace == keyspace).ok_or_else(|| {
-        Error::Fatal(format!(
-            "{}: there is no replica of keyspace {keyspace:?} here; the directory holds: {}",
-            data_dir.display(),
-            Vec::from_iter(names).join(", ")
-        ))
+        SnapshotError::NoReplica {
+            dir: data_dir.into(),
+            present: Vec::from_iter(names).join(", "),
+            keyspace: keyspace.into(),
+        }
+        .into()
     })
 }
 
@@ -160,13 +162,7 @@ fn open_log(
     let cipher = ciphers.map(|ciphers| ciphers.log.clone());
     let exists = env.disk().open_read(dir).is_ok();
     let log = if exists { GroupLog::open_read_only(env.disk(), options, cipher, group)? } else { None };
-    log.ok_or_else(|| {
-        Error::Fatal(format!(
-            "{}: the write-ahead log of this data directory is not here; pass its directory with --wal-dir. If it is \
-             lost, --wal-dir {NO_WAL} saves what the storage engine has, which may lack the latest writes",
-            dir.display()
-        ))
-    })
+    log.ok_or_else(|| SnapshotError::WalMissing { dir: dir.to_path_buf() }.into())
 }
 
 /// Applies the entries that follow the state of `store`.
@@ -175,10 +171,7 @@ fn apply_log(log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
     if let Some((_, purged)) = log.state().purged
         && applied.is_none_or(|last| last.index < purged)
     {
-        return Err(Error::Fatal(format!(
-            "the log begins after entry {purged}, which the storage engine lacks: its files were lost or replaced by \
-             older ones"
-        )));
+        return Err(SnapshotError::EngineBehindLog { purged }.into());
     }
     // A follower's state can be ahead of its log, whose later entries are then those of a deposed leader.
     if applied.is_some_and(|last| log.term_at(last.index) != Some(last.term.get())) {

@@ -13,6 +13,7 @@ use crate::data_dir::replicas::stored_replicas;
 use crate::data_dir::storage::{open_store, wal_completion, wal_dir, wal_options};
 use crate::env::Env;
 use crate::raft::{self, LogId, MemberNode};
+use crate::snapshot::error::SnapshotError;
 use crate::snapshot::{HashCheck, Opened, SnapshotFile};
 use crate::{Config, Error};
 use bytes::Bytes;
@@ -139,10 +140,10 @@ pub async fn import_etcd_with(
     env: &Arc<dyn Env>,
 ) -> Result<Restored, Error> {
     if !peer_urls.contains_key(&local) {
-        return Err(Error::Fatal(format!("member {:x} is not in the restored cluster", local.get())));
+        return Err(SnapshotError::NotAMember { member: local.get() }.into());
     }
     if config.engine.path(&config.data_dir).is_none() {
-        return Err(Error::Fatal(format!("cannot import into the {} engine; use redb or sled", config.engine.name())));
+        return Err(SnapshotError::UnsuitableEngine { engine: config.engine.name() }.into());
     }
     let members_id = identity::cluster_id(peer_urls.keys().map(|id| id.get()));
     let file = open_and_validate(env.as_ref(), database, None, HashCheck::IfPresent, &mut |_, _| {}).await?;

@@ -1,6 +1,7 @@
 //! The `CANDIDATE` file: what a candidate must remember across restarts. It is deleted once the member has an identity.
 
 use crate::Error;
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, remove_file, verify_checksum, with_checksum, write_text};
 use crate::env::Env;
 use std::io::ErrorKind;
@@ -28,8 +29,7 @@ impl CandidateState {
 
     pub fn load(dir: &Path, env: &dyn Env) -> Result<Option<Self>, Error> {
         let path = dir.join(NAME);
-        let corrupt =
-            || Error::Fatal(format!("{}: the file is corrupt; delete it to join as a new member", path.display()));
+        let corrupt = || DataDirError::CorruptCandidate { path: path.clone() }.into();
         read_text(env.disk().as_ref(), &path)?.map(|text| Self::parse(&text).ok_or_else(corrupt)).transpose()
     }
 

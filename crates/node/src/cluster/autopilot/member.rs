@@ -5,6 +5,7 @@ use super::rpc::{Address, Rpc, RpcError, rejected};
 use crate::cluster::catalog::{Catalog, has_keyspaces};
 use crate::cluster::expulsion::{Expulsion, removed_message};
 use crate::cluster::membership;
+use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::text_file::write_text;
 use crate::env::Env;
@@ -38,7 +39,7 @@ const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Agent {
     pub rpc: Arc<Rpc>,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     group: Weak<Group>,
     identity: DataIdentity,
     expulsion: Expulsion,
@@ -53,7 +54,7 @@ pub(crate) struct Agent {
 impl Agent {
     pub fn new(
         rpc: Arc<Rpc>,
-        config: Arc<Config>,
+        config: Arc<Settings>,
         group: &Arc<Group>,
         identity: DataIdentity,
         expulsion: Expulsion,

@@ -1,10 +1,11 @@
 //! Autopilot calls: resolving addresses, and authenticating both sides with the join token.
 
 use super::{ADDRESSES_MAX, URLS_MAX};
+use crate::common::settings::Settings;
 use crate::common::urls;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
-use crate::{Autopilot, Config, Error, NodeOptions, peer};
+use crate::{Autopilot, Error, peer};
 use bytes::Bytes;
 use futures::future::join_all;
 use hmac::{Hmac, Mac};
@@ -81,12 +82,12 @@ pub(crate) struct Rpc {
 
 impl Rpc {
     /// `None` if autopilot is off.
-    pub fn new(config: &Config, options: &NodeOptions, env: &Arc<dyn Env>) -> Option<Arc<Self>> {
+    pub fn new(config: &Settings, env: &Arc<dyn Env>) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
             env: env.clone(),
-            settings: options.autopilot.clone()?,
+            settings: config.autopilot.clone()?,
             peer_urls: config.initial_advertise_peer_urls.clone(),
-            zone: options.zone.clone().unwrap_or_default(),
+            zone: config.zone.clone().unwrap_or_default(),
             cluster_token: config.initial_cluster_token.clone(),
         }))
     }
@@ -235,12 +236,14 @@ pub(crate) fn rejection(error: impl fmt::Display) -> pb::Envelope {
 mod tests {
     use super::*;
     use crate::env::OsEnv;
+    use crate::{Config, NodeOptions};
 
     fn rpc(join_token: Option<&str>, cluster_token: &str) -> Arc<Rpc> {
         let autopilot = Autopilot { join_token: join_token.map(Into::into), ..Autopilot::new(["http://a:1"]) };
         let config = Config { initial_cluster_token: cluster_token.into(), ..Config::default() };
         let env: Arc<dyn Env> = Arc::new(OsEnv::new());
-        Rpc::new(&config, &NodeOptions { autopilot: Some(autopilot), ..NodeOptions::default() }, &env).unwrap()
+        let options = NodeOptions { autopilot: Some(autopilot), ..NodeOptions::default() };
+        Rpc::new(&Settings::new(config, options, false).unwrap(), &env).unwrap()
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod ciphers;
 pub(crate) use ciphers::SpoolCipher;
 
 use crate::Error;
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::identity::{DataIdentity, stored_identity};
 use crate::env::Env;
 use quorate_crypto::{Keyring, WrappedKey};
@@ -36,10 +37,7 @@ impl Ciphers {
     ) -> Result<Option<Self>, Error> {
         let ciphers = Self::unlock(dir, identity, keyring)?;
         if identity.is_converting {
-            return Err(Error::Fatal(format!(
-                "{}: encrypting the data directory was interrupted; start the member with its key to finish",
-                dir.display()
-            )));
+            return Err(DataDirError::EncryptionInterrupted { dir: dir.into() }.into());
         }
         Ok(ciphers)
     }

@@ -2,6 +2,7 @@
 //! attempts.
 
 use crate::Error;
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, remove_file, verify_checksum, with_checksum, write_text};
 use crate::env::Env;
 use std::path::Path;
@@ -30,13 +31,7 @@ impl RebuildMarker {
     pub(crate) fn read(data_dir: &Path, env: &dyn Env) -> Result<Option<Self>, Error> {
         let path = data_dir.join(FILE);
         let Some(text) = read_text(env.disk().as_ref(), &path)? else { return Ok(None) };
-        Self::parse(&text).map(Some).ok_or_else(|| {
-            Error::Fatal(format!(
-                "{}: invalid checksum or format, so it is unknown whether the member needs a rebuild; remove the \
-                 member and add it again with an empty data directory",
-                path.display()
-            ))
-        })
+        Self::parse(&text).map(Some).ok_or_else(|| DataDirError::CorruptRebuildMarker { path: path.clone() }.into())
     }
 
     /// Writes the marker durably.

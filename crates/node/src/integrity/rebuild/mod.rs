@@ -24,9 +24,11 @@ pub(crate) use permit::RebuildPermit;
 pub(crate) use pull::{Outgoing, PullServer, Puller, align_log, gap_before_log, pull, reset_log_after};
 
 use crate::cluster::membership;
+use crate::common::settings::Settings;
 use crate::env::Env;
 use crate::integrity::corruption::{self, HashComparison, HashRunner};
 use crate::keyspace::Group;
+use crate::peer::error::ProtocolError;
 use crate::{Config, EngineKind, Error};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
@@ -84,7 +86,7 @@ pub(crate) fn schedule(config: &Config, env: &dyn Env, reason: &str, peer_urls: 
 pub(crate) struct IntegrityMonitor {
     group: Weak<Group>,
     hashing: HashRunner,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     env: Arc<dyn Env>,
     stopped: watch::Sender<Option<Error>>,
     /// Consecutive rebuilds before this start.
@@ -98,7 +100,7 @@ impl IntegrityMonitor {
     pub(crate) fn new(
         group: &Arc<Group>,
         hashing: HashRunner,
-        config: Arc<Config>,
+        config: Arc<Settings>,
         env: Arc<dyn Env>,
         stopped: watch::Sender<Option<Error>>,
         attempts: u32,
@@ -215,7 +217,7 @@ impl IntegrityMonitor {
                 self.log_deferred(&reply.refusal);
                 return Ok(());
             }
-            Ok(_) => return Err(Error::Fatal("unexpected response to a rebuild permit request".into())),
+            Ok(_) => return Err(ProtocolError::UnexpectedPermitResponse.into()),
             Err(error) => {
                 self.log_deferred(&error.to_string());
                 return Ok(());

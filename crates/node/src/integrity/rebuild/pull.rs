@@ -1,15 +1,17 @@
 //! Transfers the state to a rebuilding member. [`PullServer`] sends it and [`pull`] receives it.
 
+use crate::Error;
 use crate::cluster::expulsion::removed_message;
+use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::storage::{create_replacement, replacement_error, wal_completion};
 use crate::env::Env;
 use crate::integrity::rebuild::RebuildMarker;
 use crate::keyspace::Group;
+use crate::peer::error::ProtocolError;
 use crate::peer::{self, Compression, Connection, Identity, PeerError, Peers, fleet_call};
 use crate::raft::{self, LogId};
-use crate::{Config, Error, NodeOptions};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Alarm, AlarmKind, GroupId, Term};
@@ -69,7 +71,7 @@ impl PullServer {
                 let records = records.iter().map(peer::encode_record).collect();
                 Ok(((!done).then_some(outgoing), PeerResponse::PullChunk(pb::SnapshotChunk { records })))
             }
-            (_, None) => Err(Error::Fatal("received PullNext before PullBegin".into())),
+            (_, None) => Err(ProtocolError::PullNotBegun.into()),
         }
     }
 
@@ -108,8 +110,7 @@ impl PullServer {
 
 /// The member that is rebuilding.
 pub(crate) struct Puller<'a> {
-    pub config: &'a Config,
-    pub options: &'a NodeOptions,
+    pub config: &'a Settings,
     pub env: &'a Arc<dyn Env>,
     pub identity: &'a DataIdentity,
     pub ciphers: Option<&'a Ciphers>,
@@ -159,11 +160,11 @@ async fn attempt(
     purged: u64,
     is_rolled_back: bool,
 ) -> Result<Applied, Error> {
-    let Puller { config, options, env, identity, .. } = *puller;
+    let Puller { config, env, identity, .. } = *puller;
     let own: BTreeSet<&String> = config.initial_advertise_peer_urls.iter().chain(&config.listen_peer_urls).collect();
     let known = marker.peer_urls.iter().chain(identity.initial_members.values().flatten());
     let urls: BTreeSet<&String> = known.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
-    let me = Identity { compression: Arc::new(Compression::new(options)), ..Identity::from(identity) };
+    let me = Identity { compression: Arc::new(Compression::new(config)), ..Identity::from(identity) };
     let mut failures = Vec::new();
     for url in urls.difference(&own).map(|url| (*url).clone()) {
         let url = std::slice::from_ref(&url);
@@ -200,13 +201,13 @@ async fn receive(
     begin: pb::PullBegin,
 ) -> Result<Applied, Error> {
     let call = async |request| from.call(GroupId::DEFAULT, request, CHUNK_TIMEOUT).await.map_err(Error::fatal);
-    let unexpected = || Error::Fatal("unexpected response to a pull request".into());
+    let unexpected = || ProtocolError::UnexpectedPullResponse.into();
     let PeerResponse::PullBegin(pb::PullBeginReply { meta }) = call(PeerRequest::PullBegin(begin)).await? else {
         return Err(unexpected());
     };
     let meta = SnapshotMeta::decode(&meta)?;
     if raft::last_of(meta.applied).is_none_or(|last| last.index < begin.purged_index) {
-        return Err(Error::Fatal("the peer's state is older than the start of this member's log".into()));
+        return Err(ProtocolError::PulledStateTooOld.into());
     }
     let store = create_replacement(puller.config, puller.env.as_ref(), puller.ciphers)?;
     store.set_compression(compression.is_on())?;

@@ -1,0 +1,88 @@
+//! The one configuration that a running node works with.
+//!
+//! The API has two, because [`Config`] cannot gain fields. They are checked and merged here, before anything is written.
+
+use super::urls;
+use crate::{Autopilot, Config, Error, NodeOptions};
+use quorate_crypto::Keyring;
+use std::ops::Deref;
+use std::time::Duration;
+
+/// A valid configuration. It has the fields of [`NodeOptions`], and dereferences to those of [`Config`].
+pub(crate) struct Settings {
+    base: Config,
+    pub zone: Option<String>,
+    pub autopilot: Option<Autopilot>,
+    pub encryption: Option<Keyring>,
+    pub archive_log_bytes: u64,
+    pub force_new_cluster_without_keys: bool,
+    pub disable_compression: bool,
+}
+
+/// Why a node cannot start with a configuration.
+#[derive(Debug, thiserror::Error)]
+enum Invalid {
+    #[error("{0}")]
+    PeerUrl(String),
+    #[error(
+        "--election-timeout[{}ms] should be at least as 5 times as --heartbeat-interval[{}ms]",
+        .election.as_millis(),
+        .heartbeat.as_millis()
+    )]
+    ShortElection { election: Duration, heartbeat: Duration },
+    #[error("this build has no {0}; enable the `{0}` feature of quorate-node")]
+    MissingFeature(&'static str),
+}
+
+impl Settings {
+    /// For `peers_authenticated`, see [`NodeOptions::check`].
+    pub fn new(config: Config, options: NodeOptions, peers_authenticated: bool) -> Result<Self, Error> {
+        let mut base = config.normalized()?;
+        check(&base, &options).map_err(Error::fatal)?;
+        options.check(&base, peers_authenticated)?;
+        if options.autopilot.is_some() {
+            base.initial_cluster.clear();
+        }
+        let NodeOptions {
+            zone,
+            autopilot,
+            encryption,
+            archive_log_bytes,
+            force_new_cluster_without_keys,
+            disable_compression,
+        } = options;
+        Ok(Self {
+            base,
+            zone,
+            autopilot,
+            encryption,
+            archive_log_bytes,
+            force_new_cluster_without_keys,
+            disable_compression,
+        })
+    }
+}
+
+impl Deref for Settings {
+    type Target = Config;
+
+    fn deref(&self) -> &Config {
+        &self.base
+    }
+}
+
+fn check(config: &Config, options: &NodeOptions) -> Result<(), Invalid> {
+    for url in config.listen_peer_urls.iter().chain(&config.initial_advertise_peer_urls) {
+        urls::address(url).map_err(Invalid::PeerUrl)?;
+    }
+    if config.election_timeout < config.heartbeat_interval * 5 {
+        return Err(Invalid::ShortElection { election: config.election_timeout, heartbeat: config.heartbeat_interval });
+    }
+    if !config.engine.is_available() {
+        return Err(Invalid::MissingFeature(config.engine.name()));
+    }
+    if options.encryption.is_some() && !cfg!(feature = "encryption") {
+        return Err(Invalid::MissingFeature("encryption"));
+    }
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! Why a member refuses to start with its files and flags. The API reports it as [`Error::Fatal`].
+
+use crate::Error;
+use crate::data_dir::identity::IDENTITY_FILE;
+use std::path::PathBuf;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error(
+        "{dir}: the data directory was created with --storage-engine {stored}, not {configured}: start it with that \
+         engine (to change engines, remove the member, delete its data directory, and add it again)"
+    )]
+    WrongEngine { dir: PathBuf, stored: &'static str, configured: &'static str },
+    #[error(
+        "{dir}: the write-ahead log is missing, and entries stored only there are lost: restore the directory, or \
+         remove the member (`quorate member remove`), add it again (`quorate member add`), and start it with an \
+         empty data directory and --initial-cluster-state existing"
+    )]
+    WalMissing { dir: PathBuf },
+    #[error(
+        "{dir}: the write-ahead log belongs to a member that has run before, but the data directory is new: to \
+         start a new member, empty this directory, too (--wal-dir); to start the old one, restore its data \
+         directory"
+    )]
+    WalOfAnotherMember { dir: PathBuf },
+    #[error(
+        "{dir}: found {path} but no {IDENTITY_FILE}: a `snapshot restore` was interrupted (remove the directory and \
+         restore again), or the file was lost (restore it, or remove the member and add it again with an empty data \
+         directory)"
+    )]
+    DataWithoutIdentity { dir: PathBuf, path: PathBuf },
+    #[error(
+        "{dir}: this is a data directory of etcd; run `quorate server` on it, which imports it or prints the \
+         migration command"
+    )]
+    EtcdDirectory { dir: PathBuf },
+    #[error(
+        "--initial-cluster-state existing: --initial-cluster names no other member to join through: use the value \
+         that `quorate member add` printed"
+    )]
+    NoMemberToJoin,
+    #[error(
+        "the cluster has no member with the peer URLs {urls}: add it first (`quorate member add {name} \
+         --peer-urls={urls}`)"
+    )]
+    NotAdded { name: String, urls: String },
+    #[error("cannot fetch cluster info from peer urls: {reason}")]
+    PeersUnreachable { reason: String },
+    #[error(
+        "member {me:x} has already been bootstrapped with a different data directory: restore that directory, or \
+         remove the member (`quorate member remove {me:x}`), add it again (`quorate member add`), and start with \
+         --initial-cluster-state existing and an empty data directory"
+    )]
+    AlreadyBootstrapped { me: u64 },
+    #[error(
+        "{dir}: this member is catalog-only and has no keys of the default keyspace; use --force-new-cluster on one \
+         of the former voters. If all of them are lost, add --force-new-cluster-without-keys to keep the named \
+         keyspaces and start with an empty default keyspace"
+    )]
+    ForcedWithoutKeys { dir: PathBuf },
+    #[error(
+        "--force-new-cluster: the cluster has a quorum, with member {leader:x} as its leader; start this member \
+         without the flag"
+    )]
+    ForcedDespiteQuorum { leader: u64 },
+    #[error(
+        "--force-new-cluster: member {survivor:x} has writes that this member lacks; use the flag on that member \
+         instead, or stop it to give those writes up"
+    )]
+    ForcedBehindSurvivor { survivor: u64 },
+}
+
+impl From<StartError> for Error {
+    fn from(error: StartError) -> Self {
+        Self::fatal(error)
+    }
+}

@@ -1,0 +1,31 @@
+//! A peer sent something that does not fit the state of the exchange. The API reports it as [`Error::Fatal`].
+
+use crate::Error;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProtocolError {
+    #[error("unexpected response to a rebuild permit request")]
+    UnexpectedPermitResponse,
+    #[error("received PullNext before PullBegin")]
+    PullNotBegun,
+    #[error("unexpected response to a pull request")]
+    UnexpectedPullResponse,
+    #[error("the peer's state is older than the start of this member's log")]
+    PulledStateTooOld,
+    #[error("unexpected request type")]
+    UnexpectedRequest,
+    #[error("received part of a snapshot before SnapshotBegin")]
+    SnapshotNotBegun,
+    #[error("unexpected request during a snapshot transfer")]
+    RequestDuringSnapshot,
+    #[error("received {records} snapshot records, but {sent} were sent")]
+    SnapshotIncomplete { sent: u64, records: u64 },
+    #[error("this snapshot transfer is no longer in progress")]
+    SnapshotAbandoned,
+}
+
+impl From<ProtocolError> for Error {
+    fn from(error: ProtocolError) -> Self {
+        Self::fatal(error)
+    }
+}

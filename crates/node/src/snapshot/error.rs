@@ -1,0 +1,33 @@
+//! Why a snapshot cannot be read, saved or restored. The API reports it as [`Error::Fatal`].
+
+use super::replica::NO_WAL;
+use crate::Error;
+use std::path::PathBuf;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotError {
+    #[error("{path}: at offset {offset}: {reason}")]
+    Corrupt { path: PathBuf, offset: u64, reason: String },
+    #[error("{dir}: there is no replica of keyspace {keyspace:?} here; the directory holds: {present}")]
+    NoReplica { dir: PathBuf, present: String, keyspace: String },
+    #[error(
+        "{dir}: the write-ahead log of this data directory is not here; pass its directory with --wal-dir. If it is \
+         lost, --wal-dir {NO_WAL} saves what the storage engine has, which may lack the latest writes"
+    )]
+    WalMissing { dir: PathBuf },
+    #[error(
+        "the log begins after entry {purged}, which the storage engine lacks: its files were lost or replaced by \
+         older ones"
+    )]
+    EngineBehindLog { purged: u64 },
+    #[error("member {member:x} is not in the restored cluster")]
+    NotAMember { member: u64 },
+    #[error("cannot import into the {engine} engine; use redb or sled")]
+    UnsuitableEngine { engine: &'static str },
+}
+
+impl From<SnapshotError> for Error {
+    fn from(error: SnapshotError) -> Self {
+        Self::fatal(error)
+    }
+}
