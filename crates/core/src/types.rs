@@ -43,6 +43,20 @@ id!(
     /// A member id. Random and never reused.
     MemberId(u64)
 );
+
+impl From<u64> for MemberId {
+    fn from(value: u64) -> Self {
+        Self(value)
+    }
+}
+
+/// Logs and commands show member ids in hexadecimal.
+impl fmt::LowerHex for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::LowerHex::fmt(&self.0, f)
+    }
+}
+
 id!(
     /// A cluster id.
     ClusterId(u64)

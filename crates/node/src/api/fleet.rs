@@ -54,7 +54,7 @@ impl Node {
         let ids = request.member_ids.clone();
         let followed = async {
             self.fleet().submit(Kind::ScaleDown(request)).await?;
-            let are_gone = || ids.iter().all(|id| membership::find(self.group(), *id).is_err());
+            let are_gone = || ids.iter().all(|id| membership::find(self.group(), MemberId::new(*id)).is_err());
             let mut changes = self.group().state.watch_membership();
             // After a timeout, the progress tells what is left.
             let _ = tokio::time::timeout(SCALE_DOWN_WAIT, changes.wait_for(|_| are_gone())).await;

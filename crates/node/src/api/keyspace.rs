@@ -13,7 +13,7 @@ use crate::{Config, Node};
 use crate::{Error, Header, KeyspaceError, RangeReader, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
-use quorate_core::{Caller, GroupId, Op, OpReply, RangeReply, RangeRequest, Revision, Term, Txn, TxnReply};
+use quorate_core::{Caller, GroupId, MemberId, Op, OpReply, RangeReply, RangeRequest, Revision, Term, Txn, TxnReply};
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::fleet_v1::call::Kind;
 use std::fmt;
@@ -217,7 +217,7 @@ impl Keyspace {
     }
 
     /// The members that should serve the keyspace.
-    pub(super) fn holders(&self) -> Result<Vec<u64>, Error> {
+    pub(super) fn holders(&self) -> Result<Vec<MemberId>, Error> {
         self.check_open()
             .map_err(|error| if let KeyspaceError::Node(reason) = error { reason } else { Error::Stopped })?;
         if self.id == GroupId::DEFAULT {
@@ -226,6 +226,6 @@ impl Keyspace {
         }
         let catalog = self.running.fleet.catalog()?;
         let record = catalog.get(self.id.get()).ok_or(Error::Stopped)?;
-        Ok(crate::fleet::active_replicas(record).map(|replica| replica.member_id).collect())
+        Ok(crate::fleet::active_replicas(record).map(|replica| MemberId::new(replica.member_id)).collect())
     }
 }

@@ -211,7 +211,7 @@ impl Node {
         if name == DEFAULT_KEYSPACE {
             if self.is_catalog_only() {
                 let voters = membership::raft_members(&self.running().group)?.into_iter().filter(|it| it.voter);
-                let members = voters.map(|it| MemberId::new(it.id)).collect();
+                let members = voters.map(|it| it.id).collect();
                 return Err(KeyspaceError::NotServedHere { name: name.to_owned(), members });
             }
             return Ok(self.with_replica(self.fleet().default.clone()));
@@ -320,7 +320,7 @@ impl Node {
     /// The member cannot be reached.
     #[doc(hidden)]
     pub async fn open_tunnel(&self, member: MemberId) -> io::Result<Box<dyn ByteStream>> {
-        self.running().group.peers().open_tunnel(member.get()).await.map_err(io::Error::other)
+        self.running().group.peers().open_tunnel(member).await.map_err(io::Error::other)
     }
 
     /// Receives the streams that other members open. `handler` must not block. Only the first call has an effect.

@@ -7,7 +7,7 @@ use crate::snapshot::SnapshotReader;
 use crate::{Error, MaintenanceProgress, Node, Status, WithHeader, Work};
 #[cfg(doc)]
 use quorate_core::Rejection;
-use quorate_core::{Alarm, Command, LogIndex, MemberId, Reply, Revision};
+use quorate_core::{Alarm, Command, LogIndex, Reply, Revision};
 use quorate_storage::HashKv;
 
 impl Node {
@@ -25,7 +25,7 @@ impl Node {
         let me = self.member_id().get();
         let is_learner = membership::members(group).is_ok_and(|m| m.iter().any(|m| m.id.get() == me && m.is_learner));
         Status {
-            leader: role.leader.filter(|_| group.has_leader()).map(MemberId::new),
+            leader: role.leader.filter(|_| group.has_leader()),
             term: role.term,
             committed_index: LogIndex::new(committed),
             applied_index: LogIndex::new(group.state.applied().index),

@@ -90,7 +90,7 @@ impl Node {
         self.check_cluster_admin()?;
         let group = self.group();
         if let (Change::Remove(id), Some(agent)) = (&change, &self.running().autopilot) {
-            agent.retire(group, *id).await;
+            agent.retire(group, MemberId::new(*id)).await;
         }
         let timeout = group.options.write_timeout;
         let removes_me = matches!(change, Change::Remove(id) if id == self.member_id().get());
@@ -144,9 +144,9 @@ impl Node {
     }
 
     /// Uses a dedicated connection, because a slow change would make the shared one time out.
-    async fn forward_change(&self, leader: u64, change: Change) -> Result<ChangeOutcome, Error> {
+    async fn forward_change(&self, leader: MemberId, change: Change) -> Result<ChangeOutcome, Error> {
         let group = self.group();
-        let urls = membership::members(group)?.into_iter().find(|m| m.id.get() == leader).map(|m| m.peer_urls);
+        let urls = membership::members(group)?.into_iter().find(|m| m.id == leader).map(|m| m.peer_urls);
         let request = PeerRequest::MemberChange(pb::MemberChange { change: Some(change) });
         let connect_timeout = group.options.raft.election;
         let timeout = group.options.write_timeout;
@@ -181,7 +181,7 @@ impl Node {
         if !members.iter().any(|m| m.id == target && !m.is_learner) {
             return Err(Error::BadLeaderTransferee);
         }
-        let moved = membership::move_leader(group, target.get(), TRANSFER_TIMEOUT).await;
+        let moved = membership::move_leader(group, target, TRANSFER_TIMEOUT).await;
         if moved { Ok(()) } else { Err(Error::LeaderTransferTimeout) }
     }
 

@@ -132,7 +132,7 @@ impl Node {
                 }
             }
             let mut applied = state.watch_applied();
-            let me = MemberId::new(self.running().identity.member_id);
+            let me = self.running().identity.member_id;
             while !membership::published_attributes(&state.store).contains_key(&me) {
                 if applied.changed().await.is_err() {
                     return;
@@ -152,7 +152,7 @@ impl Node {
 
     /// This member's id.
     pub fn member_id(&self) -> MemberId {
-        MemberId::new(self.running().identity.member_id)
+        self.running().identity.member_id
     }
 
     /// The cluster's id. Each named keyspace has its own.

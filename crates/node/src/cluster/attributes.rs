@@ -4,7 +4,7 @@ use crate::cluster::membership;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::keyspace::Group;
-use quorate_core::{Command, MemberAttributes, MemberId};
+use quorate_core::{Command, MemberAttributes};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Publishes this member's name and client URLs whenever the cluster lacks them. They can be lost again: a leader that
 /// starts to remove this member while it publishes may overwrite them with a tombstone.
 pub(crate) async fn publish(group: Weak<Group>, config: Arc<Settings>, identity: DataIdentity) {
-    let member = MemberId::new(identity.member_id);
+    let member = identity.member_id;
     let attributes = MemberAttributes {
         name: config.name.clone(),
         client_urls: config.advertise_client_urls.clone(),

@@ -1,5 +1,6 @@
 //! How a member learns that its cluster no longer accepts it, and the messages with which it then stops.
 
+use quorate_core::MemberId;
 use tokio::sync::watch;
 
 /// Set by the first task that finds out. Clones share it.
@@ -18,14 +19,14 @@ impl Expulsion {
     }
 }
 
-pub(crate) fn removed_message(member: u64) -> String {
+pub(crate) fn removed_message(member: MemberId) -> String {
     format!(
         "the member has been permanently removed from the cluster: member {member:x} cannot rejoin under this id; to \
          join again, delete its data directory and add it as a new member (`quorate member add`)"
     )
 }
 
-pub(crate) fn wiped_message(member: u64) -> String {
+pub(crate) fn wiped_message(member: MemberId) -> String {
     format!(
         "the data directory of member {member:x} is not the one that the cluster knows: it was wiped or replaced. \
          Restore the original, or remove the member (`quorate member remove {member:x}`), add it again (`quorate \

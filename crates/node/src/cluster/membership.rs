@@ -54,7 +54,7 @@ pub(crate) fn members(group: &Group) -> Result<Vec<Member>, Error> {
 /// As [`members`], without the catalog-only ones.
 pub(crate) fn data_members(group: &Group) -> Result<Vec<Member>, Error> {
     let raft = raft_members(group)?;
-    let has_data = |member: &Member| raft.iter().any(|it| it.id == member.id.get() && !it.node.catalog_only);
+    let has_data = |member: &Member| raft.iter().any(|it| it.id == member.id && !it.node.catalog_only);
     Ok(members(group)?.into_iter().filter(has_data).collect())
 }
 
@@ -62,7 +62,7 @@ fn describe(raft: Vec<RaftMember>, cluster: &Store) -> Vec<Member> {
     let attributes = published_attributes(cluster);
     raft.into_iter()
         .map(|member| {
-            let id = MemberId::new(member.id);
+            let id = member.id;
             let published = attributes.get(&id);
             Member {
                 id,
@@ -122,7 +122,7 @@ struct QueuedChange {
 impl QueuedChange {
     async fn run(self) {
         if let Change::Promote(id) = self.change {
-            await_learner(&self.group, &self.config, id).await;
+            await_learner(&self.group, &self.config, MemberId::new(id)).await;
         }
         let _guard = self.group.changing.lock().await;
         let outcome = loop {
@@ -148,9 +148,9 @@ impl QueuedChange {
         group.linearize().await?;
         let index = match self.change.clone() {
             Change::Add(add) => return self::add(group, config, add).await,
-            Change::Remove(id) => remove(group, config, id).await?,
+            Change::Remove(id) => remove(group, config, MemberId::new(id)).await?,
             Change::Update(update) => self::update(group, update).await?,
-            Change::Promote(id) => promote(group, config, id).await?,
+            Change::Promote(id) => promote(group, config, MemberId::new(id)).await?,
         };
         Ok(index.map(|index| ChangeOutcome { added: None, index }))
     }
@@ -172,18 +172,22 @@ async fn add(group: &Group, config: &Config, mut add: pb::MemberAdd) -> Result<O
         }
     }
     let time_s = group.state.env.wall_clock_ms() / 1000;
-    let id = crate::data_dir::identity::member_id(&add.peer_urls, &config.initial_cluster_token, Some(time_s));
-    if current.iter().any(|m| m.id.get() == id) || group.state.store.is_member_removed(MemberId::new(id)) {
+    let id = MemberId::new(crate::data_dir::identity::member_id(
+        &add.peer_urls,
+        &config.initial_cluster_token,
+        Some(time_s),
+    ));
+    if current.iter().any(|m| m.id == id) || group.state.store.is_member_removed(id) {
         return Err(Error::MemberExists);
     }
     let node = MemberNode { peer_urls: add.peer_urls, promote: !add.learner, ..MemberNode::default() };
     let index = proposed(group.raft.set_nodes(BTreeMap::from([(id, node)]), true).await)?;
-    Ok(index.map(|index| ChangeOutcome { added: Some(MemberId::new(id)), index }))
+    Ok(index.map(|index| ChangeOutcome { added: Some(id), index }))
 }
 
 /// The voter best suited to take over leadership from this member.
-pub(crate) fn transferee(group: &Group, config: &Config) -> Option<u64> {
-    let me = group.state.member.get();
+pub(crate) fn transferee(group: &Group, config: &Config) -> Option<MemberId> {
+    let me = group.state.member;
     let voters = raft_members(group).ok()?.into_iter().filter(|m| m.voter && m.id != me).map(|m| m.id);
     most_up_to_date(voters, me, &group.raft.matching(), active(group, config))
 }
@@ -191,17 +195,17 @@ pub(crate) fn transferee(group: &Group, config: &Config) -> Option<u64> {
 /// Prefers active voters, then the longest log. Ties go to the next id after `me`, wrapping around, so that leadership
 /// visits every voter if each transferee passes it on.
 fn most_up_to_date(
-    voters: impl Iterator<Item = u64>,
-    me: u64,
-    matching: &BTreeMap<u64, u64>,
-    is_active: impl Fn(u64) -> bool,
-) -> Option<u64> {
-    voters.max_by_key(|id| (is_active(*id), matching.get(id).copied(), Reverse(id.wrapping_sub(me))))
+    voters: impl Iterator<Item = MemberId>,
+    me: MemberId,
+    matching: &BTreeMap<MemberId, u64>,
+    is_active: impl Fn(MemberId) -> bool,
+) -> Option<MemberId> {
+    voters.max_by_key(|id| (is_active(*id), matching.get(id).copied(), Reverse(id.get().wrapping_sub(me.get()))))
 }
 
 /// Transfers leadership to `target` if it is a voter or becomes one in time. Returns whether it is then the leader.
 /// Raft accepts any target and blocks writes until there is a new leader, which for a non-voter would be forever.
-pub(crate) async fn move_leader(group: &Group, target: u64, timeout: Duration) -> bool {
+pub(crate) async fn move_leader(group: &Group, target: MemberId, timeout: Duration) -> bool {
     let moved = async {
         loop {
             // Keep a concurrent change from removing the target's vote.
@@ -216,9 +220,9 @@ pub(crate) async fn move_leader(group: &Group, target: u64, timeout: Duration) -
     tokio::time::timeout(timeout, moved).await.unwrap_or(false)
 }
 
-async fn remove(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, Error> {
+async fn remove(group: &Group, config: &Config, id: MemberId) -> Result<Option<u64>, Error> {
     let member = find(group, id)?;
-    let me = group.state.member.get();
+    let me = group.state.member;
     if config.strict_reconfig_check && member.voter {
         let current = members(group)?;
         if !may_remove_voter(&current, id) {
@@ -247,38 +251,38 @@ async fn remove(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, 
     }
     let Some(index) = remove_from_raft(group, &member).await? else { return Ok(None) };
     // From now on the id is never reused, and any peer that the member contacts reports the removal to it.
-    group.write(Command::MemberForget { member: MemberId::new(id) }).await?;
+    group.write(Command::MemberForget { member: id }).await?;
     Ok(Some(index))
 }
 
 /// A named keyspace that would have no quorum without this member. Leader only.
-pub(crate) fn dependent_keyspace(group: &Group, config: &Config, id: u64) -> Result<Option<String>, Error> {
+pub(crate) fn dependent_keyspace(group: &Group, config: &Config, id: MemberId) -> Result<Option<String>, Error> {
     let is_active = active(group, config);
     let working = group.working_replicas.lock().clone();
-    let is_available = |replica: &Replica| is_active(replica.member_id) && working.contains(&replica.id);
-    Ok(Catalog::decode(group.state.store.catalog())?.depending_on(id, is_available).map(str::to_owned))
+    let is_available = |replica: &Replica| is_active(MemberId::new(replica.member_id)) && working.contains(&replica.id);
+    Ok(Catalog::decode(group.state.store.catalog())?.depending_on(id.get(), is_available).map(str::to_owned))
 }
 
 /// The first half of a removal: the Raft membership change. If this leader does not finish the second half, the next
 /// one does ([`forget_removed`]).
 pub(crate) async fn remove_from_raft(group: &Group, member: &RaftMember) -> Result<Option<u64>, Error> {
-    write_tombstone(group, MemberId::new(member.id)).await?;
+    write_tombstone(group, member.id).await?;
     proposed(group.raft.remove(member.id, member.voter).await)
 }
 
 /// Records that the member existed, so that the next leader knows of it even if it never published its attributes. If
 /// it publishes them concurrently, the tombstone may overwrite them, and it publishes again (`attributes::publish`).
 pub(crate) async fn write_tombstone(group: &Group, member: MemberId) -> Result<(), Error> {
-    if is_known(group, member.get()) {
+    if is_known(group, member) {
         return Ok(());
     }
     group.write(Command::MemberPublish { member, attributes: MemberAttributes::default() }).await.map(drop)
 }
 
 /// Whether the ID belongs to a member that has published its attributes, is being removed, or was removed.
-pub(crate) fn is_known(group: &Group, id: u64) -> bool {
+pub(crate) fn is_known(group: &Group, id: MemberId) -> bool {
     let store = &group.state.store;
-    store.members().iter().any(|(member, _)| member.get() == id) || store.is_member_removed(MemberId::new(id))
+    store.members().iter().any(|(member, _)| *member == id) || store.is_member_removed(id)
 }
 
 /// Whether the applied membership is a joint configuration.
@@ -287,14 +291,14 @@ pub(crate) fn is_joint(group: &Group) -> Result<bool, Error> {
 }
 
 async fn update(group: &Group, mut update: pb::MemberUpdate) -> Result<Option<u64>, Error> {
-    let member = find(group, update.id)?;
+    let member = find(group, MemberId::new(update.id))?;
     update.peer_urls = normalize_urls(&update.peer_urls)?;
-    reject_url_in_use(&members(group)?, &update.peer_urls, Some(update.id))?;
+    reject_url_in_use(&members(group)?, &update.peer_urls, Some(MemberId::new(update.id)))?;
     let node = MemberNode { peer_urls: update.peer_urls, ..member.node };
-    proposed(group.raft.set_nodes(BTreeMap::from([(update.id, node)]), false).await)
+    proposed(group.raft.set_nodes(BTreeMap::from([(MemberId::new(update.id), node)]), false).await)
 }
 
-async fn promote(group: &Group, config: &Config, id: u64) -> Result<Option<u64>, Error> {
+async fn promote(group: &Group, config: &Config, id: MemberId) -> Result<Option<u64>, Error> {
     let member = find(group, id)?;
     if member.voter || member.node.promote {
         return Err(Error::MemberNotLearner);
@@ -313,7 +317,7 @@ async fn promote(group: &Group, config: &Config, id: u64) -> Result<Option<u64>,
     proposed(group.raft.add_voters(BTreeSet::from([id])).await)
 }
 
-pub(crate) fn find(group: &Group, id: u64) -> Result<RaftMember, Error> {
+pub(crate) fn find(group: &Group, id: MemberId) -> Result<RaftMember, Error> {
     raft_members(group)?.into_iter().find(|m| m.id == id).ok_or(Error::MemberNotFound)
 }
 
@@ -324,15 +328,15 @@ fn normalize_urls(urls: &[String]) -> Result<Vec<String>, Error> {
     urls.iter().map(normalize).collect::<Option<Vec<_>>>().filter(|urls| !urls.is_empty()).ok_or(Error::MemberBadUrls)
 }
 
-fn reject_url_in_use(members: &[Member], urls: &[String], except: Option<u64>) -> Result<(), Error> {
+fn reject_url_in_use(members: &[Member], urls: &[String], except: Option<MemberId>) -> Result<(), Error> {
     let in_use =
-        members.iter().filter(|m| Some(m.id.get()) != except).any(|m| m.peer_urls.iter().any(|url| urls.contains(url)));
+        members.iter().filter(|m| Some(m.id) != except).any(|m| m.peer_urls.iter().any(|url| urls.contains(url)));
     if in_use { Err(Error::PeerUrlExists) } else { Ok(()) }
 }
 
 /// Returns a predicate for whether the leader has recently heard from a member.
-pub(crate) fn active(group: &Group, config: &Config) -> impl Fn(u64) -> bool + use<> {
-    let me = group.state.member.get();
+pub(crate) fn active(group: &Group, config: &Config) -> impl Fn(MemberId) -> bool + use<> {
+    let me = group.state.member;
     let since_response = group.raft.since_response();
     let recent = config.election_timeout * ACTIVE_ELECTIONS;
     move |id| id == me || since_response.get(&id).is_some_and(|since| *since <= recent)
@@ -352,28 +356,28 @@ fn may_promote(members: &[Member]) -> bool {
 }
 
 /// The strict check for removing a voter.
-fn may_remove_voter(members: &[Member], id: u64) -> bool {
+fn may_remove_voter(members: &[Member], id: MemberId) -> bool {
     let (voters, started) = count(members, Some(id));
     voters > 0 && started > voters / 2
 }
 
 /// Whether the active voters alone are a quorum of the cluster with one more voter. A single member may always grow.
-fn has_active_quorum_after_add(members: &[Member], is_active: impl Fn(u64) -> bool) -> bool {
+fn has_active_quorum_after_add(members: &[Member], is_active: impl Fn(MemberId) -> bool) -> bool {
     let (voters, _) = count(members, None);
-    let active = members.iter().filter(|m| !m.is_learner && is_active(m.id.get())).count();
+    let active = members.iter().filter(|m| !m.is_learner && is_active(m.id)).count();
     voters == 1 || active > voters.div_ceil(2)
 }
 
 /// Whether the active voters are still a quorum after removing `id`. An inactive member is not part of the active
 /// quorum and can always be removed.
-fn leaves_active_quorum(members: &[Member], id: u64, is_active: impl Fn(u64) -> bool) -> bool {
-    let remaining = members.iter().filter(|m| !m.is_learner && m.id.get() != id);
-    let active = remaining.clone().filter(|m| is_active(m.id.get())).count();
+fn leaves_active_quorum(members: &[Member], id: MemberId, is_active: impl Fn(MemberId) -> bool) -> bool {
+    let remaining = members.iter().filter(|m| !m.is_learner && m.id != id);
+    let active = remaining.clone().filter(|m| is_active(m.id)).count();
     !is_active(id) || active > remaining.count() / 2
 }
 
-fn count(members: &[Member], except: Option<u64>) -> (usize, usize) {
-    let voters = members.iter().filter(|m| !m.is_learner && Some(m.id.get()) != except);
+fn count(members: &[Member], except: Option<MemberId>) -> (usize, usize) {
+    let voters = members.iter().filter(|m| !m.is_learner && Some(m.id) != except);
     let started = voters.clone().filter(|m| !m.name.is_empty()).count();
     (voters.count(), started)
 }
@@ -381,8 +385,8 @@ fn count(members: &[Member], except: Option<u64>) -> (usize, usize) {
 /// Whether a learner may become a voter: it has nearly the whole log and has published its data directory id. Without
 /// that id, a voter that lost its directory could return undetected with an empty one, and acknowledged writes could be
 /// lost.
-fn caught_up(group: &Group, id: u64) -> bool {
-    if !published_attributes(&group.state.store).contains_key(&MemberId::new(id)) {
+fn caught_up(group: &Group, id: MemberId) -> bool {
+    if !published_attributes(&group.state.store).contains_key(&id) {
         return false;
     }
     let last = group.raft.last_index();
@@ -390,14 +394,14 @@ fn caught_up(group: &Group, id: u64) -> bool {
 }
 
 /// Whether a member has the applied membership. One that has just ceased to be catalog-only then has the data too.
-pub(crate) fn has_membership(group: &Group, id: u64) -> bool {
+pub(crate) fn has_membership(group: &Group, id: MemberId) -> bool {
     let needed = crate::raft::membership_index(&group.state.store.membership());
     needed.is_ok_and(|needed| group.raft.matching().get(&id).is_some_and(|index| *index >= needed))
 }
 
 /// A learner reports that it is ready slightly before the leader sees that, and a promotion in between must not be
 /// rejected. Waits for the leader to notice, but only while the learner is active.
-async fn await_learner(group: &Group, config: &Config, id: u64) {
+async fn await_learner(group: &Group, config: &Config, id: MemberId) {
     let caught_up = async {
         while !caught_up(group, id) && active(group, config)(id) {
             tokio::time::sleep(BUSY_BACKOFF).await;
@@ -472,9 +476,9 @@ async fn forget_removed(group: &Arc<Group>) -> Result<(), Error> {
     let store = &group.state.store;
     // Read before the membership, so that a member added in between is not taken for removed.
     let known = store.members();
-    let current: BTreeSet<u64> = raft_members(group)?.into_iter().map(|member| member.id).collect();
+    let current: BTreeSet<MemberId> = raft_members(group)?.into_iter().map(|member| member.id).collect();
     for (member, _) in known {
-        if !current.contains(&member.get()) {
+        if !current.contains(&member) {
             tracing::info!(
                 member = format!("{:x}", member.get()),
                 "member permanently removed; its id will not be reused"
@@ -538,7 +542,7 @@ mod tests {
         let node = start_alone(&dir).await;
         let added = node.member_add(vec!["http://127.0.0.1:1".into()], true).await.unwrap().body.0.id;
         let group = node.group();
-        let member = find(group, added.get()).unwrap();
+        let member = find(group, added).unwrap();
         let store = &group.state.store;
         let alarm = |member| Alarm { member, kind: AlarmKind::NoSpace };
         for member in [added, node.member_id()] {
@@ -560,10 +564,10 @@ mod tests {
     async fn links_to_a_member_whose_addition_never_committed_are_closed() {
         let dir = tempfile::tempdir().unwrap();
         let node = start_alone(&dir).await;
-        let added = node.member_add(vec!["http://127.0.0.1:1".into()], true).await.unwrap().body.0.id.get();
+        let added = node.member_add(vec!["http://127.0.0.1:1".into()], true).await.unwrap().body.0.id;
         let peers = node.group().peers();
         // Raft does this when it starts adding a member.
-        peers.set_urls(7, vec!["http://127.0.0.1:1".into()]);
+        peers.set_urls(MemberId::new(7), vec!["http://127.0.0.1:1".into()]);
         let ended = async {
             while peers.linked() != BTreeSet::from([added]) {
                 tokio::time::sleep(PROMOTE_INTERVAL).await;
@@ -579,7 +583,7 @@ mod tests {
         let node = start_alone(&dir).await;
         let added = node.member_add(vec!["http://127.0.0.1:1".into()], false).await.unwrap().body.0;
         assert!(!added.is_learner);
-        assert!(!move_leader(node.group(), added.id.get(), BUSY_BACKOFF * 3).await);
+        assert!(!move_leader(node.group(), added.id, BUSY_BACKOFF * 3).await);
         node.group().write(Command::LeaseCheckpoint { remaining: Vec::new() }).await.expect("still the leader");
         node.shutdown().await;
     }
@@ -606,7 +610,7 @@ mod tests {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let nodes = start_two(&dirs).await;
         let group = nodes[1].group();
-        let other = nodes[0].member_id().get();
+        let other = nodes[0].member_id();
         let queued = group.changing.lock().await;
         {
             // Simulate a leader that fails between the two steps.
@@ -638,7 +642,7 @@ mod tests {
         let urls = free_urls();
         let first = Node::start(config(&dirs[0], &urls[0], &urls[..1])).await.unwrap();
         first.wait_ready().await.unwrap();
-        let added = first.member_add(vec![urls[1].clone()], false).await.unwrap().body.0.id.get();
+        let added = first.member_add(vec![urls[1].clone()], false).await.unwrap().body.0.id;
         let group = first.group();
         let queued = group.changing.lock().await;
         let second =
@@ -708,17 +712,17 @@ mod tests {
         }
         assert!(may_promote(&members(2, 1)), "with the learner three of four have started");
         assert!(!may_promote(&members(1, 2)));
-        assert!(!may_remove_voter(&members(1, 0), 1), "the last one");
-        assert!(may_remove_voter(&members(3, 0), 1));
-        assert!(!may_remove_voter(&members(2, 1), 1), "the other has not started");
-        assert!(may_remove_voter(&members(2, 1), 3));
+        assert!(!may_remove_voter(&members(1, 0), MemberId::new(1)), "the last one");
+        assert!(may_remove_voter(&members(3, 0), MemberId::new(1)));
+        assert!(!may_remove_voter(&members(2, 1), MemberId::new(1)), "the other has not started");
+        assert!(may_remove_voter(&members(2, 1), MemberId::new(3)));
     }
 
     #[test]
     fn adding_a_voter_needs_an_active_quorum_of_the_larger_cluster() {
         for (voters, needed) in [(1, 1), (2, 2), (3, 3), (4, 3), (5, 4), (7, 5)] {
             for active in 1..=voters as u64 {
-                let allowed = has_active_quorum_after_add(&members(voters, 0), |id| id <= active);
+                let allowed = has_active_quorum_after_add(&members(voters, 0), |id| id <= MemberId::new(active));
                 assert_eq!(allowed, active >= needed, "{active} of {voters}");
             }
         }
@@ -726,13 +730,16 @@ mod tests {
 
     #[test]
     fn leadership_rotates_through_equally_up_to_date_voters() {
-        let transferee = |me: u64, matching: [u64; 3], inactive: u64| {
-            let matching = (1..).zip(matching).collect();
-            most_up_to_date((1..=3).filter(|id| *id != me), me, &matching, |id| id != inactive)
+        let transferee = |me: MemberId, matching: [u64; 3], inactive: u64| {
+            let matching = (1..).map(MemberId::new).zip(matching).collect();
+            most_up_to_date((1..=3).map(MemberId::new).filter(|id| *id != me), me, &matching, |id| {
+                id != MemberId::new(inactive)
+            })
+            .map(MemberId::get)
         };
-        assert_eq!([1, 2, 3].map(|me| transferee(me, [7; 3], 0)), [Some(2), Some(3), Some(1)]);
-        assert_eq!(transferee(1, [7, 6, 7], 0), Some(3), "it has more of the log");
-        assert_eq!(transferee(1, [7; 3], 2), Some(3), "member 2 is inactive");
+        assert_eq!([1, 2, 3].map(|me| transferee(MemberId::new(me), [7; 3], 0)), [Some(2), Some(3), Some(1)]);
+        assert_eq!(transferee(MemberId::new(1), [7, 6, 7], 0), Some(3), "it has more of the log");
+        assert_eq!(transferee(MemberId::new(1), [7; 3], 2), Some(3), "member 2 is inactive");
     }
 
     #[test]
@@ -741,9 +748,16 @@ mod tests {
         for (voters, active, expected) in
             [(1, 1, false), (2, 2, true), (3, 3, true), (3, 2, false), (4, 3, true), (5, 3, false), (5, 4, true)]
         {
-            let is_active = |id: u64| id <= active;
-            assert_eq!(leaves_active_quorum(&members(voters, 0), 1, is_active), expected, "{active} of {voters}");
-            assert!(leaves_active_quorum(&members(voters, 0), active + 1, is_active), "an inactive voter, of {voters}");
+            let is_active = |id: MemberId| id <= MemberId::new(active);
+            assert_eq!(
+                leaves_active_quorum(&members(voters, 0), MemberId::new(1), is_active),
+                expected,
+                "{active} of {voters}"
+            );
+            assert!(
+                leaves_active_quorum(&members(voters, 0), MemberId::new(active + 1), is_active),
+                "an inactive voter, of {voters}"
+            );
         }
     }
 }

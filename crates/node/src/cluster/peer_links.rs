@@ -17,12 +17,12 @@ const STRAY_LINKS_INTERVAL: Duration = Duration::from_secs(2);
 /// Looks up the data directory id that a member has published.
 pub(crate) fn known_directory(store: Arc<Store>) -> peer::KnownDirectory {
     Arc::new(move |member| {
-        membership::published_attributes(&store).get(&MemberId::new(member)).map(|attributes| attributes.data_dir_id)
+        membership::published_attributes(&store).get(&member).map(|attributes| attributes.data_dir_id)
     })
 }
 
 /// Reports that a peer rejects this member permanently.
-pub(crate) fn on_rejection(member: u64, expulsion: Expulsion) -> peer::OnRejection {
+pub(crate) fn on_rejection(member: MemberId, expulsion: Expulsion) -> peer::OnRejection {
     Arc::new(move |reason, _message| {
         let text = match reason {
             pb::Refusal::Removed => removed_message(member),
@@ -34,7 +34,7 @@ pub(crate) fn on_rejection(member: u64, expulsion: Expulsion) -> peer::OnRejecti
 }
 
 /// Keeps the peer URLs current, and notices when this member is no longer in the membership.
-pub(crate) async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: u64, expulsion: Expulsion) {
+pub(crate) async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: MemberId, expulsion: Expulsion) {
     let Some(mut changes) = group.upgrade().map(|g| g.state.watch_membership()) else { return };
     // A joining member replays memberships from before it was added. Those do not mean that it was removed.
     let mut was_member = false;
@@ -43,18 +43,18 @@ pub(crate) async fn watch_membership(group: Weak<Group>, peers: Arc<Peers>, me: 
         let Some(strong) = group.upgrade() else { return };
         let members = membership::members(&strong).unwrap_or_default();
         drop(strong);
-        let is_member = members.iter().any(|m| m.id.get() == me);
+        let is_member = members.iter().any(|m| m.id == me);
         if was_member && !is_member {
             await_step_down(&group).await;
             expulsion.report(removed_message(me));
         }
         was_member |= is_member;
-        let current: BTreeSet<u64> = members.iter().map(|m| m.id.get()).filter(|id| *id != me).collect();
+        let current: BTreeSet<MemberId> = members.iter().map(|m| m.id).filter(|id| *id != me).collect();
         for gone in known.difference(&current) {
             peers.remove(*gone);
         }
-        for member in members.into_iter().filter(|m| m.id.get() != me) {
-            peers.set_urls(member.id.get(), member.peer_urls);
+        for member in members.into_iter().filter(|m| m.id != me) {
+            peers.set_urls(member.id, member.peer_urls);
         }
         known = current;
         if changes.changed().await.is_err() {
@@ -79,9 +79,9 @@ pub(crate) async fn close_stray_links(group: Weak<Group>, peers: Arc<Peers>) {
         tokio::time::sleep(STRAY_LINKS_INTERVAL).await;
         let Some(group) = group.upgrade() else { return };
         let mut known = group.raft.members_in_log();
-        known.extend(membership::members(&group).unwrap_or_default().iter().map(|member| member.id.get()));
+        known.extend(membership::members(&group).unwrap_or_default().iter().map(|member| member.id));
         drop(group);
-        let unknown: BTreeSet<u64> = peers.linked().difference(&known).copied().collect();
+        let unknown: BTreeSet<MemberId> = peers.linked().difference(&known).copied().collect();
         // Wait for a second sighting, because Raft reports a membership slightly after it opens the links.
         for member in unknown.intersection(&stray) {
             peers.remove(*member);

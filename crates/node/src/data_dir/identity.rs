@@ -5,7 +5,7 @@ use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, verify_checksum, with_checksum, write_text};
 use crate::env::Env;
 use crate::{Config, EngineKind, Error};
-use quorate_core::ClusterId;
+use quorate_core::{ClusterId, MemberId};
 use quorate_crypto::WrappedKey;
 use sha1::{Digest, Sha1};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,12 +36,12 @@ pub(crate) const IDENTITY_FILE: &str = "IDENTITY";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DataIdentity {
     pub cluster_id: ClusterId,
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// A random id that distinguishes this directory from a wiped or replaced one.
     pub data_dir_id: u64,
     pub engine: EngineKind,
     /// The founding members of a new cluster, identical on all of them. Empty when joining an existing cluster.
-    pub initial_members: BTreeMap<u64, Vec<String>>,
+    pub initial_members: BTreeMap<MemberId, Vec<String>>,
     /// The key of the log and the engine, if they are encrypted.
     pub data_key: Option<WrappedKey>,
     /// Whether the directory was encrypted before subkeys existed. It then keeps one key for the log and one for the
@@ -69,11 +69,11 @@ pub fn member_id(peer_urls: &[String], token: &str, time_s: Option<u64>) -> u64 
 }
 
 /// Derives a cluster id as etcd does, from the SHA-1 of the founding members' ids.
-pub(crate) fn cluster_id(members: impl IntoIterator<Item = u64>) -> ClusterId {
-    let sorted: BTreeSet<u64> = members.into_iter().collect();
+pub(crate) fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
+    let sorted: BTreeSet<MemberId> = members.into_iter().collect();
     let mut hash = Sha1::new();
     for id in sorted {
-        hash.update(id.to_be_bytes());
+        hash.update(id.get().to_be_bytes());
     }
     ClusterId::new(first_u64(hash))
 }
@@ -136,7 +136,7 @@ pub(crate) fn record_catalog(config: &Config, env: &dyn Env) -> Result<(), Error
 }
 
 /// The name and peer URLs of each configured member, by id.
-pub(crate) type ConfiguredMembers = BTreeMap<u64, (String, Vec<String>)>;
+pub(crate) type ConfiguredMembers = BTreeMap<MemberId, (String, Vec<String>)>;
 
 /// Parses the initial cluster. Duplicate URLs are rejected, because members with the same URLs would have the same id.
 pub(crate) fn configured_members(config: &Config) -> Result<ConfiguredMembers, Error> {
@@ -152,12 +152,14 @@ pub(crate) fn configured_members(config: &Config) -> Result<ConfiguredMembers, E
     }
     Ok(by_name
         .into_iter()
-        .map(|(name, urls)| (member_id(&urls, &config.initial_cluster_token, None), (name.to_owned(), urls)))
+        .map(|(name, urls)| {
+            (MemberId::new(member_id(&urls, &config.initial_cluster_token, None)), (name.to_owned(), urls))
+        })
         .collect())
 }
 
 /// Finds this member's id by its name.
-pub(crate) fn local_member(config: &Config, members: &ConfiguredMembers) -> Result<u64, Error> {
+pub(crate) fn local_member(config: &Config, members: &ConfiguredMembers) -> Result<MemberId, Error> {
     members
         .iter()
         .find(|(_, (name, _))| *name == config.name)
@@ -169,8 +171,8 @@ pub(crate) fn new_identity(
     config: &Config,
     env: &dyn Env,
     cluster_id: ClusterId,
-    member_id: u64,
-    initial_members: BTreeMap<u64, Vec<String>>,
+    member_id: MemberId,
+    initial_members: BTreeMap<MemberId, Vec<String>>,
 ) -> DataIdentity {
     // 0 means "unknown" in peer messages.
     let data_dir_id = env.random_u64().max(1);
@@ -248,12 +250,12 @@ fn parse(text: &str, path: &Path) -> Result<DataIdentity, Error> {
         let mut fields = line.split(' ');
         let id =
             fields.next().and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or_else(|| bad("a member has no id"))?;
-        initial_members.insert(id, fields.map(str::to_owned).collect());
+        initial_members.insert(MemberId::new(id), fields.map(str::to_owned).collect());
     }
     let data_key = || parse_data_key(field("data_key")?).ok_or_else(|| bad("the data key is malformed"));
     Ok(DataIdentity {
         cluster_id: ClusterId::new(number("cluster_id")?),
-        member_id: number("member_id")?,
+        member_id: MemberId::new(number("member_id")?),
         data_dir_id: number("data_dir_id")?,
         engine: EngineKind::from_name(field("engine")?).ok_or_else(|| bad("the engine is unknown"))?,
         initial_members,
@@ -273,7 +275,7 @@ mod tests {
         // The ids of a single etcd member with default flags.
         let member = member_id(&["http://localhost:2380".into()], "etcd-cluster", None);
         assert_eq!(format!("{member:x}"), "8e9e05c52164694d");
-        assert_eq!(format!("{:x}", cluster_id([member]).get()), "cdf818194e3a8c32");
+        assert_eq!(format!("{:x}", cluster_id([MemberId::new(member)]).get()), "cdf818194e3a8c32");
     }
 
     #[test]
@@ -288,10 +290,10 @@ mod tests {
     fn identity_round_trips_and_bit_flips_are_detected() {
         let identity = DataIdentity {
             cluster_id: ClusterId::new(1),
-            member_id: 2,
+            member_id: MemberId::new(2),
             data_dir_id: 3,
             engine: EngineKind::Sled,
-            initial_members: BTreeMap::from([(2, vec!["http://a:1".into(), "http://b:2".into()])]),
+            initial_members: BTreeMap::from([(MemberId::new(2), vec!["http://a:1".into(), "http://b:2".into()])]),
             data_key: None,
             has_single_keys: false,
             is_converting: false,

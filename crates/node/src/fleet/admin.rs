@@ -9,7 +9,7 @@ use crate::Error;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::cluster::membership;
 use crate::raft;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Replica, Restore, Staged};
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceUpdateRequest};
 use tokio::sync::oneshot;
@@ -139,11 +139,11 @@ impl Fleet {
     pub(super) async fn drain(&self, member: u64, is_draining: bool) -> Edited {
         let survey = if self.catalog()?.is_unused() { self.survey_members().await? } else { Survey::default() };
         self.edit(|edit| {
-            membership::find(self.cluster(), member)?;
+            membership::find(self.cluster(), MemberId::new(member))?;
             if is_draining {
                 check_supported(edit.base, &survey)?;
             }
-            edit.set_draining(member, is_draining, |id| membership::find(self.cluster(), id).is_ok());
+            edit.set_draining(member, is_draining, |id| membership::find(self.cluster(), MemberId::new(id)).is_ok());
             Ok(())
         })
         .await

@@ -27,7 +27,7 @@ impl Fleet {
 pub(super) async fn clear_orphaned(group: &Group) -> Result<(), Error> {
     // An alarm for member 0 means that the replicas differ and none has a majority. That needs an operator.
     for alarm in group.state.store.alarms().into_iter().filter(|alarm| alarm.member.get() != 0) {
-        if membership::find(group, alarm.member.get()) == Err(Error::MemberNotFound) {
+        if membership::find(group, alarm.member) == Err(Error::MemberNotFound) {
             group.write(Command::AlarmDeactivate(alarm)).await?;
         }
     }

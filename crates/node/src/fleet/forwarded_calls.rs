@@ -3,6 +3,7 @@
 use crate::Error;
 use crate::env::BoxFuture;
 use parking_lot::Mutex;
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{Call, CallReply};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -21,16 +22,16 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 type Handler = Box<dyn Fn(Call) -> Option<BoxFuture<CallReply>> + Send + Sync>;
 
 pub(crate) struct ForwardedCalls {
-    me: u64,
+    me: MemberId,
     handler: OnceLock<Handler>,
     waiting: Semaphore,
     calls: Semaphore,
     polls: Semaphore,
-    failed_at: Mutex<BTreeMap<u64, Instant>>,
+    failed_at: Mutex<BTreeMap<MemberId, Instant>>,
 }
 
 impl ForwardedCalls {
-    pub(super) fn new(me: u64, waiting_max: usize) -> Self {
+    pub(super) fn new(me: MemberId, waiting_max: usize) -> Self {
         Self {
             me,
             handler: OnceLock::new(),
@@ -60,15 +61,15 @@ impl ForwardedCalls {
         self.polls.acquire().await.map_err(|_| Error::Stopped)
     }
 
-    pub fn record_failure(&self, member: u64) {
+    pub fn record_failure(&self, member: MemberId) {
         self.failed_at.lock().insert(member, Instant::now());
     }
 
     /// The member that failed most recently comes last. Otherwise, each member prefers another replica.
-    pub fn in_order_of_preference(&self, mut members: Vec<u64>) -> Vec<u64> {
+    pub fn in_order_of_preference(&self, mut members: Vec<MemberId>) -> Vec<MemberId> {
         let mut failed_at = self.failed_at.lock();
         failed_at.retain(|_, time| time.elapsed() < FAILURE_MEMORY);
-        members.sort_by_key(|member| (failed_at.get(member).copied(), member ^ self.me));
+        members.sort_by_key(|member| (failed_at.get(member).copied(), member.get() ^ self.me.get()));
         members
     }
 }

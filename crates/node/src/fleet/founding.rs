@@ -7,6 +7,7 @@ use crate::Error;
 use crate::data_dir::storage::wal_completion;
 use crate::keyspace::Group;
 use crate::raft::{self, MemberNode};
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::Replica;
 use quorate_wal::{GroupLog, LogEntry};
 use std::time::Duration;
@@ -15,7 +16,8 @@ use std::time::Duration;
 pub(super) async fn write_first_entry(log: &GroupLog, founders: &[Replica]) -> Result<Option<u32>, Error> {
     let rank = founders.iter().position(|founder| founder.id == log.id()).filter(|_| log.state().last.is_none());
     let Some(rank) = rank else { return Ok(None) };
-    let nodes = founders.iter().map(|it| (it.member_id, MemberNode { replica: it.id, ..MemberNode::default() }));
+    let nodes =
+        founders.iter().map(|it| (MemberId::new(it.member_id), MemberNode { replica: it.id, ..MemberNode::default() }));
     let entry = LogEntry { term: 0, index: 0, body: raft::membership_body(nodes.collect())? };
     let (completion, durable) = wal_completion();
     log.append(vec![entry], completion).await?;

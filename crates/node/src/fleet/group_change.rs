@@ -7,7 +7,7 @@ use crate::common::version::API_VERSION;
 use crate::keyspace::Group;
 use crate::raft::{self, MemberNode};
 use quorate_core::auth::{PasswordHash, ROOT_ROLE, ROOT_USER};
-use quorate_core::{AuthCommand, Command, GroupId};
+use quorate_core::{AuthCommand, Command, GroupId, MemberId};
 use quorate_proto::fleet_v1::{GroupAction, GroupChange};
 
 impl Fleet {
@@ -21,7 +21,7 @@ impl Fleet {
             return Err(Error::LeaderChanged);
         }
         let subject = change.replica.unwrap_or_default();
-        let id = subject.member_id;
+        let id = MemberId::new(subject.member_id);
         let outcome = match change.action() {
             GroupAction::Confirm => return Ok(()),
             GroupAction::SetUp => return set_up(group, &change.root_password_hash).await,

@@ -101,7 +101,7 @@ impl Fleet {
     ) -> Arc<Self> {
         Arc::new(Self {
             uploads: Uploads::new(&config, default.group.state.env.as_ref()),
-            forwarded_calls: ForwardedCalls::new(default.group.state.member.get(), config.waiting_max),
+            forwarded_calls: ForwardedCalls::new(default.group.state.member, config.waiting_max),
             start_checks: StartChecks::new(config.clone()),
             config,
             wal,

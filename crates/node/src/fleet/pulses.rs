@@ -4,7 +4,7 @@ use super::Fleet;
 use crate::peer::fleet_call::{decode, encode};
 use crate::peer::{Peers, await_response};
 use crate::raft::Quiescence;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{IdleGroup, Pulse};
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub(crate) async fn send_pulses(fleet: Weak<Fleet>) {
         while in_flight.try_join_next().is_some() {}
         let Some(fleet) = fleet.upgrade() else { return };
         let now = Instant::now();
-        let mut batches = BTreeMap::<u64, Batch>::new();
+        let mut batches = BTreeMap::<MemberId, Batch>::new();
         for replica in fleet.named_replicas() {
             replica.group.raft.collect_pulses(now, |member, group, leader| {
                 let batch = batches.entry(member).or_default();
@@ -41,16 +41,16 @@ pub(crate) async fn send_pulses(fleet: Weak<Fleet>) {
         }
         for (member, batch) in batches {
             let peers = fleet.cluster().peers().clone();
-            in_flight.spawn(batch.send(peers, fleet.me(), member, fleet.config.election_timeout));
+            in_flight.spawn(batch.send(peers, MemberId::new(fleet.me()), member, fleet.config.election_timeout));
         }
     }
 }
 
 impl Batch {
     /// An earlier version fails the request, so the groups that it has a replica of keep their heartbeats.
-    async fn send(self, peers: Arc<Peers>, from: u64, to: u64, timeout: Duration) {
+    async fn send(self, peers: Arc<Peers>, from: MemberId, to: MemberId, timeout: Duration) {
         let sent = Instant::now();
-        let request = encode(Kind::Pulse(Pulse { leader_id: from, groups: self.groups }));
+        let request = encode(Kind::Pulse(Pulse { leader_id: from.get(), groups: self.groups }));
         let response = await_response(peers.send_heartbeat(to, GroupId::DEFAULT, request), timeout).await;
         let accepted = decode(response).map(|response| response.accepted).unwrap_or_default();
         for (position, leader) in self.leaders.iter().enumerate() {
@@ -68,7 +68,9 @@ impl Fleet {
     pub(super) fn accept_pulse(&self, pulse: &Pulse) -> Vec<bool> {
         let replicas = self.replicas.read();
         let accepts = |group: &IdleGroup| {
-            replicas.get(&group.replica_id).is_some_and(|it| it.group.raft.accept_pulse(pulse.leader_id, group))
+            replicas
+                .get(&group.replica_id)
+                .is_some_and(|it| it.group.raft.accept_pulse(MemberId::new(pulse.leader_id), group))
         };
         pulse.groups.iter().map(accepts).collect()
     }

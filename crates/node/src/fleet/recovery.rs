@@ -12,7 +12,7 @@ use super::{Fleet, KeyspaceError};
 use crate::Error;
 use crate::integrity::new_group::NewGroup;
 use crate::raft::{self, LogId, MemberNode};
-use quorate_core::Term;
+use quorate_core::{MemberId, Term};
 use quorate_proto::fleet_v1::{KeyspaceRecord, LogPosition, Recovery, Replica, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceRecoverRequest, KeyspaceRecoverResponse};
 use quorate_storage::Store;
@@ -172,8 +172,8 @@ pub(super) async fn start_new_group(
 ) -> Result<(), Error> {
     let group = NewGroup {
         start: log_id(recovery.start.unwrap_or_default()),
-        me,
-        nodes: [(me, MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
+        me: MemberId::new(me),
+        nodes: [(MemberId::new(me), MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
         catalog_rows: Vec::new(),
         revision_bump: recovery.revision_bump,
     };

@@ -105,7 +105,7 @@ fn leadership(group: &Group, config: &Config) -> Result<Leadership, Error> {
         let has_log = matching.get(&member.id).is_some_and(|index| *index >= needed);
         GroupMember {
             replica_id: member.node.replica,
-            member_id: member.id,
+            member_id: member.id.get(),
             is_voter: member.voter,
             is_caught_up: is_active(member.id) && has_log && !is_stalled,
             is_stalled,

@@ -7,7 +7,7 @@ use crate::peer::fleet_call::{decode, encode};
 use bytes::Bytes;
 use pb::request::Kind;
 use prost::Message;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::fleet_v1 as pb;
 use std::time::Duration;
 
@@ -72,7 +72,9 @@ impl Fleet {
             return self.report(keyspace_id).ok();
         }
         let request = encode(Kind::Report(pb::ReportRequest { keyspace_id }));
-        decode(self.cluster().peers().call(member, GroupId::DEFAULT, request, REPORT_TIMEOUT).await).ok()?.report
+        decode(self.cluster().peers().call(MemberId::new(member), GroupId::DEFAULT, request, REPORT_TIMEOUT).await)
+            .ok()?
+            .report
     }
 
     /// Uses a dedicated connection, because a slow request would make the shared one time out.
@@ -83,11 +85,11 @@ impl Fleet {
             let outcome = tokio::time::timeout(options.write_timeout, Box::pin(self.execute(request))).await;
             return outcome.unwrap_or(Err(Error::Timeout));
         }
-        let urls = peers.urls(member);
+        let urls = peers.urls(MemberId::new(member));
         let request = encode(request);
         let connect_timeout = options.raft.election;
         let timeout = options.write_timeout;
-        decode(peers.call_once(member, &urls, GroupId::DEFAULT, request, connect_timeout, timeout).await)
+        decode(peers.call_once(MemberId::new(member), &urls, GroupId::DEFAULT, request, connect_timeout, timeout).await)
     }
 
     /// Has the leader change the catalog, and waits until this member has applied the change.
@@ -96,7 +98,7 @@ impl Fleet {
         let submitted = async {
             let response = loop {
                 if let Some(leader) = cluster.role().leader {
-                    match self.call(leader, request.clone()).await {
+                    match self.call(leader.get(), request.clone()).await {
                         Err(Error::NotLeader) => {}
                         response => break response?,
                     }

@@ -6,6 +6,7 @@ use super::survey::Survey;
 use super::{Fleet, drain_progress};
 use crate::Error;
 use crate::cluster::membership;
+use quorate_core::MemberId;
 use quorate_proto::quorate_v1::ScaleDownResponse;
 use std::collections::BTreeSet;
 
@@ -18,8 +19,8 @@ impl Fleet {
         let survey = if self.catalog()?.is_unused() { self.survey_members().await? } else { Survey::default() };
         self.edit(|edit| {
             let members = membership::raft_members(self.cluster())?;
-            let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
-            if !leaving.iter().all(|id| is_member(id) || membership::is_known(self.cluster(), *id)) {
+            let is_member = |id: &u64| members.iter().any(|member| member.id == MemberId::new(*id));
+            if !leaving.iter().all(|id| is_member(id) || membership::is_known(self.cluster(), MemberId::new(*id))) {
                 return Err(Error::MemberNotFound.into());
             }
             let mut listed = BTreeSet::new();
@@ -29,8 +30,8 @@ impl Fleet {
                 return Ok(());
             }
             check_supported(edit.base, &survey)?;
-            let mut staying = members.iter().filter(|member| !leaving.contains(&member.id));
-            if !staying.any(|member| member.voter || !edit.base.is_drained_by_operator(member.id)) {
+            let mut staying = members.iter().filter(|member| !leaving.contains(&member.id.get()));
+            if !staying.any(|member| member.voter || !edit.base.is_drained_by_operator(member.id.get())) {
                 return invalid("no member that can vote would remain");
             }
             let voters = members.iter().filter(|member| member.voter).count();

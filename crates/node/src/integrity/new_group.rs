@@ -7,6 +7,7 @@ use crate::Error;
 use crate::env::blocking;
 use crate::raft::{self, LogId, MemberNode};
 use bytes::Bytes;
+use quorate_core::MemberId;
 use quorate_storage::Store;
 use quorate_wal::GroupLog;
 use std::collections::BTreeMap;
@@ -16,9 +17,9 @@ pub(crate) struct NewGroup {
     /// From [`raft::new_group_start`].
     pub start: LogId,
     /// The only voter.
-    pub me: u64,
+    pub me: MemberId,
     /// The membership, which includes `me`.
-    pub nodes: BTreeMap<u64, MemberNode>,
+    pub nodes: BTreeMap<MemberId, MemberNode>,
     /// Changes to the catalog.
     pub catalog_rows: Vec<(u32, Bytes)>,
     /// The lost replicas may have been ahead of this one. Clients that saw their revisions must not see the same

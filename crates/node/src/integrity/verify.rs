@@ -146,7 +146,7 @@ pub fn verify_keyspaces(
     match identity::stored_identity(dir, env) {
         Ok(Some(identity)) => {
             ciphers = Ciphers::unlock_offline(dir, &identity, keyring)?;
-            summary.member_id = Some(identity.member_id);
+            summary.member_id = Some(identity.member_id.get());
             summary.cluster_id = Some(identity.cluster_id.get());
             summary.engine = Some(identity.engine);
         }

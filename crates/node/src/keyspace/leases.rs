@@ -12,7 +12,7 @@ use crate::raft::Role;
 use parking_lot::MutexGuard;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{Command, LeaseId, Term};
+use quorate_core::{Command, LeaseId, MemberId, Term};
 use quorate_proto::peer as pb;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -172,7 +172,7 @@ impl Group {
     /// this member.
     async fn retry_at_leader<T, F: Future<Output = Option<T>>>(
         &self,
-        call: impl Fn(u64, bool) -> F,
+        call: impl Fn(MemberId, bool) -> F,
     ) -> Result<T, Error> {
         let attempt = async {
             let mut role = self.watch_role();

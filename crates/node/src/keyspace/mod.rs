@@ -153,8 +153,7 @@ impl Group {
         );
         let replay = ReplayWriteBack::start(replay.as_ref(), state.clone());
         let raft =
-            RaftGroup::start(member.get(), group, &options.raft, log.clone(), store, state.clone(), peers.clone())
-                .await?;
+            RaftGroup::start(member, group, &options.raft, log.clone(), store, state.clone(), peers.clone()).await?;
         drop(replay);
         let role = raft.role();
         let (proposals, local) = mpsc::channel(options.waiting_max);
@@ -351,7 +350,7 @@ impl Group {
     }
 
     /// Transfers leadership to `target`. Returns whether it became the leader within `timeout`.
-    pub(crate) async fn transfer_leadership(&self, target: u64, timeout: Duration) -> bool {
+    pub(crate) async fn transfer_leadership(&self, target: MemberId, timeout: Duration) -> bool {
         let mut role = self.watch_role();
         let moved = async {
             if self.raft.transfer_leader(target).await {

@@ -4,6 +4,7 @@
 //! catching up advances, and so does not count.
 
 use super::Group;
+use quorate_core::MemberId;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub(super) struct Progress {
     leaderless: Duration,
     applied: Standstill,
     /// The match index of each follower. Leader only.
-    followers: BTreeMap<u64, Standstill>,
+    followers: BTreeMap<MemberId, Standstill>,
 }
 
 /// For how long an index has stayed below its target without advancing.
@@ -79,7 +80,7 @@ impl Group {
     }
 
     /// Whether a member lacks entries of this leader, and has acknowledged none for a while.
-    pub(crate) fn is_follower_stalled(&self, member: u64) -> bool {
+    pub(crate) fn is_follower_stalled(&self, member: MemberId) -> bool {
         self.progress.lock().followers.get(&member).is_some_and(|follower| self.is_stall(follower.length))
     }
 

@@ -13,8 +13,8 @@ use crate::raft::{ProposeError, RaftGroup, Role, entry_body};
 use bytes::Bytes;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::Term;
 use quorate_core::codec::BatchEncoder;
+use quorate_core::{MemberId, Term};
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use std::collections::VecDeque;
@@ -254,7 +254,7 @@ impl Proposer {
 
     /// Forwards batches to the leader, which reports only whether they were appended to the log. Results come from
     /// applying them locally, so a client that then reads from this member sees its write.
-    fn forward(&self, own: Vec<Ready>, leader: u64, term: Term, slot: InFlight) {
+    fn forward(&self, own: Vec<Ready>, leader: MemberId, term: Term, slot: InFlight) {
         let mut responses = Vec::with_capacity(own.len());
         let mut later = Vec::new();
         for ready in own {
@@ -436,7 +436,13 @@ mod tests {
 
     #[test]
     fn a_new_term_ends_the_wait_for_the_old_leader() {
-        let role = Role { leader: Some(2), term: Term::new(1), is_leader: false, is_learner: false, stopped: false };
+        let role = Role {
+            leader: Some(MemberId::new(2)),
+            term: Term::new(1),
+            is_leader: false,
+            is_learner: false,
+            stopped: false,
+        };
         let (roles, mut role) = watch::channel(role);
         let (_silent, response) = oneshot::channel();
         roles.send_modify(|role| role.term = Term::new(2));

@@ -194,7 +194,7 @@ impl GroupState {
 
     /// Raft fails on a membership that cannot be decoded.
     fn is_catalog_only_in(&self, membership: &[u8]) -> bool {
-        matches!(is_catalog_only(membership, self.member.get()), Ok(Some(true)))
+        matches!(is_catalog_only(membership, self.member), Ok(Some(true)))
     }
 
     /// Returns the previous value.

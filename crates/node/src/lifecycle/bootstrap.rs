@@ -11,7 +11,7 @@ use crate::peer::{PeerError, Peers};
 use crate::{Config, EngineKind, Error, InitialClusterState};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quorate_core::ClusterId;
+use quorate_core::{ClusterId, MemberId};
 use quorate_endpoint::{Endpoint, same_endpoints};
 use quorate_proto::peer as pb;
 use quorate_wal::Disk;
@@ -119,7 +119,7 @@ async fn form_cluster(config: &Config, env: &dyn Env) -> Result<DataIdentity, Er
 async fn find_cluster_mismatch(
     env: &dyn Env,
     members: &ConfiguredMembers,
-    me: u64,
+    me: MemberId,
     cluster: ClusterId,
 ) -> Result<Option<String>, Error> {
     for (id, (name, urls)) in members.iter().filter(|(id, _)| **id != me) {
@@ -157,9 +157,9 @@ async fn join(config: &Config, env: &dyn Env) -> Result<DataIdentity, Error> {
 }
 
 /// The ID of the member with these URLs or, failing that, with URLs that resolve to the same addresses.
-async fn find_by_peer_urls(env: &dyn Env, info: &pb::ClusterInfoReply, urls: &[String]) -> Option<u64> {
+async fn find_by_peer_urls(env: &dyn Env, info: &pb::ClusterInfoReply, urls: &[String]) -> Option<MemberId> {
     if let Some(member) = info.members.iter().find(|m| same_endpoints(&m.peer_urls, urls, |_| Vec::new())) {
-        return Some(member.id);
+        return Some(MemberId::new(member.id));
     }
     let mut all = urls.to_vec();
     all.extend(info.members.iter().flat_map(|member| member.peer_urls.clone()));
@@ -171,7 +171,7 @@ async fn find_by_peer_urls(env: &dyn Env, info: &pb::ClusterInfoReply, urls: &[S
         addresses.insert(endpoint.to_string(), resolved.unwrap_or_default());
     }
     let resolve = |endpoint: &Endpoint| addresses.get(&endpoint.to_string()).cloned().unwrap_or_default();
-    info.members.iter().find(|m| same_endpoints(&m.peer_urls, urls, resolve)).map(|member| member.id)
+    info.members.iter().find(|m| same_endpoints(&m.peer_urls, urls, resolve)).map(|member| MemberId::new(member.id))
 }
 
 /// Fetches the membership, accepting only a response that the leader has confirmed. A lagging peer may not know that
@@ -217,8 +217,8 @@ where
 
 /// A member that has started before but has no data was wiped. Under its old identity it could vote twice in one term
 /// and lose acknowledged writes.
-fn reject_if_started(info: &pb::ClusterInfoReply, me: u64) -> Result<(), Error> {
-    match info.members.iter().find(|m| m.id == me) {
+fn reject_if_started(info: &pb::ClusterInfoReply, me: MemberId) -> Result<(), Error> {
+    match info.members.iter().find(|m| m.id == me.get()) {
         Some(member) if member.started => Err(StartError::AlreadyBootstrapped { me }.into()),
         Some(_) | None => Ok(()),
     }

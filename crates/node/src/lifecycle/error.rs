@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::data_dir::identity::IDENTITY_FILE;
+use quorate_core::MemberId;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +52,7 @@ pub(crate) enum StartError {
          remove the member (`quorate member remove {me:x}`), add it again (`quorate member add`), and start with \
          --initial-cluster-state existing and an empty data directory"
     )]
-    AlreadyBootstrapped { me: u64 },
+    AlreadyBootstrapped { me: MemberId },
     #[error(
         "{dir}: this member is catalog-only and has no keys of the default keyspace; use --force-new-cluster on one \
          of the former voters. If all of them are lost, add --force-new-cluster-without-keys to keep the named \
@@ -62,12 +63,12 @@ pub(crate) enum StartError {
         "--force-new-cluster: the cluster has a quorum, with member {leader:x} as its leader; start this member \
          without the flag"
     )]
-    ForcedDespiteQuorum { leader: u64 },
+    ForcedDespiteQuorum { leader: MemberId },
     #[error(
         "--force-new-cluster: member {survivor:x} has writes that this member lacks; use the flag on that member \
          instead, or stop it to give those writes up"
     )]
-    ForcedBehindSurvivor { survivor: u64 },
+    ForcedBehindSurvivor { survivor: MemberId },
 }
 
 impl From<StartError> for Error {

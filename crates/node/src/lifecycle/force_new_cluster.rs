@@ -22,7 +22,7 @@ use crate::lifecycle::error::StartError;
 use crate::raft::{self, LogId, MemberNode};
 use crate::{Config, Error};
 use bytes::Bytes;
-use quorate_core::{GroupId, Term};
+use quorate_core::{GroupId, MemberId, Term};
 use quorate_storage::{CatalogRows, Store};
 use quorate_wal::{GroupLog, LogEntry, Wal};
 use std::collections::BTreeMap;
@@ -148,7 +148,7 @@ fn replace_catalog(stored: &CatalogRows, newest: &Catalog) -> Result<Vec<(u32, B
 }
 
 /// Continues the log, because no other replica stays and nothing else changes. Raft adopts the last membership in it.
-async fn append_membership(log: &GroupLog, last: LogId, nodes: BTreeMap<u64, MemberNode>) -> Result<(), Error> {
+async fn append_membership(log: &GroupLog, last: LogId, nodes: BTreeMap<MemberId, MemberNode>) -> Result<(), Error> {
     let entry = LogEntry { term: last.term.get(), index: last.index + 1, body: raft::membership_body(nodes)? };
     let (completion, durable) = wal_completion();
     log.append(vec![entry], completion).await?;

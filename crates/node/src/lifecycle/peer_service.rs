@@ -84,16 +84,16 @@ impl Service {
         }
         // Check this before the target id, because a removed member may be dialing members that have also left.
         if store.is_member_removed(member) {
-            return Some((pb::Refusal::Removed, removed_message(hello.member_id)));
+            return Some((pb::Refusal::Removed, removed_message(member)));
         }
-        if hello.to_member_id != 0 && hello.to_member_id != self.identity.member_id {
+        if hello.to_member_id != 0 && hello.to_member_id != self.identity.member_id.get() {
             let text = format!("this is member {:x}, not {:x}", self.identity.member_id, hello.to_member_id);
             return Some((pb::Refusal::NotMe, text));
         }
         // INVARIANT(identity): a member id is accepted only with the data directory that it has published.
         match membership::published_attributes(store).get(&member) {
             Some(attributes) if attributes.data_dir_id != hello.data_dir_id => {
-                Some((pb::Refusal::Wiped, wiped_message(hello.member_id)))
+                Some((pb::Refusal::Wiped, wiped_message(member)))
             }
             Some(_) | None => None,
         }
@@ -157,7 +157,7 @@ impl Service {
             }))),
             PeerRequest::Rebuild(request) => {
                 let rebuild_permit =
-                    Box::pin(self.rebuild_permit.request(group, request.member_id, &self.config)).await;
+                    Box::pin(self.rebuild_permit.request(group, MemberId::new(request.member_id), &self.config)).await;
                 Ok(PeerResponse::Rebuild(pb::RebuildReply { refusal: rebuild_permit.err().unwrap_or_default() }))
             }
             PeerRequest::MemberChange(_)
@@ -174,7 +174,7 @@ impl Service {
     fn reject_removed(&self, request: &pb::VoteRequest) -> Result<(), Error> {
         let candidate = request.vote.map_or(0, |vote| vote.node_id);
         if self.group.state.store.is_member_removed(MemberId::new(candidate)) {
-            return Err(Error::Removed(removed_message(candidate)));
+            return Err(Error::Removed(removed_message(MemberId::new(candidate))));
         }
         Ok(())
     }
@@ -228,7 +228,7 @@ impl PeerService for Service {
         let (reason, refusal) = self.check_hello(hello).unwrap_or((pb::Refusal::None, String::new()));
         pb::HelloReply {
             cluster_id: self.identity.cluster_id.get(),
-            member_id: self.identity.member_id,
+            member_id: self.identity.member_id.get(),
             refusal,
             reason: reason.into(),
             data_dir_id: self.identity.data_dir_id,
@@ -271,7 +271,7 @@ impl PeerService for Service {
         version_json(&format!("{}.0", agreed.unwrap_or(API_VERSION)))
     }
 
-    fn traffic(&self, member: u64) -> Arc<Traffic> {
+    fn traffic(&self, member: MemberId) -> Arc<Traffic> {
         self.group.peers().traffic(member)
     }
 

@@ -154,7 +154,7 @@ pub(super) async fn check_data(
     };
     let Some(reason) = reason.filter(|_| rebuild::is_enabled(config)) else { return Err(failure) };
     let members = members_of(&store.membership())?;
-    let others = members.into_iter().filter(|other| other.id != member.get());
+    let others = members.into_iter().filter(|other| other.id != member);
     rebuild::schedule(config, env, &reason, others.flat_map(|other| other.node.peer_urls).collect())?;
     Err(Error::Rebuild(failure.to_string()))
 }

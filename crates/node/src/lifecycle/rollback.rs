@@ -17,6 +17,7 @@ use crate::peer::{Identity, Peers, Witness};
 use crate::raft::members_of;
 use crate::{Config, Error};
 use futures::future::join_all;
+use quorate_core::MemberId;
 use quorate_proto::peer::DiskMark;
 use quorate_storage::Store;
 use quorate_wal::Wal;
@@ -46,7 +47,7 @@ pub(super) fn settle(config: &Config, env: &dyn Env, store: &Store, is_forced: b
 
 /// Gives every peer that is up the chance to speak before this member votes. Two members with old disks could
 /// otherwise elect one of themselves first.
-pub(super) async fn greet_peers(peers: &Peers, store: &Store, me: u64) -> Result<(), Error> {
+pub(super) async fn greet_peers(peers: &Peers, store: &Store, me: MemberId) -> Result<(), Error> {
     let others = members_of(&store.membership())?.into_iter().filter(|member| member.id != me);
     join_all(others.map(async |member| peers.greet(&member.node.peer_urls).await)).await;
     Ok(())

@@ -24,7 +24,7 @@ use crate::raft::MemberNode;
 use crate::replica::{Launch, keyspace_span};
 use crate::{Config, Error};
 use parking_lot::Mutex;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::GroupId;
 use quorate_wal::LogState;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -99,7 +99,7 @@ async fn start_once(
         on_rejection(identity.member_id, expulsion.clone()),
         known_directory(store.clone()),
     );
-    let member = MemberId::new(identity.member_id);
+    let member = identity.member_id;
     let resources = Resources::new(&config);
     let hashing = HashRunner::new(env.clone(), store.clone(), resources.full_scans.clone());
     if !forced {

@@ -11,7 +11,7 @@ use crate::lifecycle::error::StartError;
 use crate::peer::{Identity, Peers, fleet_call};
 use crate::raft::{self, LogId, RaftMember};
 use futures::future::join_all;
-use quorate_core::{GroupId, Term};
+use quorate_core::{GroupId, MemberId, Term};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{ClusterState, Empty};
 use quorate_storage::Store;
@@ -27,7 +27,7 @@ pub(super) struct Survivors(Vec<Known>);
 
 /// What one member has applied.
 pub(super) struct Known {
-    member: u64,
+    member: MemberId,
     leads: bool,
     pub applied: LogId,
     pub members: Vec<RaftMember>,
@@ -38,7 +38,7 @@ impl Known {
     fn decode(state: ClusterState) -> Result<Self, Error> {
         let applied = state.applied.unwrap_or_default();
         Ok(Self {
-            member: state.member_id,
+            member: MemberId::new(state.member_id),
             leads: state.leads,
             applied: LogId { term: Term::new(applied.term), index: applied.index },
             members: raft::members_of(&state.membership)?,
@@ -86,7 +86,7 @@ impl Survivors {
     /// The most recent of the survivors' states and this member's own.
     pub fn newest_state(self, own: &Store) -> Result<Known, Error> {
         let own = Known {
-            member: 0,
+            member: MemberId::new(0),
             leads: false,
             applied: raft::last_of(own.applied()).unwrap_or_default(),
             members: raft::members_of(&own.membership())?,

@@ -4,7 +4,7 @@
 //! need.
 
 use super::{PeerError, PeerRequest, PeerResponse, Peers, QUEUE_MAX, await_response};
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -26,7 +26,7 @@ impl Peers {
     /// `timeout` starts when a request is sent.
     pub(crate) async fn call_bulk<T: Copy + Send + 'static>(
         self: &Arc<Self>,
-        member: u64,
+        member: MemberId,
         group: GroupId,
         items: &[T],
         request: fn(T) -> PeerRequest,
@@ -53,7 +53,7 @@ impl Peers {
 
     async fn call_chunk(
         self: Arc<Self>,
-        member: u64,
+        member: MemberId,
         group: GroupId,
         requests: impl ExactSizeIterator<Item = PeerRequest>,
         timeout: Duration,
@@ -85,8 +85,8 @@ mod tests {
         let timeout = Duration::from_secs(60);
         let peers = Peers::for_test(timeout);
         let (queue, mut sent) = tokio::sync::mpsc::channel(QUEUE_MAX);
-        peers.set_urls(2, Vec::new());
-        peers.members.lock().get_mut(&2).unwrap().queue = queue;
+        peers.set_urls(MemberId::new(2), Vec::new());
+        peers.members.lock().get_mut(&MemberId::new(2)).unwrap().queue = queue;
         let peer = async {
             for _ in 0..CHUNK {
                 sent.recv().await.unwrap().responder.send(Ok(PeerResponse::LeaseRenew(Default::default()))).unwrap();
@@ -94,7 +94,8 @@ mod tests {
         };
         let ids = vec![1; 2 * WINDOW];
         let request = |id| PeerRequest::LeaseRenew(pb::LeaseRenew { id });
-        let (responses, ()) = tokio::join!(peers.call_bulk(2, GroupId::DEFAULT, &ids, request, timeout), peer);
+        let (responses, ()) =
+            tokio::join!(peers.call_bulk(MemberId::new(2), GroupId::DEFAULT, &ids, request, timeout), peer);
         assert_eq!((responses.len(), sent.len()), (CHUNK, WINDOW));
         assert!(responses.iter().all(Result::is_ok));
     }

@@ -2,13 +2,17 @@
 
 use super::connection::Link;
 use super::{Outgoing, PeerError, PeerRequest, PeerResponse, Peers, QUEUE_MAX, ResponseReceiver, pb};
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 impl Peers {
     /// Sends a request, and waits for as long as the member keeps responding to pings.
-    pub(crate) async fn call_for_client(&self, member: u64, request: PeerRequest) -> Result<PeerResponse, PeerError> {
+    pub(crate) async fn call_for_client(
+        &self,
+        member: MemberId,
+        request: PeerRequest,
+    ) -> Result<PeerResponse, PeerError> {
         let mut response = self.send_for_client(member, request)?;
         loop {
             match tokio::time::timeout(self.idle_timeout / 3, &mut response).await {
@@ -19,7 +23,7 @@ impl Peers {
         }
     }
 
-    fn send_for_client(&self, member: u64, request: PeerRequest) -> Result<ResponseReceiver, PeerError> {
+    fn send_for_client(&self, member: MemberId, request: PeerRequest) -> Result<ResponseReceiver, PeerError> {
         let mut members = self.members.lock();
         let peer = members.get_mut(&member).ok_or_else(|| PeerError::NotConnected("no such member".into()))?;
         let queue = peer.client_calls.get_or_insert_with(|| {

@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::peer as pb;
 use std::collections::HashMap;
 use std::io;
@@ -85,7 +85,7 @@ type PendingRequests = Arc<Mutex<HashMap<u64, PendingRequest>>>;
 pub(super) struct Dial<'a> {
     pub(super) identity: &'a Identity,
     /// The expected member id, or 0 for any.
-    pub(super) to: u64,
+    pub(super) to: MemberId,
     /// The data directory id that the peer must have, if the cluster knows it. A wiped member has forgotten its vote
     /// and could vote twice.
     pub(super) directory: Option<u64>,
@@ -176,7 +176,7 @@ async fn handshake(
             format!("{url}: member {:x} was wiped: its data directory is not the one that the cluster knows", dial.to);
         return Err((PeerError::NotConnected(message), pb::Refusal::None));
     }
-    let positions = witness.map(|witness| witness.check_peer(reply.member_id, reply.mark));
+    let positions = witness.map(|witness| witness.check_peer(MemberId::new(reply.member_id), reply.mark));
     let positions = positions.transpose().map_err(rolled_back)?.unwrap_or_default();
     let compressed = dial.identity.compression.negotiate(reply.compression.as_ref());
     reader.accepts_compressed = compressed != CompressedFrames::None;
@@ -270,7 +270,7 @@ async fn write_requests(
 /// The other end of a connection.
 struct RemotePeer {
     /// 0 if any member was acceptable.
-    member: u64,
+    member: MemberId,
     url: String,
     positions: Positions,
 }
@@ -366,7 +366,7 @@ async fn time_response(response: ResponseReceiver, traffic: Arc<Traffic>) {
 pub(super) struct Link {
     pub(super) env: Arc<dyn Env>,
     pub(super) identity: Identity,
-    pub(super) to: u64,
+    pub(super) to: MemberId,
     pub(super) urls: Arc<Mutex<PeerUrls>>,
     pub(super) idle_timeout: Duration,
     pub(super) on_rejection: OnRejection,
@@ -487,7 +487,7 @@ mod tests {
             let (read, _write) = split(Box::new(local) as Box<dyn ByteStream>);
             let pending = PendingRequests::default();
             let closed = Arc::new(Notify::new());
-            let from = RemotePeer { member: 1, url: String::new(), positions: Positions::default() };
+            let from = RemotePeer { member: MemberId::new(1), url: String::new(), positions: Positions::default() };
             let reader = FrameReader::new(read);
             tokio::spawn(read_responses(reader, pending.clone(), closed, idle, Arc::default(), from));
             // Idle time before the request does not count.

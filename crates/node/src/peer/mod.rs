@@ -38,13 +38,16 @@ use crate::env::{ByteStream, Env};
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::peer as pb;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+
+/// Addresses a connection to whichever member is at its URL.
+const ANY_MEMBER: MemberId = MemberId::new(0);
 
 /// Version of the peer protocol.
 pub(crate) const PROTOCOL_VERSION: u32 = 1;
@@ -98,7 +101,7 @@ pub(crate) struct Outgoing {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     pub cluster_id: u64,
-    pub member_id: u64,
+    pub member_id: MemberId,
     pub data_dir_id: u64,
     /// `None` for connections that carry no votes or acknowledgements.
     pub witness: Option<Arc<Witness>>,
@@ -117,13 +120,13 @@ impl From<&DataIdentity> for Identity {
 }
 
 impl Identity {
-    fn hello(&self, to: u64) -> pb::Hello {
+    fn hello(&self, to: MemberId) -> pb::Hello {
         pb::Hello {
             cluster_id: self.cluster_id,
-            member_id: self.member_id,
+            member_id: self.member_id.get(),
             data_dir_id: self.data_dir_id,
             protocol_version: PROTOCOL_VERSION,
-            to_member_id: to,
+            to_member_id: to.get(),
             tunnel: false,
             mark: self.witness.as_ref().map(|witness| witness.own_mark()),
             known_mark: self.witness.as_ref().and_then(|witness| witness.known_mark(to)),
@@ -136,7 +139,7 @@ impl Identity {
 pub(crate) type OnRejection = Arc<dyn Fn(pb::Refusal, &str) + Send + Sync>;
 
 /// Looks up the data directory id that a member has published, if any.
-pub(crate) type KnownDirectory = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;
+pub(crate) type KnownDirectory = Arc<dyn Fn(MemberId) -> Option<u64> + Send + Sync>;
 
 /// The links to all other members.
 pub(crate) struct Peers {
@@ -146,9 +149,9 @@ pub(crate) struct Peers {
     on_rejection: OnRejection,
     known_directory: KnownDirectory,
     bulk_window: Semaphore,
-    members: Mutex<HashMap<u64, Peer>>,
+    members: Mutex<HashMap<MemberId, Peer>>,
     /// Also covers peers that connected before this member learned of them.
-    traffic: Mutex<BTreeMap<u64, Arc<Traffic>>>,
+    traffic: Mutex<BTreeMap<MemberId, Arc<Traffic>>>,
     /// How often this member, as leader, sent a follower nothing for two heartbeat intervals.
     pub(crate) late_heartbeats: AtomicU64,
 }
@@ -203,7 +206,7 @@ impl Peers {
     }
 
     /// Sets a member's URLs, and starts its links if it is new.
-    pub(crate) fn set_urls(&self, member: u64, urls: Vec<String>) {
+    pub(crate) fn set_urls(&self, member: MemberId, urls: Vec<String>) {
         let mut members = self.members.lock();
         match members.get(&member) {
             Some(peer) => peer.urls.lock().listed = urls,
@@ -231,26 +234,26 @@ impl Peers {
     }
 
     /// Sets the URLs to try if a member is not at those of the membership.
-    pub(crate) fn set_reported_urls(&self, member: u64, urls: &[String]) {
+    pub(crate) fn set_reported_urls(&self, member: MemberId, urls: &[String]) {
         if let Some(peer) = self.members.lock().get(&member) {
             peer.urls.lock().reported = urls.to_vec();
         }
     }
 
     /// Removes a member. Its connections close once their queues are drained.
-    pub(crate) fn remove(&self, member: u64) {
+    pub(crate) fn remove(&self, member: MemberId) {
         self.members.lock().remove(&member);
         self.traffic.lock().remove(&member);
         self.identity.witness.iter().for_each(|witness| witness.forget(member));
     }
 
     /// The members that have links.
-    pub(crate) fn linked(&self) -> BTreeSet<u64> {
+    pub(crate) fn linked(&self) -> BTreeSet<MemberId> {
         self.members.lock().keys().copied().collect()
     }
 
     /// The traffic counters for a member.
-    pub(crate) fn traffic(&self, member: u64) -> Arc<Traffic> {
+    pub(crate) fn traffic(&self, member: MemberId) -> Arc<Traffic> {
         let mut traffic = self.traffic.lock();
         if traffic.len() >= TRAFFIC_MAX && !traffic.contains_key(&member) {
             // These counters are not exported.
@@ -260,7 +263,7 @@ impl Peers {
     }
 
     /// The network's round-trip time to a member, if that has responded recently.
-    pub(crate) fn round_trip(&self, member: u64) -> Option<Duration> {
+    pub(crate) fn round_trip(&self, member: MemberId) -> Option<Duration> {
         self.traffic.lock().get(&member)?.network_round_trip()
     }
 
@@ -276,16 +279,16 @@ impl Peers {
     }
 
     /// Sends a request. Requests to one member are sent in order.
-    pub(crate) fn send(&self, member: u64, group: GroupId, request: PeerRequest) -> ResponseReceiver {
+    pub(crate) fn send(&self, member: MemberId, group: GroupId, request: PeerRequest) -> ResponseReceiver {
         self.enqueue(member, group, request, false)
     }
 
     /// Sends a small request on the heartbeats' connection, so that it never waits behind appends or their dialing.
-    pub(crate) fn send_heartbeat(&self, member: u64, group: GroupId, request: PeerRequest) -> ResponseReceiver {
+    pub(crate) fn send_heartbeat(&self, member: MemberId, group: GroupId, request: PeerRequest) -> ResponseReceiver {
         self.enqueue(member, group, request, true)
     }
 
-    fn enqueue(&self, member: u64, group: GroupId, request: PeerRequest, is_heartbeat: bool) -> ResponseReceiver {
+    fn enqueue(&self, member: MemberId, group: GroupId, request: PeerRequest, is_heartbeat: bool) -> ResponseReceiver {
         let (responder, receiver) = oneshot::channel();
         let outgoing = Outgoing { group, request, responder };
         let rejected = match self.members.lock().get(&member) {
@@ -312,7 +315,7 @@ impl Peers {
     /// Sends a request and waits for the response.
     pub(crate) async fn call(
         &self,
-        member: u64,
+        member: MemberId,
         group: GroupId,
         request: PeerRequest,
         timeout: Duration,
@@ -325,8 +328,14 @@ impl Peers {
         let directory = None;
         let timeout = self.idle_timeout;
         let traffic = Arc::default();
-        let dial =
-            connection::Dial { identity: &self.identity, to: 0, directory, connect_timeout: timeout, timeout, traffic };
+        let dial = connection::Dial {
+            identity: &self.identity,
+            to: ANY_MEMBER,
+            directory,
+            connect_timeout: timeout,
+            timeout,
+            traffic,
+        };
         if let Err((PeerError::Refused(message), reason)) =
             connection::connect(self.env.as_ref(), &dial, &[url.to_owned()]).await
         {
@@ -342,7 +351,11 @@ impl Peers {
 
     /// Opens a dedicated connection, so that a snapshot does not delay other requests. `timeout` applies to each
     /// response.
-    pub(crate) async fn connect_for_snapshot(&self, member: u64, timeout: Duration) -> Result<Connection, PeerError> {
+    pub(crate) async fn connect_for_snapshot(
+        &self,
+        member: MemberId,
+        timeout: Duration,
+    ) -> Result<Connection, PeerError> {
         let urls = self.urls(member);
         let dial = connection::Dial {
             identity: &self.identity,
@@ -362,7 +375,7 @@ impl Peers {
     /// Sends one request on a temporary connection, for use before the links are up.
     pub(crate) async fn call_once(
         &self,
-        member: u64,
+        member: MemberId,
         urls: &[String],
         group: GroupId,
         request: PeerRequest,
@@ -382,7 +395,7 @@ impl Peers {
     }
 
     /// Opens a stream for forwarded client calls. The member passes it to [`PeerService::tunnel`].
-    pub(crate) async fn open_tunnel(&self, member: u64) -> Result<Box<dyn ByteStream>, PeerError> {
+    pub(crate) async fn open_tunnel(&self, member: MemberId) -> Result<Box<dyn ByteStream>, PeerError> {
         let dial = connection::Dial {
             identity: &self.identity,
             to: member,
@@ -395,7 +408,7 @@ impl Peers {
     }
 
     /// A member's peer URLs, or none if it is unknown.
-    pub(crate) fn urls(&self, member: u64) -> Vec<String> {
+    pub(crate) fn urls(&self, member: MemberId) -> Vec<String> {
         self.members.lock().get(&member).map(|peer| peer.urls.lock().in_dial_order()).unwrap_or_default()
     }
 
@@ -407,8 +420,14 @@ impl Peers {
         connect_timeout: Duration,
         timeout: Duration,
     ) -> Result<Connection, PeerError> {
-        let dial =
-            connection::Dial { identity, to: 0, directory: None, connect_timeout, timeout, traffic: Arc::default() };
+        let dial = connection::Dial {
+            identity,
+            to: ANY_MEMBER,
+            directory: None,
+            connect_timeout,
+            timeout,
+            traffic: Arc::default(),
+        };
         connection::connect(env, &dial, urls).await.map_err(|error| error.0)
     }
 
@@ -424,7 +443,7 @@ impl Peers {
         let traffic = Arc::default();
         let dial = connection::Dial {
             identity: &anonymous,
-            to: 0,
+            to: ANY_MEMBER,
             directory: None,
             connect_timeout: timeout,
             timeout,
@@ -456,7 +475,7 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 impl Peers {
     /// Creates peers with a fixed identity and no-op callbacks.
     pub(crate) fn for_test(idle_timeout: Duration) -> Arc<Self> {
-        let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, ..Identity::default() };
+        let identity = Identity { cluster_id: 1, member_id: MemberId::new(1), data_dir_id: 1, ..Identity::default() };
         let env = Arc::new(crate::env::OsEnv::new());
         Self::new(env, identity, idle_timeout, Arc::new(|_: pb::Refusal, _: &str| {}), Arc::new(|_| None))
     }
@@ -471,7 +490,7 @@ mod tests {
         let member = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let timeout = Duration::from_secs(60);
         let peers = Peers::for_test(timeout);
-        peers.set_urls(2, vec![format!("http://{}", member.local_addr().unwrap())]);
+        peers.set_urls(MemberId::new(2), vec![format!("http://{}", member.local_addr().unwrap())]);
         let (_silent, _) = member.accept().await.unwrap();
         let second = tokio::time::timeout(timeout / 2, member.accept()).await;
         assert!(second.is_ok(), "the second dial must not wait for the first handshake");

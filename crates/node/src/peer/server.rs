@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::autopilot_v1::Envelope;
 use quorate_proto::peer as pb;
 use std::collections::{HashMap, VecDeque};
@@ -66,7 +66,7 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     fn version(&self) -> String;
 
     /// The traffic counters for a member.
-    fn traffic(&self, member: u64) -> Arc<Traffic>;
+    fn traffic(&self, member: MemberId) -> Arc<Traffic>;
 
     /// Opens an append stream for one group. See [`crate::raft::RaftGroup::append_stream`].
     fn appends(
@@ -277,7 +277,7 @@ async fn serve_connection<S: PeerService>(
     }
     let (responses, receiver) = mpsc::channel(REQUESTS_MAX);
     // A peer that only requests the membership has no member id yet.
-    let traffic = if hello.member_id == 0 { Arc::default() } else { service.traffic(hello.member_id) };
+    let traffic = if hello.member_id == 0 { Arc::default() } else { service.traffic(MemberId::new(hello.member_id)) };
     let writer = tokio::spawn(write_responses(write, receiver, traffic.clone(), positions.clone(), compressed));
     let mut session = Session {
         service,
@@ -303,8 +303,10 @@ fn exchange_marks(witness: &Witness, hello: &pb::Hello, reply: &mut pb::HelloRep
         return Positions::default();
     }
     reply.mark = Some(witness.own_mark());
-    reply.known_mark = witness.known_mark(hello.member_id);
-    let checked = witness.check_own(hello.known_mark).and_then(|()| witness.check_peer(hello.member_id, hello.mark));
+    reply.known_mark = witness.known_mark(MemberId::new(hello.member_id));
+    let checked = witness
+        .check_own(hello.known_mark)
+        .and_then(|()| witness.check_peer(MemberId::new(hello.member_id), hello.mark));
     checked.unwrap_or_else(|refusal| {
         reply.refusal = refusal;
         Positions::default()

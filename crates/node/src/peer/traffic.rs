@@ -5,6 +5,7 @@ use crate::common::metrics::Histogram;
 #[cfg(feature = "metrics")]
 use crate::common::metrics::Scrape;
 use parking_lot::Mutex;
+use quorate_core::MemberId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -92,7 +93,7 @@ impl Traffic {
 
 /// Adds the metrics of all peers. `local` is this member's id.
 #[cfg(feature = "metrics")]
-pub(super) fn scrape(out: &mut Scrape, local: u64, members: &BTreeMap<u64, Arc<Traffic>>) {
+pub(super) fn scrape(out: &mut Scrape, local: MemberId, members: &BTreeMap<MemberId, Arc<Traffic>>) {
     let local = format!("{local:x}");
     let peers: Vec<_> = members.iter().map(|(id, traffic)| (format!("{id:x}"), traffic)).collect();
     let mut by_peer = |name, help, label, read: fn(&Traffic) -> &AtomicU64| {
@@ -148,7 +149,7 @@ mod tests {
         traffic.round_trip(Duration::from_micros(150));
         traffic.round_trip(Duration::from_secs(60));
         let mut out = Scrape::default();
-        scrape(&mut out, 0xa, &BTreeMap::from([(0xb, traffic)]));
+        scrape(&mut out, MemberId::new(0xa), &BTreeMap::from([(MemberId::new(0xb), traffic)]));
         let text = out.encode();
         for line in [
             "# TYPE etcd_network_peer_sent_bytes_total counter",

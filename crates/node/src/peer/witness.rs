@@ -5,6 +5,7 @@
 //! is found out by the first peer that has seen it further along. The marks are kept only in memory.
 
 use parking_lot::Mutex;
+use quorate_core::MemberId;
 use quorate_proto::peer::DiskMark;
 use quorate_wal::DurableEnd;
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ const MEMBERS_MAX: usize = 256;
 pub(crate) struct Witness {
     at_start: DiskMark,
     wal_end: DurableEnd,
-    seen: Mutex<BTreeMap<u64, Arc<Seen>>>,
+    seen: Mutex<BTreeMap<MemberId, Arc<Seen>>>,
     /// The mark that has shown this member's own disk to be rolled back.
     rollback: watch::Sender<Option<DiskMark>>,
 }
@@ -73,11 +74,11 @@ impl Witness {
         DiskMark { position: self.wal_end.position(), ..self.at_start }
     }
 
-    pub(super) fn known_mark(&self, member: u64) -> Option<DiskMark> {
+    pub(super) fn known_mark(&self, member: MemberId) -> Option<DiskMark> {
         self.seen.lock().get(&member).map(|seen| seen.mark())
     }
 
-    pub(super) fn forget(&self, member: u64) {
+    pub(super) fn forget(&self, member: MemberId) {
         self.seen.lock().remove(&member);
     }
 
@@ -98,7 +99,7 @@ impl Witness {
     }
 
     /// Checks a peer's mark, and follows its position from now on.
-    pub(super) fn check_peer(&self, member: u64, mark: Option<DiskMark>) -> Result<Positions, String> {
+    pub(super) fn check_peer(&self, member: MemberId, mark: Option<DiskMark>) -> Result<Positions, String> {
         let Some(mark) = mark else { return Ok(Positions::default()) };
         let mut members = self.seen.lock();
         let seen = match members.get(&member) {

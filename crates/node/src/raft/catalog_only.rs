@@ -10,7 +10,7 @@
 use super::codec;
 use bytes::Bytes;
 use quorate_core::codec::{BatchEncoder, decode_entry, encode_entry};
-use quorate_core::{Caller, Command};
+use quorate_core::{Caller, Command, MemberId};
 use quorate_proto::peer as pb;
 use quorate_storage::{Exporter, Store};
 use quorate_wal::GroupLog;
@@ -37,12 +37,12 @@ pub(crate) fn is_on_user_data(command: &Command) -> bool {
 }
 
 /// The member's flag in a stored membership, or `None` if that does not list it.
-pub(crate) fn is_catalog_only(membership: &[u8], member: u64) -> io::Result<Option<bool>> {
+pub(crate) fn is_catalog_only(membership: &[u8], member: MemberId) -> io::Result<Option<bool>> {
     Ok(codec::decode_membership(membership)?.membership().get_node(&member).map(|node| node.catalog_only))
 }
 
 /// Removes the user data from a snapshot if its membership says so for `member`. Returns that flag.
-pub(crate) fn filter_snapshot(export: &mut Exporter, member: u64) -> io::Result<Option<bool>> {
+pub(crate) fn filter_snapshot(export: &mut Exporter, member: MemberId) -> io::Result<Option<bool>> {
     let flag = is_catalog_only(&export.meta().membership, member)?;
     if flag == Some(true) {
         export.drop_keys_and_leases();
@@ -54,7 +54,7 @@ pub(crate) fn filter_snapshot(export: &mut Exporter, member: u64) -> io::Result<
 ///
 /// In that member's own batches, an empty checkpoint takes the place of each command, because it matches replies to
 /// requests by position, and would propose a batch again that never arrived.
-fn filter_entry(body: &Bytes, member: u64) -> io::Result<Bytes> {
+fn filter_entry(body: &Bytes, member: MemberId) -> io::Result<Bytes> {
     if body.first() != Some(&codec::NORMAL) {
         return Ok(body.clone());
     }
@@ -65,7 +65,7 @@ fn filter_entry(body: &Bytes, member: u64) -> io::Result<Bytes> {
         for request in &batch.requests {
             if !is_on_user_data(&request.command) {
                 encoder.push(&request.caller, &request.command);
-            } else if batch.origin.get() == member {
+            } else if batch.origin == member {
                 encoder.push(&Caller::System, &Command::LeaseCheckpoint { remaining: Vec::new() });
             }
         }
@@ -79,7 +79,7 @@ fn filter_entry(body: &Bytes, member: u64) -> io::Result<Bytes> {
 /// One member's flag in the applied membership, which is decoded only when it changes.
 struct AppliedFlag {
     store: Arc<Store>,
-    member: u64,
+    member: MemberId,
     decoded: Bytes,
     /// Keeps its value while the membership does not list the member.
     is_set: bool,
@@ -101,7 +101,7 @@ pub(super) struct Filter(AppliedFlag);
 
 impl Filter {
     /// `is_catalog_only` is from the latest membership in the log, and holds until that has been applied.
-    pub fn new(store: Arc<Store>, member: u64, is_catalog_only: bool) -> Self {
+    pub fn new(store: Arc<Store>, member: MemberId, is_catalog_only: bool) -> Self {
         Self(AppliedFlag { store, member, decoded: Bytes::new(), is_set: is_catalog_only })
     }
 
@@ -136,7 +136,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    pub fn new(store: Arc<Store>, log: GroupLog, member: u64) -> Self {
+    pub fn new(store: Arc<Store>, log: GroupLog, member: MemberId) -> Self {
         Self { flag: AppliedFlag { store, member, decoded: Bytes::new(), is_set: false }, log }
     }
 

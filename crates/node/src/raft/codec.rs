@@ -9,7 +9,7 @@ use openraft::entry::{EntryPayload, RaftEntry};
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 use prost::Message;
-use quorate_core::Term;
+use quorate_core::{MemberId, Term};
 use quorate_proto::fleet_v1::CatalogChange;
 use quorate_proto::peer as pb;
 use quorate_storage::Applied;
@@ -51,11 +51,19 @@ pub(super) fn log_id_from_pb(id: pb::LogId) -> RaftLogId {
 }
 
 pub(super) fn vote_to_pb(vote: &Vote) -> pb::Vote {
-    pb::Vote { term: vote.leader_id().term(), node_id: *vote.leader_id().node_id(), committed: vote.is_committed() }
+    pb::Vote {
+        term: vote.leader_id().term(),
+        node_id: vote.leader_id().node_id().get(),
+        committed: vote.is_committed(),
+    }
 }
 
 pub(super) fn vote_from_pb(vote: pb::Vote) -> Vote {
-    if vote.committed { Vote::new_committed(vote.term, vote.node_id) } else { Vote::new(vote.term, vote.node_id) }
+    if vote.committed {
+        Vote::new_committed(vote.term, MemberId::new(vote.node_id))
+    } else {
+        Vote::new(vote.term, MemberId::new(vote.node_id))
+    }
 }
 
 pub(super) fn vote_to_bytes(vote: &Vote) -> Bytes {
@@ -140,12 +148,12 @@ fn membership_to_pb(membership: &Membership, log_id: Option<&RaftLogId>) -> pb::
         configs: membership
             .get_joint_config()
             .iter()
-            .map(|set| pb::VoterSet { ids: set.iter().copied().collect() })
+            .map(|set| pb::VoterSet { ids: set.iter().copied().map(MemberId::get).collect() })
             .collect(),
         nodes: membership
             .nodes()
             .map(|(id, node)| pb::Node {
-                id: *id,
+                id: id.get(),
                 peer_urls: node.peer_urls.clone(),
                 promote: node.promote,
                 replica: node.replica,
@@ -158,11 +166,12 @@ fn membership_to_pb(membership: &Membership, log_id: Option<&RaftLogId>) -> pb::
 }
 
 fn membership_from_pb(message: &pb::Membership) -> io::Result<Membership> {
-    let configs: Vec<BTreeSet<u64>> = message.configs.iter().map(|set| set.ids.iter().copied().collect()).collect();
+    let configs: Vec<BTreeSet<MemberId>> =
+        message.configs.iter().map(|set| set.ids.iter().copied().map(MemberId::new).collect()).collect();
     let node = |pb::Node { id, peer_urls, promote, replica, catalog_only }| {
-        (id, MemberNode { peer_urls, promote, replica, catalog_only })
+        (MemberId::new(id), MemberNode { peer_urls, promote, replica, catalog_only })
     };
-    let nodes: BTreeMap<u64, MemberNode> = message.nodes.iter().cloned().map(node).collect();
+    let nodes: BTreeMap<MemberId, MemberNode> = message.nodes.iter().cloned().map(node).collect();
     Membership::new(configs, nodes).map_err(invalid)
 }
 
@@ -187,16 +196,16 @@ pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<StoredMembership> {
 }
 
 /// Encodes for storage the initial membership of a cluster whose log starts after `last`. All nodes vote.
-pub(crate) fn first_membership(nodes: BTreeMap<u64, MemberNode>, last: LogId) -> Result<Bytes, FatalError> {
-    let voters: BTreeSet<u64> = nodes.keys().copied().collect();
+pub(crate) fn first_membership(nodes: BTreeMap<MemberId, MemberNode>, last: LogId) -> Result<Bytes, FatalError> {
+    let voters: BTreeSet<MemberId> = nodes.keys().copied().collect();
     let membership = Membership::new(vec![voters], nodes).map_err(invalid)?;
     Ok(encode_membership(&StoredMembership::new(Some(log_id(last.term.get(), last.index)), membership)))
 }
 
 /// As [`first_membership`], with all nodes but `voter` as learners.
 pub(crate) fn sole_voter_membership(
-    voter: u64,
-    nodes: BTreeMap<u64, MemberNode>,
+    voter: MemberId,
+    nodes: BTreeMap<MemberId, MemberNode>,
     last: LogId,
 ) -> Result<Bytes, FatalError> {
     let membership = Membership::new(vec![[voter].into()], nodes).map_err(invalid)?;
@@ -204,8 +213,8 @@ pub(crate) fn sole_voter_membership(
 }
 
 /// The log body of a membership change that makes all of `nodes` voters.
-pub(crate) fn membership_body(nodes: BTreeMap<u64, MemberNode>) -> Result<Bytes, FatalError> {
-    let voters: BTreeSet<u64> = nodes.keys().copied().collect();
+pub(crate) fn membership_body(nodes: BTreeMap<MemberId, MemberNode>) -> Result<Bytes, FatalError> {
+    let voters: BTreeSet<MemberId> = nodes.keys().copied().collect();
     let membership = Membership::new(vec![voters], nodes).map_err(invalid)?;
     Ok(entry_to_body(&Entry::new(log_id(0, 0), EntryPayload::Membership(membership))))
 }
@@ -222,14 +231,14 @@ pub(crate) fn check_entry(term: u64, index: u64, body: Bytes) -> io::Result<()> 
 }
 
 /// Encodes an uncommitted vote for `member` in `term`, as the log stores it.
-pub(crate) fn vote_of(term: Term, member: u64) -> Bytes {
+pub(crate) fn vote_of(term: Term, member: MemberId) -> Bytes {
     vote_to_bytes(&Vote::new(term.get(), member))
 }
 
 /// A member of the Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RaftMember {
-    pub id: u64,
+    pub id: MemberId,
     pub node: MemberNode,
     pub voter: bool,
 }
@@ -247,7 +256,7 @@ pub(crate) fn membership_index(bytes: &[u8]) -> Result<u64, FatalError> {
 /// The members of a stored membership, sorted by id.
 pub(crate) fn members_of(bytes: &[u8]) -> Result<Vec<RaftMember>, FatalError> {
     let stored = decode_membership(bytes)?;
-    let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
+    let voters: BTreeSet<MemberId> = stored.membership().voter_ids().collect();
     let members = stored.membership().nodes();
     Ok(members.map(|(id, node)| RaftMember { id: *id, node: node.clone(), voter: voters.contains(id) }).collect())
 }

@@ -3,7 +3,7 @@
 //! openraft checks this only with a debug assertion. A release build would stop replicating to that follower silently.
 
 use parking_lot::Mutex;
-use quorate_core::{GroupId, Term};
+use quorate_core::{GroupId, MemberId, Term};
 use std::collections::BTreeMap;
 
 /// One leader's replication to one replica. What a follower acknowledged counts only within it.
@@ -22,26 +22,26 @@ struct Match {
 
 /// The highest index that each follower has acknowledged.
 #[derive(Debug, Default)]
-pub(super) struct FollowerMatches(Mutex<BTreeMap<u64, Match>>);
+pub(super) struct FollowerMatches(Mutex<BTreeMap<MemberId, Match>>);
 
 impl FollowerMatches {
-    pub fn index(&self, member: u64, replication: Replication) -> Option<u64> {
+    pub fn index(&self, member: MemberId, replication: Replication) -> Option<u64> {
         self.0.lock().get(&member).filter(|last| last.replication == replication).map(|last| last.index)
     }
 
-    pub fn record(&self, member: u64, replication: Replication, index: u64) {
+    pub fn record(&self, member: MemberId, replication: Replication, index: u64) {
         let mut matches = self.0.lock();
         if matches.get(&member).is_none_or(|last| (last.replication, last.index) <= (replication, index)) {
             matches.insert(member, Match { replication, index, is_loss_reported: false });
         }
     }
 
-    pub fn has_lost_entries(&self, member: u64, replication: Replication) -> bool {
+    pub fn has_lost_entries(&self, member: MemberId, replication: Replication) -> bool {
         self.0.lock().get(&member).is_some_and(|last| last.replication == replication && last.is_loss_reported)
     }
 
     /// Logs the loss, once until the follower has those entries again.
-    pub fn report_loss(&self, member: u64) {
+    pub fn report_loss(&self, member: MemberId) {
         let mut matches = self.0.lock();
         let Some(last) = matches.get_mut(&member) else { return };
         if !std::mem::replace(&mut last.is_loss_reported, true) {

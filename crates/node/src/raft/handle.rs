@@ -25,7 +25,7 @@ use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, Raft, Snapshot, SnapshotPolicy};
 use parking_lot::Mutex;
-use quorate_core::{GroupId, Term};
+use quorate_core::{GroupId, MemberId, Term};
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use quorate_storage::{Installer, SnapshotMeta as StoredSnapshotMeta, Store};
@@ -73,9 +73,9 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     pub(super) followers: Arc<FollowerAcks>,
     pub(super) matches: Arc<FollowerMatches>,
     /// The members that confirmed the latest read.
-    pub(super) last_majority: Arc<Mutex<BTreeSet<u64>>>,
+    pub(super) last_majority: Arc<Mutex<BTreeSet<MemberId>>>,
     durable: DurableMarks,
-    pub(super) id: u64,
+    pub(super) id: MemberId,
     group: GroupId,
     pub(super) log: GroupLog,
     store: Arc<Store>,
@@ -110,7 +110,7 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
 impl<H: ApplyHooks> RaftGroup<H> {
     /// Starts Raft over the group's log and store.
     pub(crate) async fn start(
-        id: u64,
+        id: MemberId,
         group: GroupId,
         options: &RaftOptions,
         log: GroupLog,
@@ -173,7 +173,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     }
 
     /// Bootstraps a new cluster. Every member must pass the same `members`.
-    pub(crate) async fn initialize(&self, members: BTreeMap<u64, MemberNode>) -> Result<(), FatalError> {
+    pub(crate) async fn initialize(&self, members: BTreeMap<MemberId, MemberNode>) -> Result<(), FatalError> {
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(e) => Err(io::Error::other(e).into()),
@@ -228,7 +228,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     }
 
     /// All members of the latest membership in the log, committed or not.
-    pub(crate) fn members_in_log(&self) -> BTreeSet<u64> {
+    pub(crate) fn members_in_log(&self) -> BTreeSet<MemberId> {
         self.membership().nodes().map(|(id, _)| *id).collect()
     }
 
@@ -271,8 +271,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
             request.from_leader.ok_or_else(|| codec::invalid("leadership transfer request has no vote"))?,
         );
         self.contact.record_transfer(Term::new(from.leader_id().term));
-        let request =
-            TransferLeaderRequest::new(from, request.to_node_id, request.last_log_id.map(codec::log_id_from_pb));
+        let request = TransferLeaderRequest::new(
+            from,
+            MemberId::new(request.to_node_id),
+            request.last_log_id.map(codec::log_id_from_pb),
+        );
         match self.raft.handle_transfer_leader(request).await {
             Ok(Ok(())) => Ok(String::new()),
             Ok(Err(e)) => Ok(e.to_string()),
@@ -344,7 +347,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// nothing, if it does not do so within the election timeout.
     ///
     /// During a transfer, openraft rejects writes and stops its heartbeats. If that fails, it takes an election.
-    pub(crate) async fn transfer_leader(&self, to: u64) -> bool {
+    pub(crate) async fn transfer_leader(&self, to: MemberId) -> bool {
         let role = self.role.borrow().clone();
         let asked = tokio::time::Instant::now();
         if !role.is_leader {
@@ -363,7 +366,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     }
 
     /// The match index of each member. Leader only.
-    pub(crate) fn matching(&self) -> BTreeMap<u64, u64> {
+    pub(crate) fn matching(&self) -> BTreeMap<MemberId, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics
@@ -411,7 +414,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     }
 
     /// The time since each peer last responded, omitting peers that never have. Leader only.
-    pub(crate) fn since_response(&self) -> BTreeMap<u64, Duration> {
+    pub(crate) fn since_response(&self) -> BTreeMap<MemberId, Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let responses = metrics.heartbeat.iter().flatten();

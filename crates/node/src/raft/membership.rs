@@ -6,21 +6,26 @@ use super::types::{MemberNode, Membership, Types};
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EntryPayload};
+use quorate_core::MemberId;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl<H: ApplyHooks> RaftGroup<H> {
     /// Adds or updates learners.
-    pub(crate) async fn set_nodes(&self, nodes: BTreeMap<u64, MemberNode>, new: bool) -> Result<u64, ProposeError> {
+    pub(crate) async fn set_nodes(
+        &self,
+        nodes: BTreeMap<MemberId, MemberNode>,
+        new: bool,
+    ) -> Result<u64, ProposeError> {
         self.change(if new { ChangeMembers::AddNodes(nodes) } else { ChangeMembers::SetNodes(nodes) }).await
     }
 
     /// Promotes learners to voters.
-    pub(crate) async fn add_voters(&self, ids: BTreeSet<u64>) -> Result<u64, ProposeError> {
+    pub(crate) async fn add_voters(&self, ids: BTreeSet<MemberId>) -> Result<u64, ProposeError> {
         self.change(ChangeMembers::AddVoterIds(ids)).await
     }
 
     /// Removes a member, voter or learner.
-    pub(crate) async fn remove(&self, id: u64, voter: bool) -> Result<u64, ProposeError> {
+    pub(crate) async fn remove(&self, id: MemberId, voter: bool) -> Result<u64, ProposeError> {
         if voter {
             self.begin_removal(id).await?;
             self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
@@ -33,8 +38,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// removed.
     pub(crate) async fn swap_voter(
         &self,
-        voter: u64,
-        learner: u64,
+        voter: MemberId,
+        learner: MemberId,
         demoted: Option<MemberNode>,
     ) -> Result<u64, ProposeError> {
         let retain = demoted.is_some();
@@ -45,7 +50,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     }
 
     /// Makes a voter the learner `demoted`.
-    pub(crate) async fn demote(&self, voter: u64, demoted: MemberNode) -> Result<u64, ProposeError> {
+    pub(crate) async fn demote(&self, voter: MemberId, demoted: MemberNode) -> Result<u64, ProposeError> {
         let changes = [ChangeMembers::RemoveVoters([voter].into()), ChangeMembers::SetNodes([(voter, demoted)].into())];
         self.change_retaining(ChangeMembers::Batch(changes.into()), true).await
     }
@@ -55,7 +60,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await
     }
 
-    async fn change(&self, change: ChangeMembers<u64, MemberNode>) -> Result<u64, ProposeError> {
+    async fn change(&self, change: ChangeMembers<MemberId, MemberNode>) -> Result<u64, ProposeError> {
         // Do not retain former voters as learners. Any change also completes a pending joint configuration, which may
         // be a removal that an earlier leader started. openraft does that only for a change of the voters.
         self.change_retaining(ChangeMembers::Batch(vec![ChangeMembers::AddVoterIds(BTreeSet::new()), change]), false)
@@ -64,7 +69,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     async fn change_retaining(
         &self,
-        change: ChangeMembers<u64, MemberNode>,
+        change: ChangeMembers<MemberId, MemberNode>,
         retain: bool,
     ) -> Result<u64, ProposeError> {
         self.wake().await;
@@ -75,7 +80,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ///
     /// openraft skips that step for a single voter. The removal would then need no majority of the old voters, so a
     /// leader could remove its only follower without that ever hearing of it.
-    async fn begin_removal(&self, leaving: u64) -> Result<(), ProposeError> {
+    async fn begin_removal(&self, leaving: MemberId) -> Result<(), ProposeError> {
         self.wake().await;
         let current = self.membership();
         let [voters] = current.membership().get_joint_config().as_slice() else { return Ok(()) };

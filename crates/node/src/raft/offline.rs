@@ -22,7 +22,7 @@ pub(crate) async fn raise_term(log: &GroupLog, term: Term) -> Result<(), FatalEr
     }
     let (completion, durable) = wal_completion();
     // No member has the ID 0, so this grants no candidate a vote.
-    log.save_vote(vote_of(term, 0), completion).map_err(io::Error::other)?;
+    log.save_vote(vote_of(term, MemberId::new(0)), completion).map_err(io::Error::other)?;
     Ok(durable.await.unwrap_or(Err(WalError::Closed)).map_err(io::Error::other)?)
 }
 

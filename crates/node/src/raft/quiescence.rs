@@ -13,7 +13,7 @@ use super::types::LogId;
 use crate::env::thread_random_u64;
 use openraft::ReadPolicy;
 use parking_lot::Mutex;
-use quorate_core::Term;
+use quorate_core::{MemberId, Term};
 use quorate_proto::fleet_v1::IdleGroup;
 use quorate_sabotage::rarely;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ struct Leading {
 }
 
 struct Follower {
-    member: u64,
+    member: MemberId,
     replica: u32,
     /// When the latest heartbeat or pulse that it acknowledged was sent.
     acknowledged: Instant,
@@ -92,13 +92,13 @@ impl Quiescence {
     }
 
     /// Records that `member` accepted the pulse that was sent at `sent`.
-    pub fn record_acknowledgement(&self, member: u64, sent: Instant) {
+    pub fn record_acknowledgement(&self, member: MemberId, sent: Instant) {
         if let Some(follower) = self.leading.lock().followers.iter_mut().find(|it| it.member == member) {
             follower.acknowledged = follower.acknowledged.max(sent);
         }
     }
 
-    pub(super) fn since_response(&self, member: u64) -> Option<Duration> {
+    pub(super) fn since_response(&self, member: MemberId) -> Option<Duration> {
         self.leading.lock().followers.iter().find(|it| it.member == member).map(|it| it.acknowledged.elapsed())
     }
 
@@ -184,7 +184,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Checks for late pulses in both directions, and calls `send` for each member that needs one from this replica.
     /// The caller does this for every replica once per tick, which saves each of them a timer.
-    pub(crate) fn collect_pulses(&self, now: Instant, mut send: impl FnMut(u64, IdleGroup, &Arc<Quiescence>)) {
+    pub(crate) fn collect_pulses(&self, now: Instant, mut send: impl FnMut(MemberId, IdleGroup, &Arc<Quiescence>)) {
         let is_late = |time: Instant| now.saturating_duration_since(time) > late_after(self.election);
         if self.quiescence.following.lock().last_pulse.is_some_and(is_late) {
             self.quiescence.pulse_is_late.notify_one();
@@ -204,7 +204,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     }
 
     /// Handles a pulse from `leader`. Returns false if a heartbeat would tell this replica or that leader something new.
-    pub(crate) fn accept_pulse(&self, leader: u64, group: &IdleGroup) -> bool {
+    pub(crate) fn accept_pulse(&self, leader: MemberId, group: &IdleGroup) -> bool {
         let role = self.role.borrow().clone();
         let follows = role.leader == Some(leader) && role.term.get() == group.term;
         // Only a heartbeat sets the leader's commit index, so a replica that has restarted asks for one.
@@ -262,7 +262,7 @@ mod tests {
             let quiescence = Quiescence::default();
             let times = ages.iter().map(|age| Instant::now() - Duration::from_secs(*age));
             quiescence.leading.lock().followers =
-                times.map(|acknowledged| Follower { member: 0, replica: 0, acknowledged }).collect();
+                times.map(|acknowledged| Follower { member: MemberId::new(0), replica: 0, acknowledged }).collect();
             assert_eq!(quiescence.since_quorum_ack(), expected.map(Duration::from_secs), "{ages:?}");
         }
     }

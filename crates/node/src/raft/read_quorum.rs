@@ -20,7 +20,7 @@ use futures::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
-use quorate_core::{GroupId, Term};
+use quorate_core::{GroupId, MemberId, Term};
 use quorate_proto::peer as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,15 +34,15 @@ const HEDGE_DELAY: Duration = Duration::from_millis(2);
 struct Evidence {
     term: Term,
     membership: Arc<StoredMembership>,
-    members: BTreeSet<u64>,
+    members: BTreeSet<MemberId>,
 }
 
 impl Evidence {
     /// An earlier or later replica on the same member knows nothing of the listed one's votes.
     fn add(&mut self, stated: pb::ReplicaTerm) {
-        let listed = self.membership.membership().get_node(&stated.member_id);
+        let listed = self.membership.membership().get_node(&MemberId::new(stated.member_id));
         if stated.term == self.term.get() && listed.is_some_and(|node| node.replica == stated.replica_id) {
-            self.members.insert(stated.member_id);
+            self.members.insert(MemberId::new(stated.member_id));
         }
     }
 
@@ -56,7 +56,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     pub(crate) fn replica_term(&self) -> Option<pb::ReplicaTerm> {
         let vote = self.log.state().vote.filter(|_| !self.role.borrow().stopped)?;
         let term = codec::vote_from_bytes(&vote).ok()?.leader_id().term;
-        Some(pb::ReplicaTerm { member_id: self.id, replica_id: self.log.id(), term })
+        Some(pb::ReplicaTerm { member_id: self.id.get(), replica_id: self.log.id(), term })
     }
 
     /// Confirms leadership with a quorum and returns an entry. A read is linearizable once that entry is applied.
@@ -84,7 +84,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// A follower that has lost entries may have lost a vote too.
     fn add_evidence(&self, evidence: &mut Evidence, stated: pb::ReplicaTerm) {
         let replication = Replication { term: evidence.term, replica: GroupId::new(stated.replica_id) };
-        if !self.matches.has_lost_entries(stated.member_id, replication) {
+        if !self.matches.has_lost_entries(MemberId::new(stated.member_id), replication) {
             evidence.add(stated);
         }
     }
@@ -94,7 +94,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// Those that completed the previous majority are asked first, so a slow or distant follower gets no checks.
     async fn check_terms(&self, mut evidence: Evidence) -> bool {
         let membership = evidence.membership.clone();
-        let ask = |member: u64| -> Option<ResponseReceiver> {
+        let ask = |member: MemberId| -> Option<ResponseReceiver> {
             let replica = GroupId::new(membership.membership().get_node(&member)?.replica);
             Some(self.peers.send_heartbeat(member, replica, pb::request::Kind::TermCheck(pb::TermCheck {})))
         };
@@ -150,10 +150,10 @@ mod tests {
 
     /// Whether member 2's statement completes the majority of member 1, which leads in term 7.
     fn suffices(voters: &[&[u64]], replica_id: u32, term: u64) -> bool {
-        let nodes: BTreeMap<_, _> = (1..=5).map(|id| (id, MemberNode::default())).collect();
-        let voters = voters.iter().map(|ids| ids.iter().copied().collect()).collect();
+        let nodes: BTreeMap<_, _> = (1..=5).map(|id| (MemberId::new(id), MemberNode::default())).collect();
+        let voters = voters.iter().map(|ids| ids.iter().copied().map(MemberId::new).collect()).collect();
         let membership = Arc::new(StoredMembership::new(None, openraft::Membership::new(voters, nodes).unwrap()));
-        let mut evidence = Evidence { term: Term::new(7), membership, members: [1].into() };
+        let mut evidence = Evidence { term: Term::new(7), membership, members: [MemberId::new(1)].into() };
         evidence.add(pb::ReplicaTerm { member_id: 2, replica_id, term });
         evidence.is_sufficient()
     }

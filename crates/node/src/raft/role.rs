@@ -7,7 +7,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Raft, ServerState};
-use quorate_core::{GroupId, Term};
+use quorate_core::{GroupId, MemberId, Term};
 use tokio::sync::watch;
 use tracing::Instrument;
 
@@ -15,7 +15,7 @@ use tracing::Instrument;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Role {
     /// The leader, if known.
-    pub leader: Option<u64>,
+    pub leader: Option<MemberId>,
     /// The current term.
     pub term: Term,
     /// Whether this member believes it is the leader. It may have been deposed, so reads confirm with a quorum.

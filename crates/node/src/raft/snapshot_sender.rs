@@ -9,7 +9,7 @@ use crate::env::blocking;
 use crate::peer::{Connection, PeerError, Peers, SNAPSHOT_RESUME_TIMEOUT, await_response, encode_record};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use quorate_storage::{ExportPosition, Exporter, StorageError};
@@ -48,7 +48,7 @@ pub(super) enum SendError {
 /// One transfer.
 pub(super) struct SnapshotSender<'a> {
     peers: &'a Peers,
-    target: u64,
+    target: MemberId,
     group: GroupId,
     export: Exporter,
     /// Where the receiver may be: at the end of the last acknowledged chunk, or of one that was sent after it.
@@ -58,7 +58,7 @@ pub(super) struct SnapshotSender<'a> {
 }
 
 impl<'a> SnapshotSender<'a> {
-    pub fn new(peers: &'a Peers, target: u64, group: GroupId, export: Exporter) -> Self {
+    pub fn new(peers: &'a Peers, target: MemberId, group: GroupId, export: Exporter) -> Self {
         Self { peers, target, group, positions: [export.position()].into(), export, interrupted: None }
     }
 

@@ -127,7 +127,7 @@ async fn leader_contact_is_recorded_while_the_disk_stalls() {
     let hooks = Arc::new(TestHooks::default());
     let store = Arc::new(store);
     let peers = Peers::for_test(election);
-    let group = RaftGroup::start(1, GroupId::DEFAULT, &options, log, store, hooks, peers).await.unwrap();
+    let group = RaftGroup::start(MemberId::new(1), GroupId::DEFAULT, &options, log, store, hooks, peers).await.unwrap();
     let (replies, mut replied) = tokio::sync::mpsc::unbounded_channel();
     let appends = group.append_stream(move |id, _| {
         let _ = replies.send(id);
@@ -158,7 +158,8 @@ async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHook
     let (wal, writer, preparer) = Wal::open(Arc::new(OsDisk), options, fatal).unwrap();
     tokio::spawn(preparer.run());
     tokio::spawn(writer.run());
-    let node = |member: &u64| (*member, MemberNode { replica: *member as u32 + 10, ..MemberNode::default() });
+    let node =
+        |member: &u64| (MemberId::new(*member), MemberNode { replica: *member as u32 + 10, ..MemberNode::default() });
     let membership = |(index, members): (u64, &&[u64])| LogEntry {
         term: index,
         index,
@@ -166,7 +167,7 @@ async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHook
     };
     let log = wal.group(11);
     log.append((0..).zip(memberships).map(membership).collect(), Completion::none()).await.unwrap();
-    log.save_vote(codec::vote_of(Term::new(1), 1), Completion::none()).unwrap();
+    log.save_vote(codec::vote_of(Term::new(1), MemberId::new(1)), Completion::none()).unwrap();
 
     let election = Duration::from_millis(100);
     let options = RaftOptions { heartbeat: election / 10, election, pre_vote: false, ticks: None };
@@ -174,7 +175,7 @@ async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHook
     let store = Arc::new(store);
     let hooks = Arc::new(TestHooks::default());
     let peers = Peers::for_test(election);
-    RaftGroup::start(1, GroupId::new(10), &options, log, store, hooks, peers).await.unwrap()
+    RaftGroup::start(MemberId::new(1), GroupId::new(10), &options, log, store, hooks, peers).await.unwrap()
 }
 
 /// If the other voter lacks the last entry, it needs this replica's vote but cannot get it.
@@ -195,7 +196,7 @@ async fn calls_fail_without_a_panic_after_a_canceled_shutdown() {
     let group = start_replica(dir.path(), &[&[1, 2]]).await;
     assert!(group.shutdown().now_or_never().is_none());
     group.shutdown().await;
-    assert!(group.initialize([(1, MemberNode::default())].into()).await.is_err());
+    assert!(group.initialize([(MemberId::new(1), MemberNode::default())].into()).await.is_err());
 }
 
 #[test]
@@ -216,7 +217,7 @@ async fn leadership_is_not_transferred_to_a_member_that_does_not_respond() {
     let group = start_replica(dir.path(), &[&[1]]).await;
     group.clone().enable_elections(11).await;
     group.role().wait_for(|role| role.is_leader).await.unwrap();
-    assert!(!group.transfer_leader(2).await);
+    assert!(!group.transfer_leader(MemberId::new(2)).await);
     group.read_index(None).await.expect("it should still serve requests");
 }
 
@@ -236,7 +237,9 @@ async fn a_snapshot_that_the_log_covers_is_acknowledged_only_once_the_log_is_dur
     let hooks = Arc::new(TestHooks::default());
     let peers = Peers::for_test(election);
     let group =
-        RaftGroup::start(1, GroupId::DEFAULT, &options, wal.group(0), store.clone(), hooks, peers).await.unwrap();
+        RaftGroup::start(MemberId::new(1), GroupId::DEFAULT, &options, wal.group(0), store.clone(), hooks, peers)
+            .await
+            .unwrap();
     let (replies, mut replied) = tokio::sync::mpsc::unbounded_channel();
     let appends = group.append_stream(move |id, _| {
         let _ = replies.send(id);

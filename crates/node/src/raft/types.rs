@@ -4,7 +4,7 @@ use super::runtime::Runtime;
 use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, RaftTypeConfig};
-use quorate_core::Term;
+use quorate_core::{MemberId, Term};
 use quorate_proto::peer as pb;
 use std::fmt;
 
@@ -12,19 +12,19 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
-type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
+type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, MemberId>;
 pub(crate) type CommittedLeaderId = <LeaderId as openraft::vote::RaftLeaderId>::Committed;
 
 impl RaftTypeConfig for Types {
     type D = EntryData;
     type R = ();
-    type NodeId = u64;
+    type NodeId = MemberId;
     type Node = MemberNode;
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<LeaderId>;
     type Membership = Membership;
-    type MembershipEdit = openraft::ChangeMembers<u64, MemberNode>;
+    type MembershipEdit = openraft::ChangeMembers<MemberId, MemberNode>;
     type Payload = openraft::EntryPayload<EntryData, Membership>;
     type Entry = openraft::Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = Runtime;
@@ -42,7 +42,7 @@ impl RaftTypeConfig for Types {
 pub(crate) type RaftLogId = openraft::type_config::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<Types>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<Types>;
-pub(crate) type Membership = openraft::Membership<u64, MemberNode>;
+pub(crate) type Membership = openraft::Membership<MemberId, MemberNode>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 

@@ -16,6 +16,7 @@ use crate::fleet::survey::Survey;
 use crate::fleet::{Fleet, KeyspaceError};
 use crate::{Autopilot, Error};
 use observer::Observer;
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::Replica;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -115,8 +116,8 @@ async fn change_members(
 
 /// Gives the default keyspace's leadership to a voter in `zone`, unless this member is there. Returns whether it did.
 async fn move_leader_to_zone(fleet: &Fleet, zone: &str, view: &View, survey: &Survey) -> bool {
-    let is_fit = |id: &u64| survey.is_fit_to_lead(&Replica { member_id: *id, ..Replica::default() });
+    let is_fit = |id: &MemberId| survey.is_fit_to_lead(&Replica { member_id: id.get(), ..Replica::default() });
     let Some(transferee) = voters::transferees_in_zone(view, zone).find(is_fit) else { return false };
-    tracing::info!(to = survey.name(transferee), zone, "transferring leadership to the leader zone");
+    tracing::info!(to = survey.name(transferee.get()), zone, "transferring leadership to the leader zone");
     membership::move_leader(fleet.cluster(), transferee, membership::STEP_DOWN_TIMEOUT).await
 }

@@ -6,8 +6,8 @@ use crate::cluster::autopilot::Agent;
 use crate::cluster::{Member, membership};
 use crate::fleet::Fleet;
 use crate::fleet::survey::Survey;
-use quorate_core::AlarmKind;
 use quorate_core::Term;
+use quorate_core::{AlarmKind, MemberId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ pub(super) struct Observer {
     next_rebalance: Instant,
     /// The end of the log at the previous tick. A member that has reached it is caught up.
     last_index: Option<u64>,
-    members: BTreeMap<u64, History>,
+    members: BTreeMap<MemberId, History>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -67,15 +67,15 @@ impl Observer {
         let is_active = membership::active(fleet.cluster(), &fleet.config);
         let previous = std::mem::take(&mut self.members);
         for member in &members {
-            let id = member.id.get();
+            let id = member.id;
             let before = previous.get(&id).copied();
             let mut history = before.unwrap_or_default();
-            let is_up = is_active(id) && survey.members.get(&id).is_none_or(|surveyed| surveyed.is_up());
+            let is_up = is_active(id) && survey.members.get(&id.get()).is_none_or(|surveyed| surveyed.is_up());
             history.downtime = (!is_up).then(|| history.downtime.map_or(Duration::ZERO, |so_far| so_far + elapsed));
             if before.is_none_or(|before| before.downtime.is_none() != is_up) {
                 self.next_rebalance = now + tick * STABLE_TICKS;
             }
-            let successor = members.iter().find(|other| is_active(other.id.get()) && shares_url(member, other));
+            let successor = members.iter().find(|other| is_active(other.id) && shares_url(member, other));
             let is_overdue =
                 |downtime| self.time_to_death(member, successor, tick).is_some_and(|limit| downtime >= limit);
             let is_dead = !is_active(id) && history.downtime.is_some_and(is_overdue);
@@ -86,7 +86,7 @@ impl Observer {
                 );
             }
             history.is_dead = is_dead;
-            survey.members.entry(id).and_modify(|surveyed| surveyed.is_dead = is_dead);
+            survey.members.entry(id.get()).and_modify(|surveyed| surveyed.is_dead = is_dead);
             self.members.insert(id, history);
         }
         if now >= self.next_tick {
@@ -116,8 +116,8 @@ impl Observer {
         for (id, history) in &mut self.members {
             // Until a member has published its data directory's ID, a wiped copy of it would go undetected.
             let is_caught_up = is_active(*id)
-                && published.keys().any(|member| member.get() == *id)
-                && target.is_some_and(|target| matching.get(id).is_some_and(|index| *index >= target));
+                && published.keys().any(|member| member == id)
+                && target.is_some_and(|target| matching.get(&*id).is_some_and(|index| *index >= target));
             let extend = |holds, ticks: u32| if holds { ticks.saturating_add(1) } else { 0 };
             history.lagging_ticks = extend(history.caught_up_ticks < STABLE_TICKS, history.lagging_ticks);
             history.caught_up_ticks = extend(is_caught_up, history.caught_up_ticks);
@@ -151,7 +151,7 @@ impl Observer {
                 false => Health::Unreachable,
             };
             let role = match member.voter {
-                true if id == cluster.state.member.get() => Role::Leader,
+                true if id == cluster.state.member => Role::Leader,
                 true => Role::Follower,
                 false if member.node.promote => Role::PendingVoter,
                 false => Role::Learner,
@@ -165,9 +165,9 @@ impl Observer {
                 false if is_copying => Data::Copying,
                 false => Data::Full,
             };
-            let intent = match catalog.leaving().iter().position(|leaving| *leaving == id) {
+            let intent = match catalog.leaving().iter().position(|leaving| *leaving == id.get()) {
                 Some(turn) => Intent::Leave { turn },
-                None if catalog.is_draining(id) => Intent::Drain,
+                None if catalog.is_draining(id.get()) => Intent::Drain,
                 None => Intent::Stay,
             };
             view.members.push(MemberView {
@@ -176,10 +176,10 @@ impl Observer {
                 health,
                 data,
                 intent,
-                has_replicas: catalog.has_replica_on(id),
-                has_no_space_alarm: alarms.iter().any(|it| it.member.get() == id && it.kind == AlarmKind::NoSpace),
+                has_replicas: catalog.has_replica_on(id.get()),
+                has_no_space_alarm: alarms.iter().any(|it| it.member == id && it.kind == AlarmKind::NoSpace),
                 runs_autopilot: description.is_some(),
-                zone: description.map_or_else(|| survey.zone(id).to_owned(), |description| description.zone),
+                zone: description.map_or_else(|| survey.zone(id.get()).to_owned(), |description| description.zone),
             });
         }
         Ok(view)

@@ -12,7 +12,7 @@ use quorate_proto::peer::member_change;
 
 /// Returns false if another change is in progress. The caller must hold [`Group::changing`].
 pub(super) async fn execute(group: &Group, change: Change) -> Result<bool, Error> {
-    let hex = |id: u64| format!("{id:x}");
+    let hex = |id: MemberId| format!("{id:x}");
     let demoted = |voter| Ok::<_, Error>(MemberNode { promote: false, ..membership::find(group, voter)?.node });
     let index = match change {
         Change::Promote(learner) => {
@@ -25,7 +25,7 @@ pub(super) async fn execute(group: &Group, change: Change) -> Result<bool, Error
         }
         Change::ClearNoSpace(id) => {
             tracing::warn!(member = hex(id), "autopilot: clearing the NOSPACE alarm of a dead learner");
-            let alarm = Alarm { member: MemberId::new(id), kind: AlarmKind::NoSpace };
+            let alarm = Alarm { member: id, kind: AlarmKind::NoSpace };
             return group.write(Command::AlarmDeactivate(alarm)).await.map(|_| true);
         }
         Change::Demote(voter) => {
@@ -34,7 +34,7 @@ pub(super) async fn execute(group: &Group, change: Change) -> Result<bool, Error
         }
         Change::Replace { voter, learner } => {
             tracing::warn!(member = hex(voter), replacement = hex(learner), "autopilot: replacing a dead voter");
-            membership::write_tombstone(group, MemberId::new(voter)).await?;
+            membership::write_tombstone(group, voter).await?;
             membership::proposed(group.raft.swap_voter(voter, learner, None).await)
         }
         Change::Swap { voter, learner } => {
@@ -57,19 +57,19 @@ pub(super) async fn execute(group: &Group, change: Change) -> Result<bool, Error
     Ok(index?.is_some())
 }
 
-async fn set_catalog_only(group: &Group, ids: &[u64], catalog_only: bool) -> Result<Option<u64>, Error> {
+async fn set_catalog_only(group: &Group, ids: &[MemberId], catalog_only: bool) -> Result<Option<u64>, Error> {
     let members = membership::raft_members(group)?.into_iter().filter(|member| ids.contains(&member.id));
     let nodes = members.map(|member| (member.id, MemberNode { catalog_only, ..member.node })).collect();
     membership::proposed(group.raft.set_nodes(nodes, false).await)
 }
 
 /// Removes a member as `member remove` does, with the same checks, so that it exits and does not rejoin.
-pub(super) async fn retire(fleet: &Fleet, autopilot: Option<&Agent>, member: u64) -> Result<(), Error> {
+pub(super) async fn retire(fleet: &Fleet, autopilot: Option<&Agent>, member: MemberId) -> Result<(), Error> {
     tracing::info!(member = format!("{member:x}"), "scale-down: removing a member");
     if let Some(agent) = autopilot {
         agent.retire(fleet.cluster(), member).await;
     }
-    match fleet.change_membership(member_change::Change::Remove(member)).await {
+    match fleet.change_membership(member_change::Change::Remove(member.get())).await {
         // A leader that is to be removed hands over to another, which continues the scale-down.
         Ok(_) | Err(Error::NotLeader) => Ok(()),
         Err(error) => Err(error),

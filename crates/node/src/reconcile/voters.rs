@@ -8,6 +8,7 @@
 mod tests;
 
 use crate::cluster::autopilot::least_crowded;
+use quorate_core::MemberId;
 
 /// The cluster as the leader sees it, and as it should be.
 #[derive(Clone, Debug)]
@@ -22,7 +23,7 @@ pub(super) struct View {
 
 #[derive(Clone, Debug)]
 pub(super) struct MemberView {
-    pub id: u64,
+    pub id: MemberId,
     pub role: Role,
     pub health: Health,
     pub data: Data,
@@ -80,30 +81,30 @@ pub(super) enum Data {
 pub(super) enum Step {
     Change(Change),
     /// Removes a member for a scale-down.
-    Retire(u64),
+    Retire(MemberId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    Promote(u64),
+    Promote(MemberId),
     /// Removes a dead voter and promotes a learner, in one change.
     Replace {
-        voter: u64,
-        learner: u64,
+        voter: MemberId,
+        learner: MemberId,
     },
     /// Demotes a voter and promotes a learner, in one change.
     Swap {
-        voter: u64,
-        learner: u64,
+        voter: MemberId,
+        learner: MemberId,
     },
-    Demote(u64),
-    Remove(u64),
+    Demote(MemberId),
+    Remove(MemberId),
     /// Clears the alarm of a dead learner that cannot be removed yet. It raises that again if it returns still full.
-    ClearNoSpace(u64),
+    ClearNoSpace(MemberId),
     /// Gives a catalog-only learner the data, so that it can vote.
-    CopyData(u64),
+    CopyData(MemberId),
     /// Makes learners catalog-only.
-    DropData(Vec<u64>),
+    DropData(Vec<MemberId>),
 }
 
 impl MemberView {
@@ -144,7 +145,7 @@ pub(super) fn next_step(view: &View) -> Option<Step> {
 }
 
 /// The voters that could take the leadership into `zone`. There are none if it is there already.
-pub(super) fn transferees_in_zone(view: &View, zone: &str) -> impl Iterator<Item = u64> {
+pub(super) fn transferees_in_zone(view: &View, zone: &str) -> impl Iterator<Item = MemberId> {
     let in_zone = view.members.iter().filter(move |member| member.zone == zone);
     let is_needed = in_zone.clone().all(|member| member.role != Role::Leader);
     let is_ready =
@@ -173,12 +174,12 @@ fn once_learner_has_data(members: &[MemberView], change: Change) -> Option<Chang
 fn drop_data(view: &View) -> Option<Change> {
     let is_spare = |it: &&MemberView| it.role == Role::Learner && it.data != Data::CatalogOnly && it.runs_autopilot;
     let is_settled = view.members.iter().all(|it| !it.is_voter() || (it.health == Health::Stable && !it.is_leaving()));
-    let spare: Vec<u64> = view.members.iter().filter(is_spare).map(|member| member.id).collect();
+    let spare: Vec<MemberId> = view.members.iter().filter(is_spare).map(|member| member.id).collect();
     (view.has_keyspaces && is_settled && !spare.is_empty()).then_some(Change::DropData(spare))
 }
 
 /// The steady learner from the zone with the fewest of `voters`.
-fn best_learner<'a>(learners: impl Iterator<Item = &'a MemberView>, voters: &[&MemberView]) -> Option<u64> {
+fn best_learner<'a>(learners: impl Iterator<Item = &'a MemberView>, voters: &[&MemberView]) -> Option<MemberId> {
     let zones: Vec<_> = voters.iter().filter(|voter| voter.is_reachable()).map(|voter| voter.zone.as_str()).collect();
     let ready = learners.filter(|member| member.may_be_promoted() && member.is_steady());
     least_crowded(ready.map(|member| ((member.data, member.id), member.zone.as_str())), &zones).map(|(_, id)| id)
@@ -232,7 +233,7 @@ fn maintain_voters(members: &[MemberView], voters: &[&MemberView], size: usize) 
 }
 
 /// Moves a vote to the learner if that evens out the zones. Only while every voter is stable and labelled.
-fn rebalance(members: &[MemberView], voters: &[&MemberView], learner: u64) -> Option<Change> {
+fn rebalance(members: &[MemberView], voters: &[&MemberView], learner: MemberId) -> Option<Change> {
     fn label(member: &MemberView) -> Option<&str> {
         Some(member.zone.as_str()).filter(|zone| !zone.is_empty() && member.runs_autopilot && member.is_steady())
     }

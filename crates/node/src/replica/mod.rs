@@ -161,8 +161,7 @@ impl Replica {
 
 /// Alarms name members. Until it is in the membership, a new replica replays those of its predecessor on the member.
 fn alarm_names_replica(alarm: Alarm, replica: u32, members: &[RaftMember]) -> bool {
-    alarm.kind == AlarmKind::Corrupt
-        && members.iter().any(|it| it.id == alarm.member.get() && it.node.replica == replica)
+    alarm.kind == AlarmKind::Corrupt && members.iter().any(|it| it.id == alarm.member && it.node.replica == replica)
 }
 
 #[cfg(test)]
@@ -174,7 +173,11 @@ mod tests {
     #[test]
     fn a_corrupt_alarm_does_not_accuse_the_next_replica_on_the_member() {
         let alarm = Alarm { member: MemberId::new(7), kind: AlarmKind::Corrupt };
-        let members = [RaftMember { id: 7, voter: true, node: MemberNode { replica: 2, ..MemberNode::default() } }];
+        let members = [RaftMember {
+            id: MemberId::new(7),
+            voter: true,
+            node: MemberNode { replica: 2, ..MemberNode::default() },
+        }];
         assert_eq!([2, 3].map(|replica| alarm_names_replica(alarm, replica, &members)), [true, false]);
     }
 }

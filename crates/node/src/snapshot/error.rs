@@ -2,6 +2,7 @@
 
 use super::replica::NO_WAL;
 use crate::Error;
+use quorate_core::MemberId;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +22,7 @@ pub(crate) enum SnapshotError {
     )]
     EngineBehindLog { purged: u64 },
     #[error("member {member:x} is not in the restored cluster")]
-    NotAMember { member: u64 },
+    NotAMember { member: MemberId },
     #[error("cannot import into the {engine} engine; use redb or sled")]
     UnsuitableEngine { engine: &'static str },
 }

@@ -253,11 +253,11 @@ fn member_elements(meta: &SnapshotMeta) -> Result<(Elements, String), FatalError
     let mut voters = Vec::new();
     let mut learners = Vec::new();
     for member in members {
-        let attributes = published.get(&MemberId::new(member.id));
+        let attributes = published.get(&member.id);
         let learner = !member.voter && !member.node.promote;
         if learner { &mut learners } else { &mut voters }.push(member.id);
-        let json = member_json(member.id, &member.node.peer_urls, learner, attributes.copied());
-        elements.insert(id_text(member.id), json.into_bytes());
+        let json = member_json(member.id.get(), &member.node.peer_urls, learner, attributes.copied());
+        elements.insert(id_text(member.id.get()), json.into_bytes());
     }
     let mut conf_state = "{".to_owned();
     for (name, ids) in [("voters", voters), ("learners", learners)] {

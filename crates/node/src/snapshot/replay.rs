@@ -10,7 +10,7 @@ use crate::env::Env;
 use crate::{Config, Error};
 use bytes::Bytes;
 use quorate_core::codec::decode_entry;
-use quorate_core::{ClusterId, Delta, Record, Request, Revision, SystemChange, View};
+use quorate_core::{ClusterId, Delta, MemberId, Record, Request, Revision, SystemChange, View};
 use quorate_crypto::Keyring;
 use quorate_storage::{CatalogRows, Exporter, Installer, NewCluster, Progress, SnapshotMeta};
 use sha2::{Digest, Sha256};
@@ -40,7 +40,7 @@ pub struct Replay {
     env: Arc<dyn Env>,
     target: NewStore,
     members_id: ClusterId,
-    member: u64,
+    member: MemberId,
 }
 
 impl BaseInstall {
@@ -186,7 +186,7 @@ impl Replay {
     }
 
     pub(crate) fn member(&self) -> u64 {
-        self.member
+        self.member.get()
     }
 
     /// Starts the replay of a named keyspace, whose engine is in `dir`.

@@ -15,7 +15,7 @@ use crate::raft::{self, LogId};
 use crate::snapshot::error::SnapshotError;
 use crate::{EngineKind, Error};
 use bytes::Bytes;
-use quorate_core::{GroupId, Revision};
+use quorate_core::{GroupId, MemberId, Revision};
 use quorate_crypto::Keyring;
 use quorate_storage::{Store, StoreConfig, open_for_check};
 use quorate_wal::{GroupLog, WalOptions};
@@ -181,7 +181,7 @@ fn apply_log(log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
 }
 
 /// A snapshot of a catalog-only member would restore as an empty keyspace.
-fn reject_catalog_only(store: &Store, member: u64) -> Result<(), Error> {
+fn reject_catalog_only(store: &Store, member: MemberId) -> Result<(), Error> {
     let flag = raft::is_catalog_only(&store.membership(), member).map_err(Error::fatal)?;
     // A member that has applied its own removal is no longer listed. If it was catalog-only, it has never stored a key.
     let has_only_catalog = store.revision() == Revision::INITIAL && !store.catalog().is_empty();

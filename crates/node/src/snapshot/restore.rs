@@ -140,23 +140,23 @@ pub async fn import_etcd_with(
     env: &Arc<dyn Env>,
 ) -> Result<Restored, Error> {
     if !peer_urls.contains_key(&local) {
-        return Err(SnapshotError::NotAMember { member: local.get() }.into());
+        return Err(SnapshotError::NotAMember { member: local }.into());
     }
     if config.engine.path(&config.data_dir).is_none() {
         return Err(SnapshotError::UnsuitableEngine { engine: config.engine.name() }.into());
     }
-    let members_id = identity::cluster_id(peer_urls.keys().map(|id| id.get()));
+    let members_id = identity::cluster_id(peer_urls.keys().copied());
     let file = open_and_validate(env.as_ref(), database, None, HashCheck::IfPresent, &mut |_, _| {}).await?;
     let target = create_store(config, env.as_ref(), keyring)?;
     let (installer, mut meta, _) = install(file, &target.store, &mut |_, _| {}).await?;
-    let new = new_cluster(peer_urls.into_iter().map(|(id, urls)| (id.get(), urls)), 0)?;
+    let new = new_cluster(peer_urls.into_iter(), 0)?;
     installer.finish_as_new(&meta, new)?;
     // etcdutl rewrites the database on each member, so the cluster id must follow from its content and not its bytes.
     // The record count includes records that are compacted but not yet removed.
     meta.records = 0;
     let history = hash_store(&target.store, Revision::ZERO).await?.hash;
     let content = Sha256::new().chain_update(meta.encode()).chain_update(history.to_be_bytes()).finalize().into();
-    finish(config, env, &target, identity::restored_cluster_id(members_id, &content, 0), local.get(), &[]).await
+    finish(config, env, &target, identity::restored_cluster_id(members_id, &content, 0), local, &[]).await
 }
 
 /// The random id that a data directory got when it was created or restored, or `None` if it has no identity.
@@ -168,7 +168,7 @@ pub fn data_dir_id(data_dir: &Path, env: &dyn Env) -> Result<Option<u64>, Error>
 }
 
 pub(super) fn new_cluster(
-    members: impl Iterator<Item = (u64, Vec<String>)>,
+    members: impl Iterator<Item = (MemberId, Vec<String>)>,
     revision_bump: u64,
 ) -> Result<NewCluster, Error> {
     let nodes = members.map(|(id, peer_urls)| (id, MemberNode { peer_urls, ..MemberNode::default() })).collect();
@@ -212,7 +212,7 @@ pub(crate) async fn finish(
     env: &Arc<dyn Env>,
     NewStore { store, ciphers }: &NewStore,
     cluster_id: ClusterId,
-    me: u64,
+    me: MemberId,
     replicas: &[u32],
 ) -> Result<Restored, Error> {
     let mut identity = new_identity(config, env.as_ref(), cluster_id, me, BTreeMap::new());
@@ -223,7 +223,7 @@ pub(crate) async fn finish(
     identity::store_identity(config, env.as_ref(), &identity)?;
     Ok(Restored {
         cluster_id,
-        member_id: MemberId::new(me),
+        member_id: me,
         revision: store.revision(),
         compacted: store.compacted(),
         alarms: store.alarms().len(),

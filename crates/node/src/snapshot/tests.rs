@@ -107,7 +107,7 @@ fn populated_store() -> Arc<Store> {
         writer.commit(delta, applied);
         let node = MemberNode { peer_urls: vec!["http://a:2380".into()], ..MemberNode::default() };
         let last = raft::LogId { term: quorate_core::Term::new(5), index: 1 };
-        writer.set_membership(raft::first_membership([(0x1a, node)].into(), last).unwrap(), applied);
+        writer.set_membership(raft::first_membership([(MemberId::new(0x1a), node)].into(), last).unwrap(), applied);
         writer.publish();
     }
     store

@@ -12,6 +12,7 @@ pub(super) use serve::accept_calls;
 
 use crate::peer::fleet_call;
 use crate::{Error, Keyspace, WithHeader};
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::call::Kind;
 use quorate_proto::fleet_v1::{self as pb, CallReply};
 use std::time::Duration;
@@ -73,7 +74,7 @@ impl Keyspace {
         }
     }
 
-    async fn send(&self, member: u64, call: pb::Call) -> Result<CallReply, Failure> {
+    async fn send(&self, member: MemberId, call: pb::Call) -> Result<CallReply, Failure> {
         if member == self.running.identity.member_id {
             // The local replica may have begun to serve meanwhile.
             return codec::outcome(serve::serve(self.running.clone(), call).await);

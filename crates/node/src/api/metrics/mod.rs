@@ -9,6 +9,7 @@ mod table;
 use crate::common::metrics::{MetricsCollector, Scrape};
 use crate::lifecycle::Running;
 use crate::{Node, raft};
+use quorate_core::MemberId;
 use std::collections::BTreeMap;
 
 impl Node {
@@ -67,8 +68,8 @@ fn peers(running: &Running, out: &mut Scrape) {
     let state = &running.group.state;
     let members = raft::members_of(&state.store.membership()).unwrap_or_default();
     // As in etcd, the member lists itself.
-    let mut known: BTreeMap<u64, bool> = members.iter().map(|member| (member.id, true)).collect();
-    known.extend(state.store.removed_members().iter().map(|id| (id.get(), false)));
+    let mut known: BTreeMap<MemberId, bool> = members.iter().map(|member| (member.id, true)).collect();
+    known.extend(state.store.removed_members().iter().map(|id| (*id, false)));
     let help = "1 for each member of the cluster, 0 for each removed member.";
     let mut family = out.gauge_vec("etcd_network_known_peers", help, &["Local", "Remote"]);
     for (remote, is_member) in known {

@@ -55,7 +55,7 @@ pub(super) fn add_named(running: &Running, out: &mut Scrape) {
 
     let me = running.identity.member_id;
     let should_run = |record: &KeyspaceRecord| {
-        record.replicas.iter().any(|listed| listed.member_id == me && listed.state() != ReplicaState::Retired)
+        record.replicas.iter().any(|listed| listed.member_id == me.get() && listed.state() != ReplicaState::Retired)
     };
     let expected = catalog.keyspaces().filter(|record| should_run(record)).map(|record| record.name.as_str());
     let stopped: Vec<&str> = expected.filter(|name| !names.contains(name)).collect();

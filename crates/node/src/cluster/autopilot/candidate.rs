@@ -9,7 +9,7 @@ use crate::{Config, Error, InitialClusterState, peer};
 use futures::future::{join_all, select_all};
 use parking_lot::Mutex;
 use pb::response::State;
-use quorate_core::ClusterId;
+use quorate_core::{ClusterId, MemberId};
 use quorate_proto::autopilot_v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -134,14 +134,15 @@ impl Candidate<'_> {
     }
 
     fn first_voter(&self, me: u64, voters: Voters) -> DataIdentity {
-        let cluster_id = identity::cluster_id(voters.keys().copied());
+        let cluster_id = identity::cluster_id(voters.keys().copied().map(MemberId::new));
         let cluster = format!("{:x}", cluster_id.get());
         tracing::info!(cluster, voters = voters.len(), "autopilot: forming a new cluster");
         self.identity(cluster_id, me, voters)
     }
 
     fn identity(&self, cluster_id: ClusterId, me: u64, voters: Voters) -> DataIdentity {
-        identity::new_identity(self.config, self.rpc.env.as_ref(), cluster_id, me, voters)
+        let voters = voters.into_iter().map(|(id, urls)| (MemberId::new(id), urls)).collect();
+        identity::new_identity(self.config, self.rpc.env.as_ref(), cluster_id, MemberId::new(me), voters)
     }
 
     /// Takes a new ID, which has cast no vote.

@@ -44,7 +44,7 @@ pub(crate) struct Agent {
     identity: DataIdentity,
     expulsion: Expulsion,
     /// The latest response of each other member, and when it arrived.
-    descriptions: Mutex<BTreeMap<u64, (pb::Response, Instant)>>,
+    descriptions: Mutex<BTreeMap<MemberId, (pb::Response, Instant)>>,
     /// When the retirement notice arrived, or the start if it was found on disk.
     retiring_since: Mutex<Option<Instant>>,
     /// Other clusters that were found at the join addresses, each logged once.
@@ -78,12 +78,12 @@ impl Agent {
     }
 
     /// Notifies a member that an operator is about to remove it. One that cannot be reached may rejoin later.
-    pub async fn retire(&self, group: &Group, id: u64) {
+    pub async fn retire(&self, group: &Group, id: MemberId) {
         let Ok(member) = membership::find(group, id) else { return };
         let notified = if id == self.identity.member_id {
             self.mark_retiring()
         } else {
-            let request = pb::Request { target_id: id, ..self.request(pb::Action::Retire) };
+            let request = pb::Request { target_id: id.get(), ..self.request(pb::Action::Retire) };
             self.rpc.call_any(&member.node.peer_urls, &request).await.map(drop)
         };
         if let Err(error) = notified {
@@ -100,7 +100,7 @@ impl Agent {
     }
 
     /// What a member has recently reported about itself. `None` if it does not run autopilot or cannot be reached.
-    pub fn description(&self, group: &Group, id: u64) -> Option<pb::Response> {
+    pub fn description(&self, group: &Group, id: MemberId) -> Option<pb::Response> {
         if id == self.identity.member_id {
             return Some(self.describe(group));
         }
@@ -108,7 +108,7 @@ impl Agent {
     }
 
     fn request(&self, action: pb::Action) -> pb::Request {
-        self.rpc.request(action, Some(self.identity.cluster_id), self.identity.member_id)
+        self.rpc.request(action, Some(self.identity.cluster_id), self.identity.member_id.get())
     }
 
     fn describe(&self, group: &Group) -> pb::Response {
@@ -121,15 +121,15 @@ impl Agent {
         };
         let initial = self.identity.initial_members.iter();
         let initial_members =
-            initial.map(|(id, urls)| pb::InitialMember { id: *id, peer_urls: urls.clone() }).collect();
+            initial.map(|(id, urls)| pb::InitialMember { id: id.get(), peer_urls: urls.clone() }).collect();
         let member = pb::Member { cluster_id: self.identity.cluster_id.get(), leader_urls, initial_members };
-        self.rpc.response(self.identity.member_id, State::Member(member))
+        self.rpc.response(self.identity.member_id.get(), State::Member(member))
     }
 
     async fn handle(&self, group: &Arc<Group>, request: pb::Request) -> Result<pb::Response, RpcError> {
         let same_cluster = request.cluster_id == self.identity.cluster_id.get();
         if same_cluster {
-            group.peers().set_reported_urls(request.member_id, &request.peer_urls);
+            group.peers().set_reported_urls(MemberId::new(request.member_id), &request.peer_urls);
         }
         let mut sender_removed = false;
         match request.action() {
@@ -137,10 +137,11 @@ impl Agent {
             pb::Action::Join if same_cluster || request.cluster_id == 0 => {
                 sender_removed = group.state.store.is_member_removed(MemberId::new(request.member_id));
                 if !sender_removed {
-                    self.admit(group, request.member_id, &request.peer_urls, request.cluster_id == 0).await?;
+                    self.admit(group, MemberId::new(request.member_id), &request.peer_urls, request.cluster_id == 0)
+                        .await?;
                 }
             }
-            pb::Action::Retire if same_cluster && request.target_id == self.identity.member_id => {
+            pb::Action::Retire if same_cluster && request.target_id == self.identity.member_id.get() => {
                 self.mark_retiring()?
             }
             pb::Action::Join | pb::Action::Retire => {
@@ -158,19 +159,25 @@ impl Agent {
     /// Adds a candidate as a learner, or records a member's new URLs. Repeating a request changes nothing.
     ///
     /// A member that had the same URL stays. It may only have moved, and the reconciler replaces it if it has not.
-    async fn admit(&self, group: &Group, id: u64, urls: &[String], is_candidate: bool) -> Result<(), RpcError> {
+    async fn admit(&self, group: &Group, id: MemberId, urls: &[String], is_candidate: bool) -> Result<(), RpcError> {
         if !group.role().is_leader {
             return Err(Error::NotLeader.into());
         }
         // An operator may have given the member other URLs than those it advertises.
         if let Some(listed) =
             membership::find(group, id).ok().map(|it| it.node.peer_urls).filter(|listed| listed != urls)
-            && self.rpc.call_any(&listed, &self.request(pb::Action::Describe)).await.is_ok_and(|it| it.member_id == id)
+            && self
+                .rpc
+                .call_any(&listed, &self.request(pb::Action::Describe))
+                .await
+                .is_ok_and(|it| it.member_id == id.get())
         {
             return Ok(());
         }
         let found = self.rpc.call_any(urls, &self.request(pb::Action::Describe)).await;
-        if found.map_err(|error| rejected(format!("cannot reach the advertised peer URL {error}")))?.member_id != id {
+        if found.map_err(|error| rejected(format!("cannot reach the advertised peer URL {error}")))?.member_id
+            != id.get()
+        {
             return Err(rejected(format!("the advertised peer URL {} leads to another member", urls.join(","))));
         }
         let _changing = group.changing.lock().await;
@@ -273,7 +280,7 @@ impl Agent {
     }
 
     /// On the leader, updates the membership if a member has moved to `urls`.
-    async fn record_move(&self, id: u64, urls: Vec<String>) {
+    async fn record_move(&self, id: MemberId, urls: Vec<String>) {
         let Some(group) = self.group.upgrade().filter(|group| group.role().is_leader && group.has_leader()) else {
             return;
         };
@@ -303,9 +310,9 @@ impl Agent {
         let leader_urls = member.leader_urls.clone();
         let id = response.member_id;
         let urls = response.peer_urls.clone();
-        self.descriptions.lock().insert(id, (response, Instant::now()));
-        self.group.upgrade().iter().for_each(|group| group.peers().set_reported_urls(id, &urls));
-        self.record_move(id, urls).await;
+        self.descriptions.lock().insert(MemberId::new(id), (response, Instant::now()));
+        self.group.upgrade().iter().for_each(|group| group.peers().set_reported_urls(MemberId::new(id), &urls));
+        self.record_move(MemberId::new(id), urls).await;
         if leader_urls.is_empty() || self.group.upgrade().is_none_or(|group| group.has_leader()) {
             return;
         }

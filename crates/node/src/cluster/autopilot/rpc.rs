@@ -177,7 +177,7 @@ impl Rpc {
     pub async fn released_replicas(&self, me: &DataIdentity, urls: &[String], replicas: &BTreeSet<u32>) -> Vec<u32> {
         let urls = self.with_join_urls(urls.iter().cloned());
         let addresses = join_all(urls.iter().map(|url| self.resolve(url))).await.into_iter().flatten().flatten();
-        let mut request = self.request(pb::Action::Describe, Some(me.cluster_id), me.member_id);
+        let mut request = self.request(pb::Action::Describe, Some(me.cluster_id), me.member_id.get());
         request.replica_ids.extend(replicas);
         let responses = join_all(addresses.map(async |address| self.call(&address, &request).await)).await;
         responses.into_iter().flatten().flat_map(|response| response.released_replica_ids).collect()

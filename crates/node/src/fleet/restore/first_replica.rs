@@ -9,6 +9,7 @@ use crate::fleet::Fleet;
 use crate::raft::{self, LogId, MemberNode};
 use crate::replica::ReplicaFiles;
 use crate::snapshot::restore::RESTORED_LOG_ID;
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::Restore;
 use quorate_wal::WalError;
 
@@ -25,7 +26,7 @@ pub(in crate::fleet) async fn create_first_replica(
     let lost = || Error::fatal("the restore was interrupted; delete the keyspace and restore it again");
     let Staged { store, files: staged } = fleet.uploads.take(restore.upload_id).ok_or_else(lost)?;
     let id = restore.replica_id;
-    let nodes = [(fleet.me(), MemberNode { replica: id, ..MemberNode::default() })].into();
+    let nodes = [(MemberId::new(fleet.me()), MemberNode { replica: id, ..MemberNode::default() })].into();
     let membership = raft::first_membership(nodes, RESTORED_LOG_ID)?;
     blocking(move || {
         let mut writer = store.writer();
@@ -41,7 +42,7 @@ pub(in crate::fleet) async fn create_first_replica(
     let (completion, durable) = wal_completion();
     log.purge(term.get(), index)?;
     // Makes the first leader use a new term.
-    log.save_vote(raft::vote_of(term, fleet.me()), completion)?;
+    log.save_vote(raft::vote_of(term, MemberId::new(fleet.me())), completion)?;
     durable.await.unwrap_or(Err(WalError::Closed))?;
 
     blocking(move || {

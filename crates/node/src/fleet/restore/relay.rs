@@ -8,7 +8,7 @@ use crate::fleet::survey::{Condition, Survey};
 use crate::fleet::{Fleet, KeyspaceError, settings, statuses};
 use crate::peer::{Connection, fleet_call};
 use bytes::{Bytes, BytesMut};
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::upload::Step;
 use quorate_proto::fleet_v1::{self as pb, Create, KeyspaceRecord, UploadBegin, UploadState};
@@ -89,7 +89,7 @@ impl Relay {
         let member_name = survey.name(member);
         let mut connection = None;
         if member != fleet.me() {
-            let connected = fleet.cluster().peers().connect_for_snapshot(member, STEP_TIMEOUT).await;
+            let connected = fleet.cluster().peers().connect_for_snapshot(MemberId::new(member), STEP_TIMEOUT).await;
             connection = Some(connected.map_err(|_| unreachable(&member_name))?);
         }
         request.settings = record.settings;

@@ -14,6 +14,7 @@ use crate::replica::ReplicaFiles;
 use crate::snapshot::replay::{BaseInstall, Replay};
 use crate::snapshot::restore::{RESTORED_LOG_ID, Restored};
 use prost::Message;
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica};
 use quorate_proto::quorate_v1::KeyspaceSettings;
 use std::path::PathBuf;
@@ -43,7 +44,7 @@ impl ClusterReplay {
     /// [`Error::Fatal`] if the configuration is invalid.
     pub fn new(default: Replay, revision_bump: u64) -> Result<Self, Error> {
         Ok(Self {
-            members: configured_members(default.config())?.into_keys().collect(),
+            members: configured_members(default.config())?.into_keys().map(MemberId::get).collect(),
             default,
             catalog: Catalog::default(),
             current: None,
@@ -94,7 +95,9 @@ impl ClusterReplay {
             }
             Ok(())
         })?;
-        let node = |replica: &Replica| (replica.member_id, MemberNode { replica: replica.id, ..MemberNode::default() });
+        let node = |replica: &Replica| {
+            (MemberId::new(replica.member_id), MemberNode { replica: replica.id, ..MemberNode::default() })
+        };
         let membership = raft::first_membership(record.replicas.iter().map(node).collect(), RESTORED_LOG_ID)?;
         // A keyspace without a replica here is replayed under its own ID, which no replica has.
         let dir = self.files().engine_dir(self.local_replica(&record).unwrap_or(record.id));

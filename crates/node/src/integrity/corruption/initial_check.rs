@@ -44,9 +44,9 @@ pub(crate) async fn check_at_start(
     let store = hashing.store();
     let used = store.last_uncompressed_bytes();
     let mut members = members_of(&store.membership())?;
-    let is_catalog_only = members.iter().any(|member| member.id == me.get() && member.node.catalog_only);
+    let is_catalog_only = members.iter().any(|member| member.id == me && member.node.catalog_only);
     members.retain(|member| !member.node.catalog_only);
-    let others: Vec<_> = members.iter().filter(|member| member.id != me.get()).collect();
+    let others: Vec<_> = members.iter().filter(|member| member.id != me).collect();
     if others.is_empty() || is_catalog_only || config.initial_corrupt_check_bytes_max == 0 {
         return Ok(None);
     }
@@ -65,7 +65,7 @@ pub(crate) async fn check_at_start(
         let urls = if group == GroupId::DEFAULT { member.node.peer_urls.clone() } else { peers.urls(member.id) };
         let response = peers.call_once(member.id, &urls, group, query, CONNECT_TIMEOUT, HASH_TIMEOUT).await;
         match response {
-            Ok(PeerResponse::Hash(reply)) => Some((MemberId::new(member.id), of_reply(&reply))),
+            Ok(PeerResponse::Hash(reply)) => Some((member.id, of_reply(&reply))),
             Ok(_) => None,
             Err(error) => {
                 let peer = format!("{:x}", member.id);

@@ -173,7 +173,7 @@ async fn check(group: &Group, hashing: &HashRunner, revision: Revision) -> Resul
             // Hashing can outlast a replica's replacement by another on the same member.
             let now = membership::raft_members(group)?;
             let replica = |members: &[RaftMember], id: &MemberId| {
-                members.iter().find(|member| member.id == id.get()).map(|member| member.node.replica)
+                members.iter().find(|member| member.id == *id).map(|member| member.node.replica)
             };
             for member in wrong.into_iter().filter(|id| replica(&before, id) == replica(&now, id)) {
                 raise_alarm(group, member, own, &found).await?;
@@ -187,7 +187,7 @@ async fn check(group: &Group, hashing: &HashRunner, revision: Revision) -> Resul
 /// make the shared one time out.
 async fn fetch_hash(group: &Group, member: &Member, revision: Revision) -> Option<HashKv> {
     let request = PeerRequest::Hash(pb::HashRequest { revision: revision.get(), at_once: false });
-    let id = member.id.get();
+    let id = member.id;
     let urls = &member.peer_urls;
     match group.peers().call_once(id, urls, group.state.group, request, CONNECT_TIMEOUT, HASH_TIMEOUT).await {
         Ok(PeerResponse::Hash(reply)) => Some(of_reply(&reply)),

@@ -65,7 +65,7 @@ impl PeersFile {
     /// addition.
     fn others(&self) -> Option<Vec<String>> {
         let members = members_of(&self.state.store.membership()).ok()?;
-        let me = self.state.member.get();
+        let me = self.state.member;
         let is_member = members.iter().any(|member| member.id == me);
         let others = members.into_iter().filter(|member| member.id != me);
         is_member.then(|| others.flat_map(|member| member.node.peer_urls).collect())
@@ -99,6 +99,7 @@ mod tests {
     use super::*;
     use crate::EngineKind;
     use crate::env::OsEnv;
+    use quorate_core::MemberId;
     use std::collections::BTreeMap;
 
     #[test]
@@ -123,11 +124,12 @@ mod tests {
             initial_cluster: ["a", "b"].map(|name| (name.to_owned(), url(name))).into(),
             ..Config::default()
         };
-        let initial_members = BTreeMap::from([(1, vec![url("a")]), (2, vec![url("b")]), (3, vec![url("c")])]);
+        let initial_members = [(1, "a"), (2, "b"), (3, "c")].map(|(id, host)| (MemberId::new(id), vec![url(host)]));
+        let initial_members = BTreeMap::from(initial_members);
         let cluster_id = quorate_core::ClusterId::new(1);
         let identity = DataIdentity {
             cluster_id,
-            member_id: 1,
+            member_id: MemberId::new(1),
             data_dir_id: 1,
             engine: EngineKind::Redb,
             data_key: None,

@@ -5,7 +5,7 @@ use crate::Config;
 use crate::cluster::membership;
 use crate::keyspace::Group;
 use parking_lot::Mutex;
-use quorate_core::Term;
+use quorate_core::{MemberId, Term};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -27,12 +27,12 @@ pub(crate) struct RebuildPermit {
 struct State {
     /// The term in which this member is leader, and when that was first observed here.
     leading: Option<(Term, Instant)>,
-    granted: Option<(u64, Instant)>,
+    granted: Option<(MemberId, Instant)>,
 }
 
 impl RebuildPermit {
     /// Requests a permit for `member`. The error is the reason for the rejection, which may be temporary.
-    pub(crate) async fn request(&self, group: &Group, member: u64, config: &Config) -> Result<(), String> {
+    pub(crate) async fn request(&self, group: &Group, member: MemberId, config: &Config) -> Result<(), String> {
         if group.linearize().await.is_err() || !group.role().is_leader {
             return Err("the leader is not known, or has no quorum".into());
         }
@@ -41,13 +41,13 @@ impl RebuildPermit {
         }
         let others = membership::data_members(group).map_err(|error| error.to_string())?;
         let is_active = membership::active(group, config);
-        if let Some(absent) = others.iter().map(|other| other.id.get()).find(|id| *id != member && !is_active(*id)) {
+        if let Some(absent) = others.iter().map(|other| other.id).find(|id| *id != member && !is_active(*id)) {
             return Err(format!("member {absent:x} is inactive; a rebuild would take a second member offline"));
         }
         self.grant(member, group.role().term, Instant::now())
     }
 
-    fn grant(&self, member: u64, term: Term, now: Instant) -> Result<(), String> {
+    fn grant(&self, member: MemberId, term: Term, now: Instant) -> Result<(), String> {
         let mut state = self.state.lock();
         let since = match state.leading {
             Some((led, since)) if led == term => since,
@@ -80,12 +80,15 @@ mod tests {
         let permit = RebuildPermit::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(permit.grant(1, Term::new(7), at(0)).is_err(), "the previous leader may have granted a permit");
-        assert_eq!(permit.grant(1, Term::new(7), at(6)), Ok(()));
-        assert_eq!(permit.grant(1, Term::new(7), at(7)), Ok(()), "a retry after a lost response");
-        assert!(permit.grant(2, Term::new(7), at(8)).is_err());
-        assert!(permit.grant(2, Term::new(7), at(66)).is_err());
-        assert_eq!(permit.grant(2, Term::new(7), at(67)), Ok(()));
-        assert!(permit.grant(2, Term::new(9), at(68)).is_err(), "a new term restarts the wait");
+        assert!(
+            permit.grant(MemberId::new(1), Term::new(7), at(0)).is_err(),
+            "the previous leader may have granted a permit"
+        );
+        assert_eq!(permit.grant(MemberId::new(1), Term::new(7), at(6)), Ok(()));
+        assert_eq!(permit.grant(MemberId::new(1), Term::new(7), at(7)), Ok(()), "a retry after a lost response");
+        assert!(permit.grant(MemberId::new(2), Term::new(7), at(8)).is_err());
+        assert!(permit.grant(MemberId::new(2), Term::new(7), at(66)).is_err());
+        assert_eq!(permit.grant(MemberId::new(2), Term::new(7), at(67)), Ok(()));
+        assert!(permit.grant(MemberId::new(2), Term::new(9), at(68)).is_err(), "a new term restarts the wait");
     }
 }

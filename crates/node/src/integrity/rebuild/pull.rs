@@ -14,7 +14,7 @@ use crate::peer::{self, Compression, Connection, Identity, PeerError, Peers, fle
 use crate::raft::{self, LogId};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{Alarm, AlarmKind, GroupId, Term};
+use quorate_core::{Alarm, AlarmKind, GroupId, MemberId, Term};
 use quorate_proto::fleet_v1::Empty;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::peer as pb;
@@ -98,7 +98,7 @@ impl PullServer {
         };
         let log = group.state.pin_log(group.state.applied().index);
         let mut export = group.state.export_data()?;
-        raft::filter_snapshot(&mut export, begin.member_id).map_err(Error::fatal)?;
+        raft::filter_snapshot(&mut export, MemberId::new(begin.member_id)).map_err(Error::fatal)?;
         let index = raft::last_of(export.meta().applied).map_or(0, |last| last.index);
         if index < begin.purged_index {
             return reject("this member's state is older than the start of the requester's log");
@@ -175,7 +175,7 @@ async fn attempt(
                 error => Error::fatal(error),
             })?;
             let barrier = if is_rolled_back { commit_barrier(&connection).await? } else { 0 };
-            let begin = pb::PullBegin { purged_index: purged.max(barrier), member_id: identity.member_id };
+            let begin = pb::PullBegin { purged_index: purged.max(barrier), member_id: identity.member_id.get() };
             receive(puller, &me.compression, &connection, begin).await
         };
         match outcome.await {

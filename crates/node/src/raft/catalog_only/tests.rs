@@ -6,13 +6,13 @@ use quorate_storage::StoreConfig;
 use quorate_storage::engine::MemoryEngine;
 use quorate_wal::{OsDisk, Wal, WalOptions};
 
-const ME: u64 = 7;
+const ME: MemberId = MemberId::new(7);
 const TERM: u64 = 2;
 const APPLIED: u64 = 10;
 
 /// Member 1 votes. With `None`, it is the only member.
 fn membership(flag: Option<bool>) -> Bytes {
-    let me = flag.map(|catalog_only| pb::Node { id: ME, catalog_only, ..pb::Node::default() });
+    let me = flag.map(|catalog_only| pb::Node { id: ME.get(), catalog_only, ..pb::Node::default() });
     let nodes = me.into_iter().chain([pb::Node { id: 1, ..pb::Node::default() }]).collect();
     pb::Membership { configs: vec![pb::VoterSet { ids: vec![1] }], nodes, log_id: None }.encode_to_vec().into()
 }
@@ -57,15 +57,18 @@ fn an_entry_keeps_its_system_commands_and_the_positions_of_the_members_own() {
     let mixed = [delete(), system.clone()];
     assert_eq!(filter_entry(&body(&[(1, &[delete()])]), ME).unwrap(), codec::blank_body());
     assert_eq!(
-        filter_entry(&body(&[(1, &mixed), (2, &[delete()]), (ME, &mixed)]), ME).unwrap(),
-        body(&[(1, &mixed[1..]), (ME, &[placeholder, system])])
+        filter_entry(&body(&[(1, &mixed), (2, &[delete()]), (ME.get(), &mixed)]), ME).unwrap(),
+        body(&[(1, &mixed[1..]), (ME.get(), &[placeholder, system])])
     );
 }
 
 #[test]
 fn the_stored_flag_keeps_its_encoding() {
     let membership = b"\x0a\x03\x0a\x01\x01\x12\x02\x08\x01\x12\x04\x08\x07\x28\x01";
-    assert_eq!([1, ME, 9].map(|id| is_catalog_only(membership, id).unwrap()), [Some(false), Some(true), None]);
+    assert_eq!(
+        [1, ME.get(), 9].map(|id| is_catalog_only(membership, MemberId::new(id)).unwrap()),
+        [Some(false), Some(true), None]
+    );
 }
 
 #[test]

@@ -29,7 +29,7 @@ use openraft::raft::{
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use quorate_proto::peer as pb;
 use quorate_storage::Store;
 use std::future::Future;
@@ -86,7 +86,7 @@ impl NetworkFactory {
         }
     }
 
-    fn client(&self, target: u64, node: &MemberNode, is_heartbeat: bool) -> Network {
+    fn client(&self, target: MemberId, node: &MemberNode, is_heartbeat: bool) -> Network {
         let group = GroupId::new(node.replica);
         // Only the default keyspace's membership has URLs.
         if group == GroupId::DEFAULT {
@@ -115,11 +115,11 @@ impl NetworkFactory {
 impl RaftNetworkFactory<Types> for NetworkFactory {
     type Network = Network;
 
-    async fn new_client(&mut self, target: u64, node: &MemberNode) -> Network {
+    async fn new_client(&mut self, target: MemberId, node: &MemberNode) -> Network {
         self.client(target, node, false)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Network {
+    async fn new_heartbeat_client(&mut self, target: MemberId, node: &MemberNode) -> Network {
         self.client(target, node, true)
     }
 }
@@ -129,7 +129,7 @@ pub(super) struct Network {
     peers: Arc<Peers>,
     source: SnapshotSource,
     group: GroupId,
-    target: u64,
+    target: MemberId,
     filter: Mutex<Filter>,
     traffic: Arc<Traffic>,
     timeout: Duration,
@@ -242,7 +242,7 @@ impl RaftNetworkV2<Types> for Network {
     ) -> RpcResult<TransferLeaderResponse<Types>> {
         let request = PeerRequest::TransferLeader(pb::TransferLeader {
             from_leader: Some(codec::vote_to_pb(request.from_leader())),
-            to_node_id: *request.to_node_id(),
+            to_node_id: request.to_node_id().get(),
             last_log_id: request.last_log_id().map(codec::log_id_to_pb),
         });
         let response = self.call(request, self.timeout).await?;

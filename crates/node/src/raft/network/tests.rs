@@ -41,7 +41,7 @@ impl PeerService for SlowPeer {
         String::new()
     }
 
-    fn traffic(&self, _: u64) -> Arc<Traffic> {
+    fn traffic(&self, _: MemberId) -> Arc<Traffic> {
         Arc::default()
     }
 
@@ -91,11 +91,12 @@ async fn retry_timeout_allows_for_timed_out_appends() {
     let peers = Peers::for_test(Duration::from_secs(60));
     let timeout = Duration::from_millis(100);
     let mut factory = NetworkFactory::new(peers, empty_source(), &options(timeout), Arc::default(), Arc::default());
-    let mut network = factory.new_client(2, &MemberNode { peer_urls: vec![url], ..MemberNode::default() }).await;
+    let mut network =
+        factory.new_client(MemberId::new(2), &MemberNode { peer_urls: vec![url], ..MemberNode::default() }).await;
     // Takes 400 ms on the slowest supported link.
     let body = bytes::Bytes::from(vec![codec::NORMAL; 50_000]);
     let request = AppendEntriesRequest::<Types> {
-        vote: Vote::new_committed(1, 1),
+        vote: Vote::new_committed(1, MemberId::new(1)),
         prev_log_id: None,
         entries: vec![codec::entry_from_body(1, 0, body).unwrap()],
         leader_commit: None,
@@ -115,7 +116,7 @@ async fn hash_request_is_canceled_when_its_connection_closes() {
     let url = format!("unix://{}", dir.path().join("peer").display());
     let peer = Arc::new(SlowPeer);
     tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), peer.clone()));
-    let identity = Identity { cluster_id: 1, member_id: 1, data_dir_id: 1, ..Identity::default() };
+    let identity = Identity { cluster_id: 1, member_id: MemberId::new(1), data_dir_id: 1, ..Identity::default() };
     let timeout = Duration::from_secs(10);
     let connection = Peers::connect_once(&env, &identity, &[url], timeout, timeout).await.unwrap();
     let _answer = connection.send(GroupId::DEFAULT, PeerRequest::Hash(pb::HashRequest::default()));
@@ -135,11 +136,11 @@ async fn unconnected_network() -> Network {
     let timeout = Duration::from_secs(1);
     let peers = Peers::for_test(timeout);
     let mut factory = NetworkFactory::new(peers, empty_source(), &options(timeout), Arc::default(), Arc::default());
-    factory.new_client(2, &MemberNode::default()).await
+    factory.new_client(MemberId::new(2), &MemberNode::default()).await
 }
 
 fn heartbeat(term: u64) -> AppendEntriesRequest<Types> {
-    let vote = Vote::new_committed(term, 1);
+    let vote = Vote::new_committed(term, MemberId::new(1));
     AppendEntriesRequest::<Types> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
 }
 
@@ -173,13 +174,13 @@ async fn forced_purge_stops_appends_to_a_lagging_follower() {
     let mut factory =
         NetworkFactory::new(peers, empty_source(), &options(timeout), purge_target.clone(), Arc::default());
     // The peer has no URL, so any request that is sent fails immediately with a different error.
-    let mut network = factory.new_client(2, &MemberNode::default()).await;
+    let mut network = factory.new_client(MemberId::new(2), &MemberNode::default()).await;
     purge_target.next(10, 0);
     purge_target.force();
     for (prev, entries, expected) in [(9, 1, true), (10, 1, false), (9, 0, false)] {
         let entry = |index| codec::entry_from_body(1, index, bytes::Bytes::from_static(&[0])).unwrap();
         let request = AppendEntriesRequest::<Types> {
-            vote: Vote::new_committed(1, 1),
+            vote: Vote::new_committed(1, MemberId::new(1)),
             prev_log_id: Some(codec::log_id(1, prev)),
             entries: (0..entries).map(|i| entry(prev + 1 + i)).collect(),
             leader_commit: None,
