@@ -554,6 +554,9 @@ pub struct BackupReport {
     /// Requests to the store, for all keyspaces in the backup together.
     #[prost(uint64, tag = "10")]
     pub requests: u64,
+    /// The ID of the key that encrypts the uploads. Empty without one, and from earlier versions.
+    #[prost(string, tag = "11")]
+    pub key_id: ::prost::alloc::string::String,
 }
 /// The file system of one of the member's directories.
 #[non_exhaustive]

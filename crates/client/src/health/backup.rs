@@ -1,5 +1,6 @@
 //! Findings about the continuous backup.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_proto::quorate_v1::{BackupReport, KeyspaceStatus};
@@ -18,6 +19,11 @@ fn backup_of(member: &MemberObservation) -> Option<&BackupReport> {
     if let Report::Received(report) = &member.report { report.backup.as_ref() } else { None }
 }
 
+/// Whether the keyspace is limited to some zones, and is therefore not in the cluster's backup.
+fn is_limited(keyspace: &KeyspaceStatus) -> bool {
+    keyspace.settings.as_ref().is_some_and(|it| it.zones.is_some())
+}
+
 impl Evaluator<'_> {
     pub(super) fn backup(&mut self) {
         let members = &self.observation.members;
@@ -26,6 +32,9 @@ impl Evaluator<'_> {
             self.member_backup(member, report);
         }
         self.keyspace_backups(!reports.is_empty());
+        if !reports.is_empty() {
+            self.backup_keys(&reports);
+        }
         let Some(leader) = members.iter().find(|member| member.is_leader && backup_of(member).is_none()) else {
             return;
         };
@@ -71,6 +80,28 @@ impl Evaluator<'_> {
         }
     }
 
+    /// Each member uploads with its own key, so that the backup continues during a rotation.
+    fn backup_keys(&mut self, reports: &[(&MemberObservation, &BackupReport)]) {
+        let mut first_users = BTreeMap::new();
+        for (member, report) in reports {
+            first_users.entry(report.key_id.as_str()).or_insert_with(|| format!("member {}", member.label()));
+        }
+        for keyspace in self.observation.keyspaces.iter().flatten().filter(|keyspace| !is_limited(keyspace)) {
+            for report in &keyspace.backups {
+                first_users
+                    .entry(&report.key_id)
+                    .or_insert_with(|| format!("the leader of keyspace {}", keyspace.name));
+            }
+        }
+        first_users.remove("");
+        if first_users.len() > 1 {
+            let keys: Vec<_> = first_users.iter().map(|(key, user)| format!("{key} on {user}")).collect();
+            let message = format!("members encrypt the backup with different keys: {}", keys.join(", "));
+            let remedy = "Give every member the same key, or finish the rotation. Keep all of these keys for restores";
+            self.add(Severity::Warning, Check::Backup, message, remedy);
+        }
+    }
+
     fn has_recent_gap(&self, report: &BackupReport) -> bool {
         let now = self.observation.time.duration_since(UNIX_EPOCH).unwrap_or_default();
         now.saturating_sub(Duration::from_secs(report.last_gap.unsigned_abs())) < RECENT_GAP
@@ -85,7 +116,6 @@ impl Evaluator<'_> {
         // Only a leader reports on the backup, and the keyspace check covers those that have none.
         let has_leader = |it: &&KeyspaceStatus| it.replicas.iter().any(|replica| replica.role == "leader");
         let led: Vec<_> = named.into_iter().filter(has_leader).collect();
-        let is_limited = |it: &KeyspaceStatus| it.settings.as_ref().is_some_and(|it| it.zones.is_some());
         let (limited, others): (Vec<_>, Vec<_>) =
             led.iter().copied().filter(|it| has_cluster_backup && it.backups.is_empty()).partition(|it| is_limited(it));
         let problem = "no backup, because the cluster's leaves out keyspaces that are limited to some zones";

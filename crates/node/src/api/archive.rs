@@ -156,6 +156,7 @@ impl ArchiveSource {
         let last_gap = last_gap.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
         report.last_gap = last_gap.as_secs().cast_signed();
         report.error = error.unwrap_or_default();
+        report.key_id = self.node.running().identity.data_key.map(|key| key.key_id().to_string()).unwrap_or_default();
         self.group().archive_hold.set_report(self.backup, report);
     }
 

@@ -14,7 +14,14 @@ use tokio_util::sync::CancellationToken;
 pub(super) fn start(shared: &SharedState, options: BackupOptions) -> Result<Archiver, StartError> {
     let archiver = Archiver::start(&shared.system, options).map_err(|error| StartError::config(error.to_string()))?;
     let status = archiver.status();
-    shared.backup.get_or_init(|| Box::new(move || report(status.get())));
+    let source = shared.system.archive_source().ok();
+    let key_id = source.and_then(|source| Some(source.keyring()?.current_id().to_string())).unwrap_or_default();
+    let own_report = move || {
+        let mut report = report(status.get());
+        report.key_id.clone_from(&key_id);
+        report
+    };
+    shared.backup.get_or_init(|| Box::new(own_report));
     let status = archiver.status();
     shared.keyspace_in_backup.get_or_init(|| Box::new(move |name| report(status.keyspace(name).unwrap_or_default())));
     Ok(archiver)

@@ -299,6 +299,34 @@ async fn a_member_without_the_key_uploads_nothing_and_health_says_so() {
     assert_eq!(archive.objects("log"), before[1]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn health_warns_while_members_encrypt_the_backup_with_different_keys() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(archive.spec(2).flag(&archive.key_flag())).await.unwrap();
+    let cli = archive.cli(&cluster);
+    let new_key = archive.dir.path().join("new-key");
+    std::fs::write(&new_key, "22".repeat(32)).unwrap();
+    let new_flag = format!("--encryption-key-file={}", new_key.display());
+    let old_flag = archive.key_flag().replace("encryption-key-file", "encryption-old-key-file");
+
+    cluster.terminate(0).await;
+    cluster.restart_with(0, &[&new_flag, &old_flag]);
+    cluster.wait_serving().await;
+    let warns = |line| printed(&cli, line).contains("members encrypt the backup with different keys");
+    assert!(warns("check health --cluster"));
+    // Without --cluster, only the uploads show the other member's key.
+    wait("the warning", async || {
+        printed(&cli, "move-leader m1");
+        warns("check health").then_some(())
+    })
+    .await;
+
+    cluster.terminate(1).await;
+    cluster.restart_with(1, &[&new_flag, &old_flag]);
+    cluster.wait_serving().await;
+    assert!(!warns("check health --cluster"));
+}
+
 const FIXTURE: &str = "backup-2";
 
 #[tokio::test(flavor = "multi_thread")]
