@@ -1,9 +1,9 @@
 //! The named keyspaces of one timeline: the versions of the catalog, and each keyspace's bases and segments.
 
 use super::Target;
-use super::summary::{KeyspaceBackup, Timeline, system_time};
+use super::summary::{KeyspaceBackup, Point, Timeline, Window, system_time};
 use crate::Location;
-use crate::catalog::{Catalog, list};
+use crate::catalog::{Catalog, Span, list};
 use crate::error::{BackupError, Result};
 use crate::format::{CatalogVersion, Home, IncludesKeyspaces, Listed, Name, SharedBase, TimelineId, Track, unseal};
 use crate::shared::{self, Packs};
@@ -13,8 +13,13 @@ use quorate_crypto::Keyring;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// An idle keyspace extends its window every 30 s. One that is further behind the others was not being archived.
+const IDLE_LAG_MAX_MS: u64 = 45_000;
+
 pub(super) struct Keyspaces {
     pub timeline: TimelineId,
+    /// The latest time that any keyspace has archived, including the default one.
+    end_time_ms: u64,
     /// In the order of the log.
     pub versions: Vec<(CatalogVersion, Vec<Listed>)>,
     version_bytes: BTreeMap<CatalogVersion, u64>,
@@ -36,7 +41,8 @@ pub(super) struct Known {
 }
 
 impl Keyspaces {
-    pub(super) async fn load(location: &Location, timeline: TimelineId) -> Result<Self> {
+    pub(super) async fn load(location: &Location, default: &Catalog) -> Result<Self> {
+        let timeline = default.home.timeline();
         // First, because it is uploaded after the catalog.
         let had_catalog = !list::<IncludesKeyspaces>(location, timeline, None).await?.is_empty();
         let (tracks, mut problems) = load_tracks(location, timeline).await?;
@@ -52,7 +58,14 @@ impl Keyspaces {
             let directory = CatalogVersion::directory(timeline);
             format!("{directory}: the version that lists the keyspace with ID {} is missing", keyspace.get())
         }));
-        Ok(Self { timeline, versions: versions.found, version_bytes, known, problems })
+        let end_time_ms = end_time_ms(default, &known);
+        Ok(Self { timeline, end_time_ms, versions: versions.found, version_bytes, known, problems })
+    }
+
+    /// The end of `span`, if the latest write is wanted and other keyspaces were archived for clearly longer.
+    pub(super) fn early_end(&self, span: &Span, target: Target) -> Option<Point> {
+        let is_behind = self.end_time_ms.saturating_sub(span.end_time_ms) > IDLE_LAG_MAX_MS;
+        (target == Target::Latest && is_behind).then(|| Window::new(span).end)
     }
 
     /// The position of the version that was current at `target`. It is the last one that is not later, so a version
@@ -124,6 +137,11 @@ impl Keyspaces {
         let settings = settings.collect::<Option<_>>().filter(|_| frames.len() == table.len());
         settings.ok_or_else(|| BackupError::corrupt(&name, "its table does not match its settings"))
     }
+}
+
+fn end_time_ms(default: &Catalog, named: &BTreeMap<GroupId, Known>) -> u64 {
+    let tracks = named.values().filter_map(|known| known.tracks.last()).chain([default]);
+    tracks.filter_map(|track| track.spans().pop()).map(|span| span.end_time_ms).max().unwrap_or(0)
 }
 
 /// Sorts the tracks into the keyspaces that `versions` list. Also returns the keyspaces that have a base but no listing.
@@ -220,6 +238,7 @@ async fn load_tracks(location: &Location, timeline: TimelineId) -> Result<(BTree
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::archive::selection::{Choice, select};
     use crate::catalog::tests::catalog;
     use quorate_core::ClusterId;
 
@@ -270,6 +289,33 @@ mod tests {
         for (created_ms, is_unlisted) in [(1, false), (3, true)] {
             let (_, unlisted) = assign_tracks(&versions()[1..], [(track(created_ms), catalog("b5"))].into());
             assert_eq!(unlisted == [ID], is_unlisted);
+        }
+    }
+
+    #[test]
+    fn the_latest_point_of_a_keyspace_that_stopped_before_the_others_ends_early() {
+        for (default, named, expected) in [
+            ("b0 !0-3", "b0 !0-31000", [false, false]),
+            ("b0 !0-31000", "b0 !0-3", [false, false]),
+            ("b0 !0-3", "b0 !0-70000", [true, false]),
+            ("b0 !0-70000", "b0 !0-3", [false, true]),
+        ] {
+            let default = catalog(default);
+            let versions = Vec::from_iter(versions().into_iter().take(1));
+            let (known, _) = assign_tracks(&versions, [(track(1), catalog(named))].into());
+            let keyspaces = Keyspaces {
+                timeline: default.home.timeline(),
+                end_time_ms: end_time_ms(&default, &known),
+                versions,
+                version_bytes: BTreeMap::new(),
+                known,
+                problems: Vec::new(),
+            };
+            let Choice::Restore { ends_early, .. } = select(&keyspaces, Target::Latest)["scratch"].choice else {
+                panic!("no span")
+            };
+            let default_end = keyspaces.early_end(&default.spans()[0], Target::Latest);
+            assert_eq!([default_end.is_some(), ends_early.is_some()], expected, "{named}");
         }
     }
 }

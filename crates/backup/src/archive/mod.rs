@@ -61,7 +61,7 @@ impl Archive {
         catalogs.sort_by_key(|catalog| catalog.home.timeline().created_ms());
         let mut keyspaces = Vec::new();
         for catalog in &catalogs {
-            keyspaces.push(Arc::new(Keyspaces::load(&location, catalog.home.timeline()).await?));
+            keyspaces.push(Arc::new(Keyspaces::load(&location, catalog).await?));
         }
         location.forget_vanished();
         match timeline {

@@ -105,7 +105,10 @@ fn choices<'a>(keyspaces: &'a Keyspaces, name: &str, target: Target) -> Vec<Choi
     let choose = |known: &'a Known| choose_span(known, target);
     match target {
         Target::Latest => {
-            named.next_back().map(|known| choose_latest(known, keyspaces.deleted_ms(known))).into_iter().collect()
+            let Some(known) = named.next_back() else { return Vec::new() };
+            let deleted_ms = keyspaces.deleted_ms(known);
+            let choice = choose_latest(known, deleted_ms);
+            vec![if deleted_ms.is_some() { choice } else { choice.compared_with(keyspaces, target) }]
         }
         Target::Time(_) => select(keyspaces, target).remove(name).map(|it| it.choice).into_iter().collect(),
         Target::Revision(_) => named.map(choose).collect(),

@@ -112,7 +112,8 @@ impl Plan {
         let earlier = earlier.filter(|(other, keyspaces)| !other.bases.is_empty() || !keyspaces.known.is_empty());
         let earlier = earlier.map(|(_, keyspaces)| keyspaces.clone()).collect();
         let keyspaces = keyspaces.iter().find(|it| it.timeline == catalog.home.timeline()).cloned();
-        Ok(Self { keyspaces, earlier, end, ..Self::of_keyspace(location, catalog, span, target, None) })
+        let ends_early = keyspaces.as_ref().and_then(|keyspaces| keyspaces.early_end(&span, target));
+        Ok(Self { keyspaces, earlier, end, ..Self::of_keyspace(location, catalog, span, target, ends_early) })
     }
 
     pub(super) fn of_keyspace(
@@ -133,7 +134,7 @@ impl Plan {
         }
     }
 
-    /// Where the backup of a [named keyspace](super::Archive::plan_keyspace) ends, if that is before the target. The
+    /// Where the backup of the plan's keyspace ends, if that is before the target or the rest of the archive. The
     /// plan restores this point instead, and any later write is missing.
     pub fn ends_early(&self) -> Option<Point> {
         self.ends_early

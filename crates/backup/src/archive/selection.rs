@@ -29,6 +29,16 @@ pub(super) enum Choice<'a> {
     Damaged(String),
 }
 
+impl Choice<'_> {
+    /// Notes whether the backup of a keyspace that still exists stopped before those of the others.
+    pub(super) fn compared_with(mut self, keyspaces: &Keyspaces, target: Target) -> Self {
+        if let Choice::Restore { span, ends_early, .. } = &mut self {
+            *ends_early = ends_early.or(keyspaces.early_end(span, target));
+        }
+        self
+    }
+}
+
 pub(super) struct Selected<'a> {
     pub known: &'a Known,
     /// The position of the catalog version that has its settings.
@@ -45,7 +55,7 @@ pub(super) fn select(keyspaces: &Keyspaces, target: Target) -> BTreeMap<&str, Se
     for (id, known) in &keyspaces.known {
         let is_later = current.is_none_or(|current| known.first_version > current);
         let choice = match listed.get(id) {
-            Some(listed) if listed.is_covered => choose_span(known, target),
+            Some(listed) if listed.is_covered => choose_span(known, target).compared_with(keyspaces, target),
             Some(_) => Choice::NotCovered,
             // The catalog is archived a moment after it changes, or after an outage. The keyspace's own log is exact.
             None if is_later => match choose_span(known, target) {

@@ -62,7 +62,7 @@ pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
     let Some(segment) = tail.segment else { return Ok(tail) };
     if !continues(context, &segment).await? {
         let timeline = tail.timeline.to_string();
-        tracing::warn!(timeline, "the archive holds writes that this cluster lacks; starting a new timeline");
+        tracing::warn!(timeline, "the archive holds log entries that this cluster lacks; starting a new timeline");
         return Ok(Tail::new(context, Some(tail.timeline)));
     }
     Ok(tail)

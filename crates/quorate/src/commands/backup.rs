@@ -198,6 +198,7 @@ impl RestoreArgs {
         let reached = restored.replayed_revision;
         print_line(format_args!("Replayed timeline {} to revision {reached}", plan.timeline()))?;
         note_previous_timeline(&plan)?;
+        plan.ends_early().iter().try_for_each(|end| warn_ends_early("default", end))?;
         restored.keyspaces.iter().try_for_each(|(name, outcome)| print_outcome(name, outcome))?;
         restored
             .problems
