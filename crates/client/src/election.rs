@@ -71,9 +71,10 @@ impl Leadership {
         if session.store.txn(txn).await?.succeeded { Ok(()) } else { Err(self.entry.deleted_error()) }
     }
 
-    /// Waits until the session is lost, which ends the leadership, and returns the reason.
+    /// Waits until the session is lost or the key is deleted, which ends the leadership, and returns the reason.
+    /// Each call watches the key, so keep the future across the rounds of a loop.
     pub async fn lost(&self) -> Error {
-        self.entry.session().lost().await
+        self.entry.lost().await
     }
 
     /// Gives up the leadership. While the cluster is unavailable, this waits until the session is lost.

@@ -136,7 +136,9 @@ impl Error {
     /// Whether the user lacks a required permission.
     pub fn is_permission_denied(&self) -> bool {
         // The lock and election services do not preserve the status code.
-        self.code() == Some(Code::PermissionDenied) || self.is_rejected_with(text::PERMISSION_DENIED)
+        self.code() == Some(Code::PermissionDenied)
+            || self.is_rejected_with(text::PERMISSION_DENIED)
+            || matches!(self, Error::WatchCanceled { reason } if reason.ends_with(text::PERMISSION_DENIED))
     }
 
     /// Whether the call was a write that may or may not have been applied.

@@ -9,6 +9,8 @@ impl Session {
     /// Calls acquire the lock in order of arrival. The lock is not reentrant: a second call on the same session also
     /// waits. There is no timeout while the session is alive. Dropping the future leaves the queue.
     ///
+    /// Every key under `name/` counts as a waiter, so keep data and other locks out of that prefix.
+    ///
     /// # Errors
     /// [`Error::LeaseLost`] if the session is lost, or [`Error::Rejected`] if the server rejects a request.
     pub async fn lock(&self, name: impl Into<Vec<u8>>) -> Result<LockGuard, Error> {
@@ -27,7 +29,7 @@ impl Session {
 /// use quorate_client::{Op, Txn};
 ///
 /// let session = client.session(10).await?;
-/// let lock = session.lock("jobs/cleanup").await?;
+/// let lock = session.lock("locks/cleanup").await?;
 /// let txn = Txn::new().when([lock.is_held()]).then([Op::put("jobs/status", "done", None)]);
 /// let written = client.txn(txn).await?.succeeded;
 /// lock.unlock().await?;
@@ -55,9 +57,10 @@ impl LockGuard {
         self.entry.is_held()
     }
 
-    /// Waits until the session is lost, which releases the lock, and returns the reason.
+    /// Waits until the session is lost or the key is deleted, which releases the lock, and returns the reason.
+    /// Each call watches the key, so keep the future across the rounds of a loop.
     pub async fn lost(&self) -> Error {
-        self.entry.session().lost().await
+        self.entry.lost().await
     }
 
     /// Releases the lock. While the cluster is unavailable, this waits until the session is lost.

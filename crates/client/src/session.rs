@@ -239,6 +239,27 @@ impl QueueEntry {
         Ok(response.kvs.into_iter().next().map(|kv| (kv.key, response.revision)))
     }
 
+    /// Waits until the session is lost or the key is deleted, either of which lets the next waiter in.
+    pub(crate) async fn lost(&self) -> Error {
+        tokio::select! {
+            biased;
+            error = self.session.lost() => error,
+            // If the key cannot be read or watched, only the session can tell.
+            Ok(()) = self.wait_until_deleted() => self.deleted_error(),
+        }
+    }
+
+    async fn wait_until_deleted(&self) -> Result<(), Error> {
+        let store = &self.session.store;
+        loop {
+            let response = retry_until_available(|| store.get_with(self.key.clone(), crate::GetOptions::new())).await?;
+            if response.kvs.first().is_none_or(|kv| kv.create_revision != self.revision()) {
+                return Ok(());
+            }
+            wait_for_delete(store, self.key.clone().into(), response.revision).await?;
+        }
+    }
+
     fn map_lease_error(&self, error: Error) -> Error {
         if error.is_lease_lost() { lost(self.session.lease(), text::LEASE_NOT_FOUND) } else { error }
     }

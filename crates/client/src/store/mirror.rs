@@ -21,6 +21,9 @@ const PAGE_KEYS: i64 = 1000;
 /// The delay before the prefix is listed again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
+/// How long [`Mirror::wait_for`] waits for an event before it asks the store whether one is due.
+const EVENT_WAIT: Duration = Duration::from_millis(250);
+
 /// All keys under a prefix, kept current in the background. Created by [`Store::mirror`].
 ///
 /// Reads need no request, and show all of a transaction or none of it. They are not linearizable: while the store is
@@ -37,7 +40,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct Mirror(watch::Receiver<State>);
+pub struct Mirror {
+    state: watch::Receiver<State>,
+    store: AnyStore,
+    prefix: Vec<u8>,
+}
 
 #[derive(Default)]
 struct State {
@@ -49,13 +56,13 @@ struct State {
 impl Mirror {
     pub(super) async fn start(store: AnyStore, prefix: Vec<u8>) -> Result<Self, Error> {
         let (state, receiver) = watch::channel(list(&store, &prefix).await?);
-        tokio::spawn(Follower { store, prefix, state }.run());
-        Ok(Self(receiver))
+        tokio::spawn(Follower { store: store.clone(), prefix: prefix.clone(), state }.run());
+        Ok(Self { state: receiver, store, prefix })
     }
 
     /// Looks up a key by its whole name, including the prefix.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<KeyValue> {
-        self.0.borrow().entries.get(key.as_ref()).cloned()
+        self.state.borrow().entries.get(key.as_ref()).cloned()
     }
 
     /// As [`get`](Mirror::get), with the value decoded as JSON.
@@ -69,12 +76,12 @@ impl Mirror {
 
     /// All pairs of one revision, in key order. Their keys and values are shared, not copied.
     pub fn entries(&self) -> Vec<KeyValue> {
-        self.0.borrow().entries.values().cloned().collect()
+        self.state.borrow().entries.values().cloned().collect()
     }
 
     /// The number of keys.
     pub fn len(&self) -> usize {
-        self.0.borrow().entries.len()
+        self.state.borrow().entries.len()
     }
 
     /// Whether there are no keys.
@@ -84,12 +91,12 @@ impl Mirror {
 
     /// The revision that the copy shows. Writes outside the prefix need not advance it.
     pub fn revision(&self) -> i64 {
-        self.0.borrow().revision
+        self.state.borrow().revision
     }
 
-    /// Why the mirror has stopped following for good, such as a lost permission or a deleted keyspace.
+    /// Why the mirror has stopped following for good, such as a deleted keyspace.
     pub fn failure(&self) -> Option<Error> {
-        self.0.borrow().failure.clone()
+        self.state.borrow().failure.clone()
     }
 
     /// Waits until the copy may have changed since this handle last waited. Cancel-safe.
@@ -97,21 +104,40 @@ impl Mirror {
     /// # Errors
     /// The mirror's [failure](Mirror::failure).
     pub async fn changed(&mut self) -> Result<(), Error> {
-        let changed = self.0.changed().await;
+        let changed = self.state.changed().await;
         self.failure().map_or(changed.map_err(|_| unavailable("the runtime is shutting down")), Err)
     }
 
-    /// Waits until the copy includes `revision`, which must be that of a change under the prefix. Use it to read your
-    /// own write.
+    /// Waits until the copy includes all changes up to `revision`. Use it to read your own write.
     ///
     /// # Errors
     /// The mirror's [failure](Mirror::failure).
     pub async fn wait_for(&self, revision: i64) -> Result<(), Error> {
         let mut mirror = self.clone();
         while mirror.revision() < revision {
-            mirror.changed().await?;
+            match tokio::time::timeout(EVENT_WAIT, mirror.changed()).await {
+                Ok(changed) => changed?,
+                // No event comes for a revision that changed nothing under the prefix.
+                Err(_elapsed) if self.equals_store_since(revision).await => break,
+                Err(_elapsed) => {}
+            }
         }
         Ok(())
+    }
+
+    /// Whether the store has reached `revision`, and has as many keys as the copy and none that is newer.
+    async fn equals_store_since(&self, revision: i64) -> bool {
+        let (copied_revision, copied_keys) = {
+            let state = self.state.borrow();
+            (state.revision, state.entries.len())
+        };
+        let whole = GetOptions::new().prefix().request(self.prefix.clone());
+        // The response's count ignores the filter and the limit.
+        let request = RangeRequest { min_mod_revision: copied_revision + 1, limit: 1, keys_only: true, ..whole };
+        let newer = self.store.clone().send_range(request).await;
+        newer.is_ok_and(|newer| {
+            newer.revision >= revision && newer.kvs.is_empty() && newer.count as usize == copied_keys
+        })
     }
 }
 

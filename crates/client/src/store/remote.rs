@@ -42,7 +42,7 @@ impl Provider for Remote {
     }
 
     fn watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch> {
-        Box::pin(self.0.open_watch(request))
+        Box::pin(self.0.open_watch(request, true))
     }
 
     fn lease_grant(&self, ttl_seconds: i64) -> Outcome<'_, GrantedLease> {

@@ -54,6 +54,8 @@ pub(crate) enum Command {
 /// A request to create a watch.
 pub(crate) struct Create {
     pub(crate) request: WatchCreateRequest,
+    /// Whether the watch must not resume under another cluster ID, where its revisions may mean other writes.
+    pub(crate) is_bound: bool,
     pub(crate) batches: mpsc::Sender<Batch>,
     /// Resolves when the reader is dropped.
     pub(crate) reader: oneshot::Receiver<()>,
@@ -76,6 +78,9 @@ type Key = u64;
 struct Watch {
     create: WatchCreateRequest,
     cursor: Cursor,
+    is_bound: bool,
+    /// That of the first confirmation.
+    cluster_id: Option<u64>,
     batches: mpsc::Sender<Batch>,
     end: Arc<Mutex<Option<Error>>>,
     confirm: Option<oneshot::Sender<Result<i64, Error>>>,
@@ -235,6 +240,8 @@ impl Hub {
         let watch = Watch {
             cursor: Cursor::new(create.request.start_revision),
             create: create.request,
+            is_bound: create.is_bound,
+            cluster_id: None,
             batches: create.batches,
             end: create.end,
             confirm: Some(create.confirm),
@@ -385,6 +392,13 @@ impl Hub {
             return self.send_cancel(response.watch_id);
         };
         let revision = revision_of(response.header);
+        // A proxy may leave the ID out.
+        let cluster_id = response.header.map(|header| header.cluster_id).filter(|id| *id != 0);
+        if watch.is_bound && cluster_id.is_some_and(|id| *watch.cluster_id.get_or_insert(id) != id) {
+            // As after a compaction, the reader has to list its keys again.
+            self.send_cancel(response.watch_id);
+            return self.end(key, Error::WatchCompacted { compact_revision: revision });
+        }
         watch.cursor.created(revision);
         watch.state = WatchState::Live(response.watch_id);
         watch.token_backoff = TokenBackoff::default();

@@ -32,7 +32,8 @@ impl Client {
     /// A slow reader does not block other watches. Each watch buffers
     /// [`watch_buffer`](crate::ConnectOptions::watch_buffer) batches. When the buffer is full, the watch is paused
     /// until half of it has been read, and then resumes without losing events. If the history was compacted in the
-    /// meantime, the watch ends with [`Error::WatchCompacted`].
+    /// meantime, the watch ends with [`Error::WatchCompacted`]. It also does if it finds that the selected keyspace was
+    /// deleted and created again.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -59,15 +60,17 @@ impl Client {
         key: impl Into<Vec<u8>>,
         options: impl Into<Option<WatchOptions>>,
     ) -> Result<Watch, Error> {
-        self.open_watch(options.into().unwrap_or_default().request(key.into())).await
+        // A migration from etcd changes the cluster ID and keeps the history. A named keyspace's ID changes only with its data.
+        let is_bound = self.transport.options.keyspace.is_some();
+        self.open_watch(options.into().unwrap_or_default().request(key.into()), is_bound).await
     }
 
-    pub(crate) async fn open_watch(&self, request: WatchCreateRequest) -> Result<Watch, Error> {
+    pub(crate) async fn open_watch(&self, request: WatchCreateRequest, is_bound: bool) -> Result<Watch, Error> {
         let (batches, receiver) = mpsc::channel(self.transport.options.watch_buffer_batches);
         let end = Arc::new(Mutex::new(None));
         let (confirm, confirmed) = oneshot::channel();
         let (alive, reader) = oneshot::channel();
-        let create = hub::Create { request, batches, reader, end: end.clone(), confirm };
+        let create = hub::Create { request, is_bound, batches, reader, end: end.clone(), confirm };
         let confirmation = async {
             self.watch_hub().send(hub::Command::Create(create)).await.ok()?;
             confirmed.await.ok()

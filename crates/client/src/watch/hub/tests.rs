@@ -49,7 +49,14 @@ fn watch(hub: &mut Hub, buffer: usize) -> Reader {
     let (alive, reader) = oneshot::channel();
     let end = Arc::new(Mutex::new(None));
     let request = WatchCreateRequest { key: "k".into(), ..Default::default() };
-    hub.handle(Input::Command(Command::Create(Create { request, batches: sender, reader, end: end.clone(), confirm })));
+    hub.handle(Input::Command(Command::Create(Create {
+        request,
+        is_bound: true,
+        batches: sender,
+        reader,
+        end: end.clone(),
+        confirm,
+    })));
     Reader { batches, end, confirmed, _alive: alive }
 }
 
@@ -290,4 +297,29 @@ async fn an_unresponsive_endpoint_gets_half_of_the_callers_timeout() {
     let transport = Transport::connect(&["127.0.0.1:1", "127.0.0.1:2"], options).unwrap();
     let hub = Hub::new(Arc::new(transport), mpsc::channel(1).1);
     assert_eq!(hub.attempt_timeout(), Duration::from_secs(4));
+}
+
+#[tokio::test]
+async fn a_watch_does_not_resume_in_a_keyspace_that_was_created_again() {
+    let mut hub = hub();
+    let reader = watch(&mut hub, 4);
+    for (watch_id, cluster_id) in (1..).zip([7, 0, 7, 8]) {
+        if watch_id > 1 {
+            reconnect(&mut hub);
+        }
+        assert_eq!(*reader.end.lock(), None);
+        respond(&mut hub, watch_id, 20, |response| {
+            response.created = true;
+            response.header.as_mut().unwrap().cluster_id = cluster_id;
+        });
+    }
+    assert_eq!(*reader.end.lock(), Some(Error::WatchCompacted { compact_revision: 20 }));
+}
+
+#[tokio::test]
+async fn a_denied_watch_is_a_permission_error() {
+    let mut hub = hub();
+    let mut reader = watch(&mut hub, 4);
+    rejected(&mut hub, -1, "rpc error: code = PermissionDenied desc = etcdserver: permission denied");
+    assert!(reader.confirmation().unwrap().unwrap_err().is_permission_denied());
 }

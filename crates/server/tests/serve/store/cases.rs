@@ -142,6 +142,11 @@ pub async fn locks(db: AnyStore) {
     assert!(!db.txn(guarded).await.unwrap().succeeded);
     drop(second);
     wait_for_keys(&mut queue, 0).await;
+
+    let broken = db.session(600).await.unwrap().lock("jobs").await.unwrap();
+    let (reason, deleted) = tokio::join!(broken.lost(), db.delete(broken.key()));
+    deleted.unwrap();
+    assert!(reason.to_string().contains("its key was deleted"), "{reason}");
 }
 
 pub async fn elections(db: AnyStore) {
@@ -216,6 +221,8 @@ pub async fn mirrors(db: AnyStore) {
 
     let change = Txn::new().then([Op::put("m/0/0", "2", None), Op::delete("m/1", DeleteOptions::new().prefix())]);
     mirror.wait_for(db.txn(change).await.unwrap().revision).await.unwrap();
+    db.put("n", "changed").await.unwrap();
+    mirror.wait_for(db.delete("m/absent").await.unwrap().revision).await.unwrap();
     assert_eq!(mirror.get_json("m/0/0"), Ok(Some(2)));
     assert_eq!(mirror.entries(), db.get_with("m/", GetOptions::new().prefix()).await.unwrap().kvs);
 }
