@@ -1,6 +1,7 @@
 //! Copies keys to another cluster, then streams their changes as one transaction per revision.
 //!
-//! Revisions, leases and users are not kept; [`migrate`](crate::migrate) keeps them.
+//! Revisions, leases and users are not kept; [`migrate`](crate::migrate) keeps them. Within one keyspace, the
+//! destination must lie outside the prefix, or each copy is copied again without end.
 //!
 //! ```no_run
 //! use quorate_admin::mirror::Mirroring;

@@ -46,7 +46,10 @@ pub(crate) enum DataDirError {
     WalInUse { dir: PathBuf },
     #[error("{dir}: cannot use the directory of the write-ahead log: {source} (--wal-dir)")]
     WalInaccessible { dir: PathBuf, source: io::Error },
-    #[error("{dir}: the data directory is in use by another process: stop it, or give this member its own --data-dir")]
+    #[error(
+        "{dir}: the data directory is in use by another process: stop it, or give this member its own --data-dir. An \
+         embedded node keeps it until it is shut down and all its handles are dropped"
+    )]
     InUse { dir: PathBuf },
     #[error("{dir}: cannot use the data directory: {source}")]
     Inaccessible { dir: PathBuf, source: io::Error },

@@ -13,9 +13,9 @@ pub(crate) enum StartError {
     )]
     WrongEngine { dir: PathBuf, stored: &'static str, configured: &'static str },
     #[error(
-        "{dir}: the write-ahead log is missing, and entries stored only there are lost: restore the directory, or \
-         remove the member (`quorate member remove`), add it again (`quorate member add`), and start it with an \
-         empty data directory and --initial-cluster-state existing"
+        "{dir}: the write-ahead log is missing, and entries stored only there are lost: check --wal-dir, restore the \
+         directory, or remove the member (`quorate member remove`), add it again (`quorate member add`), and start it \
+         with an empty data directory and --initial-cluster-state existing"
     )]
     WalMissing { dir: PathBuf },
     #[error(

@@ -65,7 +65,9 @@ fn backup(status: &Status) -> String {
     let report = match status.backup() {
         Backup::Unknown => return "not reported".to_owned(),
         Backup::Off => return "off".to_owned(),
-        Backup::NoUploader => return "configured, but no member that responds is uploading".to_owned(),
+        Backup::NoUploader => {
+            return "configured, but no member that responds is uploading the default keyspace".to_owned();
+        }
         Backup::Active(report) => report,
     };
     let state = if report.error.is_empty() { progress(report.lag_millis) } else { "failing".to_owned() };
