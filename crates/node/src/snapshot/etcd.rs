@@ -255,7 +255,7 @@ fn member_elements(meta: &SnapshotMeta) -> Result<(Elements, String), FatalError
     for member in members {
         let attributes = published.get(&member.id);
         let learner = !member.voter && !member.node.promote;
-        if learner { &mut learners } else { &mut voters }.push(member.id);
+        if learner { &mut learners } else { &mut voters }.push(member.id.get());
         let json = member_json(member.id.get(), &member.node.peer_urls, learner, attributes.copied());
         elements.insert(id_text(member.id.get()), json.into_bytes());
     }
