@@ -141,7 +141,7 @@ impl Mirroring {
             }
             let Some(last) = page.kvs.last() else { return Ok(revision) };
             key = successor(&last.key);
-            self.apply(page.kvs.iter().map(|kv| put(self.renamed(&kv.key), kv.value.to_vec())).collect()).await?;
+            self.apply(page.kvs.iter().map(|kv| put(self.renamed(&kv.key), kv.value.clone())).collect()).await?;
             if !page.more {
                 return Ok(revision);
             }
@@ -161,7 +161,7 @@ impl Mirroring {
     fn operation(&self, event: &Event) -> RequestOp {
         let key = self.renamed(&event.kv.key);
         match event.kind {
-            EventKind::Put => put(key, event.kv.value.to_vec()),
+            EventKind::Put => put(key, event.kv.value.clone()),
             EventKind::Delete => {
                 let delete = DeleteRangeRequest { key: key.into(), ..Default::default() };
                 RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
@@ -205,8 +205,8 @@ fn bytes_in_txn(operation: &RequestOp) -> usize {
     1 + prost::length_delimiter_len(length) + length
 }
 
-fn put(key: Vec<u8>, value: Vec<u8>) -> RequestOp {
-    put_op(PutRequest { key: key.into(), value: value.into(), ..Default::default() })
+fn put(key: Vec<u8>, value: Bytes) -> RequestOp {
+    put_op(PutRequest { key: key.into(), value, ..Default::default() })
 }
 
 #[cfg(test)]
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn transactions_are_split_at_the_destination_limits() {
         let batches = |kib: &[usize], ops_max| {
-            let mut operations = kib.iter().map(|&kib| put(b"key".to_vec(), vec![0; kib << 10])).peekable();
+            let mut operations = kib.iter().map(|&kib| put(b"key".to_vec(), vec![0; kib << 10].into())).peekable();
             let batches =
                 std::iter::from_fn(|| Some(next_batch(&mut operations, ops_max)).filter(|batch| !batch.is_empty()));
             batches.map(|batch| batch.len()).collect::<Vec<_>>()

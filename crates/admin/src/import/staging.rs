@@ -16,7 +16,7 @@ const REQUEST_BYTES_DEFAULT: usize = 2 << 20;
 impl Importer {
     /// Reads and checks files or directories, where `-` is standard input. The records wait in a temporary file.
     ///
-    /// `client` is awaited only if a record exceeds the default request limit, so files can be checked offline.
+    /// `client` is awaited only if a record takes over 8 MiB of input, so files can be checked offline.
     ///
     /// # Errors
     /// [`Error::Input`], which lists the invalid records.
@@ -42,17 +42,14 @@ impl Importer {
             progress.clear();
             staged
         });
-        let mut client = Some(client);
-        let mut request_bytes_max = REQUEST_BYTES_DEFAULT;
-        while let Some(reply) = questions.recv().await {
-            if let Some(client) = client.take() {
-                match request_bytes_bound(client).await {
-                    Ok(bytes) => request_bytes_max = bytes,
-                    Err(cause) => self.reporter.warning(&format!(
-                        "assuming the default --max-request-bytes, because the cluster did not answer: {cause}"
-                    )),
-                }
-            }
+        // The reader asks at most once.
+        if let Some(reply) = questions.recv().await {
+            let request_bytes_max = request_bytes_bound(client).await.unwrap_or_else(|cause| {
+                self.reporter.warning(&format!(
+                    "assuming the default --max-request-bytes, because the cluster did not answer: {cause}"
+                ));
+                REQUEST_BYTES_DEFAULT
+            });
             // If the reader has panicked, joining it reports that.
             let _ = reply.send(request_bytes_max);
         }
