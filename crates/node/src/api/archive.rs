@@ -80,7 +80,7 @@ pub struct CommittedEntry {
 impl Node {
     /// Whether this member encrypts its data at rest.
     pub fn is_encrypted(&self) -> bool {
-        self.running().config.encryption.is_some()
+        self.running().config.options.encryption.is_some()
     }
 
     /// Returns the handle that a continuous backup reads from. See [`NodeOptions::archive_log_bytes`].
@@ -168,7 +168,7 @@ impl ArchiveSource {
 
     /// The node's master keys, if it encrypts its data.
     pub fn keyring(&self) -> Option<&Keyring> {
-        self.node.running().config.encryption.as_ref()
+        self.node.running().config.options.encryption.as_ref()
     }
 
     /// The applied position. Blocks while an entry is being applied.

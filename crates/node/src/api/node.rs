@@ -96,7 +96,7 @@ impl Node {
 
     /// This member's [zone](NodeOptions::zone).
     pub fn zone(&self) -> Option<&str> {
-        self.running().config.zone.as_deref()
+        self.running().config.options.zone.as_deref()
     }
 
     /// Whether this member stopped because it was removed, and should start again with an empty data directory. That is

@@ -291,11 +291,12 @@ pub(crate) fn is_joint(group: &Group) -> Result<bool, Error> {
 }
 
 async fn update(group: &Group, mut update: pb::MemberUpdate) -> Result<Option<u64>, Error> {
-    let member = find(group, MemberId::new(update.id))?;
+    let id = MemberId::new(update.id);
+    let member = find(group, id)?;
     update.peer_urls = normalize_urls(&update.peer_urls)?;
-    reject_url_in_use(&members(group)?, &update.peer_urls, Some(MemberId::new(update.id)))?;
+    reject_url_in_use(&members(group)?, &update.peer_urls, Some(id))?;
     let node = MemberNode { peer_urls: update.peer_urls, ..member.node };
-    proposed(group.raft.set_nodes(BTreeMap::from([(MemberId::new(update.id), node)]), false).await)
+    proposed(group.raft.set_nodes(BTreeMap::from([(id, node)]), false).await)
 }
 
 async fn promote(group: &Group, config: &Config, id: MemberId) -> Result<Option<u64>, Error> {

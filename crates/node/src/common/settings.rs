@@ -3,20 +3,14 @@
 //! The API has two, because [`Config`] cannot gain fields. They are checked and merged here, before anything is written.
 
 use super::urls;
-use crate::{Autopilot, Config, Error, NodeOptions};
-use quorate_crypto::Keyring;
+use crate::{Config, Error, NodeOptions};
 use std::ops::Deref;
 use std::time::Duration;
 
-/// A valid configuration. It has the fields of [`NodeOptions`], and dereferences to those of [`Config`].
+/// A valid configuration. It dereferences to its [`Config`].
 pub(crate) struct Settings {
     base: Config,
-    pub zone: Option<String>,
-    pub autopilot: Option<Autopilot>,
-    pub encryption: Option<Keyring>,
-    pub archive_log_bytes: u64,
-    pub force_new_cluster_without_keys: bool,
-    pub disable_compression: bool,
+    pub options: NodeOptions,
 }
 
 /// Why a node cannot start with a configuration.
@@ -43,23 +37,7 @@ impl Settings {
         if options.autopilot.is_some() {
             base.initial_cluster.clear();
         }
-        let NodeOptions {
-            zone,
-            autopilot,
-            encryption,
-            archive_log_bytes,
-            force_new_cluster_without_keys,
-            disable_compression,
-        } = options;
-        Ok(Self {
-            base,
-            zone,
-            autopilot,
-            encryption,
-            archive_log_bytes,
-            force_new_cluster_without_keys,
-            disable_compression,
-        })
+        Ok(Self { base, options })
     }
 }
 

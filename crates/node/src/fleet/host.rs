@@ -216,7 +216,7 @@ impl Host {
 
 async fn create(fleet: &Fleet, record: &KeyspaceRecord, id: u32) -> Result<(), Error> {
     // The member may have restarted in another zone since the leader chose it.
-    if !settings::allows_zone(record, fleet.config.zone.as_deref().unwrap_or_default()) {
+    if !settings::allows_zone(record, fleet.config.options.zone.as_deref().unwrap_or_default()) {
         return Err(Error::fatal("this member is outside the keyspace's zones"));
     }
     if let Some(restore) = record.restore.filter(|restore| restore.replica_id == id) {

@@ -77,10 +77,10 @@ pub(super) fn configure(fleet: &Fleet, replica: &Replica, record: &KeyspaceRecor
     group.space.set_quota_bytes(new.quota_bytes.or(group.options.quota_bytes));
     group.state.share.set_weight(new.weight());
     replica.rate_limit.set(new.requests_per_second());
-    let archive_bytes = Some(fleet.config.archive_log_bytes).filter(|bytes| *bytes > 0);
+    let archive_bytes = Some(fleet.config.options.archive_log_bytes).filter(|bytes| *bytes > 0);
     let archive_bytes = new.backup_url.as_ref().map(|_| archive_bytes.unwrap_or(ARCHIVE_LOG_BYTES));
     group.archive_hold.enable(archive_bytes.unwrap_or(0));
-    let cluster_bytes = if is_in_cluster_backup(record) { fleet.config.archive_log_bytes } else { 0 };
+    let cluster_bytes = if is_in_cluster_backup(record) { fleet.config.options.archive_log_bytes } else { 0 };
     group.archive_hold.enable_for_cluster(cluster_bytes);
     true
 }

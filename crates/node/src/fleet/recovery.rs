@@ -47,7 +47,7 @@ impl Fleet {
         }
         let mut description = describe(&surveyed, survivor, &survey);
         let has_own_backup = surveyed.settings.as_ref().is_some_and(|settings| settings.backup_url.is_some());
-        if has_own_backup || self.config.archive_log_bytes > 0 && super::is_in_cluster_backup(&surveyed) {
+        if has_own_backup || self.config.options.archive_log_bytes > 0 && super::is_in_cluster_backup(&surveyed) {
             let warning = "the continuous backup may have later writes; compare the revision in `quorate backup list`";
             description.warnings.push(warning.into());
         }

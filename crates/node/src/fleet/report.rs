@@ -34,7 +34,7 @@ impl Fleet {
             last_log: self.shelved_log_end(&catalog, id),
             ..ReplicaReport::default()
         }));
-        let zone = self.config.zone.clone().unwrap_or_default();
+        let zone = self.config.options.zone.clone().unwrap_or_default();
         Ok(MemberReport { zone, replicas, has_slow_disk: self.has_slow_disk(), knows_weight_and_leader_zone: true })
     }
 

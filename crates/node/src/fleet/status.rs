@@ -72,7 +72,7 @@ fn default_record(fleet: &Fleet, survey: &Survey) -> Result<KeyspaceRecord, Erro
 
 /// A forced cluster starts with one voter, and an operator may remove too many.
 fn voter_problems(fleet: &Fleet, default: &KeyspaceRecord) -> Vec<String> {
-    let wanted = fleet.config.autopilot.as_ref().map_or(0, |autopilot| autopilot.cluster_size);
+    let wanted = fleet.config.options.autopilot.as_ref().map_or(0, |autopilot| autopilot.cluster_size);
     let members = default.replicas.len();
     if members >= wanted {
         return Vec::new();
@@ -82,7 +82,7 @@ fn voter_problems(fleet: &Fleet, default: &KeyspaceRecord) -> Vec<String> {
 
 /// Explains why autopilot leaves a dead voter in place although the cluster has standbys: it promotes none that drains.
 fn blocked_replacement(fleet: &Fleet, catalog: &Catalog, survey: &Survey) -> Option<String> {
-    fleet.config.autopilot.as_ref()?;
+    fleet.config.options.autopilot.as_ref()?;
     let (voter, _) = survey.members.iter().find(|(_, it)| !it.member.is_learner && !it.is_up())?;
     let standbys = survey.members.iter().filter(|(_, it)| it.member.is_learner && it.is_up());
     let standbys: Vec<u64> = standbys.map(|(id, _)| *id).collect();

@@ -97,7 +97,7 @@ async fn force(
     let me = identity.member_id;
     let members = raft::members_of(&store.membership())?;
     let mine = members.iter().find(|member| member.id == me);
-    if mine.is_some_and(|member| member.node.catalog_only) && !config.force_new_cluster_without_keys {
+    if mine.is_some_and(|member| member.node.catalog_only) && !config.options.force_new_cluster_without_keys {
         return Err(StartError::ForcedWithoutKeys { dir: config.data_dir.clone() }.into());
     }
     let survivors = Survivors::ask(env, identity, &members).await?;

@@ -53,7 +53,7 @@ pub(super) async fn recover(
     rpc: Option<&Rpc>,
     log: &mut Option<OpenWal>,
 ) -> Result<Option<Recovered>, Error> {
-    let keyring = config.encryption.as_ref();
+    let keyring = config.options.encryption.as_ref();
     config.start_progress.enter(StartStage::Opening);
     let lock = lock_data_dir_with_retry(config, env.as_ref()).await?;
     let (mut identity, fresh) = bootstrap::identity(config, env.as_ref(), rpc).await?;

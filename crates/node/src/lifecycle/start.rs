@@ -132,7 +132,7 @@ async fn start_once(
     let group = default.group.clone();
     let wal_writes = group.state.metrics.wal_writes.clone();
     wal.observe_writes(move |took| wal_writes.observe(took));
-    group.archive_hold.enable(config.archive_log_bytes);
+    group.archive_hold.enable(config.options.archive_log_bytes);
     start_maintenance(&config, env.as_ref(), &group, maintenance);
     let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone(), expulsion.clone()));
     let fleet = Fleet::new(config.clone(), wal.clone(), ciphers, generation.first_trusted_id, default);

@@ -35,8 +35,8 @@ impl CompressedFrames {
 
 impl Compression {
     pub fn new(config: &Settings) -> Self {
-        let zone = config.zone.clone().unwrap_or_default();
-        let is_wanted = cfg!(feature = "compression") && !config.disable_compression;
+        let zone = config.options.zone.clone().unwrap_or_default();
+        let is_wanted = cfg!(feature = "compression") && !config.options.disable_compression;
         Self { is_wanted, zone, is_supported_by_all: AtomicBool::new(false) }
     }
 

@@ -59,11 +59,8 @@ pub(super) fn vote_to_pb(vote: &Vote) -> pb::Vote {
 }
 
 pub(super) fn vote_from_pb(vote: pb::Vote) -> Vote {
-    if vote.committed {
-        Vote::new_committed(vote.term, MemberId::new(vote.node_id))
-    } else {
-        Vote::new(vote.term, MemberId::new(vote.node_id))
-    }
+    let member = MemberId::new(vote.node_id);
+    if vote.committed { Vote::new_committed(vote.term, member) } else { Vote::new(vote.term, member) }
 }
 
 pub(super) fn vote_to_bytes(vote: &Vote) -> Bytes {

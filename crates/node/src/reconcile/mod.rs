@@ -34,7 +34,7 @@ pub(crate) struct Reconciler {
 impl Reconciler {
     pub fn new(fleet: &Arc<Fleet>, autopilot: Option<Arc<Agent>>) -> Self {
         let dead_member_timeout =
-            fleet.config.autopilot.as_ref().map_or(Autopilot::DEAD_MEMBER_TIMEOUT, |it| it.dead_member_timeout);
+            fleet.config.options.autopilot.as_ref().map_or(Autopilot::DEAD_MEMBER_TIMEOUT, |it| it.dead_member_timeout);
         Self { fleet: Arc::downgrade(fleet), autopilot, dead_member_timeout, observer: None }
     }
 

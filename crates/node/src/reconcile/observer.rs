@@ -116,8 +116,8 @@ impl Observer {
         for (id, history) in &mut self.members {
             // Until a member has published its data directory's ID, a wiped copy of it would go undetected.
             let is_caught_up = is_active(*id)
-                && published.keys().any(|member| member == id)
-                && target.is_some_and(|target| matching.get(&*id).is_some_and(|index| *index >= target));
+                && published.contains_key(id)
+                && target.is_some_and(|target| matching.get(id).is_some_and(|index| *index >= target));
             let extend = |holds, ticks: u32| if holds { ticks.saturating_add(1) } else { 0 };
             history.lagging_ticks = extend(history.caught_up_ticks < STABLE_TICKS, history.lagging_ticks);
             history.caught_up_ticks = extend(is_caught_up, history.caught_up_ticks);

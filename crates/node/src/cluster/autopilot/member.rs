@@ -308,11 +308,11 @@ impl Agent {
             return;
         }
         let leader_urls = member.leader_urls.clone();
-        let id = response.member_id;
+        let id = MemberId::new(response.member_id);
         let urls = response.peer_urls.clone();
-        self.descriptions.lock().insert(MemberId::new(id), (response, Instant::now()));
-        self.group.upgrade().iter().for_each(|group| group.peers().set_reported_urls(MemberId::new(id), &urls));
-        self.record_move(MemberId::new(id), urls).await;
+        self.descriptions.lock().insert(id, (response, Instant::now()));
+        self.group.upgrade().iter().for_each(|group| group.peers().set_reported_urls(id, &urls));
+        self.record_move(id, urls).await;
         if leader_urls.is_empty() || self.group.upgrade().is_none_or(|group| group.has_leader()) {
             return;
         }

@@ -85,9 +85,9 @@ impl Rpc {
     pub fn new(config: &Settings, env: &Arc<dyn Env>) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
             env: env.clone(),
-            settings: config.autopilot.clone()?,
+            settings: config.options.autopilot.clone()?,
             peer_urls: config.initial_advertise_peer_urls.clone(),
-            zone: config.zone.clone().unwrap_or_default(),
+            zone: config.options.zone.clone().unwrap_or_default(),
             cluster_token: config.initial_cluster_token.clone(),
         }))
     }

@@ -115,7 +115,7 @@ impl Fleet {
         let _open = self.lock_open().await?;
         let record = KeyspaceRecord { settings: request.settings.clone(), ..KeyspaceRecord::default() };
         // The member may have restarted in another zone since it was chosen.
-        if !settings::allows_zone(&record, self.config.zone.as_deref().unwrap_or_default()) {
+        if !settings::allows_zone(&record, self.config.options.zone.as_deref().unwrap_or_default()) {
             return Err(KeyspaceError::Placement("the chosen member has left the keyspace's zones".into()));
         }
         if self.uploads.table.lock().len() >= UPLOADS_MAX {
