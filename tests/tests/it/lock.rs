@@ -131,6 +131,8 @@ async fn a_partitioned_member_does_not_release_a_lock_later() {
     let is_idle = async || cluster.member(isolated).metrics().unwrap().contains("\nquorate_requests_open 0\n");
     if cluster.is_quorate() {
         eventually("the cleanup has ended", WAIT_TIMEOUT, is_idle).await;
+    } else {
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let held = client.get_prefix("l/").await.expect("a read").kvs;
     assert_eq!(held.len(), 1, "the cleanup released a held lock");
