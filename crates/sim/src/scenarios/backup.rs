@@ -25,6 +25,21 @@ fn start(config: Config, archive_log_bytes: u64, base_interval: Duration) -> (Cl
     (cluster, bucket)
 }
 
+fn start_three(configure: impl Fn(&mut BackupOptions)) -> (Cluster, Arc<Bucket>) {
+    let mut cluster = Cluster::new(3, config(), 1);
+    let bucket = Bucket::new(Random::new(1));
+    for member in 0..3 {
+        let location = bucket.connect(member);
+        let mut options = BackupOptions::new(location.url().clone());
+        configure(&mut options);
+        cluster.machines[member].backup = Some((location, options));
+        cluster.machines[member].options.archive_log_bytes = 1 << 20;
+        cluster.boot(member);
+    }
+    (0..3).for_each(|member| cluster.wait_ready(member));
+    (cluster, bucket)
+}
+
 async fn create_keyspace(node: &Node, name: &str) {
     let mut settings = KeyspaceSettings::default();
     settings.replicas = Some(1);
@@ -78,18 +93,10 @@ fn an_idle_keyspace_gets_a_base_after_its_whole_log_was_purged() {
 
 #[test]
 fn a_deposed_leader_does_not_publish_a_base_whose_log_has_expired() {
-    let mut cluster = Cluster::new(3, config(), 1);
-    let bucket = Bucket::new(Random::new(1));
-    for member in 0..3 {
-        let location = bucket.connect(member);
-        let mut options = BackupOptions::new(location.url().clone());
+    let (mut cluster, bucket) = start_three(|options| {
         options.base_interval = Duration::from_secs(1);
         options.retention = Duration::from_millis(1);
-        cluster.machines[member].backup = Some((location, options));
-        cluster.machines[member].options.archive_log_bytes = 1 << 20;
-        cluster.boot(member);
-    }
-    (0..3).for_each(|member| cluster.wait_ready(member));
+    });
     cluster.call(0, |node| async move { node.create_keyspace("a", KeyspaceSettings::default(), None).await }).unwrap();
     cluster.run_for(SETTLE);
     let write_with_base_due = |cluster: &mut Cluster, member| {
@@ -114,4 +121,36 @@ fn a_deposed_leader_does_not_publish_a_base_whose_log_has_expired() {
         let timeline = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines().remove(0);
         assert_eq!(timeline.keyspaces[0].problems, [""; 0]);
     }
+}
+
+#[test]
+fn a_member_that_missed_a_deletion_neither_damages_the_archive_nor_revives_the_keyspace() {
+    let (mut cluster, bucket) = start_three(|_| {});
+    // Each member gets the only replica of one.
+    let names = ["a", "b", "c"];
+    cluster.run_for(SETTLE);
+    (0..3).for_each(|member| bucket.begin_outage(member, StoreOutage::Refused));
+    for name in names {
+        cluster.call(0, move |node| async move { create_keyspace(&node, name).await });
+    }
+    cluster.run_for(SETTLE);
+    let leader = (0..3).find(|member| cluster.handles[*member].node().unwrap().leads()).unwrap();
+    let stale = (leader + 1) % 3;
+    for other in 0..3 {
+        cluster.network.set_link(stale, other, |link| link.blocked = true);
+        cluster.network.set_link(other, stale, |link| link.blocked = true);
+    }
+    for name in names {
+        cluster.call(leader, move |node| async move { node.delete_keyspace(name).await }).unwrap();
+    }
+
+    bucket.end_outages();
+    bucket.begin_outage(stale, StoreOutage::Refused);
+    cluster.run_for(Duration::from_secs(8));
+    bucket.end_outages();
+    cluster.run_for(Duration::from_secs(8));
+    assert!(cluster.handles[stale].node().unwrap().local_replicas()[0].1.leads());
+    let timeline = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines().remove(0);
+    assert_eq!(timeline.problems, [""; 0]);
+    assert!(timeline.keyspaces.iter().all(|it| it.deleted.is_some()), "{:?}", timeline.keyspaces);
 }

@@ -14,6 +14,7 @@ use crate::shared;
 use bytes::Bytes;
 use quorate_core::GroupId;
 use quorate_node::archive::CatalogEntry;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -31,11 +32,14 @@ pub(in crate::archiver) struct CatalogWriter<'a> {
     archived: Option<Vec<CatalogEntry>>,
     /// The applied index at which the catalog was last found to be archived.
     checked_index: Option<u64>,
+    /// Whether an upload has failed. Its catalog may reach the archive anyway, also from another member, so the next
+    /// upload is needed even if the change has been undone.
+    is_upload_owed: bool,
 }
 
 impl<'a> CatalogWriter<'a> {
     pub(in crate::archiver) fn new(context: &'a Context, timeline: watch::Receiver<Option<TimelineId>>) -> Self {
-        Self { context, timeline, checked_timeline: None, archived: None, checked_index: None }
+        Self { context, timeline, checked_timeline: None, archived: None, checked_index: None, is_upload_owed: false }
     }
 
     pub(in crate::archiver) async fn run(&mut self) -> Infallible {
@@ -66,8 +70,10 @@ impl<'a> CatalogWriter<'a> {
             Some(archived) => *archived == entries,
             None => entries.is_empty() && list::<CatalogVersion>(&context.location, timeline, None).await?.is_empty(),
         };
-        if !is_archived {
+        self.is_upload_owed |= !is_archived;
+        if self.is_upload_owed {
             put(context, timeline, next, &entries).await?;
+            self.is_upload_owed = false;
         }
         self.archived = Some(entries);
         self.checked_index = Some(next);
@@ -77,15 +83,26 @@ impl<'a> CatalogWriter<'a> {
 
 /// Uploads this member's copy of the catalog unless the newest version is as recent, or lists all of `keyspaces`. The
 /// default keyspace may have no leader, or one that runs an earlier version and archives no catalog.
-pub(super) async fn ensure_listed(context: &Context, timeline: TimelineId, keyspaces: &[GroupId]) -> Result<()> {
+///
+/// Returns those of `keyspaces` that the archive still does not list. They have been deleted, which this member may not
+/// know yet.
+pub(super) async fn ensure_listed(
+    context: &Context,
+    timeline: TimelineId,
+    keyspaces: &[GroupId],
+) -> Result<Vec<GroupId>> {
     let next = context.source.next_index();
     let entries = context.source.catalog()?;
-    if let Some((version, table)) = shared::newest_catalog_version(&context.location, timeline).await?
-        && (version.next >= next || keyspaces.iter().all(|id| table.iter().any(|listed| listed.id == *id)))
-    {
-        return Ok(());
+    let absent_from =
+        |listed: BTreeSet<GroupId>| Vec::from_iter(keyspaces.iter().copied().filter(|id| !listed.contains(id)));
+    if let Some((version, table)) = shared::newest_catalog_version(&context.location, timeline).await? {
+        let unlisted = absent_from(table.iter().map(|listed| listed.id).collect());
+        if version.next >= next || unlisted.is_empty() {
+            return Ok(unlisted);
+        }
     }
-    put(context, timeline, next, &entries).await
+    put(context, timeline, next, &entries).await?;
+    Ok(absent_from(entries.iter().map(|entry| entry.id).collect()))
 }
 
 async fn put(context: &Context, timeline: TimelineId, next: u64, entries: &[CatalogEntry]) -> Result<()> {

@@ -99,10 +99,7 @@ impl<'a> Leader<'a> {
         replicas.ledger.lock().may_upload = checked.is_ok();
         checked?;
         session.resume(replicas, &new_leaders).await;
-        if !session.unlisted.is_empty() {
-            catalog::ensure_listed(replicas.context, session.timeline, &session.unlisted).await?;
-            session.unlisted.clear();
-        }
+        session.list_new_tracks(replicas.context, streams).await?;
 
         let led: Vec<_> = streams.iter().filter(|stream| stream.tail().is_some()).collect();
         let deposed: Vec<_> = led.iter().filter(|stream| !stream.leads()).collect();
@@ -229,6 +226,20 @@ impl Session {
                 Err(error) => fail(replicas, stream, error),
             }
         }
+    }
+
+    /// Abandons the new tracks whose keyspaces cannot be listed, because readers take data without a listing for a
+    /// sign that a version of the catalog was lost.
+    async fn list_new_tracks(&mut self, context: &Context, streams: &[Arc<Stream>]) -> Result<()> {
+        if self.unlisted.is_empty() {
+            return Ok(());
+        }
+        let deleted = catalog::ensure_listed(context, self.timeline, &self.unlisted).await?;
+        for stream in streams.iter().filter(|stream| deleted.contains(&stream.keyspace)) {
+            *stream.tail.lock() = None;
+        }
+        self.unlisted.clear();
+        Ok(())
     }
 
     /// Returns whether every keyspace has caught up. With `confirms_idle`, also extends the windows of idle keyspaces.
