@@ -76,6 +76,10 @@ impl World {
         self.run_for(age);
         // Its probes write to every keyspace, so the copy is behind in all of them.
         self.check_service();
+        // Replicas may have moved meanwhile. One of two voters can be recovered from the other, but a sole one cannot.
+        if self.voter_sets().contains(&vec![machine]) {
+            return;
+        }
         self.log(format!("m{machine} restarts with its disk of at least {age:?} ago"));
         self.machines[machine].kill();
         self.machines[machine].disk = copy;

@@ -22,7 +22,7 @@ use crate::plan::{Load, Plan};
 use crate::random::Random;
 use crate::workers::{Incarnations, Stop};
 use parking_lot::Mutex;
-use quorate_node::{DEFAULT_KEYSPACE, KEYSPACES_DIR, KeyspaceStatus};
+use quorate_node::{DEFAULT_KEYSPACE, KEYSPACES_DIR, KeyspaceStatus, ReplicaStatus};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,9 +138,12 @@ impl World {
 
     /// The named keyspaces that had no leader at the last survey, because half of their replicas are gone for good.
     pub(super) fn keyspaces_without_quorum(&self) -> Vec<String> {
-        let members: Vec<_> = self.states.iter().filter_map(|state| Some(state.member?.get())).collect();
+        let is_gone = |replica: &&ReplicaStatus| {
+            let holder = self.states.iter().find(|state| state.member.is_some_and(|it| it.get() == replica.member_id));
+            holder.is_none_or(|state| state.was_rolled_back && replica.role == "failed")
+        };
         let has_lost_quorum = |status: &KeyspaceStatus| {
-            let gone = status.replicas.iter().filter(|replica| !members.contains(&replica.member_id)).count();
+            let gone = status.replicas.iter().filter(is_gone).count();
             status.state == "unavailable" && gone * 2 >= status.replicas.len()
         };
         let statuses = self.keyspaces.iter().flat_map(|keyspaces| keyspaces.survey.lock().statuses.clone());
