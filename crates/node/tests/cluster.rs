@@ -948,11 +948,12 @@ async fn a_sole_member_with_a_corrupt_engine_fails_instead_of_waiting_for_peers(
     drop(node);
     let engine = configs[0].data_dir.join("engine.redb");
     let mut content = std::fs::read(&engine).unwrap();
-    let half = content.len() / 2;
-    content[4096..half].fill(0xff);
+    // The few pages in use can be anywhere in the file.
+    content[4096..].fill(0xff);
     std::fs::write(&engine, content).unwrap();
     let started = tokio::time::timeout(Duration::from_secs(20), Node::start(configs[0].clone())).await;
-    assert!(matches!(started.expect("it does not wait"), Err(Error::Fatal(_))));
+    let error = started.expect("it does not wait").err();
+    assert!(matches!(error, Some(Error::Fatal(_))), "{error:?}");
 }
 
 /// As in etcd. Some clients discover the cluster this way.
