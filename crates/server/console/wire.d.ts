@@ -72,6 +72,7 @@ interface BackupReport {
   failures?: string;
   gaps?: string;
   uploaded_bytes?: string;
+  key_id?: string;
 }
 
 interface Finding {

@@ -38,3 +38,15 @@ groups:
         annotations:
           summary: "The backup of {{ $labels.quorate_cluster }} has no base snapshot from the last 48 hours."
           runbook_url: docs/operations/RUNBOOKS.md#quoratebackupbaseold
+      # Each member uploads with its own key. The delay leaves time for the rolling restart of a rotation.
+      - alert: QuorateBackupKeysDiffer
+        expr: |
+          count by (quorate_cluster) (
+            count by (quorate_cluster, key_id) (quorate_encryption_enabled{quorate_cluster!=""} == 1)
+          ) > 1
+          and on (quorate_cluster) quorate_backup_active{quorate_cluster!=""}
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The members of {{ $labels.quorate_cluster }} encrypt the backup with {{ $value }} different keys."
+          runbook_url: docs/operations/RUNBOOKS.md#quoratebackupkeysdiffer

@@ -97,3 +97,32 @@ tests:
             exp_annotations:
               summary: The backup of a has no base snapshot from the last 48 hours.
               runbook_url: docs/operations/RUNBOOKS.md#quoratebackupbaseold
+
+  - name: a member has another key, compared with a rotation and a cluster without a backup
+    interval: 5m
+    input_series:
+      - series: 'quorate_encryption_enabled{quorate_cluster="a", instance="a1", key_id="k1"}'
+        values: 1x7
+      - series: 'quorate_encryption_enabled{quorate_cluster="a", instance="a2", key_id="k2"}'
+        values: 1x7
+      - series: 'quorate_encryption_enabled{quorate_cluster="b", instance="b1", key_id="k1"}'
+        values: 1x3 stale
+      - series: 'quorate_encryption_enabled{quorate_cluster="b", instance="b2", key_id="k2"}'
+        values: 1x7
+      - series: 'quorate_encryption_enabled{quorate_cluster="c", instance="c1", key_id="k1"}'
+        values: 1x7
+      - series: 'quorate_encryption_enabled{quorate_cluster="c", instance="c2", key_id="k2"}'
+        values: 1x7
+      - series: 'quorate_backup_active{quorate_cluster="a", instance="a1"}'
+        values: 1x7
+      - series: 'quorate_backup_active{quorate_cluster="b", instance="b1"}'
+        values: 1x7
+    alert_rule_test:
+      - {alertname: QuorateBackupKeysDiffer, eval_time: 25m}
+      - alertname: QuorateBackupKeysDiffer
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a}
+            exp_annotations:
+              summary: The members of a encrypt the backup with 2 different keys.
+              runbook_url: docs/operations/RUNBOOKS.md#quoratebackupkeysdiffer

@@ -12,13 +12,14 @@ const RECENT_GAP_SECONDS = 3600;
 /** @type {(seconds: string | undefined) => string} A time in seconds since 1970. */
 export const ago = (seconds) => (seconds ? `${duration(Date.now() / 1000 - Number(seconds))} ago` : "–");
 
-/** @type {(reports: BackupReport[]) => HTMLElement} The worst state among running backups. */
-function state(reports) {
+/** @type {(reports: BackupReport[], keys?: number) => HTMLElement} The worst state among running backups. */
+function state(reports, keys = 1) {
   const lagMs = Math.max(...reports.map(({ lag_millis }) => Number(lag_millis ?? 0)));
   const lastGap = Math.max(...reports.map(({ last_gap }) => Number(last_gap ?? 0)));
   if (reports.some(({ error }) => error)) return badge("bad", "Failing");
   if (lagMs >= UP_TO_DATE_MS) return badge("warning", `${duration(lagMs / 1000)} behind`);
   if (Date.now() / 1000 - lastGap < RECENT_GAP_SECONDS) return badge("warning", "Recent gap");
+  if (keys > 1) return badge("warning", "Different keys");
   return badge("good", "Up to date");
 }
 
@@ -30,7 +31,8 @@ export function selectedBackup({ members }) {
   const reports = members.flatMap(({ report }) => report?.backup ?? []);
   const active = reports.find((report) => report.is_active);
   if (reports.length === 0) return { status: badge("plain", "Off"), isOn: false };
-  return { status: active ? state([active]) : badge("warning", "Paused"), isOn: true, active };
+  const keys = new Set(reports.flatMap(({ key_id }) => key_id || [])).size;
+  return { status: active ? state([active], keys) : badge("warning", "Paused"), isOn: true, active };
 }
 
 /** @type {(keyspace: Keyspace) => HTMLElement} */
