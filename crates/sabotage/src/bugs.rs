@@ -189,4 +189,6 @@ pub enum Failpoint {
     DeferredReply = Rare::FlushAfterCompaction as u16 + 1,
     /// Quiesces a group without waiting for it to be idle.
     EarlyQuiescence,
+    /// Makes the reconciler skip a round, as it does with many keyspaces.
+    LongerRest,
 }

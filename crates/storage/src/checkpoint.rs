@@ -9,6 +9,7 @@
 
 use crate::engine::{Batch, stored_name, stored_order};
 use crate::index::{KeyQueue, RowUpdate};
+use crate::low_priority::yield_if_due;
 use crate::maintenance::Persistence;
 use crate::rows::{self, TableDigest};
 use crate::store::Generation;
@@ -175,6 +176,7 @@ impl Store {
         });
         // Outside the index lock, because this may read from disk (though only pages that the write needs anyway).
         for key in replaced {
+            yield_if_due();
             if !generation.remove_from_digest(&key, &mut state.index)? {
                 return Err(rows::corrupt(&key, "the index row is missing"));
             }

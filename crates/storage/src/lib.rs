@@ -27,6 +27,7 @@ mod error;
 mod hash;
 mod index;
 mod keys;
+mod low_priority;
 mod maintenance;
 mod open;
 mod rows;
@@ -46,6 +47,7 @@ pub use engine::{
 };
 pub use error::{EngineError, StorageError};
 pub use hash::{HashKv, Hasher};
+pub use low_priority::with_low_priority;
 pub use maintenance::{Progress, WriteBackReport};
 pub use snapshot::{
     ExportPosition, Exporter, Installer, NewCluster, REVISION_BUMP, SnapshotMeta, bump_amount, bump_to,

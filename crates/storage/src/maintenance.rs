@@ -9,6 +9,7 @@ use crate::compaction::Sweep;
 use crate::compression::{Ledger, RecordWriter, Trainer};
 use crate::engine::{Batch, stored_name};
 use crate::keys;
+use crate::low_priority::yield_if_due;
 use crate::rows::{self, Format, GroupState, TableDigest};
 use crate::snapshot::bumped;
 use crate::store::Generation;
@@ -179,7 +180,10 @@ impl Store {
             state.membership = membership;
         }
         let bytes = self.write(persistence, batch, state)? + saved_bytes;
-        pending.records().for_each(|(record, _)| generation.cache.record_write(record));
+        for (record, _) in pending.records() {
+            yield_if_due();
+            generation.cache.record_write(record);
+        }
         let empty = {
             let mut buffer = generation.write_buffer.write();
             buffer.pop(&pending);
@@ -319,6 +323,7 @@ fn write_records(
     let mut writer = RecordWriter { keys: generation.keys, dictionaries, ledger, trainer };
     let mut tombstone_bytes = 0;
     for (record, last) in pending.records() {
+        yield_if_due();
         let bytes_before = batch.bytes();
         writer.put(record.rev, &rows::encode_record(record, last), batch);
         if record.change == Change::Delete {

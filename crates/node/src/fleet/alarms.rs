@@ -1,27 +1,25 @@
 //! Reports a keyspace's alarms, and clears those of replicas that have left it, which would otherwise block its writes
 //! forever.
 
-use super::Fleet;
 use crate::Error;
 use crate::cluster::membership;
 use crate::keyspace::Group;
+use crate::replica::Replica;
 use futures::future::join_all;
 use quorate_core::Command;
 use quorate_proto::fleet_v1::ReplicaReport;
 use quorate_proto::quorate_v1::KeyspaceAlarm;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The most alarms of other members in one report. A client can raise alarms for invented member IDs.
 const OTHERS_MAX: usize = 16;
 
-impl Fleet {
-    /// Runs periodically, because an alarm can be committed after the removal of its replica.
-    pub(super) async fn clear_orphaned_alarms(&self) {
-        let mut led = self.named_replicas();
-        led.retain(|replica| replica.group.role().is_leader && replica.group.has_leader());
-        // The next round retries.
-        join_all(led.iter().map(|replica| clear_orphaned(&replica.group))).await;
-    }
+/// Runs periodically, because an alarm can be committed after the removal of its replica.
+pub(super) async fn clear_orphaned_where_leading(replicas: &[Arc<Replica>]) {
+    let led = replicas.iter().filter(|replica| replica.group.role().is_leader && replica.group.has_leader());
+    // The next round retries.
+    join_all(led.map(|replica| clear_orphaned(&replica.group))).await;
 }
 
 pub(super) async fn clear_orphaned(group: &Group) -> Result<(), Error> {

@@ -5,7 +5,8 @@
 //! committed catalog has dropped them. The local catalog alone is not enough: a crash or a rebuild can set it back.
 
 use super::recovery::{disqualification, due_recovery};
-use super::{Fleet, named_replica, restore, settings};
+use super::table::ReplicaTable;
+use super::{Fleet, alarms, named_replica, restore, settings};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::data_dir::identity::record_catalog;
@@ -22,6 +23,9 @@ use tracing::Instrument;
 /// How often replicas are checked for corruption, and failed work is retried.
 const TICK: Duration = Duration::from_secs(1);
 
+/// Quiescent replicas are checked once in this many rounds. Only a read or the scrub can find corruption in one.
+const QUIESCENT_ROUNDS: u32 = 10;
+
 pub(crate) struct Host {
     fleet: Weak<Fleet>,
     pool: MaintenancePool,
@@ -32,6 +36,9 @@ pub(crate) struct Host {
     unknown: BTreeSet<u32>,
     last_error: Option<Error>,
     has_recorded_catalog: bool,
+    round: u32,
+    /// The end of the WAL when its old segments were last checked.
+    wal_position: u64,
 }
 
 /// The replicas that the catalog lists for this member, by ID.
@@ -52,6 +59,8 @@ impl Host {
             unknown: BTreeSet::new(),
             last_error: None,
             has_recorded_catalog: false,
+            round: 0,
+            wal_position: 0,
         }
     }
 
@@ -77,16 +86,13 @@ impl Host {
     }
 
     async fn reconcile(&mut self, fleet: &Fleet) -> Result<(), Error> {
-        fleet.named_replicas().iter().for_each(|replica| replica.quarantine_if_corrupt());
-        self.stop_failed(fleet).await?;
-        fleet.clear_orphaned_alarms().await;
+        self.round = (self.round + 1) % QUIESCENT_ROUNDS;
+        self.check_replicas(fleet).await?;
         if !self.has_recorded_catalog {
             blocking(|| record_catalog(&fleet.config, fleet.env().as_ref()))?;
             self.has_recorded_catalog = true;
         }
-        if let Err(error) = fleet.rewrite_stuck_logs().await {
-            tracing::warn!(%error, "cannot free old WAL segments");
-        }
+        self.free_old_segments(fleet).await;
         let catalog = fleet.catalog()?;
         if self.matched.ptr_eq(&Arc::downgrade(&catalog)) && self.next_start.is_empty() {
             return Ok(());
@@ -110,15 +116,34 @@ impl Host {
         Ok(())
     }
 
+    async fn check_replicas(&mut self, fleet: &Fleet) -> Result<(), Error> {
+        let replicas = if self.round == 0 { fleet.named_replicas() } else { fleet.awake_replicas() };
+        replicas.iter().for_each(|replica| replica.quarantine_if_corrupt());
+        self.stop_failed(fleet, &replicas).await?;
+        alarms::clear_orphaned_where_leading(&replicas).await;
+        Ok(())
+    }
+
+    /// Segments become old only as the WAL grows.
+    async fn free_old_segments(&mut self, fleet: &Fleet) {
+        let position = fleet.wal.durable_end().position();
+        if position != self.wal_position {
+            match fleet.release_old_segments().await {
+                Ok(()) => self.wal_position = position,
+                Err(error) => tracing::warn!(%error, "cannot free old WAL segments"),
+            }
+        }
+    }
+
     /// Stops the replicas that a restart may repair.
-    async fn stop_failed(&mut self, fleet: &Fleet) -> Result<(), Error> {
-        for replica in fleet.named_replicas() {
+    async fn stop_failed(&mut self, fleet: &Fleet, replicas: &[Arc<Replica>]) -> Result<(), Error> {
+        for replica in replicas {
             let state = &replica.group.state;
             let Some(error) = state.failure().filter(|_| state.store.corruption().is_none()) else { continue };
             let _open = fleet.lock_open().await?;
             if replica.stop().await {
                 fleet.start_errors.lock().insert(replica.id, error.to_string());
-                fleet.forget(&replica);
+                fleet.forget(replica);
                 self.next_start.insert(replica.id, Restart::after_failure(&state.store));
             }
         }
@@ -201,7 +226,7 @@ impl Host {
                 tracing::info!(keyspace = record.name, keyspace_id = record.id, replica = id, "started a replica");
                 self.next_start.remove(&id);
                 fleet.start_errors.lock().remove(&id);
-                fleet.replicas.write().extend([(id, replica.clone()), (record.id, replica)]);
+                fleet.replicas.write().insert(replica);
                 fleet.changes.send_replace(());
             }
             Err(error) => {
@@ -248,7 +273,7 @@ async fn delete_obsolete(fleet: &Fleet, catalog: &Catalog, existing: &BTreeSet<u
 
 impl Fleet {
     fn forget(&self, stopped: &Replica) {
-        self.replicas.write().retain(|_, other| other.id != stopped.id);
+        self.replicas.write().remove(stopped.id);
         self.changes.send_replace(());
     }
 
@@ -267,7 +292,7 @@ impl Fleet {
         *self.is_closed.lock().await = true;
         self.uploads.clear();
         join_all(self.named_replicas().iter().map(|replica| replica.stop())).await;
-        self.replicas.write().clear();
+        *self.replicas.write() = ReplicaTable::default();
         self.changes.send_replace(());
     }
 }

@@ -28,6 +28,7 @@ mod startup;
 mod status;
 mod stuck_logs;
 pub(crate) mod survey;
+mod table;
 
 pub use error::KeyspaceError;
 pub(crate) use host::Host;
@@ -56,6 +57,7 @@ use restore::Uploads;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use table::ReplicaTable;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -68,8 +70,7 @@ pub(crate) struct Fleet {
     first_trusted_id: u32,
     start_checks: StartChecks,
     pub(crate) default: Arc<Replica>,
-    /// The running replicas of named keyspaces, each under its own ID and under its keyspace's.
-    replicas: RwLock<BTreeMap<u32, Arc<Replica>>>,
+    replicas: RwLock<ReplicaTable>,
     /// Why replicas did not start or were stopped, by their IDs.
     start_errors: Mutex<BTreeMap<u32, String>>,
     /// Changes whenever a replica of a named keyspace starts, stops or gets new settings.
@@ -146,7 +147,11 @@ impl Fleet {
 
     /// The running replica that has this ID, or belongs to the keyspace with this ID.
     pub fn replica(&self, id: GroupId) -> Option<Arc<Replica>> {
-        if id == GroupId::DEFAULT { Some(self.default.clone()) } else { self.replicas.read().get(&id.get()).cloned() }
+        if id == GroupId::DEFAULT {
+            Some(self.default.clone())
+        } else {
+            self.replicas.read().get(id.get()).map(|row| row.replica.clone())
+        }
     }
 
     /// This member's replica of a named keyspace, if it serves clients.
@@ -157,7 +162,13 @@ impl Fleet {
 
     /// The running replicas of named keyspaces.
     pub fn named_replicas(&self) -> Vec<Arc<Replica>> {
-        self.replicas.read().iter().filter(|(id, replica)| **id == replica.id).map(|(_, it)| it.clone()).collect()
+        self.replicas.read().rows().map(|row| row.replica.clone()).collect()
+    }
+
+    /// Those of them that are not quiescent. A replica that fails, or loses its leader, is soon among them.
+    fn awake_replicas(&self) -> Vec<Arc<Replica>> {
+        let replicas = self.replicas.read();
+        replicas.rows().filter(|row| !row.quiescence.is_quiescent()).map(|row| row.replica.clone()).collect()
     }
 
     /// The running replicas, starting with the default keyspace's.

@@ -9,7 +9,8 @@
 use super::{Fleet, Replica};
 use crate::cluster::membership;
 use futures::future::join_all;
-use std::collections::BTreeMap;
+use quorate_core::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,6 +29,8 @@ pub(crate) struct Monitor {
     fleet: Weak<Fleet>,
     /// For each replica that leads, by its ID.
     leaders: BTreeMap<u32, DiskLag>,
+    /// The IDs of the replicas whose progress is sampled.
+    sampled: BTreeSet<u32>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -39,7 +42,7 @@ struct DiskLag {
 
 impl Monitor {
     pub fn new(fleet: &Arc<Fleet>) -> Self {
-        Self { fleet: Arc::downgrade(fleet), leaders: BTreeMap::new() }
+        Self { fleet: Arc::downgrade(fleet), leaders: BTreeMap::new(), sampled: BTreeSet::new() }
     }
 
     /// Runs until the fleet is dropped.
@@ -48,13 +51,26 @@ impl Monitor {
         for check in (0..CHECKS_PER_ELECTION).cycle() {
             tokio::time::sleep(election / CHECKS_PER_ELECTION).await;
             let Some(fleet) = self.fleet.upgrade() else { return };
-            let replicas = fleet.all_replicas();
+            let mut replicas = fleet.awake_replicas();
+            replicas.push(fleet.default.clone());
             if check == 0 {
-                replicas.iter().for_each(|replica| replica.group.observe_progress(election));
+                self.observe_progress(&fleet, &replicas, election);
             }
             let slow = self.find_slow_leaders(replicas);
             join_all(slow.iter().map(|replica| leave_slow_disk(&fleet, replica))).await;
         }
+    }
+
+    /// A group can quiesce while a replica still applies its entries, so each is sampled until it has been seen both
+    /// quiescent and up to date.
+    fn observe_progress(&mut self, fleet: &Fleet, awake: &[Arc<Replica>], elapsed: Duration) {
+        self.sampled.extend(awake.iter().map(|replica| replica.id));
+        self.sampled.retain(|id| {
+            let Some(replica) = fleet.replica(GroupId::new(*id)) else { return false };
+            let is_quiescent = replica.group.raft.is_quiescent();
+            let is_up_to_date = replica.group.observe_progress(elapsed);
+            !(is_quiescent && is_up_to_date)
+        });
     }
 
     fn find_slow_leaders(&mut self, replicas: Vec<Arc<Replica>>) -> Vec<Arc<Replica>> {

@@ -32,11 +32,11 @@ pub(crate) async fn send_pulses(fleet: Weak<Fleet>) {
         let Some(fleet) = fleet.upgrade() else { return };
         let now = Instant::now();
         let mut batches = BTreeMap::<MemberId, Batch>::new();
-        for replica in fleet.named_replicas() {
-            replica.group.raft.collect_pulses(now, |member, group, leader| {
+        for row in fleet.replicas.read().rows() {
+            row.quiescence.collect_pulses(now, fleet.config.election_timeout, |member, group| {
                 let batch = batches.entry(member).or_default();
                 batch.groups.push(group);
-                batch.leaders.push(leader.clone());
+                batch.leaders.push(row.quiescence.clone());
             });
         }
         for (member, batch) in batches {
@@ -67,10 +67,13 @@ impl Fleet {
     /// Returns, for each group in a peer's pulse, whether it may stay quiescent.
     pub(super) fn accept_pulse(&self, pulse: &Pulse) -> Vec<bool> {
         let replicas = self.replicas.read();
+        let leader = MemberId::new(pulse.leader_id);
+        let now = Instant::now();
         let accepts = |group: &IdleGroup| {
-            replicas
-                .get(&group.replica_id)
-                .is_some_and(|it| it.group.raft.accept_pulse(MemberId::new(pulse.leader_id), group))
+            replicas.get(group.replica_id).is_some_and(|row| {
+                row.quiescence.accept_repeated_pulse(leader, group, now)
+                    || row.replica.group.raft.accept_pulse(leader, group)
+            })
         };
         pulse.groups.iter().map(accepts).collect()
     }

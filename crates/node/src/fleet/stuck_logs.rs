@@ -6,6 +6,7 @@
 use super::Fleet;
 use crate::Error;
 use crate::env::blocking;
+use quorate_core::GroupId;
 use quorate_wal::RECORD_BODY_BYTES_MAX;
 use std::time::Duration;
 
@@ -17,12 +18,19 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Fleet {
     /// Must not run while a replica is being deleted, which would bring its log back.
-    pub(super) async fn rewrite_stuck_logs(&self) -> Result<(), Error> {
+    pub(super) async fn release_old_segments(&self) -> Result<(), Error> {
         // A healthy replica purges well before this.
         let pinned_bytes_max =
             self.config.wal_keep_bytes.saturating_add(self.config.wal_segment_bytes).saturating_mul(2);
         for log in self.wal.groups().into_iter().map(|id| self.wal.group(id)) {
             let pinned_bytes = log.pinned_bytes();
+            if pinned_bytes <= self.config.wal_keep_bytes {
+                continue;
+            }
+            // The maintenance of a quiescent replica does not look by itself.
+            if let Some(replica) = self.replica(GroupId::new(log.id())).filter(|it| it.group.raft.is_quiescent()) {
+                replica.group.state.write_back_wanted.notify_one();
+            }
             let bytes = log.bytes_after_purge();
             if pinned_bytes < pinned_bytes_max.max(bytes * GAIN_MIN) || bytes > RECORD_BODY_BYTES_MAX {
                 continue;

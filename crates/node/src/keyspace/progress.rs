@@ -49,7 +49,8 @@ impl Standstill {
 
 impl Group {
     /// Takes a sample. The caller passes its interval, so that a pause of the whole process is not a stall.
-    pub(crate) fn observe_progress(&self, elapsed: Duration) {
+    /// Returns whether the replica has a leader, and has applied all that it should.
+    pub(crate) fn observe_progress(&self, elapsed: Duration) -> bool {
         let is_leader = self.role().is_leader;
         let target = match is_leader {
             true => self.raft.last_index(),
@@ -67,6 +68,7 @@ impl Group {
             (member, before.after(elapsed, index, target))
         });
         progress.followers = followers.collect();
+        has_leader && progress.applied.index >= target
     }
 
     /// Why this replica makes no progress, if it does not.

@@ -59,7 +59,7 @@ pub(crate) struct GroupState {
     /// Signaled when space in the write buffer is freed.
     pub(super) write_buffer_freed: Notify,
     /// Signaled when the write buffer has data to write back.
-    pub(super) write_back_wanted: Notify,
+    pub write_back_wanted: Notify,
     retries: mpsc::UnboundedSender<Ready>,
     /// For each log index, the number of snapshot transfers that need the entries after it.
     log_holds: Arc<Mutex<BTreeMap<u64, usize>>>,
@@ -497,6 +497,12 @@ impl ApplyHooks for GroupState {
                 return;
             }
         }
+    }
+
+    /// Gives way to quiet keyspaces, unless that is too slow: a full write buffer holds up committed entries.
+    fn run_bulk_work<T>(&self, work: impl FnOnce() -> T) -> T {
+        let gives_way = self.share.has_quiet_neighbour() && !self.store.write_buffer_is_full();
+        if gives_way { quorate_storage::with_low_priority(work) } else { work() }
     }
 
     fn fatal(&self, reason: &str) {

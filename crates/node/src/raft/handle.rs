@@ -137,12 +137,13 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let raft = Raft::new(id, config, network, LogStore::new(log.clone(), durable.clone()), state_machine);
         let raft = raft.await.context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
-        let role = watch_role(&raft, group, replica, contact.clone(), leadership_ended);
+        let quiescence = Arc::<Quiescence>::default();
+        let role = watch_role(&raft, group, replica, contact.clone(), quiescence.clone(), leadership_ended);
         let started = Self {
             raft,
             role,
             contact,
-            quiescence: Arc::default(),
+            quiescence,
             purge_target,
             followers,
             matches,
@@ -399,7 +400,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// How long ago this member last heard from a leader, or became one; `None` if it never did.
     pub(crate) fn since_contact(&self) -> Option<Duration> {
-        self.contact.ago()
+        self.contact.ago().into_iter().chain(self.quiescence.since_pulse()).min()
     }
 
     /// Whether the group has at most one voter, so that a leader is a quorum by itself.

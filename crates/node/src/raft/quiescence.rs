@@ -33,6 +33,7 @@ const CAMPAIGN_PERCENT_MAX: u64 = 130;
 pub(crate) struct Quiescence {
     leading: Mutex<Leading>,
     following: Mutex<Following>,
+    /// Tells all waiters that either role's quiescence has ended.
     woken: Notify,
     pulse_is_late: Notify,
 }
@@ -61,6 +62,8 @@ struct Follower {
 struct Following {
     /// Elections are suspended while this is set.
     last_pulse: Option<Instant>,
+    /// The sender and the content of that pulse, unless this replica's role has changed since.
+    accepted: Option<(MemberId, IdleGroup)>,
     /// See [`RaftGroup::enable_elections`].
     may_campaign: bool,
 }
@@ -76,19 +79,88 @@ impl Quiescence {
         let mut leading = self.leading.lock();
         leading.idle_ticks = 0;
         if std::mem::take(&mut leading.is_quiescent) {
-            self.woken.notify_one();
+            self.woken.notify_waiters();
         }
     }
 
+    /// Whether this replica sends or gets pulses in place of heartbeats. A follower notices the end of that up to an
+    /// election timeout late.
+    pub fn is_quiescent(&self) -> bool {
+        self.leading.lock().is_quiescent || self.following.lock().last_pulse.is_some()
+    }
+
+    /// Waits until [`Self::is_quiescent`] is false.
+    pub async fn wait_until_awake(&self) {
+        self.wait_while(|| self.is_quiescent()).await;
+    }
+
+    /// Waits until this replica, as the leader, must send heartbeats again.
     pub(super) async fn wait_until_woken(&self) {
-        while self.leading.lock().is_quiescent {
-            self.woken.notified().await;
+        self.wait_while(|| self.leading.lock().is_quiescent).await;
+    }
+
+    async fn wait_while(&self, condition: impl Fn() -> bool) {
+        loop {
+            let woken = self.woken.notified();
+            if !condition() {
+                return;
+            }
+            woken.await;
         }
     }
 
     /// Forgets a leadership that has ended.
     pub(super) fn resign(&self) {
         *self.leading.lock() = Leading::default();
+        self.woken.notify_waiters();
+    }
+
+    /// Makes the next pulse pass all checks again. Call it after publishing the new role.
+    pub(super) fn record_role_change(&self) {
+        self.following.lock().accepted = None;
+    }
+
+    /// Ends a follower's quiescence once Raft has stopped, so that the member's periodic checks see the replica.
+    pub(super) fn record_stop(&self) {
+        *self.following.lock() = Following::default();
+        self.woken.notify_waiters();
+    }
+
+    /// Accepts a pulse that repeats the last one. This needs none of the replica's other memory, which is rarely in the
+    /// processor's cache. If it returns false, [`RaftGroup::accept_pulse`] decides.
+    pub fn accept_repeated_pulse(&self, leader: MemberId, group: &IdleGroup, now: Instant) -> bool {
+        let mut following = self.following.lock();
+        let is_repeated = following.last_pulse.is_some() && following.accepted == Some((leader, *group));
+        if is_repeated {
+            following.last_pulse = Some(now);
+        }
+        is_repeated
+    }
+
+    /// `None` once the pulses have been missing for an election timeout.
+    pub(super) fn since_pulse(&self) -> Option<Duration> {
+        self.following.lock().last_pulse.map(|time| time.elapsed())
+    }
+
+    /// Checks for late pulses in both directions, and calls `send` for each member that needs one from this replica.
+    /// The caller does this for every replica once per tick, which saves each of them a timer.
+    pub fn collect_pulses(&self, now: Instant, election: Duration, mut send: impl FnMut(MemberId, IdleGroup)) {
+        let is_late = |time: Instant| now.saturating_duration_since(time) > late_after(election);
+        if self.following.lock().last_pulse.is_some_and(is_late) {
+            self.pulse_is_late.notify_one();
+        }
+        let leading = self.leading.lock();
+        if !leading.is_quiescent {
+            return;
+        }
+        if leading.followers.iter().any(|follower| is_late(follower.acknowledged)) {
+            drop(leading);
+            return self.wake();
+        }
+        for follower in &leading.followers {
+            let group = IdleGroup { replica_id: follower.replica, term: leading.term.get(), index: leading.index };
+            send(follower.member, group);
+        }
     }
 
     /// Records that `member` accepted the pulse that was sent at `sent`.
@@ -113,10 +185,13 @@ impl Quiescence {
 }
 
 impl<H: ApplyHooks> RaftGroup<H> {
-    /// Whether this replica sends or gets pulses in place of heartbeats. A follower notices the end of that up to an
-    /// election timeout late.
+    pub(crate) fn quiescence(&self) -> Arc<Quiescence> {
+        self.quiescence.clone()
+    }
+
+    /// See [`Quiescence::is_quiescent`].
     pub(crate) fn is_quiescent(&self) -> bool {
-        self.quiescence.leading.lock().is_quiescent || self.quiescence.following.lock().last_pulse.is_some()
+        self.quiescence.is_quiescent()
     }
 
     /// Counts a tick of the leader of `term`. Returns true if the group has quiesced and needs no further ticks.
@@ -182,27 +257,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
         }
     }
 
-    /// Checks for late pulses in both directions, and calls `send` for each member that needs one from this replica.
-    /// The caller does this for every replica once per tick, which saves each of them a timer.
-    pub(crate) fn collect_pulses(&self, now: Instant, mut send: impl FnMut(MemberId, IdleGroup, &Arc<Quiescence>)) {
-        let is_late = |time: Instant| now.saturating_duration_since(time) > late_after(self.election);
-        if self.quiescence.following.lock().last_pulse.is_some_and(is_late) {
-            self.quiescence.pulse_is_late.notify_one();
-        }
-        let leading = self.quiescence.leading.lock();
-        if !leading.is_quiescent {
-            return;
-        }
-        if leading.followers.iter().any(|follower| is_late(follower.acknowledged)) {
-            drop(leading);
-            return self.quiescence.wake();
-        }
-        for follower in &leading.followers {
-            let group = IdleGroup { replica_id: follower.replica, term: leading.term.get(), index: leading.index };
-            send(follower.member, group, &self.quiescence);
-        }
-    }
-
     /// Handles a pulse from `leader`. Returns false if a heartbeat would tell this replica or that leader something new.
     pub(crate) fn accept_pulse(&self, leader: MemberId, group: &IdleGroup) -> bool {
         let role = self.role.borrow().clone();
@@ -211,17 +265,22 @@ impl<H: ApplyHooks> RaftGroup<H> {
         if !follows || self.leader_commit_index() != group.index || self.commit_index() != group.index {
             return false;
         }
-        self.contact.record();
         let mut following = self.quiescence.following.lock();
+        following.accepted = Some((leader, *group));
         if following.last_pulse.replace(Instant::now()).is_none() {
             self.raft.runtime_config().elect(false);
+        }
+        drop(following);
+        // The role may have changed, and cleared `accepted`, just before that was set.
+        if *self.role.borrow() != role {
+            self.quiescence.record_role_change();
         }
         true
     }
 
     /// Whether pulses show that the group has a leader. openraft would not know, and would support a challenger.
     pub(super) fn has_recent_pulse(&self) -> bool {
-        let received = self.quiescence.following.lock().last_pulse.map(|time| time.elapsed());
+        let received = self.quiescence.since_pulse();
         received.into_iter().chain(self.quiescence.since_quorum_ack()).any(|age| age < leader_lease(self.election))
     }
 
@@ -244,6 +303,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             if following.last_pulse == Some(last_pulse) {
                 following.last_pulse = None;
                 self.raft.runtime_config().elect(following.may_campaign);
+                self.quiescence.woken.notify_waiters();
             }
         }
     }
@@ -264,6 +324,23 @@ mod tests {
             quiescence.leading.lock().followers =
                 times.map(|acknowledged| Follower { member: MemberId::new(0), replica: 0, acknowledged }).collect();
             assert_eq!(quiescence.since_quorum_ack(), expected.map(Duration::from_secs), "{ages:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_unchanged_pulse_to_an_unchanged_replica_skips_the_checks() {
+        let leader = MemberId::new(1);
+        let group = IdleGroup { replica_id: 2, term: 3, index: 4 };
+        let now = Instant::now();
+        for change in [Quiescence::record_role_change, Quiescence::record_stop] {
+            let quiescence = Quiescence::default();
+            *quiescence.following.lock() =
+                Following { last_pulse: Some(now), accepted: Some((leader, group)), may_campaign: true };
+            assert!(quiescence.accept_repeated_pulse(leader, &group, now));
+            assert!(!quiescence.accept_repeated_pulse(MemberId::new(9), &group, now));
+            assert!(!quiescence.accept_repeated_pulse(leader, &IdleGroup { index: 5, ..group }, now));
+            change(&quiescence);
+            assert!(!quiescence.accept_repeated_pulse(leader, &group, now));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! [`Role`]: who leads a group, as published from openraft's metrics.
 
 use super::leader_contact::LeaderContact;
+use super::quiescence::Quiescence;
 use super::state_machine::{ApplyHooks, StateMachine};
 use super::types::Types;
 use openraft::metrics::RaftServerMetrics;
@@ -8,6 +9,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Raft, ServerState};
 use quorate_core::{GroupId, MemberId, Term};
+use std::sync::Arc;
 use tokio::sync::watch;
 use tracing::Instrument;
 
@@ -49,11 +51,13 @@ pub(super) fn watch_role<H: ApplyHooks>(
     group: GroupId,
     replica: u32,
     contact: LeaderContact,
+    quiescence: Arc<Quiescence>,
     leadership_ended: watch::Sender<()>,
 ) -> watch::Receiver<Role> {
     let metrics = raft.server_metrics();
     let (sender, receiver) = watch::channel(read_role(&metrics.borrow_watched(), replica));
-    tokio::spawn(RoleWatcher { metrics, sender, group, replica, contact, leadership_ended }.run().in_current_span());
+    let watcher = RoleWatcher { metrics, sender, group, replica, contact, quiescence, leadership_ended };
+    tokio::spawn(watcher.run().in_current_span());
     receiver
 }
 
@@ -64,6 +68,7 @@ struct RoleWatcher {
     group: GroupId,
     replica: u32,
     contact: LeaderContact,
+    quiescence: Arc<Quiescence>,
     leadership_ended: watch::Sender<()>,
 }
 
@@ -83,6 +88,7 @@ impl RoleWatcher {
                 *current = role;
                 changed
             });
+            self.quiescence.record_role_change();
             if self.metrics.changed().await.is_err() {
                 self.leadership_ended.send_replace(());
                 self.sender.send_modify(|role| {
@@ -90,7 +96,7 @@ impl RoleWatcher {
                     role.leader = None;
                     role.stopped = true;
                 });
-                return;
+                return self.quiescence.record_stop();
             }
         }
     }

@@ -70,6 +70,11 @@ pub(crate) trait ApplyHooks: Send + Sync + 'static {
     /// Waits until the write buffer has capacity. This is how the engine applies backpressure.
     fn wait_for_write_buffer(&self) -> impl Future<Output = ()> + Send;
 
+    /// Runs long work on the store, on a thread that may block.
+    fn run_bulk_work<T>(&self, work: impl FnOnce() -> T) -> T {
+        work()
+    }
+
     /// Reports that the state is corrupt or unreadable.
     fn fatal(&self, reason: &str);
 
@@ -161,7 +166,7 @@ impl<H: ApplyHooks> StateMachine<H> {
                 let mut commands = entry.batches.iter().flat_map(|batch| &batch.requests);
                 // Let Raft's tasks keep running, or deleting a million keys would cost the leader its leadership.
                 if commands.any(|request| may_take_long(&request.command)) {
-                    blocking(|| self.apply_commands(entry, applied, log_id, times))
+                    blocking(|| self.hooks.run_bulk_work(|| self.apply_commands(entry, applied, log_id, times)))
                 } else {
                     crate::env::large_values::run(data.0.len(), || self.apply_commands(entry, applied, log_id, times))
                 }

@@ -7,6 +7,7 @@
 mod observer;
 mod replica_steps;
 mod replicas;
+mod rest;
 mod voter_steps;
 mod voters;
 
@@ -18,6 +19,8 @@ use crate::{Autopilot, Error};
 use observer::Observer;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::Replica;
+use replica_steps::Outcome;
+use rest::Rest;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use voters::{Step, View};
@@ -29,13 +32,14 @@ pub(crate) struct Reconciler {
     dead_member_timeout: Duration,
     /// `None` unless this member leads.
     observer: Option<Observer>,
+    rest: Option<Rest>,
 }
 
 impl Reconciler {
     pub fn new(fleet: &Arc<Fleet>, autopilot: Option<Arc<Agent>>) -> Self {
         let dead_member_timeout =
             fleet.config.options.autopilot.as_ref().map_or(Autopilot::DEAD_MEMBER_TIMEOUT, |it| it.dead_member_timeout);
-        Self { fleet: Arc::downgrade(fleet), autopilot, dead_member_timeout, observer: None }
+        Self { fleet: Arc::downgrade(fleet), autopilot, dead_member_timeout, observer: None, rest: None }
     }
 
     /// Runs until the fleet is dropped.
@@ -61,10 +65,14 @@ impl Reconciler {
         let role = fleet.cluster().role();
         let leads = role.is_leader && fleet.cluster().has_leader();
         self.observer.take_if(|observer| !leads || observer.term != role.term);
+        if let Some(rest) = self.rest.take().filter(|_| self.observer.is_some()) {
+            self.rest = rest.skip_round(fleet)?;
+        }
         let catalog = fleet.catalog()?;
-        if !leads || (self.autopilot.is_none() && catalog.is_unused()) {
+        if !leads || self.rest.is_some() || (self.autopilot.is_none() && catalog.is_unused()) {
             return Ok(false);
         }
+        let rest = Rest::new(fleet, &catalog);
         // Until the first keyspace, members may run a version that has no reports.
         let needs_survey = catalog.keyspaces().len() > 0 || catalog.default_leader_zone().is_some();
         let mut survey = if needs_survey { fleet.survey(None).await? } else { Survey::default() };
@@ -82,7 +90,12 @@ impl Reconciler {
             }
         }
         // The survey may include a member that is now gone.
-        Ok(has_changed_members || replica_steps::run(fleet, &catalog, &survey, may_rebalance).await?)
+        if has_changed_members {
+            return Ok(true);
+        }
+        let outcome = replica_steps::run(fleet, &catalog, &survey, may_rebalance).await?;
+        self.rest = (outcome == Outcome::Settled && may_rebalance && observer.are_all_stable()).then_some(rest);
+        Ok(outcome == Outcome::Busy)
     }
 }
 

@@ -100,6 +100,10 @@ impl Observer {
         Ok(may_rebalance)
     }
 
+    pub fn are_all_stable(&self) -> bool {
+        self.members.values().all(|history| history.downtime.is_none() && history.caught_up_ticks >= STABLE_TICKS)
+    }
+
     /// How long a member may be down. A `successor` with its address and its name is the same machine with a new disk.
     fn time_to_death(&self, member: &Member, successor: Option<&Member>, tick: Duration) -> Option<Duration> {
         let is_same_machine = |successor: &Member| member.name.is_empty() || member.name == successor.name;

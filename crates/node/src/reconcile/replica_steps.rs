@@ -12,17 +12,27 @@ use quorate_proto::fleet_v1::{GroupAction, GroupChange, KeyspaceRecord};
 /// The most group changes in flight. Each has its own connection.
 const CHANGES_MAX: usize = 16;
 
-/// Takes the next step of every keyspace. `catalog` must be older than `survey`. Returns whether more will follow soon.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// No keyspace needs a step.
+    Settled,
+    /// More steps will follow soon.
+    Busy,
+    /// Every step has failed.
+    Blocked,
+}
+
+/// Takes the next step of every keyspace. `catalog` must be older than `survey`.
 pub(super) async fn run(
     fleet: &Fleet,
     catalog: &Catalog,
     survey: &Survey,
     rebalance: bool,
-) -> Result<bool, KeyspaceError> {
+) -> Result<Outcome, KeyspaceError> {
     let mut planner = Planner::new(catalog, survey);
     let steps = planner.steps(rebalance);
     if steps.is_empty() {
-        return Ok(planner.is_busy());
+        return Ok(if planner.is_busy() { Outcome::Busy } else { Outcome::Settled });
     }
     // A group that is newer than the catalog would seem to have stray replicas.
     fleet.cluster().linearize().await?;
@@ -34,7 +44,7 @@ pub(super) async fn run(
     if done.iter().any(|(_, step)| step.changes_record()) {
         record(fleet, catalog, &done).await?;
     }
-    Ok(!done.is_empty() || planner.is_busy())
+    Ok(if !done.is_empty() || planner.is_busy() { Outcome::Busy } else { Outcome::Blocked })
 }
 
 /// Has the keyspace's leader do its part of a step, if there is one. Returns `None` if that fails.

@@ -15,7 +15,6 @@ mod panic_guard;
 mod redb;
 #[cfg(feature = "sled")]
 mod sled;
-mod small_syncs;
 mod space;
 
 pub use self::encrypted::{EncryptedEngine, RowCipher};
@@ -26,7 +25,6 @@ pub use self::panic_guard::is_panic_guarded;
 pub use self::redb::RedbEngine;
 #[cfg(feature = "sled")]
 pub use self::sled::SledEngine;
-pub use self::small_syncs::with_small_syncs;
 pub use crate::deprecated::{Tell, is_shielded};
 
 use crate::EngineError;

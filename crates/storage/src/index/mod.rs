@@ -18,6 +18,7 @@ pub(crate) use pages::{Entry, NEWEST};
 pub(crate) use queue::KeyQueue;
 pub(crate) use tree::IndexTree;
 
+use crate::low_priority::yield_if_due;
 use dirty::RowState;
 use pages::{Order, Span};
 use parking_lot::RwLock;
@@ -236,6 +237,7 @@ impl KeyIndex {
                 // The start of a span is inclusive, and this gives the key's immediate successor.
                 last.push(0);
             }
+            yield_if_due();
             resume = Some(last);
             found_max = (found_max * 2).min(SCAN_KEYS_MAX);
         }
@@ -256,6 +258,7 @@ impl KeyIndex {
     /// Adds the records of one commit. Calls `replaced`, under the lock, with the previous metadata of each one's key.
     pub fn apply(&self, records: &[Record], mut replaced: impl FnMut(Option<KeyMeta>)) {
         for records in records.chunks(KEYS_PER_LOCK) {
+            yield_if_due();
             let mut tree = self.tree.write();
             records.iter().for_each(|record| replaced(tree.apply(record)));
         }
@@ -263,6 +266,7 @@ impl KeyIndex {
 
     /// Removes the versions of `key` that a compaction to `compacted` removes.
     pub fn prune(&self, key: &[u8], compacted: Revision) {
+        yield_if_due();
         self.tree.write().prune(key, compacted);
     }
 }
@@ -290,6 +294,7 @@ impl KeyIndex {
     pub fn take_dirty(&self, upto: Revision, keys_max: usize, with_unpruned: bool) -> (KeyQueue, Revision) {
         let mut keys = KeyQueue::default();
         loop {
+            yield_if_due();
             let before = keys.len();
             let mut bytes = 0;
             let dirty = &mut self.tree.write().dirty;
@@ -315,6 +320,7 @@ impl KeyIndex {
         mut visit: impl FnMut(&[u8], Option<RowUpdate<'_>>) -> ControlFlow<()>,
     ) {
         for keys in keys.chunks(KEYS_PER_LOCK) {
+            yield_if_due();
             let tree = self.tree.read();
             for key in keys {
                 let entry = tree.pages.get(key);
@@ -335,6 +341,7 @@ impl KeyIndex {
     /// row. `remaining` is the number of taken keys that are still to be written.
     pub fn mark_checkpointed(&self, written: &[(&[u8], bool)], revision: Revision, remaining: usize) {
         for chunk in written.chunks(KEYS_PER_LOCK) {
+            yield_if_due();
             let mut tree = self.tree.write();
             for &(key, has_row) in chunk {
                 tree.mark_checkpointed(key, has_row, revision);

@@ -4,6 +4,7 @@
 //! The queue stores only the bytes in which a key differs from the one before, in blocks that it frees as it drains.
 
 use super::encoding::{common_prefix_len, read_varint, write_varint};
+use crate::low_priority::yield_if_due;
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BinaryHeap, VecDeque};
@@ -108,6 +109,7 @@ impl KeyQueue {
             while bytes < SORT_RUN_BYTES
                 && let Some(key) = self.pop(|_, key| key.to_vec())
             {
+                yield_if_due();
                 bytes += size_of_val(&key) + key.len();
                 keys.push((rank(&key), key));
             }
@@ -120,6 +122,7 @@ impl KeyQueue {
         let mut heads: BinaryHeap<_> = runs.iter_mut().enumerate().filter_map(head).collect();
         let mut sorted = Self::default();
         while let Some(mut smallest) = heads.peek_mut() {
+            yield_if_due();
             let Reverse((rank, key, index)) = &mut *smallest;
             if sorted.is_empty() || sorted.last_pushed != *key {
                 sorted.push(*rank, key);

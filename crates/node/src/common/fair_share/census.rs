@@ -86,8 +86,8 @@ impl Census {
 
     fn divide(&self) {
         let busy = || self.meters.iter().filter(|meter| meter.is_busy());
-        let has_quiet = self.meters.iter().any(Meter::is_quiet);
-        let total = if has_quiet {
+        let quiet = self.meters.iter().filter(|meter| meter.is_quiet()).count();
+        let total = if quiet > 0 {
             Some(CONCURRENCY_PER_CORE.map(|per_core| per_core * self.cores))
         } else {
             (busy().count() > 1).then_some([self.cores.max(CONCURRENCY_MIN); 3])
@@ -97,8 +97,8 @@ impl Census {
             let Some(share) = meter.share.upgrade() else { continue };
             let concurrency =
                 total.filter(|_| meter.is_busy()).map(|lanes| lanes.map(|total| total * meter.weight / weights));
-            let delays_quiet_neighbour = has_quiet && meter.is_busy();
-            *share.standing.lock() = Standing { concurrency, delays_quiet_neighbour, load: meter.load };
+            let has_quiet_neighbour = quiet > usize::from(meter.is_quiet());
+            *share.standing.lock() = Standing { concurrency, has_quiet_neighbour, load: meter.load };
         }
     }
 }

@@ -52,7 +52,7 @@ pub(crate) struct Share {
 struct Standing {
     /// The average number of steps in progress that each lane allows. `None` for any number.
     concurrency: Option<[f64; 3]>,
-    delays_quiet_neighbour: bool,
+    has_quiet_neighbour: bool,
     /// The cost per second over the last minutes.
     load: f64,
 }
@@ -102,9 +102,9 @@ impl Share {
         self.standing().concurrency.is_some()
     }
 
-    /// Whether this keyspace is busy, and another is quiet.
-    pub fn delays_quiet_neighbour(&self) -> bool {
-        self.standing().delays_quiet_neighbour
+    /// Whether another keyspace is quiet. One request can cause much work, so this one need not be busy to delay it.
+    pub fn has_quiet_neighbour(&self) -> bool {
+        self.standing().has_quiet_neighbour
     }
 
     /// Waits until the next step may start. Hold the result until the step has ended. Cancel-safe.

@@ -90,3 +90,12 @@ async fn the_load_follows_minutes_and_not_bursts() {
     }
     assert_near(share.load() as f64, 1000.0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_keyspace_gives_way_to_a_quiet_one_but_that_not_to_itself() {
+    let idle = Share::new(2);
+    let quiet = idle.neighbour();
+    trickle(&quiet, Duration::from_millis(10)).await;
+    assert!(idle.has_quiet_neighbour());
+    assert!(!quiet.has_quiet_neighbour());
+}

@@ -40,9 +40,6 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(3600);
 /// hashed continuously.
 const IDLE_FACTOR: u32 = 20;
 
-/// The longest the leader waits before testing whether a check is due.
-const TICK: Duration = Duration::from_secs(1);
-
 /// When the leader compares all members.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Schedule {
@@ -78,10 +75,8 @@ impl CorruptionChecks {
     }
 
     pub(crate) async fn run(mut self) {
-        let intervals = [self.schedule.interval, self.schedule.compaction_interval];
-        let Some(shortest) = intervals.into_iter().filter(|interval| !interval.is_zero()).min() else { return };
-        loop {
-            tokio::time::sleep(shortest.min(TICK)).await;
+        while let Some(next) = self.next_due() {
+            tokio::time::sleep_until(next).await;
             let Some(group) = self.group.upgrade() else { return };
             let Some(revision) = self.due() else { continue };
             if !group.role().is_leader {
@@ -97,6 +92,14 @@ impl CorruptionChecks {
 
     fn idle_after(&mut self, took: Duration) {
         self.idle_until = Instant::now() + took * IDLE_FACTOR;
+    }
+
+    /// When [`Self::due`] next has something to decide. `None` if that is never.
+    fn next_due(&self) -> Option<Instant> {
+        let after = |last: Instant, interval: Duration| last.checked_add(interval).filter(|_| !interval.is_zero());
+        let compaction = after(self.last_compaction, self.schedule.compaction_interval);
+        let compaction = compaction.map(|due| due.max(self.idle_until));
+        after(self.last, self.schedule.interval).into_iter().chain(compaction).min()
     }
 
     /// The revision to check now, if any. Followers advance the schedule too, so a new leader has no backlog of checks.

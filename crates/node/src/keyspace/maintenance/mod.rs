@@ -17,7 +17,7 @@ pub(super) use write_back::WRITE_BACK_BYTES;
 use crate::common::DISK_FULL_BACKOFF;
 use crate::common::config::FsyncObserver;
 use crate::keyspace::{Group, GroupState};
-use crate::raft::TickGrid;
+use crate::raft::{ApplyHooks, Quiescence, TickGrid};
 use compactor::Compactor;
 use compressor::Compressor;
 use quorate_storage::StorageError;
@@ -35,9 +35,8 @@ const WRITE_BACK_DELAY: Duration = Duration::from_millis(50);
 /// How often maintenance runs when idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A quiescent replica runs only once in this many intervals, because asking the engine and the file system for their
-/// sizes would be most of its cost.
-const QUIESCENT_INTERVALS: u32 = 30;
+/// The same for a quiescent replica. Asking the engine and the file system for their sizes would be most of its cost.
+const QUIESCENT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maintenance intervals and limits.
 #[derive(Clone, Debug)]
@@ -59,6 +58,7 @@ pub(crate) struct MaintenanceOptions {
 pub(crate) struct Maintenance {
     group: Weak<Group>,
     state: Arc<GroupState>,
+    quiescence: Arc<Quiescence>,
     write_back: WriteBack,
     compactor: Compactor,
     compressor: Compressor,
@@ -83,6 +83,7 @@ impl Maintenance {
         Self {
             group: Arc::downgrade(group),
             state: group.state.clone(),
+            quiescence: group.raft.quiescence(),
             space: SpaceMonitor::new(group, wal.clone(), index_memory.share()),
             compactor: Compactor::new(group.state.store.clone(), &options, now),
             compressor: Compressor::new(group, wal),
@@ -141,16 +142,12 @@ impl Maintenance {
 
     /// Waits until the next step is due, if nothing is applied meanwhile.
     async fn sleep(&self) {
-        if self.grid_if_resting().is_none() {
-            return tokio::time::sleep(self.compactor.delay()).await;
-        }
-        for _ in 0..QUIESCENT_INTERVALS {
-            let Some(grid) = self.grid_if_resting() else { return };
-            tokio::time::sleep_until(grid.next_after(Instant::now())).await;
-        }
+        let Some(grid) = self.grid_if_resting() else { return tokio::time::sleep(self.compactor.delay()).await };
+        // A timeout is the normal case.
+        let _ = tokio::time::timeout_at(grid.next_after(Instant::now()), self.quiescence.wait_until_awake()).await;
     }
 
-    /// If this replica is quiescent and nothing waits for its maintenance, the instants at which to check that again.
+    /// If this replica is quiescent and nothing waits for its maintenance, the instants at which to run it anyway.
     /// Replicas share them, so that the thread wakes once for many.
     fn grid_if_resting(&self) -> Option<TickGrid> {
         let group = self.group.upgrade()?;
@@ -160,7 +157,7 @@ impl Maintenance {
             || self.space.is_low()
             || !self.state.store.alarms().is_empty()
             || group.log.last_pinning(self.wal_keep_bytes).is_some();
-        (!is_needed).then_some(TickGrid { period: IDLE_INTERVAL, ..grid })
+        (!is_needed).then_some(TickGrid { period: QUIESCENT_INTERVAL, ..grid })
     }
 
     async fn step(&mut self) -> Result<(), StorageError> {
@@ -185,7 +182,7 @@ impl Maintenance {
     }
 
     fn compact(&mut self) -> Result<(), StorageError> {
-        self.compactor.run(&mut self.space, &mut self.write_back, &self.compressor)
+        self.state.run_bulk_work(|| self.compactor.run(&mut self.space, &mut self.write_back, &self.compressor))
     }
 
     /// Purges without a flush being due, because other groups make the WAL grow while this one is idle.

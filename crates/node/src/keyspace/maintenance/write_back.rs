@@ -3,10 +3,8 @@
 use super::MaintenanceOptions;
 use super::space_monitor::SpaceMonitor;
 use crate::common::config::FsyncObserver;
-use crate::common::fair_share::STEP_BYTES;
 use crate::keyspace::GroupState;
-use crate::raft::last_of;
-use quorate_storage::engine::with_small_syncs;
+use crate::raft::{ApplyHooks, last_of};
 use quorate_storage::{Progress, StorageError, Store};
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +92,7 @@ impl WriteBack {
             return Ok(());
         }
         loop {
-            let report = self.share_disk(|| self.store.write_back(WRITE_BACK_BYTES))?;
+            let report = self.state.run_bulk_work(|| self.store.write_back(WRITE_BACK_BYTES))?;
             // Update the quota now. Otherwise these bytes would go uncounted until the next check, which may wait for a
             // flush.
             space.update_engine_bytes()?;
@@ -122,20 +120,11 @@ impl WriteBack {
             return Ok(false);
         }
         for _ in 0..CHECKPOINT_STEPS_MAX {
-            if self.store.checkpoint_step(CHECKPOINT_KEYS)? == Progress::Idle {
+            if self.state.run_bulk_work(|| self.store.checkpoint_step(CHECKPOINT_KEYS))? == Progress::Idle {
                 break;
             }
         }
         Ok(true)
-    }
-
-    /// Runs a write to the engine. A quiet keyspace's WAL fsyncs queue behind its fsyncs, so beside one those are small,
-    /// unless that is too slow: a full buffer holds up committed entries.
-    fn share_disk<T>(&self, write: impl FnOnce() -> T) -> T {
-        let yields = self.unflushed_bytes + self.store.write_buffer_bytes() > STEP_BYTES
-            && !self.store.write_buffer_is_full()
-            && self.state.share.delays_quiet_neighbour();
-        if yields { with_small_syncs(write) } else { write() }
     }
 
     fn flush_is_due(&self, space: &SpaceMonitor) -> bool {
@@ -152,7 +141,7 @@ impl WriteBack {
     /// Returns the log index up to which everything is durable in the engine.
     pub(super) fn flush(&mut self) -> Result<u64, StorageError> {
         let began = Instant::now();
-        let durable = self.share_disk(|| self.store.flush())?;
+        let durable = self.state.run_bulk_work(|| self.store.flush())?;
         self.last_flush = Instant::now();
         if let Some(FsyncObserver(observe)) = &self.options.flush_observer {
             observe(self.last_flush - began);

@@ -1,6 +1,6 @@
 //! Idle keyspaces stop their heartbeats, and still notice every failure as soon as they would with them.
 
-use super::scripted::{assert_value, put, start};
+use super::scripted::{assert_value, holders, put, start};
 use super::settings;
 use crate::scenarios::cluster::LINK_DELAY_MS;
 use crate::scenarios::fleet::Fleet;
@@ -142,4 +142,19 @@ fn leadership_moves_without_waiting_for_an_election_timeout() {
     let began = idle.fleet.cluster.now;
     idle.fleet.cluster.call(idle.leader, move |_| async move { leader.move_leader(transferee).await }).unwrap();
     assert!(idle.fleet.cluster.now - began < idle.election / 5);
+}
+
+#[test]
+fn a_resting_reconciler_acts_at_once_on_a_change_to_the_catalog() {
+    let mut fleet = start("abc", 3, |_| {});
+    // Enough for the reconciler to skip four rounds out of five.
+    (0..40).for_each(|number| fleet.create_keyspace(&format!("k{number}"), settings(1, "")));
+    fleet.wait_healthy();
+    for replicas in [2, 3] {
+        fleet.run_for(Duration::from_secs(6 + replicas as u64));
+        let update = move |node: Node| async move { node.update_keyspace("k0", settings(replicas, "")).await };
+        fleet.cluster.call(0, update).unwrap();
+        fleet.run_for(Duration::from_millis(1500));
+        assert_eq!(holders(&fleet, "k0").len(), replicas);
+    }
 }

@@ -69,6 +69,8 @@ fn idle_keyspaces_do_not_make_the_log_grow() {
     fleet.wait_healthy();
     put(&mut fleet, "idle", "kept");
     put(&mut fleet, DEFAULT_KEYSPACE, "kept too");
+    // Long enough to quiesce.
+    fleet.run_for(Duration::from_secs(8));
     // Fills 30 segments.
     for _ in 0..120 {
         put(&mut fleet, "busy", &incompressible(SEGMENT_BYTES as usize / 4));

@@ -4,7 +4,7 @@
 //! the WAL's fsync, which clients wait for, would be stuck behind it for hundreds of milliseconds. Each part is
 //! synced in the background while the next one is written, so that the disk and the processor work at the same time.
 
-use crate::engine::small_syncs::SYNC_BYTES_MAX;
+use crate::low_priority::{sync_bytes_max, yield_if_due};
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{BackendError, Builder, Database, DatabaseError, StorageBackend};
@@ -45,7 +45,7 @@ pub(super) fn open_in(builder: &Builder, file: File) -> Result<Database, Databas
 
 /// Runs a write transaction, with an fsync for every `sync_bytes` at most.
 pub(super) fn write<T>(sync_bytes: usize, transaction: impl FnOnce() -> T) -> T {
-    UNSYNCED_BYTES_MAX.set(sync_bytes.min(SYNC_BYTES_MAX.get()));
+    UNSYNCED_BYTES_MAX.set(sync_bytes.min(sync_bytes_max()));
     let result = transaction();
     UNSYNCED_BYTES_MAX.set(usize::MAX);
     result
@@ -101,6 +101,7 @@ impl<B: StorageBackend> StorageBackend for PacedFile<B> {
         if self.unsynced_bytes.load(Relaxed) >= UNSYNCED_BYTES_MAX.get() {
             self.sync_in_background()?;
         }
+        yield_if_due();
         self.unsynced_bytes.fetch_add(data.len(), Relaxed);
         self.file.write(offset, data)
     }
@@ -157,7 +158,7 @@ impl<B: StorageBackend> StorageBackend for PacedFile<B> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::small_syncs::{SMALL_SYNC_BYTES, with_small_syncs};
+    use crate::low_priority::{SMALL_SYNC_BYTES, with_low_priority};
 
     /// Counts fsyncs, and fails the third.
     #[derive(Debug, Default)]
@@ -208,7 +209,7 @@ mod tests {
             file.syncs.lock().wait().unwrap();
             file.file.0.swap(0, Relaxed)
         };
-        assert_eq!(with_small_syncs(write_three_parts), 2);
+        assert_eq!(with_low_priority(write_three_parts), 2);
         assert_eq!(write_three_parts(), 0);
     }
 }

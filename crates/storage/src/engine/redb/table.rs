@@ -6,6 +6,7 @@
 //! the row's key followed by the complement of the number of bytes after that part, as u32 BE.
 
 use crate::keys::{RECORD_KEY_BYTES, is_record};
+use crate::low_priority::yield_if_due;
 use bytes::Bytes;
 use redb::{CursorError, Database, Durability, ReadableTable, StorageError, Table, TableDefinition};
 use std::iter::Peekable;
@@ -130,7 +131,7 @@ pub(super) fn apply<'a>(
         let mut table = write.open_table(ROWS)?;
         let mut bytes_table = write.open_table(BYTES)?;
         let mut bytes = bytes_table.get(())?.map_or(0, |bytes| bytes.value());
-        let mut operations = operations.peekable();
+        let mut operations = operations.inspect(|_| yield_if_due()).peekable();
         // After an overwrite, the following rows probably exist too, so skip the cursor.
         let mut expects_new = true;
         loop {
