@@ -12,31 +12,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 fn start(config: Config, archive_log_bytes: u64, base_interval: Duration) -> (Cluster, Arc<Bucket>) {
-    let mut cluster = Cluster::new(1, config, 1);
-    let bucket = Bucket::new(Random::new(1));
-    let location = bucket.connect(0);
-    let mut options = BackupOptions::new(location.url().clone());
-    options.base_interval = base_interval;
-    cluster.machines[0].backup = Some((location, options));
-    cluster.machines[0].options.archive_log_bytes = archive_log_bytes;
-    cluster.boot(0);
-    cluster.wait_ready(0);
+    let (mut cluster, bucket) = start_members(1, config, archive_log_bytes, |it| it.base_interval = base_interval);
     cluster.run_for(SETTLE);
     (cluster, bucket)
 }
 
-fn start_three(configure: impl Fn(&mut BackupOptions)) -> (Cluster, Arc<Bucket>) {
-    let mut cluster = Cluster::new(3, config(), 1);
+fn start_members(
+    size: usize,
+    config: Config,
+    archive_log_bytes: u64,
+    configure: impl Fn(&mut BackupOptions),
+) -> (Cluster, Arc<Bucket>) {
+    let mut cluster = Cluster::new(size, config, 1);
     let bucket = Bucket::new(Random::new(1));
-    for member in 0..3 {
+    for member in 0..size {
         let location = bucket.connect(member);
         let mut options = BackupOptions::new(location.url().clone());
         configure(&mut options);
         cluster.machines[member].backup = Some((location, options));
-        cluster.machines[member].options.archive_log_bytes = 1 << 20;
+        cluster.machines[member].options.archive_log_bytes = archive_log_bytes;
         cluster.boot(member);
     }
-    (0..3).for_each(|member| cluster.wait_ready(member));
+    (0..size).for_each(|member| cluster.wait_ready(member));
     (cluster, bucket)
 }
 
@@ -93,7 +90,7 @@ fn an_idle_keyspace_gets_a_base_after_its_whole_log_was_purged() {
 
 #[test]
 fn a_deposed_leader_does_not_publish_a_base_whose_log_has_expired() {
-    let (mut cluster, bucket) = start_three(|options| {
+    let (mut cluster, bucket) = start_members(3, config(), 1 << 20, |options| {
         options.base_interval = Duration::from_secs(1);
         options.retention = Duration::from_millis(1);
     });
@@ -125,7 +122,7 @@ fn a_deposed_leader_does_not_publish_a_base_whose_log_has_expired() {
 
 #[test]
 fn a_member_that_missed_a_deletion_neither_damages_the_archive_nor_revives_the_keyspace() {
-    let (mut cluster, bucket) = start_three(|_| {});
+    let (mut cluster, bucket) = start_members(3, config(), 1 << 20, |_| {});
     // Each member gets the only replica of one.
     let names = ["a", "b", "c"];
     cluster.run_for(SETTLE);
@@ -134,12 +131,9 @@ fn a_member_that_missed_a_deletion_neither_damages_the_archive_nor_revives_the_k
         cluster.call(0, move |node| async move { create_keyspace(&node, name).await });
     }
     cluster.run_for(SETTLE);
-    let leader = (0..3).find(|member| cluster.handles[*member].node().unwrap().leads()).unwrap();
+    let leader = cluster.leader();
     let stale = (leader + 1) % 3;
-    for other in 0..3 {
-        cluster.network.set_link(stale, other, |link| link.blocked = true);
-        cluster.network.set_link(other, stale, |link| link.blocked = true);
-    }
+    cluster.set_isolated(stale, true);
     for name in names {
         cluster.call(leader, move |node| async move { node.delete_keyspace(name).await }).unwrap();
     }
