@@ -75,7 +75,7 @@ impl CorruptionChecks {
     }
 
     pub(crate) async fn run(mut self) {
-        while let Some(next) = self.next_due() {
+        while let Some(next) = self.deadlines().into_iter().flatten().min() {
             tokio::time::sleep_until(next).await;
             let Some(group) = self.group.upgrade() else { return };
             let Some(revision) = self.due() else { continue };
@@ -94,23 +94,22 @@ impl CorruptionChecks {
         self.idle_until = Instant::now() + took * IDLE_FACTOR;
     }
 
-    /// When [`Self::due`] next has something to decide. `None` if that is never.
-    fn next_due(&self) -> Option<Instant> {
+    /// When the periodic check is due, and when to look for a new compaction. `None` for never.
+    fn deadlines(&self) -> [Option<Instant>; 2] {
         let after = |last: Instant, interval: Duration| last.checked_add(interval).filter(|_| !interval.is_zero());
         let compaction = after(self.last_compaction, self.schedule.compaction_interval);
-        let compaction = compaction.map(|due| due.max(self.idle_until));
-        after(self.last, self.schedule.interval).into_iter().chain(compaction).min()
+        [after(self.last, self.schedule.interval), compaction.map(|due| due.max(self.idle_until))]
     }
 
     /// The revision to check now, if any. Followers advance the schedule too, so a new leader has no backlog of checks.
     fn due(&mut self) -> Option<Revision> {
         let store = self.hashing.store();
-        let is_due = |last: Instant, interval: Duration| !interval.is_zero() && last.elapsed() >= interval;
-        if is_due(self.last, self.schedule.interval) {
+        let [is_periodic_due, is_compaction_due] = self.deadlines().map(|at| at.is_some_and(|at| at <= Instant::now()));
+        if is_periodic_due {
             self.last = Instant::now();
             return Some(store.revision());
         }
-        if is_due(self.last_compaction, self.schedule.compaction_interval) && Instant::now() >= self.idle_until {
+        if is_compaction_due {
             self.last_compaction = Instant::now();
             let compacted = store.compacted();
             if compacted > self.compared {
