@@ -1,6 +1,6 @@
 //! Lets a caller trade the speed of its bulk work for the latency of others on the same cores and disk.
 //!
-//! A request wakes about a dozen threads in turn, and each can wait for the whole time slice of a busy one. Bulk work
+//! A request wakes several threads in turn, and each can wait for the whole time slice of a busy one. Bulk work
 //! therefore offers its core to them far more often than the kernel would take it. A lower thread priority would not do:
 //! an unprivileged thread cannot raise it again, and could starve while it holds the store's locks.
 

@@ -1,7 +1,7 @@
 //! Spaces the rounds while there is nothing to do, because a survey costs time for every replica in the cluster.
 //!
-//! A change to the catalog or the membership, or a member that stops responding, ends the rest at once. Only what a
-//! survey alone can show, such as one failed replica, is acted on later. Health checks make their own survey.
+//! A change to the catalog or the membership, or a member that stops responding, ends the rest at once. Anything else,
+//! such as one failed replica or an alarm, is acted on later. Health checks make their own survey.
 
 use crate::Error;
 use crate::cluster::catalog::Catalog;
