@@ -1,7 +1,7 @@
 //! Spaces the rounds while there is nothing to do, because a survey costs time for every replica in the cluster.
 //!
-//! A change to the catalog or the membership, or a member that stops responding, ends the rest at once. Anything else,
-//! such as one failed replica or an alarm, is acted on later. Health checks make their own survey.
+//! A change to the catalog or the membership, an alarm in the default keyspace, or a member that stops responding ends
+//! the rest at once. Anything else, such as one failed replica, is acted on later. Health checks make their own survey.
 
 use crate::Error;
 use crate::cluster::catalog::Catalog;
@@ -37,6 +37,7 @@ impl Rest {
         let is_active = membership::active(cluster, &fleet.config);
         let is_unchanged = Arc::ptr_eq(&self.catalog, &fleet.catalog()?)
             && self.membership == cluster.state.store.membership()
+            && cluster.state.store.alarms().is_empty()
             && membership::raft_members(cluster)?.iter().all(|member| is_active(member.id));
         Ok(is_unchanged.then_some(Self { rounds_left, ..self }))
     }

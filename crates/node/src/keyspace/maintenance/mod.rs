@@ -36,7 +36,8 @@ const WRITE_BACK_DELAY: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The same for a quiescent replica. Asking the engine and the file system for their sizes would be most of its cost.
-const QUIESCENT_INTERVAL: Duration = Duration::from_secs(60);
+/// Health must report a deleted engine file within 30 seconds, and this is when a replica notices one.
+const QUIESCENT_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Maintenance intervals and limits.
 #[derive(Clone, Debug)]
