@@ -110,6 +110,11 @@ impl ArchiveSource {
         self.group().peers().compression().is_on()
     }
 
+    /// Whether the keyspace has been idle for some seconds. A write or an election ends that.
+    pub fn is_quiescent(&self) -> bool {
+        self.group().raft.is_quiescent()
+    }
+
     /// The ID of that keyspace.
     pub fn keyspace_id(&self) -> GroupId {
         self.group().state.group

@@ -308,7 +308,7 @@ impl Node {
         self.fleet().failures()
     }
 
-    /// Changes whenever [`Node::local_replicas`] or their settings have.
+    /// Changes whenever [`Node::local_replicas`], their settings or the catalog have.
     #[doc(hidden)]
     pub fn watch_local_replicas(&self) -> tokio::sync::watch::Receiver<()> {
         self.fleet().watch_changes()

@@ -94,7 +94,9 @@ impl Host {
         }
         self.free_old_segments(fleet).await;
         let catalog = fleet.catalog()?;
-        if self.matched.ptr_eq(&Arc::downgrade(&catalog)) && self.next_start.is_empty() {
+        if !self.matched.ptr_eq(&Arc::downgrade(&catalog)) {
+            fleet.changes.send_replace(());
+        } else if self.next_start.is_empty() {
             return Ok(());
         }
         // Existing replicas start without a quorum of the default keyspace.

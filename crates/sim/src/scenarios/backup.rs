@@ -89,6 +89,44 @@ fn an_idle_keyspace_gets_a_base_after_its_whole_log_was_purged() {
 }
 
 #[test]
+fn a_quiescent_keyspace_gets_its_periodic_base() {
+    let base_interval = Duration::from_secs(4);
+    let (mut cluster, bucket) = start(config(), 1 << 20, base_interval);
+    cluster.call(0, |node| async move { create_keyspace(&node, "a").await });
+    cluster.run_for(SETTLE);
+    cluster.call(0, |node| async move { node.in_keyspace("a").unwrap().keyspace().put("k", "v").await.unwrap() });
+    let source = cluster.handles[0].replica("a").unwrap().archive_source().unwrap();
+    cluster.run_until("the quiescence", |_| source.is_quiescent());
+
+    // Scripts run with the real wall clock.
+    std::thread::sleep(base_interval);
+    cluster.run_for(SETTLE * 2);
+    let timeline = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines().remove(0);
+    assert!(timeline.keyspaces[0].windows[0].bases >= 2, "{:?}", timeline.keyspaces);
+}
+
+#[test]
+fn a_member_that_starts_without_the_archive_reports_a_failing_backup() {
+    let (mut cluster, _bucket) = start_members(3, config(), 1 << 20, |_| {});
+    cluster.run_for(SETTLE);
+    // Each member gets the only replica of one.
+    for name in ["a", "b", "c"] {
+        cluster.call(0, move |node| async move { create_keyspace(&node, name).await });
+    }
+    cluster.run_for(SETTLE);
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    cluster.machines[follower].kill();
+    cluster.machines[follower].backup.as_mut().unwrap().0 = Bucket::new(Random::new(2)).connect(follower);
+    cluster.boot(follower);
+    cluster.run_for(Duration::from_secs(20));
+
+    let keyspaces = cluster.call(leader, |node| async move { node.keyspaces().await.unwrap() });
+    let backups = keyspaces.iter().flat_map(|keyspace| &keyspace.backups);
+    assert_eq!(backups.filter(|it| it.error.contains("has no backup of this cluster")).count(), 1, "{keyspaces:?}");
+}
+
+#[test]
 fn a_deposed_leader_does_not_publish_a_base_whose_log_has_expired() {
     let (mut cluster, bucket) = start_members(3, config(), 1 << 20, |options| {
         options.base_interval = Duration::from_secs(1);

@@ -32,6 +32,8 @@ const QUIET_HEAD_INTERVAL: Duration = Duration::from_secs(30);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a new leader whose log starts after the head waits for its predecessor's last head before it accepts a gap.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// For how many rounds the archive may lack a timeline before that is an error. A new cluster has yet to begin one.
+const TIMELINE_ROUNDS_MAX: u32 = 10;
 
 pub(super) struct Leader<'a> {
     replicas: Arc<Replicas<'a>>,
@@ -40,6 +42,7 @@ pub(super) struct Leader<'a> {
     /// The timelines that the archive had when this member last looked for its own.
     timelines: Vec<TimelineId>,
     timeline_checked: Option<Instant>,
+    rounds_without_timeline: u32,
 }
 
 /// What belongs to one timeline.
@@ -65,7 +68,7 @@ fn has_passed(interval: Duration, since: Option<Instant>) -> bool {
 
 impl<'a> Leader<'a> {
     pub(super) fn new(replicas: Arc<Replicas<'a>>) -> Self {
-        Self { replicas, session: None, timelines: Vec::new(), timeline_checked: None }
+        Self { replicas, session: None, timelines: Vec::new(), timeline_checked: None, rounds_without_timeline: 0 }
     }
 
     /// Uploads at most one segment for each keyspace. Returns whether that was all, or the error, which it has
@@ -89,10 +92,20 @@ impl<'a> Leader<'a> {
             self.find_timeline(streams).await?;
         }
         let replicas = &*self.replicas;
-        let Some(session) = &mut self.session else { return Ok(true) };
+        let Some(session) = &mut self.session else {
+            self.rounds_without_timeline += 1;
+            if self.rounds_without_timeline <= TIMELINE_ROUNDS_MAX {
+                return Ok(true);
+            }
+            // A directory that is not mounted lists as empty, without an error.
+            return Err(BackupError::Missing(format!(
+                "{} has no backup of this cluster; check that every member reaches the same store there",
+                replicas.context.location.url()
+            )));
+        };
         let new_leaders: Vec<_> = streams.iter().filter(|stream| stream.leads() && stream.tail().is_none()).collect();
-        let holds_log = streams.iter().any(|stream| stream.tail().is_none() && !session.is_released(stream));
-        if !new_leaders.is_empty() || holds_log && has_passed(REFRESH_INTERVAL, session.heads_read) {
+        let holds_log = || streams.iter().any(|stream| stream.tail().is_none() && !session.is_released(stream));
+        if !new_leaders.is_empty() || has_passed(REFRESH_INTERVAL, session.heads_read) && holds_log() {
             session.read_heads(replicas, streams).await?;
         }
         let checked = encryption::check_bases(replicas.context, session.known.values().flat_map(|mark| &mark.base));

@@ -29,6 +29,10 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 /// How often to look for new replicas, unarchived writes and bases that are due. None of that needs a request.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// One poll in this many includes the replicas that [rest](Stream::rests). Polling hundreds of them each time would be
+/// much of an idle member's CPU time.
+const RESTING_POLLS: u32 = 20;
+
 /// The most bases that a member uploads at once. Each buffers one part of its upload.
 const BASES_MAX: usize = 4;
 
@@ -70,6 +74,8 @@ struct Stream {
     base_attempts: Mutex<BaseAttempts>,
     /// Whether the replica has stopped, or the backup no longer covers it.
     has_ended: AtomicBool,
+    /// Whether the last look found a lag, an error or a base that is due.
+    has_work: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
@@ -110,13 +116,20 @@ impl<'a> KeyspaceArchiver<'a> {
         let upload_bases = async {
             loop {
                 sleep(POLL_INTERVAL).await;
-                replicas.upload_bases().await;
+                replicas.upload_bases(replicas.active_streams()).await;
             }
         };
         // Runs beside the uploads, so that the lag grows while one hangs.
         let observe = async {
+            let mut changes = replicas.context.node.watch_local_replicas();
+            let mut poll = 0;
             loop {
-                replicas.observe();
+                if changes.borrow_and_update().has_changed() || poll == 0 {
+                    replicas.observe_all();
+                } else {
+                    replicas.active_streams().iter().for_each(|stream| replicas.observe(stream));
+                }
+                poll = (poll + 1) % RESTING_POLLS;
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -129,9 +142,9 @@ impl<'a> KeyspaceArchiver<'a> {
 
     /// Uploads what is left, including the first base of a keyspace that is only seconds old.
     pub(super) async fn flush(&mut self) -> std::result::Result<(), String> {
-        self.replicas.observe();
+        self.replicas.observe_all();
         while !self.leader.round(true).await? {}
-        if self.replicas.upload_bases().await {
+        if self.replicas.upload_bases(self.replicas.streams()).await {
             self.leader.round(true).await?;
         }
         Ok(())
@@ -143,8 +156,12 @@ impl Replicas<'_> {
         self.streams.lock().values().cloned().collect()
     }
 
+    fn active_streams(&self) -> Vec<Arc<Stream>> {
+        self.streams.lock().values().filter(|stream| !stream.rests()).cloned().collect()
+    }
+
     /// Follows the replicas that start and stop, and publishes the status of each.
-    fn observe(&self) {
+    fn observe_all(&self) {
         let sources = match self.context.source.named_keyspaces() {
             Ok(sources) => sources,
             Err(error) => return self.log.log_failure(&error.into()),
@@ -161,9 +178,10 @@ impl Replicas<'_> {
                     tail: Mutex::default(),
                     base_attempts: Mutex::default(),
                     has_ended: AtomicBool::new(false),
+                    has_work: AtomicBool::new(true),
                 })
             });
-            stream.observe();
+            self.observe(&stream);
             streams.insert(id, stream);
         }
         before.values().for_each(|stream| stream.has_ended.store(true, Ordering::Relaxed));
@@ -172,9 +190,25 @@ impl Replicas<'_> {
         self.context.status.set_keyspaces(statuses.collect());
     }
 
-    /// Uploads the bases that are due, and returns whether there were any.
-    async fn upload_bases(&self) -> bool {
-        let mut due: Vec<_> = self.streams().into_iter().filter_map(|stream| self.base_due(stream)).collect();
+    /// Publishes the status of one replica, and decides whether it may rest.
+    fn observe(&self, stream: &Arc<Stream>) {
+        let Context { source, status, .. } = &stream.context;
+        if !stream.leads() && stream.tail().is_none() {
+            stream.has_work.store(false, Ordering::Relaxed);
+            return status.end();
+        }
+        status.begin();
+        status.applied(source.next_index());
+        let is_base_due = self.base_due(stream.clone()).is_some();
+        let current = status.get();
+        let is_behind = status.archived_index() < source.next_index() || !current.lag.is_zero();
+        stream.has_work.store(is_base_due || is_behind || current.error.is_some(), Ordering::Relaxed);
+        source.report(current.lag, current.last_gap, current.error);
+    }
+
+    /// Uploads the bases that are due among `streams`, and returns whether there were any.
+    async fn upload_bases(&self, streams: Vec<Arc<Stream>>) -> bool {
+        let mut due: Vec<_> = streams.into_iter().filter_map(|stream| self.base_due(stream)).collect();
         // A keyspace that cannot be restored at all comes first. The periodic bases of the others take turns with it.
         due.sort_by_key(|(_, _, kind)| *kind == BaseKind::Periodic);
         let urgent = due.iter().filter(|(_, _, kind)| *kind != BaseKind::Periodic).count();
@@ -236,14 +270,8 @@ impl Stream {
         self.context.node.leads() && self.context.node.has_leader()
     }
 
-    fn observe(&self) {
-        let Context { source, status, .. } = &self.context;
-        if !self.leads() && self.tail().is_none() {
-            return status.end();
-        }
-        status.begin();
-        status.applied(source.next_index());
-        let current = status.get();
-        source.report(current.lag, current.last_gap, current.error);
+    /// Whether the replica is idle and its backup was complete at the last look. A write or an election wakes it.
+    fn rests(&self) -> bool {
+        !self.has_work.load(Ordering::Relaxed) && self.context.source.is_quiescent()
     }
 }
