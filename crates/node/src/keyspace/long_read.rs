@@ -107,7 +107,7 @@ pub(crate) async fn range(
             let mut parts = FuturesOrdered::new();
             loop {
                 while parts.len() < PARTS_IN_FLIGHT_MAX
-                    && !share.is_paced()
+                    && !share.needs_small_steps()
                     && let Some(revs) = cursor.skip_records(view, KEYS_PER_PART)
                 {
                     let view = view.clone();
@@ -241,7 +241,7 @@ fn try_step<T>(
     read: &impl Fn(&BoundedView<'_>) -> Result<T, Error>,
     source: Source,
 ) -> (Option<Result<T, Error>>, bool) {
-    let bytes_max = if share.is_paced() { STEP_BYTES } else { BYTES_PER_STEP };
+    let bytes_max = if share.needs_small_steps() { STEP_BYTES } else { BYTES_PER_STEP };
     let spent = Cell::new((0, 0));
     let spend = |keys: usize, bytes: usize| {
         let (all_keys, all_bytes) = spent.get();

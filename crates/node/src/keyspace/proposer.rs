@@ -86,7 +86,7 @@ impl Proposer {
             }
             // Commands accumulate while all slots are taken, which is what forms batches.
             let slot = pipeline.acquire(|| self.raft.transit_time()).await;
-            next.bytes_max = if self.state.share.is_paced() { STEP_BYTES } else { ENTRY_BYTES_MAX };
+            next.bytes_max = if self.state.share.needs_small_steps() { STEP_BYTES } else { ENTRY_BYTES_MAX };
             self.collect(&mut dequeued, &mut next, own_first);
             own_first = !own_first;
             let turn = self.wait_for_turn(&next).await;

@@ -97,7 +97,14 @@ impl Share {
         self.cost_bytes.fetch_add(cost_bytes as u64, Relaxed);
     }
 
-    /// Whether bulk work must now be done in steps of [`STEP_BYTES`], each in its [turn](Self::turn).
+    /// Whether bulk work must now be done in steps of [`STEP_BYTES`]. That starts before the pacing does: a flood counts
+    /// as one only once its first steps are done, and a quiet neighbour would wait behind those.
+    pub fn needs_small_steps(&self) -> bool {
+        let standing = self.standing();
+        standing.concurrency.is_some() || standing.has_quiet_neighbour
+    }
+
+    /// Whether each step of bulk work must now wait for its [turn](Self::turn).
     pub fn is_paced(&self) -> bool {
         self.standing().concurrency.is_some()
     }

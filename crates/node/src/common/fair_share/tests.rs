@@ -53,6 +53,17 @@ async fn a_flood_is_paced_only_while_a_neighbour_has_clients() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_steps_of_a_flood_are_small_beside_a_quiet_neighbour() {
+    let idle = Share::new(2);
+    let neighbour = idle.neighbour();
+    trickle(&neighbour, Duration::from_millis(10)).await;
+    assert!(idle.needs_small_steps() && !idle.is_paced());
+    assert!(!neighbour.needs_small_steps());
+    sleep(LENGTH).await;
+    assert!(!idle.needs_small_steps());
+}
+
+#[tokio::test(start_paused = true)]
 async fn busy_keyspaces_share_by_weight() {
     let light = Share::new(2);
     let heavy = light.neighbour();
