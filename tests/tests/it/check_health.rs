@@ -97,6 +97,19 @@ async fn the_status_follows_the_loss_and_return_of_a_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_endpoint_of_another_cluster_is_reported_and_does_not_hide_a_lost_quorum() {
+    let Some(mut cluster) = start(ClusterSpec::new(2)).await else { return };
+    let Some(other) = start(ClusterSpec::new(1)).await else { return };
+    let checker = Checker::new(&[cluster.endpoints(), other.endpoints()].concat());
+    let finding = format!("{} belongs to another cluster", other.endpoint(0));
+    checker.wait_for(&[], WARNING, &finding);
+    checker.wait_for(&["--cluster"], WARNING, &finding);
+
+    cluster.kill9(1);
+    checker.wait_for(&["--command-timeout=2s"], CRITICAL, "no quorum: 1 of 2 voters up");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_filling_quota_warns_before_the_alarm() {
     let Some(cluster) = start(ClusterSpec::new(1).flag("--quota-backend-bytes=1000000")).await else { return };
     let checker = Checker::new(&cluster.endpoints());

@@ -287,6 +287,12 @@ impl Evaluator<'_> {
     }
 
     fn endpoints(&mut self) {
+        for url in &self.observation.foreign_endpoints {
+            let message = format!("endpoint {url} belongs to another cluster");
+            let remedy = "Keep clients away from it, because it has other data. Check the address, and that \
+                          member's data directory and cluster token";
+            self.add(Severity::Warning, Check::Endpoint, message, remedy);
+        }
         for (url, error) in &self.observation.failed_endpoints {
             let message = format!("endpoint {url} does not respond: {error}");
             let remedy = "Unless the member is starting or catching up, check the address, its client \

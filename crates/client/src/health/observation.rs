@@ -18,6 +18,8 @@ pub struct Observation {
     pub members: Vec<MemberObservation>,
     /// Endpoints that did not respond, each with the reason. Omits those of members that are [`Liveness::Down`].
     pub failed_endpoints: Vec<(String, String)>,
+    /// Endpoints that answered for another cluster than most did. The rest of the observation ignores them.
+    pub foreign_endpoints: Vec<String>,
     /// Active alarms: the member's id, and `NOSPACE` or `CORRUPT`.
     pub alarms: Vec<(u64, String)>,
     /// The keyspaces, or why they could not be listed. Empty if the client has selected a named one. A user
@@ -33,6 +35,7 @@ impl Observation {
             quorum_error: Some(reason.into()),
             members: Vec::new(),
             failed_endpoints: Vec::new(),
+            foreign_endpoints: Vec::new(),
             alarms: Vec::new(),
             keyspaces: Ok(Vec::new()),
         }

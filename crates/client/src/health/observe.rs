@@ -26,6 +26,7 @@ pub enum Scope {
 
 /// The responses of one endpoint.
 struct Probe {
+    url: String,
     client: Client,
     status: StatusResponse,
     members: Vec<Member>,
@@ -38,6 +39,10 @@ struct Probe {
 impl Probe {
     fn member_id(&self) -> u64 {
         self.status.header.map_or(0, |header| header.member_id)
+    }
+
+    fn cluster_id(&self) -> u64 {
+        self.status.header.map_or(0, |header| header.cluster_id)
     }
 
     fn is_leader(&self) -> bool {
@@ -95,6 +100,7 @@ impl Client {
             }
         }
         probes.extend(fallback_results.into_iter().flatten());
+        let foreign_endpoints = remove_foreign(&mut probes);
         // The leader's view is the most recent.
         let Some(best) = probes.iter().max_by_key(|probe| (probe.is_leader(), probe.status.raft_applied_index)) else {
             if let Some((_, error)) = failures.iter().find(|(_, error)| matches!(error, Error::Rejected { .. })) {
@@ -122,6 +128,7 @@ impl Client {
             quorum_error: quorum_error(&probes),
             members,
             failed_endpoints: failures.into_iter().map(|(url, error)| (url, error.to_string())).collect(),
+            foreign_endpoints,
             alarms: best.status.errors.iter().filter_map(|error| parse_alarm(error)).collect(),
             keyspaces: best.keyspaces().await,
         })
@@ -146,6 +153,7 @@ impl Client {
         );
         let (status, read_error) = status?;
         Ok(Probe {
+            url: url.to_owned(),
             client: client.clone(),
             status,
             members: members?.members,
@@ -176,6 +184,14 @@ impl Client {
         let parse = |url| crate::endpoints::parse(url, &self.transport.tls).ok();
         a == b || parse(a).is_some_and(|a| Some(a) == parse(b))
     }
+}
+
+/// Keeps the probes of the cluster that most endpoints belong to, or of the first in a tie, and returns the other URLs.
+/// Another cluster's quorum must not hide that this one has none.
+fn remove_foreign(probes: &mut Vec<Probe>) -> Vec<String> {
+    let ids = || probes.iter().map(Probe::cluster_id);
+    let chosen = ids().rev().max_by_key(|id| ids().filter(|other| other == id).count());
+    probes.extract_if(.., |probe| Some(probe.cluster_id()) != chosen).map(|probe| probe.url).collect()
 }
 
 /// One successful read proves a quorum. Learners count only if no voter responded.

@@ -39,6 +39,7 @@ fn healthy() -> Observation {
         quorum_error: None,
         members: [(1, "a"), (2, "b"), (3, "c")].map(member).into(),
         failed_endpoints: Vec::new(),
+        foreign_endpoints: Vec::new(),
         alarms: Vec::new(),
         keyspaces: Ok(Vec::new()),
     }
@@ -203,6 +204,27 @@ fn named_keyspaces_are_summarized_by_state() {
         findings,
         ["CRITICAL keyspace d is unavailable: cause", "WARNING 3 keyspaces are degraded, such as default: cause"]
     );
+}
+
+#[test]
+fn rebuilding_a_lost_replica_is_a_warning_and_a_planned_move_is_not() {
+    let cases: [(&[&str], _); 3] = [
+        (&["leader", "follower"], Severity::Warning),
+        (&["leader", "follower", "learner"], Severity::Warning),
+        (&["leader", "follower", "follower", "learner"], Severity::Ok),
+    ];
+    for (roles, severity) in cases {
+        let mut keyspace = KeyspaceStatus::default();
+        keyspace.state = "moving".into();
+        keyspace.settings.get_or_insert_default().replicas = Some(3);
+        for &role in roles {
+            let mut replica = ReplicaStatus::default();
+            replica.role = role.into();
+            keyspace.replicas.push(replica);
+        }
+        let observation = Observation { keyspaces: Ok(vec![keyspace]), ..healthy() };
+        assert_eq!(evaluate(&observation, &Thresholds::default()).severity, severity, "{roles:?}");
+    }
 }
 
 #[test]

@@ -159,6 +159,7 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
     redacted.backups = status.backups;
     redacted.replicas = status.replicas;
     redacted.replicas.iter_mut().for_each(|replica| replica.revision = 0);
+    redacted.settings.get_or_insert_default().replicas = status.settings.as_ref().and_then(|it| it.replicas);
     // The zones decide whether the cluster's backup covers the keyspace.
     redacted.settings.get_or_insert_default().zones = status.settings.and_then(|settings| settings.zones);
     if redacted.name != DEFAULT_KEYSPACE {

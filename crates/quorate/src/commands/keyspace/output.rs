@@ -104,7 +104,7 @@ impl Output {
             ("On disk", human_bytes(keyspace.disk_bytes)),
         ];
         let settings = describe_settings(&keyspace.settings.clone().unwrap_or_default(), keyspace.backups.len());
-        let problems = keyspace.problems.iter().map(|problem| ("Problem", problem.clone()));
+        let problems = problems(keyspace).map(|problem| ("Problem", problem));
         for (label, value) in
             state.into_iter().chain(settings).chain(problems).chain(unmet_leader_zone(keyspace).map(|it| ("Note", it)))
         {
@@ -139,8 +139,14 @@ impl Output {
     }
 }
 
+/// Includes a failing backup, which does not change the keyspace's state.
+fn problems(keyspace: &KeyspaceStatus) -> impl Iterator<Item = String> {
+    let failing = keyspace.backups.iter().filter(|backup| !backup.error.is_empty());
+    keyspace.problems.iter().cloned().chain(failing.map(|backup| format!("the backup is failing: {}", backup.error)))
+}
+
 fn warn_of_problems(keyspace: &KeyspaceStatus) {
-    keyspace.problems.iter().for_each(|problem| eprintln!("Warning: {}: {}", keyspace.name, printable(problem)));
+    problems(keyspace).for_each(|problem| eprintln!("Warning: {}: {}", keyspace.name, printable(&problem)));
     if let Some(note) = unmet_leader_zone(keyspace) {
         eprintln!("Note: {}: {}", keyspace.name, printable(&note));
     }
@@ -213,7 +219,7 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
         "name": keyspace.name,
         "cluster_id": format!("{:x}", keyspace.cluster_id),
         "state": keyspace.state,
-        "problems": keyspace.problems,
+        "problems": problems(keyspace).collect::<Value>(),
         "revision": keyspace.revision,
         "keys": keyspace.keys,
         "size_bytes": keyspace.size_bytes,
@@ -231,4 +237,17 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
         },
         "replicas": keyspace.replicas.iter().map(replica).collect::<Value>(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failing_backup_is_a_problem() {
+        let mut keyspace = KeyspaceStatus::default();
+        keyspace.backups.resize_with(2, Default::default);
+        keyspace.backups[1].error = "access denied".into();
+        assert_eq!(to_json(&keyspace)["problems"], json!(["the backup is failing: access denied"]));
+    }
 }

@@ -121,13 +121,14 @@ impl Status {
 
     /// Whether every keyspace has a quorum and every member responds.
     fn is_complete(&self) -> bool {
-        let Observation { quorum_error, members, failed_endpoints, .. } = &self.observation;
+        let Observation { quorum_error, members, failed_endpoints, foreign_endpoints, .. } = &self.observation;
         // A member that has just joined publishes its client URLs a moment later.
         let have_joined = self.keyspace.is_some() || members.iter().all(|member| !member.client_urls.is_empty());
         let are_up = members.iter().all(|member| member.liveness == Liveness::Up);
         // After a restart, named keyspaces elect their leaders later than the default one.
         let have_leaders = self.observation.keyspaces.iter().flatten().all(|keyspace| keyspace.state != "unavailable");
-        quorum_error.is_none() && have_leaders && failed_endpoints.is_empty() && have_joined && are_up
+        let endpoints_work = failed_endpoints.is_empty() && foreign_endpoints.is_empty();
+        quorum_error.is_none() && have_leaders && endpoints_work && have_joined && are_up
     }
 
     fn backup(&self) -> Backup<'_> {
