@@ -113,6 +113,9 @@ async fn a_leader_transfers_leadership_if_only_its_disk_is_slow(engines: Engines
     assert!(!has_transferred(), "no transfer while all disks are slow");
 
     others.into_iter().for_each(end);
+    // On a busy machine, the others' real fsyncs can take almost as long as the first delay.
+    end(own);
+    let own = syncs::delay(cluster.pid(leader), Duration::from_millis(900)).expect("strace");
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while cluster.wait_leader().await == leader {
         assert!(Instant::now() < deadline, "leadership was not transferred");
