@@ -55,7 +55,7 @@ fn shellcheck() -> Result<()> {
 
 /// Lints the GitHub workflows. It passes their scripts to shellcheck, which the step before has fetched.
 fn actionlint() -> Result<()> {
-    let mut command = Command::new(tools::fetch_conda_program("actionlint=1.7.12", "actionlint")?);
+    let mut command = Command::new(tools::fetch_actionlint()?);
     let workflows = files::list(&workspace_root().join(".github/workflows"))?;
     exec(command.args(workflows).current_dir(workspace_root()).env("PATH", tools::search_path()))
 }

@@ -30,7 +30,7 @@ pub fn prepare(args: &[String]) -> Result<()> {
     for baseline in Baseline::select(args)? {
         baseline.build()?;
     }
-    fetch_api_checker().map(drop)
+    tools::fetch_api_checker().map(drop)
 }
 
 /// Builds the latest release and returns its source tree, which has the binary at `target/debug/quorate`.
@@ -38,10 +38,6 @@ pub fn previous_release() -> Result<PathBuf> {
     let baseline = Baseline::extract(PREVIOUS_RELEASE)?;
     baseline.build()?;
     Ok(baseline.source)
-}
-
-fn fetch_api_checker() -> Result<PathBuf> {
-    tools::fetch_crate("cargo-semver-checks", "0.51.0")
 }
 
 /// Runs the tests that mix each baseline's binary with the current one.
@@ -69,7 +65,7 @@ fn upgrade_from(baseline: &Baseline) -> Result<()> {
 /// Checks that no product crate has broken the public Rust API of a baseline.
 pub fn api(args: &[String]) -> Result<()> {
     let baselines = Baseline::select(args)?;
-    let checker = fetch_api_checker()?;
+    let checker = tools::fetch_api_checker()?;
     let wrapper = target_dir().join("rustdoc-json");
     files::write(&wrapper, RUSTDOC_WRAPPER, 0o755)?;
     let write_json = |mut cargo: Command| {
@@ -166,6 +162,10 @@ impl Baseline {
     fn cargo(&self) -> Command {
         let mut command = cargo();
         command.current_dir(&self.source).env("CARGO_TARGET_DIR", self.target());
+        // The current build's copies of these can be reused only with the same settings.
+        for package in ["libmimalloc-sys", "zstd-sys"] {
+            command.arg("--config").arg(format!("profile.dev.package.{package}.opt-level=1"));
+        }
         command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
         command
     }

@@ -20,11 +20,13 @@ const SLOW: &str = "test(/(^|::)slow::/)
         | test(/^scale_down::a_failed_drain/)
         | test(/^(crash|etcdctl_tour|lease|watch)::.*::(redb|sled)$/))";
 
-/// The slow tests that `--slow --quick` leaves out: floods, which need every core, most third-party programs, and
-/// repetitions of long tests on the other engine.
+/// The slow tests that `--slow --quick` leaves out: floods, which need every core, most third-party programs, most long
+/// simulations, and repetitions of long tests on another engine.
 const NOT_QUICK: &str = "package(quorate-benches)
     | package(quorate-tests) & test(/^(hostile|overload|bursts|large_request|clients|coredns|patroni|software)::/)
-    | package(quorate-tests) & test(/^(catchup|etcdctl_tour|lease|watch)::.*::(mixed|sled)$/)";
+    | package(quorate-tests) & test(/^(catchup|etcdctl_tour|lease|watch)::.*::(mixed|sled)$/)
+    | package(quorate-tests) & test(/^(crash::(all|one|the)_|power::no_acknowledged_write).*::(redb|sled)$/)
+    | package(quorate-sim) & test(/slow::(full_length|incidents|conversion_of_a_named|creation_and_deletion)_/)";
 
 /// Runs the default suite, the slow suite (`--slow`), its part for CI (`--slow --quick`), or the tests that other
 /// arguments select for nextest.

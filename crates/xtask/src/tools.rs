@@ -2,6 +2,8 @@
 //!
 //! Needs no root and installs nothing outside the build directory. A test tool that cannot be fetched only causes a
 //! warning here, and the tests that need it report a skip.
+//!
+//! Pin the versions that CI uses in this file, because `.ci/run` keeps the fetched tools until it changes.
 
 use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt;
@@ -97,7 +99,7 @@ pub fn fetch_debian(programs: &[(&str, &str)]) -> Result<()> {
 }
 
 /// Finds a crate's binary, or installs it. A debug build saves more compile time than it costs at run time.
-pub fn fetch_crate(name: &str, version: &str) -> Result<PathBuf> {
+fn fetch_crate(name: &str, version: &str) -> Result<PathBuf> {
     if let Some(program) = find(name) {
         return Ok(program);
     }
@@ -108,6 +110,16 @@ pub fn fetch_crate(name: &str, version: &str) -> Result<PathBuf> {
         install.args(["install", "--locked", "--debug", name, "--version", version, "--root"]).arg(directory("cargo")),
     )?;
     Ok(directory("cargo/bin").join(name))
+}
+
+/// Finds cargo-semver-checks, or builds it.
+pub fn fetch_api_checker() -> Result<PathBuf> {
+    fetch_crate("cargo-semver-checks", "0.51.0")
+}
+
+/// Finds actionlint, or installs it.
+pub fn fetch_actionlint() -> Result<PathBuf> {
+    fetch_conda_program("actionlint=1.7.12", "actionlint")
 }
 
 /// Finds cargo-deny, or installs it: from conda-forge if micromamba is available, because building it takes minutes.
