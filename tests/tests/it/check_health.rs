@@ -102,11 +102,14 @@ async fn an_endpoint_of_another_cluster_is_reported_and_does_not_hide_a_lost_quo
     let Some(other) = start(ClusterSpec::new(1)).await else { return };
     let checker = Checker::new(&[cluster.endpoints(), other.endpoints()].concat());
     let finding = format!("{} belongs to another cluster", other.endpoint(0));
-    checker.wait_for(&[], WARNING, &finding);
-    checker.wait_for(&["--cluster"], WARNING, &finding);
+    checker.wait_for(&[], CRITICAL, &finding);
+    checker.wait_for(&["--cluster"], CRITICAL, &finding);
 
     cluster.kill9(1);
     checker.wait_for(&["--command-timeout=2s"], CRITICAL, "no quorum: 1 of 2 voters up");
+    // In this order the check describes the other cluster, which is healthy.
+    let reversed = Checker::new(&[other.endpoints(), cluster.endpoints()].concat());
+    reversed.wait_for(&["--command-timeout=2s"], CRITICAL, "belongs to another cluster");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -291,7 +291,8 @@ impl Evaluator<'_> {
             let message = format!("endpoint {url} belongs to another cluster");
             let remedy = "Keep clients away from it, because it has other data. Check the address, and that \
                           member's data directory and cluster token";
-            self.add(Severity::Warning, Check::Endpoint, message, remedy);
+            // Clients would spread their writes over both. The one that was not checked may also be the intended one.
+            self.add(Severity::Critical, Check::Endpoint, message, remedy);
         }
         for (url, error) in &self.observation.failed_endpoints {
             let message = format!("endpoint {url} does not respond: {error}");

@@ -45,9 +45,6 @@ impl Evaluator<'_> {
             };
             self.add(severity, Check::Keyspace, message, remedy);
         }
-        let short: Vec<_> = keyspaces.iter().filter(|it| it.state == "moving" && lacks_voters(it)).collect();
-        let remedy = "The cluster is adding them. Stop no member until `quorate keyspace list` shows them as healthy";
-        self.flag_keyspaces(Severity::Warning, Check::Keyspace, &short, "too few working replicas", remedy);
         self.keyspace_alarms(keyspaces);
     }
 
@@ -91,12 +88,6 @@ impl Evaluator<'_> {
         };
         self.add(severity, check, format!("{subject} {problem}"), remedy);
     }
-}
-
-/// A planned move adds a voter before it removes one. A replica that was lost is missing until its successor votes.
-fn lacks_voters(keyspace: &KeyspaceStatus) -> bool {
-    let voters = keyspace.replicas.iter().filter(|it| ["leader", "follower"].contains(&it.role.as_str())).count();
-    keyspace.settings.as_ref().is_some_and(|settings| voters < settings.replicas() as usize)
 }
 
 fn has_only_alarms(keyspace: &KeyspaceStatus) -> bool {

@@ -207,27 +207,6 @@ fn named_keyspaces_are_summarized_by_state() {
 }
 
 #[test]
-fn rebuilding_a_lost_replica_is_a_warning_and_a_planned_move_is_not() {
-    let cases: [(&[&str], _); 3] = [
-        (&["leader", "follower"], Severity::Warning),
-        (&["leader", "follower", "learner"], Severity::Warning),
-        (&["leader", "follower", "follower", "learner"], Severity::Ok),
-    ];
-    for (roles, severity) in cases {
-        let mut keyspace = KeyspaceStatus::default();
-        keyspace.state = "moving".into();
-        keyspace.settings.get_or_insert_default().replicas = Some(3);
-        for &role in roles {
-            let mut replica = ReplicaStatus::default();
-            replica.role = role.into();
-            keyspace.replicas.push(replica);
-        }
-        let observation = Observation { keyspaces: Ok(vec![keyspace]), ..healthy() };
-        assert_eq!(evaluate(&observation, &Thresholds::default()).severity, severity, "{roles:?}");
-    }
-}
-
-#[test]
 fn a_cluster_with_a_backup_reports_keyspaces_that_lack_one_or_are_behind() {
     let keyspaces = [("a", Some(0)), ("b", None), ("c", Some(901_000))].map(|(name, lag_millis)| {
         let mut leader = ReplicaStatus::default();

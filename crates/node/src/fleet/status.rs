@@ -6,7 +6,7 @@ use super::{Fleet, KeyspaceError, alarms, cluster_id, placement};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
-use quorate_core::ClusterId;
+use quorate_core::{ClusterId, Revision};
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, Replica, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceAlarm, KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
 
@@ -109,6 +109,10 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
         problems.insert(0, "no replica leads with a quorum".into());
     }
     problems.extend(record.replicas.iter().filter_map(|replica| replica_problem(replica, leadership, survey)));
+    // Any other problem is the cause of this one, or matters more.
+    if problems.is_empty() {
+        problems.extend(leader.and_then(|leader| missing_voters(record, leader, survey)));
+    }
     let mut status = KeyspaceStatus::default();
     status.alarms =
         alarms::from_reports(record.replicas.iter().filter_map(|it| Some((it.member_id, survey.report(it)?))));
@@ -159,7 +163,6 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
     redacted.backups = status.backups;
     redacted.replicas = status.replicas;
     redacted.replicas.iter_mut().for_each(|replica| replica.revision = 0);
-    redacted.settings.get_or_insert_default().replicas = status.settings.as_ref().and_then(|it| it.replicas);
     // The zones decide whether the cluster's backup covers the keyspace.
     redacted.settings.get_or_insert_default().zones = status.settings.and_then(|settings| settings.zones);
     if redacted.name != DEFAULT_KEYSPACE {
@@ -172,6 +175,20 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
         }
     }
     redacted
+}
+
+/// Reports a named keyspace that tolerates fewer failures than its settings ask for. A lost replica is missing until its
+/// successor votes. A planned move is no such problem, because it adds a voter before it removes one.
+fn missing_voters(record: &KeyspaceRecord, leader: &Replica, survey: &Survey) -> Option<String> {
+    if record.id == 0 || !record.is_ready {
+        return None;
+    }
+    // A new keyspace opens as soon as it has a quorum. Its other founders get until the first write to start.
+    let is_new = survey.report(leader)?.revision <= Revision::INITIAL.get();
+    let votes = |it: &&Replica| survey.report(it).is_some_and(|report| report.is_voter) || (is_new && !it.is_joining);
+    let voters = record.replicas.iter().filter(votes).count();
+    let wanted = settings::replicas_wanted(record);
+    (voters < wanted).then(|| format!("only {voters} of {wanted} replicas can vote yet; stop no member until all can"))
 }
 
 fn replica_problem(replica: &Replica, leadership: Option<&Leadership>, survey: &Survey) -> Option<String> {

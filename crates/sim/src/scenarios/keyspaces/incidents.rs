@@ -401,3 +401,36 @@ fn a_scale_down_outlives_its_request_and_the_leader() {
     fleet.wait_healthy();
     assert_value(&mut fleet, "t", "kept");
 }
+
+/// The states that `t` goes through until it is healthy on these machines.
+fn states_until_held_by(fleet: &mut Fleet, machines: &[usize]) -> Vec<String> {
+    let mut states = Vec::new();
+    for _ in 0..2000 {
+        let KeyspaceStatus { state, .. } = status(fleet, 0, "t");
+        if state == "healthy" && holders(fleet, "t") == machines {
+            states.dedup();
+            return states;
+        }
+        states.push(state);
+        fleet.cluster.run_for(Duration::from_millis(10));
+    }
+    panic!("the keyspace has not settled: {:?}", status(fleet, 0, "t"));
+}
+
+#[test]
+fn a_keyspace_is_degraded_while_it_is_short_of_a_replica_but_not_during_a_planned_move() {
+    let mut fleet = start("abc", 3, |_| {});
+    fleet.create_keyspace("t", settings(1, "ab"));
+    put(&mut fleet, "t", "kept");
+    let update = |fleet: &mut Fleet, zones| {
+        fleet.cluster.call(0, move |node| async move { node.update_keyspace("t", settings(2, zones)).await }).unwrap();
+    };
+    update(&mut fleet, "ab");
+    assert_eq!(states_until_held_by(&mut fleet, &[0, 1]), ["degraded"]);
+
+    update(&mut fleet, "abc");
+    let drained = member_id(&fleet, 1);
+    fleet.cluster.call(0, move |node| async move { node.set_draining(drained, true).await }).unwrap();
+    let states = states_until_held_by(&mut fleet, &[0, 2]);
+    assert!(states.contains(&"moving".into()) && !states.contains(&"degraded".into()), "{states:?}");
+}
