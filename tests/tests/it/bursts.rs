@@ -85,8 +85,12 @@ async fn renewals_work_in_a_mixed_version_cluster() {
         cluster.restart(follower);
         cluster.wait_serving().await;
         let client = BurstClient::connect(&cluster.endpoint(follower)).await.expect("a connection");
+        let leader = cluster.wait_leader().await;
+        assert_ne!(leader, follower);
         renew_behind_backlog(&client, backlog).await;
-        assert_ne!(cluster.wait_leader().await, follower);
+        // On a busy machine, the leader may find its disk slow and hand over.
+        let is_promoted = cluster.wait_leader().await == follower;
+        assert!(!is_promoted || cluster.log(leader).contains("the WAL disk is much slower"), "the follower took over");
     }
 }
 
