@@ -24,6 +24,10 @@ pub fn copy(lock_file: &str, from: &Path, to: &Path) -> Result<()> {
     let mut units = names(&from.join(FINGERPRINTS))?;
     units.retain(|unit| unit.rsplit_once('-').is_some_and(|(package, _)| packages.contains(package)));
     units.retain(|unit| !to.join(FINGERPRINTS).join(unit).exists());
+    // Another cargo may be compiling in `from`. It writes a unit's JSON file when the unit is complete.
+    let is_complete =
+        |files: Vec<String>| files.iter().any(|file| Path::new(file).extension() == Some("json".as_ref()));
+    units.retain(|unit| names(&from.join(FINGERPRINTS).join(unit)).is_ok_and(is_complete));
     let hashes: BTreeSet<&str> = units.iter().filter_map(|unit| hash(unit)).collect();
     // Fingerprints go last, so that cargo rebuilds whatever an interrupted copy has left incomplete.
     for folder in ["deps", "build", FINGERPRINTS] {
@@ -63,15 +67,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_registry_packages_are_copied_and_keep_their_times() {
+    fn only_complete_registry_packages_are_copied_and_keep_their_times() {
         let lock_file = "[[package]]\nname = \"quorate\"\nversion = \"0.1.0\"\n\n\
                          [[package]]\nname = \"tokio-util\"\nversion = \"1.0.0\"\nsource = \"registry+index\"\n";
         let files = [
-            (".fingerprint/tokio-util-aa/lib", true),
+            (".fingerprint/tokio-util-aa/lib.json", true),
             ("deps/libtokio_util-aa.rlib", true),
-            (".fingerprint/tokio-util-bb/run", true),
+            (".fingerprint/tokio-util-bb/run.json", true),
             ("build/tokio-util-bb/out/generated.rs", true),
-            (".fingerprint/quorate-cc/lib", false),
+            (".fingerprint/tokio-util-dd/invoked.timestamp", false),
+            ("deps/libtokio_util-dd.rmeta", false),
+            (".fingerprint/quorate-cc/lib.json", false),
             ("deps/libquorate-cc.rlib", false),
         ];
         let dir = tempfile::tempdir().unwrap();

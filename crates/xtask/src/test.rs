@@ -20,13 +20,18 @@ const SLOW: &str = "test(/(^|::)slow::/)
         | test(/^scale_down::a_failed_drain/)
         | test(/^(crash|etcdctl_tour|lease|watch)::.*::(redb|sled)$/))";
 
-/// The slow tests that `--slow --quick` leaves out: floods, which need every core, most third-party programs, most long
-/// simulations, and repetitions of long tests on another engine.
+/// The slow tests that `--slow --quick` leaves out: floods, which need every core, most third-party programs,
+/// repetitions on another engine, and most tests that take over 20 s on two cores.
 const NOT_QUICK: &str = "package(quorate-benches)
-    | package(quorate-tests) & test(/^(hostile|overload|bursts|large_request|clients|coredns|patroni|software)::/)
-    | package(quorate-tests) & test(/^(catchup|etcdctl_tour|lease|watch)::.*::(mixed|sled)$/)
-    | package(quorate-tests) & test(/^(crash::(all|one|the)_|power::no_acknowledged_write).*::(redb|sled)$/)
-    | package(quorate-sim) & test(/slow::(full_length|incidents|conversion_of_a_named|creation_and_deletion)_/)";
+    | package(quorate-sim) - test(/every_incident_in_one_run|rotation_survives/)
+    | package(quorate) & test(/^tour::(keys|users_and_roles)/)
+    | package(quorate-tests) & (
+        test(/^(hostile|overload|bursts|large_request|clients|coredns|patroni|software)::/)
+        | test(/^(catchup|etcdctl_tour|full_disk|lease|watch)::.*::(mixed|sled)$/)
+        | test(/^(crash::(all|one|the)_|power::no_acknowledged_write|watch::a_watch_resumes).*::(redb|sled)$/)
+        | test(/^(auth::script|migrate|rolling|scale_down|snapshot_etcd)::/)
+        | test(/^catchup::/) - test(a_large_snapshot)
+        | test(/^(backup::audit::slow::a_deleted|full_disk::(a_member_low|deleting)|power::the_leader_loses)/))";
 
 /// Runs the default suite, the slow suite (`--slow`), its part for CI (`--slow --quick`), or the tests that other
 /// arguments select for nextest.
