@@ -198,7 +198,7 @@ impl FaultInjector {
             Fault::DelayedLink => {
                 self.cluster.set_peer_delay(Duration::from_millis([10, 20, 50, 100][step.variant % 4]));
                 tokio::time::sleep(step.hold).await;
-                self.cluster.set_peer_delay(Duration::ZERO);
+                self.cluster.reset_peer_delay();
             }
             Fault::Burst => {
                 self.cluster.set_peer_delay(Duration::from_millis([0, 10, 20][step.variant % 3]));
@@ -206,7 +206,7 @@ impl FaultInjector {
                 if let Err(error) = bursts::run(&endpoint, self.target(step).keyspace.as_deref(), step.hold).await {
                     self.timeline.violation(format!("a burst at m{victim} failed: {error:#}"));
                 }
-                self.cluster.set_peer_delay(Duration::ZERO);
+                self.cluster.reset_peer_delay();
             }
             Fault::Oversized => {
                 let limit_mib = self.memory_mib.context("this fault needs a memory limit")?;

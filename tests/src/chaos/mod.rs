@@ -51,6 +51,8 @@ use crate::engines::Engines;
 
 /// Limits an episode so that its history fits in memory.
 const EPISODE_MAX: Duration = Duration::from_secs(20 * 60);
+/// The one-way delay between the members of a distant cluster, outside of faults.
+const DISTANT_PEER_DELAY: Duration = Duration::from_millis(10);
 /// At their default sizes the caches and the WAL keep growing for a whole episode, which would mimic or mask a leak.
 const SMALL_CACHE_FLAGS: [&str; 3] =
     ["--engine-cache-bytes=2097152", "--record-cache-bytes=1048576", "--wal-keep-bytes=2097152"];
@@ -176,7 +178,9 @@ async fn episode(seed: u64, plan: Plan, layout: Option<Layout>, kinds: &[Fault],
         spec = spec.in_namespaces();
     }
     if kinds.iter().any(|kind| kind.needs_relays()) {
-        spec = spec.with_peer_delay(Duration::ZERO);
+        // A fault is too short for the members to measure its delay and adapt to it.
+        let is_distant = options.seed.is_multiple_of(4);
+        spec = spec.with_peer_delay(if is_distant { DISTANT_PEER_DELAY } else { Duration::ZERO });
     }
     if kinds.iter().any(|kind| kind.needs_disks()) {
         spec = spec.on_disks();

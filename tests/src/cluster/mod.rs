@@ -268,6 +268,11 @@ impl Cluster {
         self.peer_delay.set(delay);
     }
 
+    /// Restores the delay that the cluster was started with.
+    pub fn reset_peer_delay(&self) {
+        self.set_peer_delay(self.spec.peer_delay.unwrap_or_default());
+    }
+
     /// The flags that identify a member: name, data directory, cluster and, for Quorate, storage engine.
     pub fn identity_flags(&self, member: usize) -> Vec<String> {
         let mut flags = self.member(member).identity_flags();
