@@ -76,7 +76,7 @@ pub struct Request {
     pub wal_position: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -127,6 +127,8 @@ pub mod request {
         Fleet(::prost::bytes::Bytes),
         #[prost(message, tag = "24")]
         TermCheck(super::TermCheck),
+        #[prost(message, tag = "25")]
+        LeaderDurable(super::LeaderDurable),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -138,7 +140,7 @@ pub struct Response {
     pub wal_position: u64,
     #[prost(
         oneof = "response::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22"
     )]
     pub kind: ::core::option::Option<response::Kind>,
 }
@@ -186,6 +188,8 @@ pub mod response {
         Fleet(::prost::bytes::Bytes),
         #[prost(message, tag = "21")]
         Term(super::ReplicaTerm),
+        #[prost(message, tag = "22")]
+        LeaderDurable(super::LeaderDurableReply),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -624,6 +628,17 @@ pub struct ReplicaTerm {
     #[prost(uint64, tag = "3")]
     pub term: u64,
 }
+/// Says that an entry of the leader's own term is durable on the leader, and that the two members form a majority. The
+/// follower may commit the entry once it has stored it in that term.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderDurable {
+    #[prost(uint64, tag = "1")]
+    pub leader_id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub log_id: ::core::option::Option<LogId>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderDurableReply {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Refusal {

@@ -301,7 +301,7 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             KeyspaceRecoverRequest KeyspaceRecoverResponse ScaleDownRequest ScaleDownResponse
         }
         "quorate.peer.v1" peer {
-            DiskMark Compression TermCheck ReplicaTerm
+            DiskMark Compression TermCheck ReplicaTerm LeaderDurable LeaderDurableReply
             Hello HelloReply LogId Vote Request Response Failure Append LogEntry AppendReply Matching VoteRequest
             VoteReply TransferLeader TransferLeaderReply ReadIndex ReadIndexReply Forward ForwardReply LeaseRenew
             LeaseRenewReply LeaseRemaining LeaseRemainingReply LeaseList LeaseListReply MemberChange MemberAdd

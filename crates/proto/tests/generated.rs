@@ -92,10 +92,13 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("ReadIndex", "reader"),
     ("StatusRequest", "with_activity"),
     ("MemberStatus", "activity"),
+    ("Request", "leader_durable"),
+    ("Response", "leader_durable"),
 ];
 
 /// Messages that only those fields use.
-const LATER_PEER_MESSAGES: &[&str] = &["DiskMark", "Compression", "TermCheck", "ReplicaTerm"];
+const LATER_PEER_MESSAGES: &[&str] =
+    &["DiskMark", "Compression", "TermCheck", "ReplicaTerm", "LeaderDurable", "LeaderDurableReply"];
 
 /// The number of fields in the peer protocol of 0.1.0.
 const RELEASED_PEER_FIELD_COUNT: usize = 141;

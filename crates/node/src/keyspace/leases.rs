@@ -141,6 +141,7 @@ impl Group {
             | PeerRequest::TransferLeader(_)
             | PeerRequest::ReadIndex(_)
             | PeerRequest::TermCheck(_)
+            | PeerRequest::LeaderDurable(_)
             | PeerRequest::Forward(_)
             | PeerRequest::MemberChange(_)
             | PeerRequest::ClusterInfo(_)

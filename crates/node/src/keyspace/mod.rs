@@ -312,7 +312,7 @@ impl Group {
         let confirmed = Instant::now();
         stages::record(Stage::ReadIndex, confirmed - began);
         let index = index?;
-        let applied = tokio::time::timeout(self.options.read_timeout, self.state.wait_applied(index)).await;
+        let applied = tokio::time::timeout(self.options.read_timeout, self.state.wait_readable(index)).await;
         stages::record(Stage::Apply, confirmed.elapsed());
         applied.unwrap_or(Err(Error::TimeoutWaitAppliedIndex))
     }

@@ -233,6 +233,9 @@ impl Proposer {
         for ready in later {
             let _ = self.retry_sender.send(ready);
         }
+        if !done.is_empty() {
+            self.raft.expect_early_commits();
+        }
         let time_ms = self.state.env.wall_clock_ms();
         let entry = large_values::run(next.bytes, || entry_body(&quorate_core::codec::encode_entry(time_ms, &bodies)));
         let retries = Retry { sender: self.retry_sender.clone(), batches: Vec::new(), slot };

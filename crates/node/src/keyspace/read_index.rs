@@ -8,7 +8,7 @@ use super::GroupOptions;
 use super::state::GroupState;
 use crate::Error;
 use crate::peer::{Peers, Pipeline, Slot};
-use crate::raft::{ProposeError, RaftGroup, Role};
+use crate::raft::{LogId, ProposeError, RaftGroup, Role};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_proto::peer as pb;
@@ -25,7 +25,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// A round that takes longer than this is counted as slow.
 const SLOW_ROUND: Duration = Duration::from_secs(1);
 
-type PendingRead = oneshot::Sender<Result<u64, Error>>;
+type PendingRead = oneshot::Sender<Result<LogId, Error>>;
 
 /// A handle for requesting a read index.
 pub(super) struct ReadIndex {
@@ -45,8 +45,8 @@ impl ReadIndex {
         Self { requests }
     }
 
-    /// Returns the index that must be applied locally before reading.
-    pub(super) async fn request(&self) -> Result<u64, Error> {
+    /// Returns the entry that the local state must reach before the read.
+    pub(super) async fn request(&self) -> Result<LogId, Error> {
         let (sender, receiver) = oneshot::channel();
         match self.requests.try_send(sender) {
             Ok(()) => receiver.await.unwrap_or(Err(Error::Stopped)),
@@ -90,7 +90,7 @@ impl ReadIndexBatcher {
         }
     }
 
-    async fn round(&self) -> Result<u64, Error> {
+    async fn round(&self) -> Result<LogId, Error> {
         let deadline = Instant::now() + self.timeout;
         let mut roles = self.role.clone();
         loop {
@@ -113,13 +113,13 @@ impl ReadIndexBatcher {
     }
 
     /// Returns `None` if the presumed leader is unreachable or no longer the leader. Retrying is always safe.
-    async fn attempt(&self, role: Role) -> Option<u64> {
+    async fn attempt(&self, role: Role) -> Option<LogId> {
         if rarely!(ReadRoundFails) {
             return None;
         }
         if role.is_leader {
             return match tokio::time::timeout(self.timeout / 4, self.raft.read_index(None)).await {
-                Ok(Ok(id)) => Some(id.index),
+                Ok(Ok(id)) => Some(id),
                 Ok(Err(
                     ProposeError::NotLeader
                     | ProposeError::Unknown
@@ -133,7 +133,7 @@ impl ReadIndexBatcher {
         let leader = role.leader?;
         let request = PeerRequest::ReadIndex(pb::ReadIndex { reader: self.raft.replica_term() });
         match self.peers.call(leader, self.state.group, request, self.timeout / 4).await {
-            Ok(PeerResponse::ReadIndex(pb::ReadIndexReply { log_id: Some(log_id) })) => Some(log_id.index),
+            Ok(PeerResponse::ReadIndex(pb::ReadIndexReply { log_id: Some(log_id) })) => Some(log_id.into()),
             Ok(_) | Err(_) => None,
         }
     }

@@ -243,10 +243,23 @@ impl GroupState {
         if self.applied_index.load(Ordering::Acquire) >= index {
             return Ok(());
         }
+        self.wait_for_position(|position| position.index >= index).await
+    }
+
+    /// Waits until the state covers a read index. That entry may never be committed, and the next leader's log may be
+    /// shorter, so any entry of a later term suffices too.
+    pub(super) async fn wait_readable(&self, read: LogId) -> Result<(), Error> {
+        if self.applied_index.load(Ordering::Acquire) >= read.index {
+            return Ok(());
+        }
+        self.wait_for_position(|position| *position >= read).await
+    }
+
+    async fn wait_for_position(&self, is_reached: impl FnMut(&LogId) -> bool) -> Result<(), Error> {
         let mut applied = self.applied.subscribe();
         let mut failure = self.failure.subscribe();
         tokio::select! {
-            result = applied.wait_for(|position| position.index >= index) => match result {
+            result = applied.wait_for(is_reached) => match result {
                 Ok(_) => Ok(()),
                 Err(_) => Err(Error::Stopped),
             },

@@ -111,6 +111,10 @@ impl Service {
                 self.reject_removed(&request)?;
                 Ok(PeerResponse::Vote(group.raft.vote(request, true).await?))
             }
+            PeerRequest::LeaderDurable(announcement) => {
+                group.raft.handle_leader_durable(announcement);
+                Ok(PeerResponse::LeaderDurable(pb::LeaderDurableReply {}))
+            }
             PeerRequest::TransferLeader(request) => {
                 let error = group.raft.handle_transfer(request).await?;
                 Ok(PeerResponse::TransferLeader(pb::TransferLeaderReply { error }))
@@ -321,6 +325,7 @@ impl PeerService for Service {
                 | PeerRequest::TransferLeader(_)
                 | PeerRequest::ReadIndex(_)
                 | PeerRequest::TermCheck(_)
+                | PeerRequest::LeaderDurable(_)
                 | PeerRequest::Forward(_)
                 | PeerRequest::LeaseRenew(_)
                 | PeerRequest::LeaseRemaining(_)

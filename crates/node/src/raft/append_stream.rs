@@ -3,16 +3,13 @@
 use super::catalog_only::Gate;
 use super::codec;
 use super::fence::{check_append_not_fenced, contradicts_applied};
-use super::leader_contact::LeaderContact;
-use super::state_machine::{ApplyHooks, StateMachine};
-use super::types::Types;
+use super::handle::RaftGroup;
+use super::state_machine::ApplyHooks;
 use futures::StreamExt;
-use openraft::Raft;
 use openraft::raft::AppendError;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
+use quorate_core::Term;
 use quorate_proto::peer as pb;
-use quorate_storage::Store;
-use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Maximum appends per stream that Raft has received but not yet responded to.
@@ -28,13 +25,12 @@ const LOST_ENTRIES: &str = "the leader lacks entries that this replica has appli
 /// Feeds appends to Raft and delivers its replies in order. openraft ends its stream after a rejection, so later
 /// requests start a new one.
 pub(super) async fn run<H: ApplyHooks>(
-    raft: Raft<Types, StateMachine<H>>,
-    contact: LeaderContact,
-    store: Arc<Store>,
+    group: RaftGroup<H>,
     mut gate: Gate,
     mut requests: mpsc::Receiver<(u64, pb::Append)>,
     reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
 ) {
+    let RaftGroup { raft, contact, store, early_commit, .. } = group;
     let metrics = raft.server_metrics();
     let mut has_logged_lost_entries = false;
     loop {
@@ -48,11 +44,14 @@ pub(super) async fn run<H: ApplyHooks>(
             tokio::select! {
                 biased;
                 result = output.next(), if !inflight.is_empty() => {
-                    let id: u64 = inflight.pop_front().unwrap_or_default();
+                    let (id, term): (u64, Term) = inflight.pop_front().unwrap_or_default();
                     match result {
                         Some(Ok(Ok(log_id))) => {
                             let matching = pb::Matching { log_id: log_id.as_ref().map(codec::log_id_to_pb) };
                             reply(id, Ok(append_reply(pb::append_reply::Result::Matching(matching))));
+                            if let Some(log_id) = log_id {
+                                early_commit.record_acknowledged(term, log_id.into());
+                            }
                         }
                         Some(Ok(Err(AppendError::Conflict { log_id, hint: _ }))) => {
                             let conflict = codec::log_id_to_pb(&log_id);
@@ -99,7 +98,7 @@ pub(super) async fn run<H: ApplyHooks>(
                                 contact.record();
                                 contact.record_commit_index(commit_index);
                             }
-                            inflight.push_back(id);
+                            inflight.push_back((id, Term::new(append.vote.leader_id().term)));
                             if input.send(append).await.is_err() {
                                 break false;
                             }
@@ -109,7 +108,7 @@ pub(super) async fn run<H: ApplyHooks>(
                 }
             }
         };
-        for id in inflight {
+        for (id, _) in inflight {
             reply(id, Err("an earlier append was rejected".into()));
         }
         if failed {

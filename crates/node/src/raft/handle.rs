@@ -2,6 +2,7 @@
 
 use super::catalog_only::Gate;
 use super::durable_marks::DurableMarks;
+use super::early_commit::EarlyCommit;
 use super::fence::check_not_fenced;
 use super::follower_acks::FollowerAcks;
 use super::follower_matches::FollowerMatches;
@@ -75,10 +76,11 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     /// The members that confirmed the latest read.
     pub(super) last_majority: Arc<Mutex<BTreeSet<MemberId>>>,
     durable: DurableMarks,
+    pub(super) early_commit: Arc<EarlyCommit>,
     pub(super) id: MemberId,
     group: GroupId,
     pub(super) log: GroupLog,
-    store: Arc<Store>,
+    pub(super) store: Arc<Store>,
     pub(super) election: Duration,
     /// The end of the local log when Raft started.
     last_index_at_start: Option<u64>,
@@ -97,6 +99,7 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
             last_majority: self.last_majority.clone(),
             peers: self.peers.clone(),
             durable: self.durable.clone(),
+            early_commit: self.early_commit.clone(),
             id: self.id,
             group: self.group,
             log: self.log.clone(),
@@ -134,7 +137,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let durable = DurableMarks::default();
         let state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
-        let raft = Raft::new(id, config, network, LogStore::new(log.clone(), durable.clone()), state_machine);
+        let log_store = LogStore::new(log.clone(), durable.clone());
+        let early_commit = log_store.early_commit.clone();
+        let raft = Raft::new(id, config, network, log_store, state_machine);
         let raft = raft.await.context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
         let quiescence = Arc::<Quiescence>::default();
@@ -150,6 +155,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             last_majority: Arc::default(),
             peers,
             durable,
+            early_commit,
             id,
             group,
             log,
@@ -160,6 +166,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         if let Some(grid) = options.ticks {
             tokio::spawn(grid.drive(started.clone(), is_muted));
         }
+        tokio::spawn(started.clone().run_early_commits());
         Ok(started)
     }
 
@@ -240,8 +247,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ) -> mpsc::Sender<(u64, pb::Append)> {
         let (sender, receiver) = mpsc::channel::<(u64, pb::Append)>(append_stream::QUEUED_MAX);
         let gate = Gate::new(self.store.clone(), self.log.clone(), self.id);
-        let stream =
-            append_stream::run(self.raft.clone(), self.contact.clone(), self.store.clone(), gate, receiver, reply);
+        let stream = append_stream::run(self.clone(), gate, receiver, reply);
         let mut role = self.role();
         tokio::spawn(async move {
             // The connection outlives a replica that is deleted.

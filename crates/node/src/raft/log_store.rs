@@ -5,15 +5,18 @@
 
 use super::codec;
 use super::durable_marks::DurableMarks;
-use super::types::{Entry, RaftLogId, Types, Vote};
+use super::early_commit::EarlyCommit;
+use super::types::{Entry, LogId, RaftLogId, Types, Vote};
 use crate::data_dir::storage::wal_completion;
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use quorate_core::Term;
 use quorate_wal::{Completion, GroupLog, LogEntry};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 
 /// Size limit of an append message that has more than one entry. The whole message is resent if its connection breaks.
 pub(super) const READ_BYTES_MAX: u64 = 512 << 10;
@@ -23,13 +26,14 @@ pub(super) const READ_BYTES_MAX: u64 = 512 << 10;
 pub(super) struct LogStore {
     log: GroupLog,
     durable: DurableMarks,
+    pub(super) early_commit: Arc<EarlyCommit>,
     /// Counts appends. Clones only read.
     appends: u64,
 }
 
 impl LogStore {
     pub(super) fn new(log: GroupLog, durable: DurableMarks) -> Self {
-        Self { log, durable, appends: 0 }
+        Self { log, durable, early_commit: Arc::default(), appends: 0 }
     }
 
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
@@ -113,13 +117,15 @@ impl RaftLogStorage<Types> for LogStore {
                 LogEntry { term: id.committed_leader_id().term, index: id.index(), body: codec::entry_to_body(&entry) }
             })
             .collect();
-        let last = entries.last().map(|entry| entry.index);
+        let last = entries.last().map(|entry| LogId { term: Term::new(entry.term), index: entry.index });
+        let early_commit = self.early_commit.clone();
         let durable = self.durable.clone();
         self.appends += 1;
         let append = self.appends;
         let completion = Completion::new(move |result| {
             if let (Ok(()), Some(last)) = (&result, last) {
-                durable.mark(append, last);
+                durable.mark(append, last.index);
+                early_commit.record_durable(last);
             }
             callback.io_completed(result.map_err(io::Error::other));
         });

@@ -6,6 +6,7 @@ mod append_stream;
 mod catalog_only;
 mod codec;
 mod durable_marks;
+mod early_commit;
 mod fence;
 mod follower_acks;
 mod follower_matches;

@@ -2,7 +2,7 @@
 //!
 //! INVARIANT(read-majority): each member of a majority was in the leader's term at some moment after the read arrived.
 //! Terms never decrease, and a later leader needs the vote of one of those members. It was therefore not elected before
-//! the read arrived, and the leader's commit index covers every write that was acknowledged by then.
+//! the read arrived, and the leader's read index covers every write that was acknowledged by then.
 //!
 //! The leader gets that evidence with term checks, which unlike openraft's heartbeats can overlap and do not wait for
 //! the follower's disk. A follower sends its own term along with its reads. With three voters, that completes the
@@ -59,8 +59,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
         Some(pb::ReplicaTerm { member_id: self.id.get(), replica_id: self.log.id(), term })
     }
 
-    /// Confirms leadership with a quorum and returns an entry. A read is linearizable once that entry is applied.
-    /// Leader only.
+    /// Confirms leadership with a quorum and returns an entry. A read is linearizable once that entry, or any of a
+    /// later term, is applied. Leader only.
     ///
     /// If the read arrived at another member, `reader` is the term that it had afterwards.
     pub(crate) async fn read_index(&self, reader: Option<pb::ReplicaTerm>) -> Result<LogId, ProposeError> {
@@ -131,10 +131,10 @@ impl<H: ApplyHooks> RaftGroup<H> {
         Ok(id)
     }
 
-    /// The commit index, or this leader's first entry if that is later.
+    /// The latest of the commit index, this leader's first entry, and the last entry that it has announced.
     pub(super) async fn read_log_id(&self, option: LinearizerOption) -> Result<LogId, ProposeError> {
         match self.raft.get_read_log_id(option).await {
-            Ok((read, _applied)) => Ok(LogId::from(*read.log_id())),
+            Ok((read, _applied)) => Ok(self.early_commit.raise_read_index(LogId::from(*read.log_id()))),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ProposeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),

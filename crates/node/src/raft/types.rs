@@ -46,8 +46,8 @@ pub(crate) type Membership = openraft::Membership<MemberId, MemberNode>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
-/// Identifies a log entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Identifies a log entry. Ordered by term, and then by index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LogId {
     pub term: Term,
     pub index: u64,
@@ -56,6 +56,12 @@ pub(crate) struct LogId {
 impl From<RaftLogId> for LogId {
     fn from(id: RaftLogId) -> Self {
         Self { term: Term::new(id.committed_leader_id().term), index: id.index() }
+    }
+}
+
+impl From<pb::LogId> for LogId {
+    fn from(id: pb::LogId) -> Self {
+        Self { term: Term::new(id.term), index: id.index }
     }
 }
 

@@ -38,12 +38,12 @@ async fn slowest(node: Node, writes: bool) -> f64 {
 
 #[test]
 fn no_request_waits_for_an_earlier_round_trip() {
-    for (size, follower_read) in [(3, 1.0), (5, 2.0)] {
+    for (size, at_follower) in [(3, 1.0), (5, 2.0)] {
         let mut cluster = distant_cluster(size);
         let leader = cluster.leader();
         let follower = (leader + 1) % size;
         for (member, writes, needed) in
-            [(leader, true, 1.0), (leader, false, 1.0), (follower, true, 2.0), (follower, false, follower_read)]
+            [(leader, true, 1.0), (leader, false, 1.0), (follower, true, at_follower), (follower, false, at_follower)]
         {
             let took = cluster.call(member, move |node| slowest(node, writes));
             assert!((needed..needed + 0.25).contains(&took), "{size} voters, m{member}, writes: {writes}: {took}");
@@ -75,4 +75,68 @@ fn reads_continue_when_either_follower_falls_silent() {
         cluster.network.set_link(silent, leader, |link| link.blocked = false);
         cluster.run_for(SETTLE);
     }
+}
+
+#[test]
+fn a_read_anywhere_sees_a_write_that_only_a_follower_has_committed() {
+    let mut cluster = distant_cluster(3);
+    let leader = cluster.leader();
+    let [writer, other] = [1, 2].map(|offset| (leader + offset) % 3);
+    let before = cluster.revision(leader);
+    cluster.machines[other].set_sync_ms((1000, 1000));
+    let written = cluster.spawn(writer, |node| async move { node.keyspace().put("k", "v").await.unwrap() });
+    // The write reaches the leader, but the acknowledgement does not.
+    cluster.run_for(Duration::from_millis(ONE_WAY_MS * 3 / 2));
+    cluster.network.set_link(writer, leader, |link| link.blocked = true);
+    cluster.run_until("the write to end", |_| !written.is_empty());
+    assert_eq!(cluster.revision(leader), before);
+
+    let read = |member| cluster.spawn(member, |node| async move { node.keyspace().get("k").await.unwrap() });
+    for mut value in [leader, other].map(read) {
+        cluster.run_until("the read to end", |_| !value.is_empty());
+        assert!(value.try_recv().unwrap().is_some());
+    }
+}
+
+#[test]
+fn a_write_at_a_follower_waits_for_two_disks() {
+    let sync_ms = 800;
+    for slow_offset in [0, 1] {
+        let mut cluster = distant_cluster(3);
+        let leader = cluster.leader();
+        cluster.set_isolated((leader + 2) % 3, true);
+        cluster.machines[(leader + slow_offset) % 3].set_sync_ms((sync_ms, sync_ms));
+        let began = cluster.now;
+        cluster.call((leader + 1) % 3, |node| async move { node.keyspace().put("k", "v").await.unwrap() });
+        assert!(cluster.now - began > Duration::from_millis(sync_ms));
+    }
+}
+
+#[test]
+fn a_read_does_not_wait_for_announced_entries_that_were_lost_with_their_leader() {
+    let mut cluster = distant_cluster(3);
+    let leader = cluster.leader();
+    let followers = [1, 2].map(|offset| (leader + offset) % 3);
+    cluster.call(followers[0], |node| async move { node.keyspace().put("k", "v").await.unwrap() });
+    // The followers confirm the leader for the read, but lose its next entries.
+    followers.into_iter().for_each(|follower| cluster.machines[follower].set_sync_ms((2000, 2000)));
+    for _ in 0..8 {
+        let write = |node: Node| async move {
+            tokio::time::timeout(Duration::from_millis(50), async { node.keyspace().put("lost", "v").await }).await
+        };
+        assert!(cluster.call(leader, write).is_err());
+    }
+    let mut value = cluster.spawn(leader, |node| async move { node.keyspace().get("lost").await });
+    cluster.run_for(Duration::from_millis(ONE_WAY_MS * 3));
+    assert!(value.is_empty());
+    cluster.set_isolated(leader, true);
+    for follower in followers {
+        cluster.machines[follower].power_cut(1);
+        cluster.machines[follower].set_sync_ms((1, 1));
+        cluster.boot(follower);
+    }
+    cluster.wait_ready(followers[0]);
+    cluster.set_isolated(leader, false);
+    cluster.run_until("the read to end", |_| !value.is_empty());
+    value.try_recv().unwrap().unwrap();
 }
