@@ -8,7 +8,7 @@ use super::super::context::{Context, now_ms};
 use super::super::status::Task;
 use crate::catalog::list;
 use crate::error::Result;
-use crate::format::{Base, Mark, Name, Part, SharedBase, TimelineId, Track};
+use crate::format::{Base, CatalogVersion, Listed, Mark, Name, Part, SharedBase, TimelineId, Track};
 use crate::history::rank;
 use crate::shared::{self, Packs};
 use crate::times;
@@ -61,7 +61,7 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
     let marks: Vec<_> = heads.iter().flat_map(|(_, marks)| marks).collect();
     let covered: BTreeSet<_> = listed.chain(current).collect();
     let needed = with_resumable(&covered, &catalog.iter().map(|entry| entry.id).collect(), &marks);
-    let policy = Policy::new(needed, &bases, &marks, cutoff_ms, now_ms());
+    let policy = Policy::new(needed, &bases, &marks, cutoff_ms, now_ms()).expiring(expired_versions, kept_versions);
 
     // Bases go first, so that an interruption never leaves one without its segments or its name.
     location.delete(bases.iter().filter(|it| !policy.needs_base(it)).map(|it| it.path(timeline)).collect()).await?;
@@ -99,6 +99,8 @@ fn with_resumable(covered: &BTreeSet<GroupId>, existing: &BTreeSet<GroupId>, mar
 struct Policy<'a> {
     /// The keyspaces that were covered at the cutoff or later, or whose backup could be resumed.
     keyspaces: BTreeSet<GroupId>,
+    /// The keyspaces that only expired versions of the catalog list.
+    expired: BTreeSet<GroupId>,
     /// The last base before the cutoff, for each track that has one.
     first_kept: BTreeMap<Track, &'a Base>,
     /// The tracks that another one had replaced by the cutoff.
@@ -135,7 +137,16 @@ impl<'a> Policy<'a> {
             replaced.extend(behind.map(|it| it.0).filter(|track| !recent.contains(track)));
         }
         let in_use = bases.iter().map(|base| base.0).chain(recent).collect();
-        Self { keyspaces, first_kept, replaced, in_use, cutoff_ms }
+        Self { keyspaces, expired: BTreeSet::new(), first_kept, replaced, in_use, cutoff_ms }
+    }
+
+    /// Makes the bases of a deleted keyspace expire with the last version that lists it. Their own times may come from
+    /// a clock that was ahead, and a base that no version lists looks like damage.
+    fn expiring(self, expired: &[(CatalogVersion, Vec<Listed>)], kept: &[(CatalogVersion, Vec<Listed>)]) -> Self {
+        let ids = |versions: &[(CatalogVersion, Vec<Listed>)]| -> BTreeSet<GroupId> {
+            versions.iter().flat_map(|(_, table)| table).map(|listed| listed.id).collect()
+        };
+        Self { expired: &ids(expired) - &ids(kept), ..self }
     }
 
     fn needs_track(&self, track: Track) -> bool {
@@ -144,7 +155,7 @@ impl<'a> Policy<'a> {
 
     fn needs_base(&self, SharedBase(track, base): &SharedBase) -> bool {
         if !self.needs_track(*track) {
-            return base.time_ms > self.cutoff_ms;
+            return base.time_ms > self.cutoff_ms && !self.expired.contains(&track.keyspace);
         }
         self.first_kept.get(track).is_none_or(|kept| base >= *kept)
     }
@@ -213,6 +224,27 @@ mod tests {
             (new, 1, true),
         ] {
             assert_eq!(policy.needs_part(&part(track, next)), is_needed, "{track} {next}");
+        }
+    }
+
+    #[test]
+    fn a_base_from_a_clock_that_was_ahead_expires_with_the_last_version_that_lists_it() {
+        let track = Track { keyspace: GroupId::new(1), timeline: TimelineId::new(ClusterId::new(1), 9000, None) };
+        let bases = [base(track, 3, 9000, 3)];
+        let version = |is_listed: bool| {
+            let listed = Listed { id: track.keyspace, name: "scratch".into(), is_covered: false };
+            [(CatalogVersion { next: 1, time_ms: 10, table_bytes: 0 }, Vec::from_iter(is_listed.then_some(listed)))]
+        };
+        for (in_expired, in_kept, exists, is_needed) in [
+            (true, false, false, false),
+            (true, true, false, true),
+            (true, false, true, true),
+            // It was created and deleted after the versions were read.
+            (false, false, false, true),
+        ] {
+            let policy = Policy::new(exists.then_some(track.keyspace).into_iter().collect(), &bases, &[], 100, 300);
+            let policy = policy.expiring(&version(in_expired), &version(in_kept));
+            assert_eq!(policy.needs_base(&bases[0]), is_needed, "{in_expired} {in_kept} {exists}");
         }
     }
 
