@@ -93,6 +93,16 @@ impl Disk {
         }
     }
 
+    /// Fills the disk until `free_bytes` are left.
+    ///
+    /// # Errors
+    /// When the space cannot be allocated.
+    pub fn fill_leaving(&self, free_bytes: u64) -> Result<()> {
+        let disk = rustix::fs::statvfs(&self.mount)?;
+        let length = (disk.f_bavail * disk.f_frsize).saturating_sub(free_bytes);
+        run(Command::new("fallocate").args(["-l", &length.to_string()]).arg(self.filler()))
+    }
+
     /// Removes the file that [`fill`](Self::fill) wrote.
     ///
     /// # Errors

@@ -465,6 +465,9 @@ pub struct MemberReport {
     /// Whether its version has these two settings.
     #[prost(bool, tag = "4")]
     pub knows_weight_and_leader_zone: bool,
+    /// The free space that it has beyond its reserve. Not set if that is unknown.
+    #[prost(uint64, optional, tag = "5")]
+    pub spare_disk_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {
@@ -511,6 +514,9 @@ pub struct ReplicaReport {
     /// The cost of its writes, reads and watches over the last minutes, in bytes per second.
     #[prost(uint64, tag = "23")]
     pub load: u64,
+    /// Whether it has many committed entries left to apply.
+    #[prost(bool, tag = "24")]
+    pub has_backlog: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leadership {

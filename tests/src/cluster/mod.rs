@@ -364,6 +364,14 @@ impl Cluster {
         self.disk(member).fill().expect("a full disk");
     }
 
+    /// As [`fill_disk`](Self::fill_disk), but leaves `free_bytes`.
+    ///
+    /// # Panics
+    /// Without [`ClusterSpec::on_disks`].
+    pub fn fill_disk_leaving(&self, member: usize, free_bytes: u64) {
+        self.disk(member).fill_leaving(free_bytes).expect("a nearly full disk");
+    }
+
     /// Undoes [`fill_disk`](Self::fill_disk).
     ///
     /// # Panics

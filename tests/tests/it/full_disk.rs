@@ -8,13 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate_client::{ConnectOptions, KeyspaceOptions};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest};
-use quorate_tests::client::{Client, bytes, prefix_end, revision};
+use quorate_tests::client::{Client, Target, bytes, prefix_end, revision};
 use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use quorate_tests::load::{Load, LoadSpec};
+use quorate_tests::poll::eventually;
 use tonic::Code;
 
 // The WAL and each engine handle a full disk differently.
@@ -28,6 +30,7 @@ engine_tests! {
     deleting_data_frees_space_on_a_full_disk: redb;
     a_member_low_on_space_during_a_snapshot_does_not_block_writes: redb;
     a_member_clears_its_alarm_that_is_missing_from_its_own_log: redb;
+    a_move_to_a_full_member_waits_for_space_and_blocks_no_write: redb;
 }
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -370,4 +373,36 @@ async fn a_member_clears_its_alarm_that_is_missing_from_its_own_log(engines: Eng
     assert_eq!(client.put("key", "value").await.expect_err("the put is rejected").message(), NO_SPACE);
     cluster.restart(full);
     wait_writable(&client).await;
+}
+
+async fn a_move_to_a_full_member_waits_for_space_and_blocks_no_write(engines: Engines) {
+    const CAUSE: &str = "not enough disk space on m2";
+    let spec = ClusterSpec { zones: ["a", "b", "c"].map(String::from).into(), ..ClusterSpec::new(3) };
+    let Some(cluster) = start_on(spec.on(engines).on_disks_of(512).with_stable_leader()).await else { return };
+    let options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
+    let admin = quorate_client::Client::connect([&cluster.endpoint(0)], options).await.unwrap();
+    admin.keyspace_create("app", KeyspaceOptions::new().replicas(1).zones(["a"]), None).await.unwrap();
+    let writer = Target::new(&cluster.endpoints()).named("app").client(0, WAIT_TIMEOUT);
+    let status = async || admin.keyspace_status("app").await.unwrap();
+
+    // Less than the reserve, but enough for the log.
+    cluster.fill_disk_leaving(2, 40 << 20);
+    let has_alarm = async || !admin.keyspace_status("default").await.unwrap().alarms.is_empty();
+    eventually("m2 to notice its disk", WAIT_TIMEOUT, has_alarm).await;
+    let rejection = admin.keyspace_update("app", KeyspaceOptions::new().zones(["c"])).await.unwrap_err();
+    assert!(rejection.to_string().contains(CAUSE), "{rejection}");
+
+    admin.keyspace_update("app", KeyspaceOptions::new().zones(["a", "c"])).await.unwrap();
+    let progress = admin.member_drain(status().await.replicas[0].member_id).await.unwrap();
+    assert!(progress.problems.iter().any(|problem| problem.contains(CAUSE)), "{progress:?}");
+    // Long enough for a new replica to have raised its alarm.
+    let until = Instant::now() + Duration::from_secs(3);
+    while Instant::now() < until {
+        writer.put("k", "v").await.expect("the keyspace is not on the full member");
+    }
+
+    cluster.free_disk_space(2);
+    let has_moved = async || status().await.replicas.iter().map(|replica| &replica.member_name).eq(["m2"]);
+    eventually("the move", WAIT_TIMEOUT * 3, has_moved).await;
+    writer.put("k", "moved").await.expect("a put");
 }

@@ -185,10 +185,11 @@ async fn add(group: &Group, config: &Config, mut add: pb::MemberAdd) -> Result<O
     Ok(index.map(|index| ChangeOutcome { added: Some(id), index }))
 }
 
-/// The voter best suited to take over leadership from this member.
+/// The voter best suited to take over leadership from this member. The voters come from the log, because a leader with
+/// a backlog has not applied the current membership.
 pub(crate) fn transferee(group: &Group, config: &Config) -> Option<MemberId> {
     let me = group.state.member;
-    let voters = raft_members(group).ok()?.into_iter().filter(|m| m.voter && m.id != me).map(|m| m.id);
+    let voters = group.raft.voters_in_log().into_iter().filter(|id| *id != me);
     most_up_to_date(voters, me, &group.raft.matching(), active(group, config))
 }
 
@@ -210,7 +211,7 @@ pub(crate) async fn move_leader(group: &Group, target: MemberId, timeout: Durati
         loop {
             // Keep a concurrent change from removing the target's vote.
             let queued = group.changing.lock().await;
-            if find(group, target).is_ok_and(|member| member.voter) {
+            if group.raft.voters_in_log().contains(&target) {
                 return group.transfer_leadership(target, timeout).await;
             }
             drop(queued);

@@ -1,13 +1,17 @@
-//! Samples the progress of all of this member's replicas, and gives up leaderships that its disk is too slow for.
+//! Samples the progress of all of this member's replicas, and gives up leaderships that it is too slow for.
 //!
 //! Raft does not detect a slow disk, because heartbeats need no disk and followers form a quorum without the leader.
 //! Once the leader's queues fill up, the whole keyspace writes at the speed of its disk.
 //!
 //! The check is relative, not a fixed latency. If all disks are slow, no entry commits long before the leader has
 //! synced it, and the leader stays.
+//!
+//! Raft also elects a replica that has the log, but has [not applied it](crate::keyspace::Group::has_backlog). That one
+//! passes the leadership on too. Keeping it from campaigning would not do, because it may have the longest log.
 
 use super::{Fleet, Replica};
 use crate::cluster::membership;
+use crate::keyspace::Group;
 use futures::future::join_all;
 use quorate_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,23 +25,51 @@ const CHECKS_PER_ELECTION: u32 = 4;
 /// Consecutive late checks that trigger a transfer. A single one-second fsync should not cause an election.
 const LATE_MAX: u32 = 12;
 
-/// How long afterwards the reconciler gives this member no leaderships. An idle follower cannot tell whether its disk
-/// has recovered.
+/// Consecutive checks with a backlog that trigger a transfer. A short backlog is applied sooner than that.
+const BACKLOGGED_MAX: u32 = 2;
+
+/// How long after a slow disk the reconciler gives this member no leaderships. An idle follower cannot tell whether its
+/// disk has recovered.
 const SLOW_DISK_MEMORY: Duration = Duration::from_secs(600);
 
 pub(crate) struct Monitor {
     fleet: Weak<Fleet>,
     /// For each replica that leads, by its ID.
-    leaders: BTreeMap<u32, DiskLag>,
+    leaders: BTreeMap<u32, Lag>,
     /// The IDs of the replicas whose progress is sampled.
     sampled: BTreeSet<u32>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct DiskLag {
+struct Lag {
     /// The applied index at the previous check.
     committed: u64,
     late_checks: u32,
+    backlogged_checks: u32,
+}
+
+/// Why a leader slows its keyspace down.
+#[derive(Clone, Copy)]
+enum Slowness {
+    Disk,
+    Backlog,
+}
+
+impl Lag {
+    fn after_check(self, group: &Group) -> Self {
+        Self {
+            committed: group.state.applied().index,
+            late_checks: if group.is_syncing(self.committed) { self.late_checks + 1 } else { 0 },
+            backlogged_checks: if group.has_backlog() { self.backlogged_checks + 1 } else { 0 },
+        }
+    }
+
+    fn slowness(self) -> Option<Slowness> {
+        if self.late_checks >= LATE_MAX {
+            return Some(Slowness::Disk);
+        }
+        (self.backlogged_checks >= BACKLOGGED_MAX).then_some(Slowness::Backlog)
+    }
 }
 
 impl Monitor {
@@ -57,7 +89,7 @@ impl Monitor {
                 self.observe_progress(&fleet, &replicas, election);
             }
             let slow = self.find_slow_leaders(replicas);
-            join_all(slow.iter().map(|replica| leave_slow_disk(&fleet, replica))).await;
+            join_all(slow.iter().map(|(replica, slowness)| hand_over(&fleet, replica, *slowness))).await;
         }
     }
 
@@ -73,32 +105,35 @@ impl Monitor {
         });
     }
 
-    fn find_slow_leaders(&mut self, replicas: Vec<Arc<Replica>>) -> Vec<Arc<Replica>> {
+    fn find_slow_leaders(&mut self, replicas: Vec<Arc<Replica>>) -> Vec<(Arc<Replica>, Slowness)> {
         let previous = std::mem::take(&mut self.leaders);
         let mut slow = Vec::new();
         for replica in replicas.into_iter().filter(|replica| replica.group.role().is_leader) {
-            let before = previous.get(&replica.id).copied().unwrap_or_default();
-            let late_checks = if replica.group.is_syncing(before.committed) { before.late_checks + 1 } else { 0 };
-            if late_checks >= LATE_MAX {
+            let lag = previous.get(&replica.id).copied().unwrap_or_default().after_check(&replica.group);
+            if let Some(slowness) = lag.slowness() {
                 // If the transfer fails, the count starts again.
-                slow.push(replica);
+                slow.push((replica, slowness));
             } else {
-                self.leaders
-                    .insert(replica.id, DiskLag { committed: replica.group.state.applied().index, late_checks });
+                self.leaders.insert(replica.id, lag);
             }
         }
         slow
     }
 }
 
-async fn leave_slow_disk(fleet: &Fleet, replica: &Replica) {
+async fn hand_over(fleet: &Fleet, replica: &Replica, slowness: Slowness) {
     let Some(transferee) = membership::transferee(&replica.group, &fleet.config) else { return };
-    tracing::warn!(
-        keyspace = replica.keyspace,
-        heir = format!("{transferee:x}"),
-        "the WAL disk is much slower than the others'; transferring leadership"
-    );
-    *fleet.slow_disk_at.lock() = Some(Instant::now());
+    let keyspace = &replica.keyspace;
+    let heir = format!("{transferee:x}");
+    match slowness {
+        Slowness::Disk => {
+            tracing::warn!(keyspace, heir, "the WAL disk is much slower than the others'; transferring leadership");
+            *fleet.slow_disk_at.lock() = Some(Instant::now());
+        }
+        Slowness::Backlog => {
+            tracing::info!(keyspace, heir, "this replica is still applying its log; transferring leadership");
+        }
+    }
     membership::move_leader(&replica.group, transferee, membership::STEP_DOWN_TIMEOUT).await;
 }
 

@@ -1,4 +1,5 @@
-//! Chooses the members for a keyspace's replicas: within its zones, spread over zones, and on the least loaded. Pure.
+//! Chooses the members for a keyspace's replicas: within its zones, with enough disk space, spread over zones, and on
+//! the least loaded. Pure.
 
 use super::loads::Loads;
 use super::settings;
@@ -22,12 +23,29 @@ pub(super) fn eligible<'a>(
     members.map(|(id, _)| *id)
 }
 
+/// About how much disk space another replica takes. Its rows may be compressed, and its files may have free pages.
+fn copy_bytes(record: &KeyspaceRecord, survey: &Survey) -> u64 {
+    let reports = record.replicas.iter().filter_map(|replica| survey.report(replica));
+    reports.map(|report| report.size_bytes.min(report.disk_bytes)).max().unwrap_or(0)
+}
+
+fn has_replica(record: &KeyspaceRecord, member: u64) -> bool {
+    record.replicas.iter().any(|replica| replica.member_id == member)
+}
+
 /// Explains why the keyspace cannot have all its replicas, if it cannot.
 pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Result<(), String> {
     let wanted = settings::replicas_wanted(record);
+    let bytes = copy_bytes(record, survey);
+    let is_full = |id: &u64| !has_replica(record, *id) && !survey.has_disk_space(*id, bytes);
+    let full: Vec<_> = eligible(record, catalog, survey).filter(is_full).map(|id| survey.name(id)).collect();
     let available = eligible(record, catalog, survey).count();
-    if available >= wanted {
+    if available - full.len() >= wanted {
         return Ok(());
+    }
+    let failure = format!("cannot place {wanted} replicas of keyspace {:?}", record.name);
+    if available >= wanted {
+        return Err(format!("{failure}: there is not enough disk space on {}", full.join(", ")));
     }
     let zones = match settings::zones(record) {
         [] => String::new(),
@@ -35,7 +53,7 @@ pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey)
     };
     let members =
         if available == 1 { format!("1 member{zones} is") } else { format!("{available} members{zones} are") };
-    Err(format!("cannot place {wanted} replicas of keyspace {:?}: {members} up and not draining", record.name))
+    Err(format!("{failure}: {members} up and not draining"))
 }
 
 /// How many of `holders` are in the zone of `member`. Members without a zone share none.
@@ -62,8 +80,9 @@ pub(crate) fn best_target(
     survey: &Survey,
     loads: &Loads,
 ) -> Option<u64> {
-    let is_free = |id: &u64| !holders.contains(id) && record.replicas.iter().all(|replica| replica.member_id != *id);
-    let targets = eligible(record, catalog, survey).filter(is_free);
+    let bytes = copy_bytes(record, survey);
+    let is_free = |id: &u64| !holders.contains(id) && !has_replica(record, *id);
+    let targets = eligible(record, catalog, survey).filter(is_free).filter(|id| survey.has_disk_space(*id, bytes));
     targets.min_by_key(|id| {
         (!supplies_leader_zone(record, survey, *id, holders), crowding(survey, *id, holders), loads.replicas.get(*id))
     })

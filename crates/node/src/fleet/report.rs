@@ -34,8 +34,22 @@ impl Fleet {
             last_log: self.shelved_log_end(&catalog, id),
             ..ReplicaReport::default()
         }));
-        let zone = self.config.options.zone.clone().unwrap_or_default();
-        Ok(MemberReport { zone, replicas, has_slow_disk: self.has_slow_disk(), knows_weight_and_leader_zone: true })
+        Ok(MemberReport {
+            zone: self.config.options.zone.clone().unwrap_or_default(),
+            replicas,
+            has_slow_disk: self.has_slow_disk(),
+            knows_weight_and_leader_zone: true,
+            spare_disk_bytes: self.spare_disk_bytes(),
+        })
+    }
+
+    /// How much a new replica could store before it would raise NOSPACE, as maintenance last measured it.
+    fn spare_disk_bytes(&self) -> Option<u64> {
+        if self.cluster().log.is_short_of_space() {
+            return Some(0);
+        }
+        let disk = self.cluster().state.store.last_engine_disk()?;
+        Some(disk.free_bytes.saturating_sub(disk.reserve_bytes()))
     }
 
     /// The end of the log of a replica that is intact, but [may not run](disqualification).
@@ -78,6 +92,7 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         failure: failure.unwrap_or_default(),
         stall: group.stall().map(|stall| stall.to_string()).unwrap_or_default(),
         is_receiving_snapshot: group.is_receiving_snapshot(),
+        has_backlog: group.has_backlog(),
         is_voter: !role.is_learner,
         // A retired replica still finishes the writes that it has accepted.
         is_serving: replica.can_serve() && (!is_retired || group.pending() > 0),

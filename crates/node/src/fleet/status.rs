@@ -199,9 +199,13 @@ fn replica_problem(replica: &Replica, leadership: Option<&Leadership>, survey: &
         (Condition::Running, Some(report)) if report.is_voter && report.is_receiving_snapshot => {
             Some(format!("the replica on {name} is catching up from a snapshot"))
         }
-        (Condition::Running, _) => {
-            stall(replica, leadership, survey).map(|stall| format!("the replica on {name} has stalled: {stall}"))
-        }
+        (Condition::Running, _) => match stall(replica, leadership, survey) {
+            Some(stall) => Some(format!("the replica on {name} has stalled: {stall}")),
+            // A backlog of a replica that already serves is usually a brief one, under a burst of writes.
+            None => report
+                .filter(|report| report.is_voter && report.has_backlog && !report.is_serving)
+                .map(|_| format!("the replica on {name} is still applying its log")),
+        },
         (Condition::Starting, _) => None,
         (Condition::Unreachable, _) => Some(format!("member {name} does not respond")),
         (Condition::Lost, None) => Some(format!("member {name} has left the cluster")),

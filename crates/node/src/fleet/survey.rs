@@ -24,6 +24,8 @@ pub(crate) struct Surveyed {
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
     pub has_slow_disk: bool,
     pub knows_weight_and_leader_zone: bool,
+    /// `None` if it is not known.
+    pub spare_disk_bytes: Option<u64>,
     /// Whether it is to be replaced, because Raft has not heard from it for too long. Only the reconciler knows.
     pub is_dead: bool,
 }
@@ -41,6 +43,7 @@ impl Surveyed {
     pub fn new(member: Member, report: Option<MemberReport>) -> Self {
         let has_slow_disk = report.as_ref().is_some_and(|report| report.has_slow_disk);
         let knows_weight_and_leader_zone = report.as_ref().is_some_and(|report| report.knows_weight_and_leader_zone);
+        let spare_disk_bytes = report.as_ref().and_then(|report| report.spare_disk_bytes);
         let (zone, replicas) = report.map(|report| (report.zone, report.replicas)).unzip();
         let replicas = replicas.map(|replicas| replicas.into_iter().map(|replica| (replica.id, replica)).collect());
         Self {
@@ -49,6 +52,7 @@ impl Surveyed {
             replicas,
             has_slow_disk,
             knows_weight_and_leader_zone,
+            spare_disk_bytes,
             is_dead: false,
         }
     }
@@ -87,7 +91,18 @@ impl Survey {
     pub fn is_fit_to_lead(&self, replica: &Replica) -> bool {
         let is_fit =
             |it: &ReplicaReport| it.is_serving && it.failure.is_empty() && it.alarms.is_empty() && it.stall.is_empty();
-        self.report(replica).is_some_and(is_fit) && !self.members[&replica.member_id].has_slow_disk
+        self.report(replica).is_some_and(is_fit)
+            && !self.has_backlog(replica)
+            && !self.members[&replica.member_id].has_slow_disk
+    }
+
+    pub fn has_backlog(&self, replica: &Replica) -> bool {
+        self.report(replica).is_some_and(|report| report.has_backlog)
+    }
+
+    /// Whether a member can store `bytes` more and still keep its reserve. One that does not say is assumed to.
+    pub fn has_disk_space(&self, member: u64, bytes: u64) -> bool {
+        self.members.get(&member).and_then(|it| it.spare_disk_bytes).is_none_or(|spare| spare > bytes)
     }
 
     /// A member's name, or its ID if it has none.

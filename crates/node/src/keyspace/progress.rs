@@ -13,6 +13,9 @@ use std::time::Duration;
 const STALL_AFTER: Duration = Duration::from_secs(10);
 const STALL_ELECTIONS: u32 = 5;
 
+/// With more committed entries left to apply, a replica has a backlog. It exceeds what a leader has in flight.
+const BACKLOG_ENTRIES: u64 = 64;
+
 /// Why a replica has made no progress for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Stall {
@@ -79,6 +82,15 @@ impl Group {
         }
         let stall = if self.role().is_leader { Stall::NotCommitting } else { Stall::NotApplying };
         self.is_stall(progress.applied.length).then_some(stall)
+    }
+
+    /// Whether this replica is far behind with applying the committed entries.
+    ///
+    /// A follower receives a long log much sooner than it applies it, and Raft sees only what it has received. Its
+    /// clients wait for the backlog. If it leads, so do all writes, because each holds a slot until it is applied here.
+    pub(crate) fn has_backlog(&self) -> bool {
+        let committed = if self.role().is_leader { self.raft.commit_index() } else { self.raft.leader_commit_index() };
+        committed.saturating_sub(self.state.applied().index) > BACKLOG_ENTRIES
     }
 
     /// Whether a member lacks entries of this leader, and has acknowledged none for a while.

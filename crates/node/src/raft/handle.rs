@@ -240,6 +240,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
         self.membership().nodes().map(|(id, _)| *id).collect()
     }
 
+    /// The voters of that membership. Of a joint one, those that remain after it.
+    pub(crate) fn voters_in_log(&self) -> BTreeSet<MemberId> {
+        self.membership().membership().get_joint_config().last().cloned().unwrap_or_default()
+    }
+
     /// Opens a stream for appends from a leader. Raft's replies are delivered in request order.
     pub(crate) fn append_stream(
         &self,

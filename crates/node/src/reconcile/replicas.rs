@@ -1,8 +1,8 @@
 //! Chooses the next step of each keyspace. Pure.
 //!
-//! A move adds the new replica first: it is listed, becomes a learner and is promoted. The old one then stops taking
-//! requests, is removed from the group, and is finally dropped from the catalog, which deletes it. No voter is removed
-//! unless a majority of the remaining ones is healthy.
+//! A move adds the new replica first: it is listed, becomes a learner, and is promoted once it has applied the log. The
+//! old one then stops taking requests, is removed from the group, and is finally dropped from the catalog, which deletes
+//! it. No voter is removed unless a majority of the remaining ones is healthy.
 
 #[cfg(test)]
 mod tests;
@@ -57,7 +57,9 @@ struct Led<'a> {
 
 impl<'a> Led<'a> {
     fn new(record: &'a KeyspaceRecord, survey: &'a Survey) -> Option<Self> {
-        survey.leader(record).map(|(leader, leadership)| Self { record, leader, leadership, survey })
+        // A leader reports the membership that it has applied. With a backlog, that may be long outdated.
+        let (leader, leadership) = survey.leader(record).filter(|(leader, _)| !survey.has_backlog(leader))?;
+        Some(Self { record, leader, leadership, survey })
     }
 
     fn member(&self, replica: &Replica) -> Option<&GroupMember> {
@@ -70,6 +72,15 @@ impl<'a> Led<'a> {
 
     fn is_caught_up(&self, replica: &Replica) -> bool {
         self.survey.condition(replica) == Condition::Running && self.member(replica).is_some_and(|it| it.is_caught_up)
+    }
+
+    fn is_ready_to_vote(&self, replica: &Replica) -> bool {
+        self.is_caught_up(replica) && !self.survey.has_backlog(replica) && !self.is_learner_without_space(replica)
+    }
+
+    /// As a voter, it would raise NOSPACE and so block the keyspace's writes.
+    fn is_learner_without_space(&self, replica: &Replica) -> bool {
+        replica.is_joining && !self.is_voter(replica) && !self.survey.has_disk_space(replica.member_id, 0)
     }
 
     fn is_healthy_voter(&self, replica: &Replica) -> bool {
@@ -145,7 +156,7 @@ impl<'a> Led<'a> {
         match self.member(replica) {
             None if self.survey.condition(replica) == Condition::Running => Some(GroupAction::AddLearner),
             // A promotion that the catalog has missed is repeated.
-            Some(member) if (!member.is_voter || replica.is_joining) && self.is_caught_up(replica) => {
+            Some(member) if (!member.is_voter || replica.is_joining) && self.is_ready_to_vote(replica) => {
                 Some(GroupAction::Promote)
             }
             None | Some(_) => None,
@@ -226,6 +237,9 @@ impl<'a> Planner<'a> {
         let leave = |replica: &Replica| Step::SetState(replica.id, ReplicaState::Leaving);
         if let Some(lost) = staying(record).find(|replica| self.survey.condition(replica) == Condition::Lost) {
             return Some(leave(lost));
+        }
+        if let Some(learner) = staying(record).find(|replica| led.is_learner_without_space(replica)) {
+            return Some(leave(learner));
         }
         let count = staying(record).count();
         let wanted = settings::replicas_wanted(record);

@@ -79,17 +79,24 @@ impl Launch<'_> {
 }
 
 impl Replica {
-    /// Lets the replica serve once it has regained its state and has applied the keyspace's setup. The setup ends by
-    /// setting the cluster version. Before that, authentication may not be on yet.
+    /// Lets the replica serve once it has regained its state, has applied the keyspace's setup and has no backlog. The
+    /// setup ends by setting the cluster version. Before that, authentication may not be on yet.
     pub async fn catch_up(replica: Weak<Replica>) {
         let Some((raft, state)) = replica.upgrade().map(|it| (it.group.raft.clone(), it.group.state.clone())) else {
             return;
         };
-        if raft.wait_for_recovery().await
-            && state.watch_applied().wait_for(|_| state.store.versions().current.is_some()).await.is_ok()
-            && let Some(replica) = replica.upgrade()
-        {
-            replica.has_caught_up.store(true, Ordering::Release);
+        if !raft.wait_for_recovery().await {
+            return;
+        }
+        let mut applied = state.watch_applied();
+        while let Some(replica) = replica.upgrade() {
+            if state.store.versions().current.is_some() && !replica.group.has_backlog() {
+                return replica.has_caught_up.store(true, Ordering::Release);
+            }
+            drop(replica);
+            if applied.changed().await.is_err() {
+                return;
+            }
         }
     }
 }

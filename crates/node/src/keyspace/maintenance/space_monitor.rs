@@ -4,7 +4,7 @@ use super::disk_capacity::{Capacity, DiskUsage};
 use super::index_memory::{IndexShare, tombstone_allowance};
 use crate::keyspace::quota::{HYSTERESIS_PERCENT, SpaceStatus};
 use crate::keyspace::{Group, GroupState};
-use quorate_core::Command;
+use quorate_core::{Command, GroupId};
 use quorate_storage::{EngineUsage, StorageError, Store};
 use quorate_wal::Wal;
 use std::sync::{Arc, Weak};
@@ -109,6 +109,12 @@ impl SpaceMonitor {
         self.is_replaying &= self.state.applied().index < self.recovery_index;
         // Holding two generations is temporary, so a shortage caused by it must not block writes across the cluster.
         if !raised && self.store.has_inactive_generation() {
+            return Ok(());
+        }
+        // A replica that is still joining would block the writes of a keyspace that does not need it yet, and could clear
+        // its alarm only after it has applied the whole log. The reconciler moves it elsewhere instead.
+        let is_joining = self.state.group != GroupId::DEFAULT && group.role().is_learner;
+        if !raised && is_joining && has_memory {
             return Ok(());
         }
         let status =

@@ -16,6 +16,10 @@ struct Model {
     down: BTreeSet<u64>,
     dead: BTreeSet<u64>,
     failed_replicas: BTreeSet<u32>,
+    /// The members whose replicas have a backlog.
+    backlogged: BTreeSet<u64>,
+    /// By the member's ID.
+    spare_disk_bytes: BTreeMap<u64, u64>,
     /// Each keyspace's leader, as a replica ID, and its members.
     groups: BTreeMap<u32, (u32, Vec<GroupMember>)>,
     copies: usize,
@@ -112,12 +116,15 @@ impl Model {
             members.iter().filter(|it| it.is_voter && self.works(it)).max_by_key(|it| it.replica_id == *leader);
         let leads = self.has_quorum(record.id) && elected.is_some_and(|it| it.replica_id == replica.id);
         let members = members.iter().map(|member| GroupMember { is_caught_up: self.works(member), ..*member });
+        let size_bytes = self.size_bytes.get(&record.id).copied().unwrap_or(0);
         ReplicaReport {
             id: replica.id,
             failure: if self.failed_replicas.contains(&replica.id) { "corrupt".into() } else { String::new() },
             is_voter,
             is_serving: is_voter && replica.state() != ReplicaState::Retired,
-            size_bytes: self.size_bytes.get(&record.id).copied().unwrap_or(0),
+            has_backlog: self.backlogged.contains(&replica.member_id),
+            size_bytes,
+            disk_bytes: size_bytes,
             load: self.loads.get(&record.id).copied().unwrap_or(0),
             leadership: leads.then(|| Leadership { members: members.collect(), ..Leadership::default() }),
             ..ReplicaReport::default()
@@ -129,7 +136,12 @@ impl Model {
             let replicas = self.catalog.keyspaces().filter_map(|record| {
                 Some(self.report(record, record.replicas.iter().find(|replica| replica.member_id == id)?))
             });
-            let report = MemberReport { zone: zone.clone(), replicas: replicas.collect(), ..MemberReport::default() };
+            let report = MemberReport {
+                zone: zone.clone(),
+                replicas: replicas.collect(),
+                spare_disk_bytes: self.spare_disk_bytes.get(&id).copied(),
+                ..MemberReport::default()
+            };
             let (name, peer_urls, client_urls) = Default::default();
             let member = Member { id: MemberId::new(id), name, peer_urls, client_urls, is_learner: false };
             let surveyed = Surveyed::new(member, Some(report).filter(|_| !self.down.contains(&id)));
@@ -201,6 +213,56 @@ fn a_drained_member_is_emptied_only_if_another_can_take_over() {
     assert_eq!((model.holders(restricted), model.holders(single)), (vec![1, 2, 3], vec![4]));
     model.zones.extend([(5, "a".into()), (6, "b".into())]);
     assert_eq!((model.holders(restricted), model.holders(single)), (vec![2, 3, 5], vec![6]));
+}
+
+#[test]
+fn a_move_waits_until_the_new_replica_has_applied_its_log() {
+    let mut model = Model::new("ab");
+    let id = model.create(1, "a");
+    model.backlogged.insert(2);
+    model.update(id, 1, "b");
+    assert_eq!(model.holders(id), [1, 2]);
+    assert_eq!(model.groups[&id].1.iter().filter(|member| member.is_voter).count(), 1);
+    model.backlogged.clear();
+    assert_eq!(model.holders(id), [2]);
+}
+
+#[test]
+fn nothing_is_planned_on_the_report_of_a_leader_with_a_backlog() {
+    let mut model = Model::new("ab");
+    let id = model.create(1, "a");
+    model.backlogged.insert(1);
+    model.update(id, 1, "b");
+    assert!(!model.round());
+}
+
+#[test]
+fn a_replica_goes_only_where_it_fits() {
+    let mut model = Model::new("aaa");
+    let id = model.create(1, "");
+    model.size_bytes.insert(id, 1000);
+    model.spare_disk_bytes.extend([(1, 0), (2, 900), (3, 0)]);
+    assert_eq!(placement::check(model.record(id), &model.catalog, &model.survey()), Ok(()), "it is on member 1");
+    model.set_draining(1, true);
+    assert_eq!((model.holders(id), model.copies), (vec![1], 0));
+    let problem = placement::check(model.record(id), &model.catalog, &model.survey()).unwrap_err();
+    assert!(problem.ends_with("there is not enough disk space on 2, 3"), "{problem}");
+    model.spare_disk_bytes.insert(3, 1100);
+    assert_eq!(model.holders(id), [3]);
+}
+
+#[test]
+fn a_learner_whose_disk_fills_is_given_up() {
+    for (other_spare_bytes, expected) in [(1, 3), (0, 1)] {
+        let mut model = Model::new("aaa");
+        let id = model.create(1, "");
+        model.backlogged.insert(2);
+        model.set_draining(1, true);
+        assert_eq!(model.holders(id), [1, 2]);
+        model.backlogged.clear();
+        model.spare_disk_bytes.extend([(2, 0), (3, other_spare_bytes)]);
+        assert_eq!(model.holders(id), [expected]);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, [`incidents`],
-//! [`forwarding`] and [`quiescence`].
+//! [`forwarding`], [`quiescence`] and replicas with a [`backlog`].
 
+mod backlog;
 mod catalog_only;
 mod convergence;
 mod failures;
