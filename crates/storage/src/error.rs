@@ -37,7 +37,7 @@ pub enum EngineError {
         what: String,
     },
     /// A write was rejected before it started because the disk is nearly full. Nothing is lost, and it can be retried.
-    #[error("too little free space at {}; writes are paused until space is freed", path.display())]
+    #[error("cannot write to {}: too little free space; free or enlarge that disk", path.display())]
     NoSpace {
         /// The engine's directory.
         path: PathBuf,

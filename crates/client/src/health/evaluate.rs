@@ -272,9 +272,9 @@ impl Evaluator<'_> {
             let label = member.map_or_else(|| format!("{id:x}"), MemberObservation::label);
             let remedy = match alarm.as_str() {
                 "NOSPACE" => {
-                    "If the disk is full, free or enlarge it. Otherwise delete keys and run `quorate compaction`, or \
-                     raise --quota-backend-bytes. In a named keyspace, add --keyspace, or raise its quota with \
-                     `quorate keyspace update`"
+                    "If the disk is full, free or enlarge it, or remove the member. Otherwise delete keys and run \
+                     `quorate compaction`, or raise --quota-backend-bytes. In a named keyspace, add --keyspace, or \
+                     raise its quota with `quorate keyspace update`"
                 }
                 "CORRUPT" => {
                     "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`; with \
@@ -305,6 +305,12 @@ impl Evaluator<'_> {
     fn member(&mut self, member: &MemberObservation) {
         match &member.liveness {
             Liveness::Unknown => {}
+            Liveness::Down(_) if self.is_replaced(member) => {
+                let problem = format!("has rejoined with a new ID, and its old ID {:x} is still listed", member.id);
+                let remedy = "Leave it running. The old ID goes once no keyspace needs it, so run `quorate keyspace \
+                              recover` for any that is unavailable";
+                self.flag(Severity::Warning, Check::Member, member.label(), problem, remedy);
+            }
             Liveness::Down(reason) => {
                 // A member cannot be replaced without a quorum, and one with an old disk waits for that to return.
                 let remedy = if self.observation.quorum_error.is_some() {
@@ -325,6 +331,12 @@ impl Evaluator<'_> {
                 self.lag(member);
             }
         }
+    }
+
+    /// Whether a member that is up has this one's name and address. The usual advice would wipe that successor.
+    fn is_replaced(&self, old: &MemberObservation) -> bool {
+        let mut running = self.observation.members.iter().filter(|member| member.liveness == Liveness::Up);
+        running.any(|new| new.name == old.name && new.client_urls == old.client_urls)
     }
 
     fn lag(&mut self, member: &MemberObservation) {

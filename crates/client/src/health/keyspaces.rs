@@ -60,8 +60,9 @@ impl Evaluator<'_> {
         for (kind, mut affected) in by_kind {
             affected.dedup_by(|a, b| a.name == b.name);
             let remedy = if kind == "NOSPACE" {
-                "If the disk is full, free or enlarge it. Otherwise delete keys and run `quorate --keyspace NAME \
-                 compaction REVISION`, or raise the quota with `quorate keyspace update`"
+                "If one member's disk is full, free or enlarge it, or run `quorate member drain`. Otherwise delete \
+                 keys and run `quorate --keyspace NAME compaction REVISION`, or raise the quota with `quorate keyspace \
+                 update`"
             } else {
                 "Run `quorate keyspace status NAME`, and check the log of the member that it names"
             };

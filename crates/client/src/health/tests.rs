@@ -81,6 +81,10 @@ fn each_problem_has_a_severity_and_a_summary() {
             |o| o.members.push(MemberObservation { id: 255, liveness: down(), ..MemberObservation::default() }),
             "WARNING member ff is down: timeout",
         ),
+        (
+            |o| o.members.push(MemberObservation { id: 255, liveness: down(), ..o.members[2].clone() }),
+            "WARNING member c has rejoined with a new ID, and its old ID ff is still listed",
+        ),
         (|o| backup(o).lag_millis = 60_000, "OK 3 of 3 voters up, leader a"),
         (|o| backup(o).lag_millis = 61_000, "WARNING member a has not archived the writes of the last 61s"),
         (|o| backup(o).lag_millis = 901_000, "CRITICAL member a has not archived the writes of the last 901s"),

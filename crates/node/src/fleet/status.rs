@@ -207,6 +207,9 @@ fn replica_problem(replica: &Replica, leadership: Option<&Leadership>, survey: &
                 .map(|_| format!("the replica on {name} is still applying its log")),
         },
         (Condition::Starting, _) => None,
+        (Condition::Unreachable, _) if survey.is_replaced(replica.member_id) => {
+            Some(format!("member {name} has rejoined without its replica"))
+        }
         (Condition::Unreachable, _) => Some(format!("member {name} does not respond")),
         (Condition::Lost, None) => Some(format!("member {name} has left the cluster")),
         (Condition::Lost, Some(report)) => Some(format!("the replica on {name} has failed: {}", report.failure)),

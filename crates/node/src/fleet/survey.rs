@@ -111,6 +111,13 @@ impl Survey {
         name.unwrap_or_else(|| format!("{member:x}"))
     }
 
+    /// Whether a member that responds has this one's name and address. That is the same machine with a new disk.
+    pub fn is_replaced(&self, member: u64) -> bool {
+        let Some(Surveyed { member: old, .. }) = self.members.get(&member) else { return false };
+        let others = self.members.values().filter(|other| other.is_up() && other.member.id != old.id);
+        others.map(|other| &other.member).any(|new| new.name == old.name && new.peer_urls == old.peer_urls)
+    }
+
     pub fn zone(&self, member: u64) -> &str {
         self.members.get(&member).map_or("", |member| &member.zone)
     }

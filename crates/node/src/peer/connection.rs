@@ -33,6 +33,8 @@ const WRITE_BATCH: usize = 256;
 /// Delay between dial attempts.
 const REDIAL_BACKOFF: Duration = Duration::from_millis(50);
 
+const CLOSED_IN_HANDSHAKE: &str = "it closed the connection during the handshake, as a member does until it has joined";
+
 /// A connection to a member.
 pub(crate) struct Connection {
     queue: mpsc::Sender<Outgoing>,
@@ -154,7 +156,12 @@ async fn handshake(
     url: &str,
     hello: &pb::Hello,
 ) -> Result<Opened, (PeerError, pb::Refusal)> {
-    let not_connected = |e: io::Error| (PeerError::NotConnected(format!("{url}: {e}")), pb::Refusal::None);
+    let not_connected = |error: io::Error| {
+        // rustls reports this as a missing close_notify, which reads like a fault in the TLS setup.
+        let is_closed = error.kind() == io::ErrorKind::UnexpectedEof;
+        let cause = if is_closed { CLOSED_IN_HANDSHAKE.to_owned() } else { error.to_string() };
+        (PeerError::NotConnected(format!("{url}: {cause}")), pb::Refusal::None)
+    };
     let stream = env.connect(url.to_owned()).await.map_err(not_connected)?;
     let (read, mut write) = tokio::io::split(stream);
     let mut out = BytesMut::from(&frame::PREFACE[..]);

@@ -278,6 +278,22 @@ fn a_majority_with_old_disks_elects_no_leader_and_is_recovered_from_the_third_me
 }
 
 #[test]
+fn members_that_return_empty_are_not_mistaken_for_ones_that_are_down() {
+    let mut fleet = three_members();
+    [1, 2].into_iter().for_each(|machine| fleet.cluster.machines[machine].wipe());
+    fleet.boot(&[1, 2]);
+    fleet.run_for(Duration::from_secs(3));
+    let health = fleet.cluster.call(0, |node| async move { node.cluster_health().await }).unwrap();
+    let errors: Vec<_> = health.into_iter().filter_map(|member| member.state.err()).collect();
+    assert!(errors.len() == 2 && errors.iter().all(|error| error.ends_with("until it has joined")), "{errors:?}");
+
+    force_new_cluster(&mut fleet, 0);
+    fleet.wait_voters(&[0, 1, 2]);
+    let problems = status(&mut fleet, 0, "t").problems;
+    assert!(problems.contains(&"member m1 has rejoined without its replica".into()), "{problems:?}");
+}
+
+#[test]
 fn a_rollback_that_no_peer_saw_leaves_the_last_good_replica_alone() {
     let mut fleet = three_members();
     let old_disk = fleet.cluster.machines[1].disk.copy();
