@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{
     SnapshotRequest,
 };
 use tokio::task::JoinSet;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::fault::Fault;
 use super::keyspaces::Operator;
@@ -202,10 +202,7 @@ impl FaultInjector {
             }
             Fault::Burst => {
                 self.cluster.set_peer_delay(Duration::from_millis([0, 10, 20][step.variant % 3]));
-                let endpoint = dedicated_endpoint(&self.cluster, self.target(step), victim);
-                if let Err(error) = bursts::run(&endpoint, self.target(step).keyspace.as_deref(), step.hold).await {
-                    self.timeline.violation(format!("a burst at m{victim} failed: {error:#}"));
-                }
+                self.burst(step, victim).await?;
                 self.cluster.reset_peer_delay();
             }
             Fault::Oversized => {
@@ -290,6 +287,27 @@ impl FaultInjector {
             }
         }
         links.heal()
+    }
+
+    async fn burst(&self, step: &Step, victim: usize) -> Result<()> {
+        let endpoint = dedicated_endpoint(&self.cluster, self.target(step), victim);
+        let keyspace = self.target(step).keyspace.as_deref();
+        let before = match self.operator.as_ref().zip(keyspace) {
+            Some((operator, keyspace)) => Some((operator, operator.placement(keyspace).await?)),
+            None => None,
+        };
+        let Err(error) = bursts::run(&endpoint, keyspace, step.hold).await else { return Ok(()) };
+        // The moves of an earlier step may still be under way, and a replica's streams end when it leaves its member.
+        let is_unavailable = error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Unavailable);
+        if is_unavailable
+            && let Some((operator, placement)) = before
+            && !operator.is_unchanged(&placement).await
+        {
+            self.timeline.log(&format!("  a move ended the burst: {error:#}"));
+        } else {
+            self.timeline.violation(format!("a burst at m{victim} failed: {error:#}"));
+        }
+        Ok(())
     }
 
     async fn shape(&self, victims: &[usize], qdisc: &str, hold: Duration) -> Result<()> {

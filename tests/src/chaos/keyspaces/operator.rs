@@ -188,6 +188,14 @@ impl Operator {
         self.admin.status(keyspace).await.ok()?.replicas.iter().find(|it| it.role == "leader").and_then(holder)
     }
 
+    /// The members that hold a keyspace now.
+    ///
+    /// # Errors
+    /// When no member lists the keyspace.
+    pub async fn placement(&self, keyspace: &str) -> Result<Placement> {
+        Ok(Placement::of(&self.admin.status(keyspace).await?))
+    }
+
     /// The healthy named keyspaces with an odd number of replicas. Every partition leaves each a connected majority.
     ///
     /// # Errors
