@@ -1,8 +1,8 @@
 //! Chooses the next step of each keyspace. Pure.
 //!
 //! A move adds the new replica first: it is listed, becomes a learner, and is promoted once it has applied the log. The
-//! old one then stops taking requests, is removed from the group, and is finally dropped from the catalog, which deletes
-//! it. No voter is removed unless a majority of the remaining ones is healthy.
+//! old one then stops taking requests, is removed from the group, and is finally dropped from the catalog, which
+//! deletes it. No voter is removed unless a majority of the remaining ones is healthy.
 
 #[cfg(test)]
 mod tests;

@@ -111,8 +111,8 @@ impl SpaceMonitor {
         if !raised && self.store.has_inactive_generation() {
             return Ok(());
         }
-        // A replica that is still joining would block the writes of a keyspace that does not need it yet, and could clear
-        // its alarm only after it has applied the whole log. The reconciler moves it elsewhere instead.
+        // A replica that is still joining would block the writes of a keyspace that does not need it yet, and could
+        // clear its alarm only after it has applied the whole log. The reconciler moves it elsewhere instead.
         let is_joining = self.state.group != GroupId::DEFAULT && group.role().is_learner;
         if !raised && is_joining && has_memory {
             return Ok(());
