@@ -13,7 +13,7 @@ const NAME: &str = "app";
 /// The machine that applies entries slowly.
 const SLOW: usize = 2;
 
-/// It needs about 20 s to apply this many, and under two to receive them.
+/// Enough that it is still applying them long after it has received them.
 const ENTRIES: usize = 400;
 
 fn start_with_slow_machine(replicas: usize, zones: &str) -> Fleet {
@@ -49,17 +49,23 @@ fn write_long_log(fleet: &mut Fleet) {
     });
 }
 
+/// The keyspace has one voter with a long log. Also returns its new replica on the slow machine.
+fn start_with_joining_replica() -> (Fleet, Node) {
+    let mut fleet = start_with_slow_machine(1, "a");
+    write_long_log(&mut fleet);
+    fleet.cluster.machines[SLOW].set_sync_ms((50, 50));
+    fleet.update_keyspace(NAME, settings(2, "ac"));
+    let joining = fleet.eventually(|fleet| local_replica(fleet, SLOW).ok_or("no new replica".into()));
+    (fleet, joining)
+}
+
 fn is_far_behind(replica: &Node) -> bool {
     replica.header().revision.get() < ENTRIES as i64 / 2
 }
 
 #[test]
 fn a_new_replica_votes_only_once_it_has_applied_the_log() {
-    let mut fleet = start_with_slow_machine(1, "a");
-    write_long_log(&mut fleet);
-    fleet.cluster.machines[SLOW].set_sync_ms((50, 50));
-    fleet.update_keyspace(NAME, settings(2, "ac"));
-    let joining = fleet.eventually(|fleet| local_replica(fleet, SLOW).ok_or("no new replica".into()));
+    let (mut fleet, joining) = start_with_joining_replica();
     let began = fleet.cluster.now;
     while is_far_behind(&joining) {
         let status = fleet.statuses().unwrap().remove(0);
@@ -104,11 +110,7 @@ fn a_voter_with_a_backlog_is_reported_and_passes_on_an_election_that_it_wins() {
 
 #[test]
 fn a_disk_that_fills_under_a_new_replica_blocks_no_write() {
-    let mut fleet = start_with_slow_machine(1, "a");
-    write_long_log(&mut fleet);
-    fleet.cluster.machines[SLOW].set_sync_ms((50, 50));
-    fleet.update_keyspace(NAME, settings(2, "ac"));
-    let joining = fleet.eventually(|fleet| local_replica(fleet, SLOW).ok_or("no new replica".into()));
+    let (mut fleet, joining) = start_with_joining_replica();
     fleet.cluster.run_until("it to apply entries", |_| joining.header().revision.get() > 1);
     drop(joining);
     let disk = fleet.cluster.machines[SLOW].disk.clone();
