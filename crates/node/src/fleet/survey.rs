@@ -111,11 +111,10 @@ impl Survey {
         name.unwrap_or_else(|| format!("{member:x}"))
     }
 
-    /// Whether a member that responds has this one's name and address. That is the same machine with a new disk.
+    /// Whether a member that responds [replaces](Member::replaces) this one.
     pub fn is_replaced(&self, member: u64) -> bool {
         let Some(Surveyed { member: old, .. }) = self.members.get(&member) else { return false };
-        let others = self.members.values().filter(|other| other.is_up() && other.member.id != old.id);
-        others.map(|other| &other.member).any(|new| new.name == old.name && new.peer_urls == old.peer_urls)
+        self.members.values().any(|other| other.is_up() && other.member.replaces(old))
     }
 
     pub fn zone(&self, member: u64) -> &str {

@@ -75,7 +75,7 @@ impl Observer {
             if before.is_none_or(|before| before.downtime.is_none() != is_up) {
                 self.next_rebalance = now + tick * STABLE_TICKS;
             }
-            let successor = members.iter().find(|other| is_active(other.id) && shares_url(member, other));
+            let successor = members.iter().find(|other| is_active(other.id) && other.has_address_of(member));
             let is_overdue =
                 |downtime| self.time_to_death(member, successor, tick).is_some_and(|limit| downtime >= limit);
             let is_dead = !is_active(id) && history.downtime.is_some_and(is_overdue);
@@ -104,10 +104,9 @@ impl Observer {
         self.members.values().all(|history| history.downtime.is_none() && history.caught_up_ticks >= STABLE_TICKS)
     }
 
-    /// How long a member may be down. A `successor` with its address and its name is the same machine with a new disk.
+    /// How long a member may be down, given the `successor` that has its address.
     fn time_to_death(&self, member: &Member, successor: Option<&Member>, tick: Duration) -> Option<Duration> {
-        let is_same_machine = |successor: &Member| member.name.is_empty() || member.name == successor.name;
-        let displaced = successor.map(|it| if is_same_machine(it) { Duration::ZERO } else { tick * DISPLACED_TICKS });
+        let displaced = successor.map(|it| if it.replaces(member) { Duration::ZERO } else { tick * DISPLACED_TICKS });
         Some(self.dead_member_timeout).filter(|timeout| !timeout.is_zero()).into_iter().chain(displaced).min()
     }
 
@@ -188,8 +187,4 @@ impl Observer {
         }
         Ok(view)
     }
-}
-
-fn shares_url(member: &Member, other: &Member) -> bool {
-    member.id != other.id && member.peer_urls.iter().any(|url| other.peer_urls.contains(url))
 }
