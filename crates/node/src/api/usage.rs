@@ -41,8 +41,7 @@ impl QuotaUsage {
             return Self { used_bytes, data_bytes: used_bytes, limit_bytes, file_bytes };
         }
         let used_bytes = file_bytes + buffered_bytes;
-        let limit_bytes =
-            disk.map_or(0, |disk| used_bytes + disk.free_bytes.saturating_sub(disk.reserve_bytes() + buffered_bytes));
+        let limit_bytes = disk.map_or(0, |disk| used_bytes + disk.spare_bytes().saturating_sub(buffered_bytes));
         Self { used_bytes, data_bytes: engine.in_use_bytes() + buffered_bytes, limit_bytes, file_bytes }
     }
 }

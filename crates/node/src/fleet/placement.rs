@@ -38,14 +38,15 @@ pub(crate) fn check(record: &KeyspaceRecord, catalog: &Catalog, survey: &Survey)
     let wanted = settings::replicas_wanted(record);
     let bytes = copy_bytes(record, survey);
     let is_full = |id: &u64| !has_replica(record, *id) && !survey.has_disk_space(*id, bytes);
-    let full: Vec<_> = eligible(record, catalog, survey).filter(is_full).map(|id| survey.name(id)).collect();
-    let available = eligible(record, catalog, survey).count();
-    if available - full.len() >= wanted {
+    let (full, with_space): (Vec<_>, Vec<_>) = eligible(record, catalog, survey).partition(is_full);
+    if with_space.len() >= wanted {
         return Ok(());
     }
+    let available = full.len() + with_space.len();
     let failure = format!("cannot place {wanted} replicas of keyspace {:?}", record.name);
     if available >= wanted {
-        return Err(format!("{failure}: there is not enough disk space on {}", full.join(", ")));
+        let names: Vec<_> = full.into_iter().map(|id| survey.name(id)).collect();
+        return Err(format!("{failure}: there is not enough disk space on {}", names.join(", ")));
     }
     let zones = match settings::zones(record) {
         [] => String::new(),

@@ -48,8 +48,7 @@ impl Fleet {
         if self.cluster().log.is_short_of_space() {
             return Some(0);
         }
-        let disk = self.cluster().state.store.last_engine_disk()?;
-        Some(disk.free_bytes.saturating_sub(disk.reserve_bytes()))
+        Some(self.cluster().state.store.last_engine_disk()?.spare_bytes())
     }
 
     /// The end of the log of a replica that is intact, but [may not run](disqualification).

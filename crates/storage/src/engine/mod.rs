@@ -136,6 +136,11 @@ impl DiskSpace {
     pub fn reserve_bytes(self) -> u64 {
         (self.total_bytes / 8).clamp(64 << 20, 256 << 20).min(self.total_bytes / 4).max(RESERVE_BYTES_MIN)
     }
+
+    /// The free space beyond the [reserve](Self::reserve_bytes).
+    pub fn spare_bytes(self) -> u64 {
+        self.free_bytes.saturating_sub(self.reserve_bytes())
+    }
 }
 
 /// Puts and deletes that are written atomically. The last operation on a key wins.
