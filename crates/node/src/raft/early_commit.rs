@@ -181,11 +181,14 @@ impl<H: ApplyHooks> RaftGroup<H> {
 /// The uncommitted entry that this replica may announce, if its log is durable up to `durable`.
 fn announceable(metrics: &RaftMetrics<Types>, durable: LogId) -> Option<LogId> {
     let term = Term::new(metrics.vote.leader_id().term);
+    if !metrics.state.is_leader() || durable.term != term {
+        return None;
+    }
     let committed = LogId::from(metrics.local_committed?);
     // Until both the leader's first entry and the membership are committed, a candidate could use another membership.
     let is_settled = committed.term == term && *metrics.membership_config.log_id() <= metrics.local_committed;
     let has_partner = quorum_partners(metrics.membership_config.membership(), metrics.id).next().is_some();
-    if !metrics.state.is_leader() || !is_settled || !has_partner || durable.term != term {
+    if !is_settled || !has_partner {
         return None;
     }
     // The metrics may lag behind the log, and a later entry may change the membership.

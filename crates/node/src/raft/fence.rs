@@ -52,7 +52,6 @@ pub(super) fn contradicts_applied(store: &Store, append: &pb::Append) -> bool {
 
 /// Entries that the sender's log has.
 fn log_ids(append: &pb::Append) -> impl Iterator<Item = LogId> {
-    let of_header = append.prev.iter().chain(&append.leader_commit).map(|id| (id.term, id.index));
-    let of_entries = append.entries.iter().map(|entry| (entry.term, entry.index));
-    of_header.chain(of_entries).map(|(term, index)| LogId { term: Term::new(term), index })
+    let of_entries = append.entries.iter().map(|entry| LogId { term: Term::new(entry.term), index: entry.index });
+    append.prev.into_iter().chain(append.leader_commit).map(LogId::from).chain(of_entries)
 }
