@@ -12,7 +12,7 @@ use crate::cluster::peer_links::{known_directory, on_rejection};
 use crate::common::error::Context;
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
-use crate::env::Env;
+use crate::env::{BoxFuture, Env};
 use crate::fleet::{DEFAULT_KEYSPACE, Fleet};
 use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild::{PullServer, RebuildPermit};
@@ -33,13 +33,18 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::Instrument;
 
 /// Opens the data directory and starts all tasks on the runtime that `env` provides.
-pub(crate) async fn start(config: Arc<Settings>, env: Arc<dyn Env>) -> Result<Arc<Running>, Error> {
-    let runtime = env.runtime().context("cannot start the node's threads")?;
-    let Some(runtime) = runtime else { return start_with_rebuild(config, env).await };
-    // Tasks spawned during startup inherit this runtime. Dropping the set cancels the startup.
-    let mut starting = JoinSet::new();
-    starting.spawn_on(start_with_rebuild(config, env), &runtime);
-    starting.join_next().await.ok_or(Error::Stopped)?.context("node startup failed")?
+///
+/// The future is boxed, because an `async fn` is compiled in each crate that awaits it, together with every task that
+/// it spawns. Here that would be the whole node, including openraft.
+pub(crate) fn start(config: Arc<Settings>, env: Arc<dyn Env>) -> BoxFuture<Result<Arc<Running>, Error>> {
+    Box::pin(async move {
+        let runtime = env.runtime().context("cannot start the node's threads")?;
+        let Some(runtime) = runtime else { return start_with_rebuild(config, env).await };
+        // Tasks spawned during startup inherit this runtime. Dropping the set cancels the startup.
+        let mut starting = JoinSet::new();
+        starting.spawn_on(start_with_rebuild(config, env), &runtime);
+        starting.join_next().await.ok_or(Error::Stopped)?.context("node startup failed")?
+    })
 }
 
 /// Restarts the startup whenever it schedules a rebuild.

@@ -20,6 +20,7 @@ use crate::telemetry::metrics::{Histogram, Metrics};
 use crate::telemetry::traces::Traces;
 use crate::transport::listener::{Listener, Serves};
 use crate::transport::tls::Security;
+use futures::future::BoxFuture;
 use quorate_node::env::Env;
 use quorate_node::metrics::MetricsCollector;
 use quorate_node::{Error, FsyncObserver, Node};
@@ -216,7 +217,18 @@ impl Server {
         Self::serve(config, options, security, listeners, env).await
     }
 
-    async fn serve(
+    /// Boxed, so that the server's tasks are compiled here, and not again in each crate that starts one.
+    fn serve(
+        config: ServerConfig,
+        options: &ServerOptions,
+        security: Security,
+        listeners: Vec<Listener>,
+        env: Arc<dyn Env>,
+    ) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(Self::start_tasks(config, options, security, listeners, env))
+    }
+
+    async fn start_tasks(
         mut config: ServerConfig,
         options: &ServerOptions,
         security: Security,
