@@ -105,18 +105,18 @@ impl Service {
         match request {
             PeerRequest::Vote(request) => {
                 self.reject_removed(&request)?;
-                Ok(PeerResponse::Vote(group.raft.vote(request, false).await?))
+                Ok(PeerResponse::Vote(Box::pin(group.raft.vote(request, false)).await?))
             }
             PeerRequest::PreVote(request) => {
                 self.reject_removed(&request)?;
-                Ok(PeerResponse::Vote(group.raft.vote(request, true).await?))
+                Ok(PeerResponse::Vote(Box::pin(group.raft.vote(request, true)).await?))
             }
             PeerRequest::LeaderDurable(announcement) => {
                 group.raft.handle_leader_durable(announcement);
                 Ok(PeerResponse::LeaderDurable(pb::LeaderDurableReply {}))
             }
             PeerRequest::TransferLeader(request) => {
-                let error = group.raft.handle_transfer(request).await?;
+                let error = Box::pin(group.raft.handle_transfer(request)).await?;
                 Ok(PeerResponse::TransferLeader(pb::TransferLeaderReply { error }))
             }
             PeerRequest::TermCheck(_) => group.raft.replica_term().map(PeerResponse::Term).ok_or(Error::Stopped),
@@ -136,7 +136,7 @@ impl Service {
                 Err(_) => Err(Error::LeaderChanged),
             },
             request @ (PeerRequest::LeaseRenew(_) | PeerRequest::LeaseRemaining(_) | PeerRequest::LeaseList(_)) => {
-                group.lease_as_leader(&request).await.ok_or(Error::NotLeader)
+                Box::pin(group.lease_as_leader(&request)).await.ok_or(Error::NotLeader)
             }
             PeerRequest::MemberChange(pb::MemberChange { change: Some(change) }) => {
                 if !group.role().is_leader {
@@ -147,7 +147,7 @@ impl Service {
             }
             PeerRequest::ClusterInfo(request) => {
                 let confirmed = request.confirm
-                    && matches!(tokio::time::timeout(CONFIRM_TIMEOUT, group.linearize()).await, Ok(Ok(())));
+                    && matches!(Box::pin(tokio::time::timeout(CONFIRM_TIMEOUT, group.linearize())).await, Ok(Ok(())));
                 self.cluster_info(confirmed).map(PeerResponse::ClusterInfo)
             }
             PeerRequest::Hash(request) => Box::pin(Self::hash(replica, request)).await.map(PeerResponse::Hash),

@@ -74,7 +74,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
         if evidence.is_sufficient() {
             return Ok(id);
         }
-        match tokio::time::timeout(self.election, self.check_terms(evidence)).await {
+        // Boxed, so that the future of a follower's read, which usually ends above, stays small.
+        match Box::pin(tokio::time::timeout(self.election, self.check_terms(evidence))).await {
             Ok(true) => Ok(id),
             Ok(false) => Box::pin(self.read_index_by_heartbeat()).await,
             Err(_elapsed) => Err(ProposeError::Unknown),

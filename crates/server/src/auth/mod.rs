@@ -16,6 +16,8 @@ pub use tokens::Tokens;
 /// certificate's common name.
 pub const GATEWAY_HEADER: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
+const TOKEN_HEADER: HeaderName = HeaderName::from_static("token");
+
 /// The credentials that a client presented, not yet validated against the auth state.
 #[derive(Clone)]
 pub enum Credentials {
@@ -31,7 +33,7 @@ impl Credentials {
     /// Extracts credentials in etcd's order: `token`, then `authorization`, then the certificate. The certificate is
     /// ignored for gateway requests, because it identifies the gateway and not the original caller.
     pub fn of(headers: &HeaderMap, connection: Option<&Connection>) -> Self {
-        if let Some(token) = headers.get("token").or_else(|| headers.get(http::header::AUTHORIZATION)) {
+        if let Some(token) = headers.get(TOKEN_HEADER).or_else(|| headers.get(http::header::AUTHORIZATION)) {
             return Self::Token(token.clone());
         }
         match connection.and_then(|connection| connection.common_name.as_ref()) {

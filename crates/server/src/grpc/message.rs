@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flate2::read::GzDecoder;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use hyper::rt::Executor as _;
@@ -41,7 +41,8 @@ pub enum Encoding {
 impl Encoding {
     /// Reads the `grpc-encoding` header.
     pub fn of(headers: &HeaderMap) -> Self {
-        let name = headers.get("grpc-encoding").and_then(|value| value.to_str().ok()).unwrap_or_default();
+        const ENCODING_HEADER: HeaderName = HeaderName::from_static("grpc-encoding");
+        let name = headers.get(ENCODING_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
         if name == "gzip" { Self::Gzip } else { Self::Other(name.into()) }
     }
 

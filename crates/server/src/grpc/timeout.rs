@@ -1,14 +1,15 @@
 //! Parses the `grpc-timeout` header: at most eight digits followed by a unit.
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use std::time::Duration;
 use tonic::Status;
 
+const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 const DIGITS_MAX: usize = 8;
 
 /// The client's timeout. Returns `None`, meaning no deadline, if the header is missing or malformed.
 pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
-    parse(headers.get("grpc-timeout")?.to_str().ok()?)
+    parse(headers.get(TIMEOUT_HEADER)?.to_str().ok()?)
 }
 
 /// grpc-go's error for a call that outlives its timeout.

@@ -5,7 +5,7 @@ use super::health_checks::CheckMetrics;
 use crate::limits::Limit;
 use crate::method::{Kind, Method};
 use crate::telemetry::close::CloseCounters;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use quorate_node::metrics::Value;
 use quorate_node::stages::{Stage, Stages};
 use std::sync::Arc;
@@ -254,9 +254,9 @@ impl Metrics {
         self.method(method).handled[Code::Ok as usize].get()
     }
 
-    /// Counts a call by its kind and the client's API version.
-    pub fn client_request(&self, kind: Kind, headers: &HeaderMap) {
-        let minor = client_api_minor(headers).filter(|minor| *minor < CLIENT_API_MINORS).unwrap_or(CLIENT_API_MINORS);
+    /// Counts a call by its kind and the [client's API version](client_api_minor).
+    pub fn client_request(&self, kind: Kind, api_minor: Option<usize>) {
+        let minor = api_minor.filter(|minor| *minor < CLIENT_API_MINORS).unwrap_or(CLIENT_API_MINORS);
         let kind = match kind {
             Kind::Unary => 0,
             Kind::ServerStream | Kind::Bidi => 1,
@@ -267,7 +267,8 @@ impl Metrics {
 
 /// The `N` of a `client-api-version: 3.N` header.
 pub fn client_api_minor(headers: &HeaderMap) -> Option<usize> {
-    let version = headers.get("client-api-version")?.to_str().ok()?;
+    const VERSION_HEADER: HeaderName = HeaderName::from_static("client-api-version");
+    let version = headers.get(VERSION_HEADER)?.to_str().ok()?;
     version.strip_prefix("3.")?.parse().ok()
 }
 

@@ -12,6 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Once this much is buffered, further writes wait until it is sent.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// Enough for all frames of a small response, which h2 writes separately.
+const RESERVE_BYTES_MIN: usize = 1 << 10;
+
 /// A stream with a write buffer. h2 reads and writes through a shared reference, and the owner calls
 /// [`poll_send`](Self::poll_send).
 pub struct Coalescer<I>(Mutex<State<I>>);
@@ -78,7 +81,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for &Coalescer<I> {
         }
         // A client may allow frames of any size, so take only a part of a large one.
         let length = slices.iter().map(|slice| slice.len()).sum::<usize>().min(BUFFER_BYTES);
-        state.buffer.reserve(length);
+        state.buffer.reserve(length.max(RESERVE_BYTES_MIN));
         let mut left = length;
         for slice in slices {
             let part = left.min(slice.len());

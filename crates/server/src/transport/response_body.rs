@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use futures::Stream;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::Frame;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tonic::Status;
+
+const STATUS_HEADER: HeaderName = HeaderName::from_static("grpc-status");
 
 /// An item of a streaming response.
 pub enum StreamItem {
@@ -35,7 +37,7 @@ pub enum Body {
 
 fn trailers_ok() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert("grpc-status", HeaderValue::from_static("0"));
+    trailers.insert(STATUS_HEADER, const { HeaderValue::from_static("0") });
     trailers
 }
 
@@ -46,7 +48,7 @@ fn trailers(result: Result<(), Status>) -> HeaderMap {
             let mut trailers = HeaderMap::with_capacity(2);
             // This fails only for an invalid header value, which percent-encoding should rule out.
             if status.add_header(&mut trailers).is_err() {
-                trailers.insert("grpc-status", HeaderValue::from_static("2"));
+                trailers.insert(STATUS_HEADER, HeaderValue::from_static("2"));
             }
             trailers
         }

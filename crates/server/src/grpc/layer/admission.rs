@@ -12,12 +12,14 @@ use crate::method::{Method, unknown_method};
 use crate::telemetry::audit::Requester;
 use crate::telemetry::metrics::client_api_minor;
 use crate::transport::Body;
-use http::Request;
+use http::{HeaderName, Request};
 use quorate_node::DEFAULT_KEYSPACE;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
 use tower::{ServiceExt, service_fn};
+
+const REQUIRES_LEADER_HEADER: HeaderName = HeaderName::from_static("hasleader");
 
 pub fn admission(inner: impl Handler<Box<Call>, Body>) -> impl Handler<(Arc<SharedState>, Request<Source>), Body> {
     service_fn(move |(shared, request): (Arc<SharedState>, Request<Source>)| async move {
@@ -34,7 +36,6 @@ pub fn admission(inner: impl Handler<Box<Call>, Body>) -> impl Handler<(Arc<Shar
             shared.metrics.count_rejection(Limit::Requests);
             return reject(request, Limit::Requests.rejection());
         };
-        shared.metrics.client_request(method.kind(), request.headers());
         inner.oneshot(parse(&shared, Arc::clone(&budget), method, request)).await
     })
 }
@@ -50,12 +51,14 @@ fn parse(shared: &Arc<SharedState>, budget: Arc<Budget>, method: Method, request
     let selected: Option<Selected> = head.extensions.remove();
     let keyspace = selected.as_ref().map(|selected| selected.system.keyspace_name().to_owned());
     let connection: Option<Arc<Connection>> = head.extensions.get().cloned();
+    let api_minor = client_api_minor(&head.headers);
+    shared.metrics.client_request(method.kind(), api_minor);
     let credentials = Credentials::of(&head.headers, connection.as_deref());
     Box::new(Call {
         ctx: RequestContext::new(Arc::clone(shared), credentials, selected, budget),
         method,
-        requires_leader: head.headers.get("hasleader").is_some_and(|value| value == "true"),
-        is_old_client: client_api_minor(&head.headers).is_some_and(|minor| minor < 6),
+        requires_leader: head.headers.get(REQUIRES_LEADER_HEADER).is_some_and(|value| value == "true"),
+        is_old_client: api_minor.is_some_and(|minor| minor < 6),
         deadline: timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout)),
         encoding: Encoding::of(&head.headers),
         requester: Requester { connection, user: None, keyspace },
