@@ -206,7 +206,8 @@ async fn writes_are_rejected_at_the_index_memory_limit_until_keys_are_deleted() 
     let node = start(&[config]).await.remove(0);
     let rejected_then_accepted = async {
         let mut number = 0;
-        while node.put(put(&format!("k{number}"), "v")).await.is_ok() {
+        // Long keys reach the limit in a few dozen fsyncs, which even a busy machine manages in time.
+        while node.put(put(&format!("k{number:0500}"), "v")).await.is_ok() {
             number += 1;
         }
         assert_eq!(node.put(put("k", "v")).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
