@@ -1,4 +1,5 @@
-//! Handles very large values. Copying and checksumming them must not delay heartbeats, and writing them takes longer.
+//! Handles large values. Copying, checksumming and compressing them must not delay the heartbeats of any keyspace, and
+//! writing them takes longer.
 
 use crate::env::blocking;
 use std::time::Duration;
@@ -6,12 +7,20 @@ use std::time::Duration;
 /// Above the default request limit, so ordinary writes never pay for a thread handoff.
 const INLINE_BYTES_MAX: usize = 4 << 20;
 
+/// Compression is much slower than copying. This is above a step of paced work, and an entry of small writes.
+const COMPRESSED_INLINE_BYTES_MAX: usize = 256 << 10;
+
 /// The slowest replication at which a large write still completes within its timeout.
 const WRITE_BYTES_PER_SECOND_MIN: usize = 4 << 20;
 
 /// Runs work whose cost is proportional to `bytes`. If that is large, the node's other tasks move to another thread.
 pub(crate) fn run<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     if bytes > INLINE_BYTES_MAX { blocking(work) } else { work() }
+}
+
+/// As [`run`], for work that compresses or decompresses `bytes`.
+pub(crate) fn run_compression<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes > COMPRESSED_INLINE_BYTES_MAX { blocking(work) } else { work() }
 }
 
 /// What a write of this size adds to the write timeout, in whole seconds. Zero for ordinary writes.

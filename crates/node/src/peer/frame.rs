@@ -39,13 +39,12 @@ pub(super) fn encode_compressed(message: &impl Message, may_compress: bool, out:
     out.reserve(HEADER_BYTES + length);
     out.put_bytes(0, HEADER_BYTES);
     let body_at = out.len();
-    large_values::run(length, || {
+    let compresses = may_compress && length >= COMPRESSED_BYTES_MIN;
+    let run = if compresses { large_values::run_compression } else { large_values::run };
+    run(length, || {
         message.encode(out).unwrap_or_else(|e| unreachable!("a BytesMut grows as needed: {e}"));
         let mut length_field = length as u32;
-        if may_compress
-            && length >= COMPRESSED_BYTES_MIN
-            && let Some(compressed) = quorate_compression::compress(&[], &out[body_at..], COMPRESSION_LEVEL)
-        {
+        if compresses && let Some(compressed) = quorate_compression::compress(&[], &out[body_at..], COMPRESSION_LEVEL) {
             out.truncate(body_at);
             out.put_slice(&compressed);
             length_field = compressed.len() as u32 | COMPRESSED_FLAG;
@@ -60,7 +59,7 @@ pub(super) fn encode_compressed(message: &impl Message, may_compress: bool, out:
 fn decompress(body: &[u8], bytes_max: usize) -> io::Result<Bytes> {
     let length = quorate_compression::plain_bytes(body).filter(|length| *length <= bytes_max);
     let length = length.ok_or_else(|| invalid("a compressed peer frame is invalid or too large"))?;
-    let plain = large_values::run(length, || quorate_compression::decompress(body, length, None));
+    let plain = large_values::run_compression(length, || quorate_compression::decompress(body, length, None));
     Ok(plain.map_err(|error| invalid(&format!("cannot decompress a peer frame: {error}")))?.into())
 }
 
@@ -258,6 +257,50 @@ mod tests {
             let mut reader = FrameReader { accepts_compressed, ..FrameReader::new(frame.as_ref()) };
             assert_eq!(reader.next_within::<pb::Forward>(bytes_max).await.ok(), is_read.then(|| message.clone()));
         }
+    }
+
+    /// A message that cannot be encoded until another task has run.
+    struct Waiting {
+        inner: pb::Forward,
+        has_run: parking_lot::Mutex<std::sync::mpsc::Receiver<()>>,
+    }
+
+    impl Message for Waiting {
+        fn encode_raw(&self, out: &mut impl BufMut) {
+            self.has_run.lock().recv_timeout(std::time::Duration::from_secs(30)).expect("the other task is blocked");
+            self.inner.encode_raw(out);
+        }
+
+        fn merge_field(
+            &mut self,
+            tag: u32,
+            wire_type: prost::encoding::WireType,
+            input: &mut impl Buf,
+            context: prost::encoding::DecodeContext,
+        ) -> Result<(), prost::DecodeError> {
+            self.inner.merge_field(tag, wire_type, input, context)
+        }
+
+        fn encoded_len(&self) -> usize {
+            self.inner.encoded_len()
+        }
+
+        fn clear(&mut self) {
+            self.inner.clear();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn heartbeats_do_not_wait_for_the_compression_of_a_full_entry() {
+        let task = tokio::spawn(async {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            let inner = pb::Forward { batch: vec![7; 1 << 20].into(), term: 1 };
+            let mut frame = BytesMut::new();
+            encode_compressed(&Waiting { inner, has_run: receiver.into() }, true, &mut frame);
+            frame.len()
+        });
+        assert!(task.await.unwrap() < 1000);
     }
 
     fn chunked_reader(bytes: &[u8], chunk: usize) -> impl AsyncRead + Unpin + use<> {
