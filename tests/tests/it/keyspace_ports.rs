@@ -103,6 +103,8 @@ async fn a_keyspaces_port_describes_that_keyspace_and_no_other() {
         wait_for_status(port, "/livez", 200).await;
     }
     wait_for_status(forwarder, "/readyz/linearizable_read", 503).await;
+    let names_cause = async || request(&ports[survivor], "GET /readyz").await.1.contains("etcdserver: no leader");
+    eventually("a readiness check that does not wait for its timeout", TIMEOUT, names_cause).await;
     wait_for_status(&cluster.endpoint(0), "/health", 200).await;
     let request_list = quorate_proto::etcdserverpb::MemberListRequest { linearizable: false };
     let options = ConnectOptions::new().require_leader(false).timeout(WAIT_TIMEOUT);

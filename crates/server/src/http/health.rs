@@ -27,6 +27,9 @@ const DRAINING: &str = "shutting down";
 /// Timeout of one health check. It is meant to expire before the prober's own timeout.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a member without a leader waits for one. That covers a transfer, and is below Kubernetes' probe timeout.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The health routes of a running member.
 pub fn routes() -> Router<Arc<SharedState>> {
     named_checks(get_only(run_checks))
@@ -201,6 +204,14 @@ async fn check_read(node: &Node, serializable: bool) -> Result<(), String> {
     .await
 }
 
+async fn check_linearizable_read(node: &Node) -> Result<(), String> {
+    let read = check_read(node, false);
+    if node.has_leader() {
+        return read.await;
+    }
+    tokio::time::timeout(LEADERLESS_TIMEOUT, read).await.unwrap_or_else(|_| Err(Error::NoLeader.to_string()))
+}
+
 async fn with_check_timeout(check: impl Future<Output = Result<(), Error>>) -> Result<(), String> {
     match tokio::time::timeout(CHECK_TIMEOUT, check).await {
         Ok(result) => result.map_err(|error| error.to_string()),
@@ -288,7 +299,7 @@ async fn run_check(node: &Node, kind: CheckKind) -> Result<(), String> {
         }
         CheckKind::Liveness => with_check_timeout(check_liveness(node)).await,
         CheckKind::SerializableRead => check_read(node, true).await,
-        CheckKind::LinearizableRead => check_read(node, false).await,
+        CheckKind::LinearizableRead => check_linearizable_read(node).await,
         CheckKind::NonLearner => {
             if node.is_standby() {
                 return Err("not supported for learner".to_owned());
