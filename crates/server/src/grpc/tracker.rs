@@ -118,7 +118,7 @@ impl<S: Deref<Target = SharedState>> CallTracker<S> {
         if took > self.shared.slow_request && !is_expected {
             let escaped = |key: &[u8]| (!key.is_empty()).then(|| key.escape_ascii().to_string());
             self.shared.metrics.slow_requests.increment();
-            let (slow_stage, stages) = describe(&stages, took);
+            let (slow_stage, stages) = describe(&stages, took, code);
             tracing::warn!(
                 request = self.shared.next_slow_request(),
                 method = self.method.path(),
@@ -148,11 +148,14 @@ impl<S: Deref<Target = SharedState>> Drop for CallTracker<S> {
 
 /// Returns the slowest stage and a breakdown such as `queue=0.1ms wal=310.0ms ... front=0.3ms`. `front` is the
 /// remaining time, spent in the API layer: reading the request, converting it and waiting for CPU.
-fn describe(stages: &Stages, took: Duration) -> (&'static str, String) {
+///
+/// A stage is recorded when it ends. If the client gave up before that, the remaining time is therefore `unfinished`.
+fn describe(stages: &Stages, took: Duration, code: Code) -> (&'static str, String) {
     let known: Duration = stages.passed().map(|(_, took)| took).sum();
-    let front = took.saturating_sub(known);
-    let mut slowest = "front";
-    let mut longest = front;
+    let rest = took.saturating_sub(known);
+    let rest_name = if matches!(code, Code::Cancelled | Code::DeadlineExceeded) { "unfinished" } else { "front" };
+    let mut slowest = rest_name;
+    let mut longest = rest;
     let mut text = String::new();
     for (stage, took) in stages.passed() {
         if took > longest {
@@ -161,7 +164,7 @@ fn describe(stages: &Stages, took: Duration) -> (&'static str, String) {
         }
         let _ = write!(text, "{}={:.1}ms ", stage.name(), took.as_secs_f64() * 1e3);
     }
-    let _ = write!(text, "front={:.1}ms", front.as_secs_f64() * 1e3);
+    let _ = write!(text, "{rest_name}={:.1}ms", rest.as_secs_f64() * 1e3);
     (slowest, text)
 }
 
@@ -175,8 +178,16 @@ mod tests {
         let mut stages = Stages::default();
         stages.add(Stage::Wal, Duration::from_millis(310));
         stages.add(Stage::Queue, Duration::from_micros(100));
-        let (slowest, text) = describe(&stages, Duration::from_millis(312));
+        let (slowest, text) = describe(&stages, Duration::from_millis(312), Code::Ok);
         assert_eq!((slowest, text.as_str()), ("wal", "queue=0.1ms wal=310.0ms front=1.9ms"));
-        assert_eq!(describe(&stages, Duration::from_secs(1)).0, "front");
+        assert_eq!(describe(&stages, Duration::from_secs(1), Code::Ok).0, "front");
+    }
+
+    #[test]
+    fn an_abandoned_call_does_not_blame_the_api_layer() {
+        for code in [Code::Cancelled, Code::DeadlineExceeded] {
+            let (slowest, text) = describe(&Stages::default(), Duration::from_secs(3), code);
+            assert_eq!((slowest, text.as_str()), ("unfinished", "unfinished=3000.0ms"));
+        }
     }
 }
