@@ -81,7 +81,8 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for &Coalescer<I> {
         }
         // A client may allow frames of any size, so take only a part of a large one.
         let length = slices.iter().map(|slice| slice.len()).sum::<usize>().min(BUFFER_BYTES);
-        state.buffer.reserve(length.max(RESERVE_BYTES_MIN));
+        let reserve_bytes = if state.buffer.is_empty() { length.max(RESERVE_BYTES_MIN) } else { length };
+        state.buffer.reserve(reserve_bytes);
         let mut left = length;
         for slice in slices {
             let part = left.min(slice.len());
@@ -121,6 +122,7 @@ mod tests {
             writer.write_all(frame).await.unwrap();
             writer.flush().await.unwrap();
         }
+        assert_eq!(coalescer.0.lock().buffer.capacity(), RESERVE_BYTES_MIN, "the buffer grows once");
         let mut received = [0; 16];
         assert!(client.read(&mut received).now_or_never().is_none());
         poll_fn(|context| coalescer.poll_send(context)).await.unwrap();
