@@ -11,6 +11,7 @@ mod deprecated;
 mod discovery;
 mod error;
 mod grpc;
+mod headers;
 mod http;
 #[doc(hidden)]
 pub mod kubernetes;

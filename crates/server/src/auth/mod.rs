@@ -7,6 +7,7 @@ mod signature;
 mod tokens;
 
 use crate::connection::Connection;
+use crate::headers::TOKEN_HEADER;
 use http::{HeaderMap, HeaderName, HeaderValue};
 pub use passwords::{Passwords, imported};
 use std::sync::Arc;
@@ -15,8 +16,6 @@ pub use tokens::Tokens;
 /// Marks a request that came through a gateway or proxy. As in etcd, such a request is not authenticated by the client
 /// certificate's common name.
 pub const GATEWAY_HEADER: HeaderName = HeaderName::from_static("grpcgateway-accept");
-
-const TOKEN_HEADER: HeaderName = HeaderName::from_static("token");
 
 /// The credentials that a client presented, not yet validated against the auth state.
 #[derive(Clone)]

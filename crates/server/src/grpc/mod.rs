@@ -24,6 +24,7 @@ mod timeout;
 mod tracker;
 mod txn_scan;
 
+use crate::headers::STATUS_HEADER;
 use crate::method::Kind;
 use crate::transport::Body;
 pub use budget::Budget;
@@ -103,7 +104,7 @@ pub fn error_response(status: &Status) -> Response<Body> {
     let mut response = ok_response(Body::Empty);
     // This fails only for text that is invalid in a header, and the message is percent-encoded.
     if status.add_header(response.headers_mut()).is_err() {
-        response.headers_mut().insert("grpc-status", HeaderValue::from_static("2"));
+        response.headers_mut().insert(STATUS_HEADER, HeaderValue::from_static("2"));
     }
     response
 }

@@ -1,10 +1,10 @@
 //! Parses the `grpc-timeout` header: at most eight digits followed by a unit.
 
-use http::{HeaderMap, HeaderName};
+use crate::headers::TIMEOUT_HEADER;
+use http::HeaderMap;
 use std::time::Duration;
 use tonic::Status;
 
-const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 const DIGITS_MAX: usize = 8;
 
 /// The client's timeout. Returns `None`, meaning no deadline, if the header is missing or malformed.

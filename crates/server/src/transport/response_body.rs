@@ -1,15 +1,14 @@
 //! The body of every response: gRPC's messages and trailers, or plain HTTP.
 
+use crate::headers::STATUS_HEADER;
 use bytes::Bytes;
 use futures::Stream;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tonic::Status;
-
-const STATUS_HEADER: HeaderName = HeaderName::from_static("grpc-status");
 
 /// An item of a streaming response.
 pub enum StreamItem {

@@ -7,19 +7,18 @@ use crate::grpc::call::Call;
 use crate::grpc::context::RequestContext;
 use crate::grpc::routing::Selected;
 use crate::grpc::{Budget, Encoding, SharedState, Source, timeout};
+use crate::headers::REQUIRES_LEADER_HEADER;
 use crate::limits::{Limit, Limiter};
 use crate::method::{Method, unknown_method};
 use crate::telemetry::audit::Requester;
 use crate::telemetry::metrics::client_api_minor;
 use crate::transport::Body;
-use http::{HeaderName, Request};
+use http::Request;
 use quorate_node::DEFAULT_KEYSPACE;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
 use tower::{ServiceExt, service_fn};
-
-const REQUIRES_LEADER_HEADER: HeaderName = HeaderName::from_static("hasleader");
 
 pub fn admission(inner: impl Handler<Box<Call>, Body>) -> impl Handler<(Arc<SharedState>, Request<Source>), Body> {
     service_fn(move |(shared, request): (Arc<SharedState>, Request<Source>)| async move {
@@ -36,7 +35,10 @@ pub fn admission(inner: impl Handler<Box<Call>, Body>) -> impl Handler<(Arc<Shar
             shared.metrics.count_rejection(Limit::Requests);
             return reject(request, Limit::Requests.rejection());
         };
-        inner.oneshot(parse(&shared, Arc::clone(&budget), method, request)).await
+        let api_minor = client_api_minor(request.headers());
+        shared.metrics.client_request(method.kind(), api_minor);
+        let is_old_client = api_minor.is_some_and(|minor| minor < 6);
+        inner.oneshot(parse(&shared, Arc::clone(&budget), method, is_old_client, request)).await
     })
 }
 
@@ -46,19 +48,23 @@ fn reject(request: Request<Source>, failure: Status) -> Result<Body, Status> {
     Err(failure)
 }
 
-fn parse(shared: &Arc<SharedState>, budget: Arc<Budget>, method: Method, request: Request<Source>) -> Box<Call> {
+fn parse(
+    shared: &Arc<SharedState>,
+    budget: Arc<Budget>,
+    method: Method,
+    is_old_client: bool,
+    request: Request<Source>,
+) -> Box<Call> {
     let (mut head, body) = request.into_parts();
     let selected: Option<Selected> = head.extensions.remove();
     let keyspace = selected.as_ref().map(|selected| selected.system.keyspace_name().to_owned());
     let connection: Option<Arc<Connection>> = head.extensions.get().cloned();
-    let api_minor = client_api_minor(&head.headers);
-    shared.metrics.client_request(method.kind(), api_minor);
     let credentials = Credentials::of(&head.headers, connection.as_deref());
     Box::new(Call {
         ctx: RequestContext::new(Arc::clone(shared), credentials, selected, budget),
         method,
         requires_leader: head.headers.get(REQUIRES_LEADER_HEADER).is_some_and(|value| value == "true"),
-        is_old_client: api_minor.is_some_and(|minor| minor < 6),
+        is_old_client,
         deadline: timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout)),
         encoding: Encoding::of(&head.headers),
         requester: Requester { connection, user: None, keyspace },

@@ -25,6 +25,7 @@ pub use json_method::JsonMethod;
 use crate::auth::GATEWAY_HEADER;
 use crate::connection::Connection;
 use crate::grpc::{self, Budget, SharedState, Source};
+use crate::headers::TIMEOUT_HEADER;
 use crate::http as plain_http;
 use crate::transport::{Body, RequestBody, StreamItem};
 use bytes::{Bytes, BytesMut};
@@ -41,8 +42,6 @@ use tonic::{Code, Status};
 
 /// Headers with this prefix are forwarded as gRPC metadata, with the prefix removed.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// etcd's error for a client that relies on its certificate's common name.
 const CERTIFICATE_IGNORED: &str =
@@ -283,13 +282,13 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     for keyspace in headers.get_all(grpc::KEYSPACE_HEADER) {
         metadata.append(grpc::KEYSPACE_HEADER, keyspace.clone());
     }
-    metadata.remove(TIMEOUT);
-    if let Some(timeout) = headers.get(TIMEOUT) {
+    metadata.remove(TIMEOUT_HEADER);
+    if let Some(timeout) = headers.get(TIMEOUT_HEADER) {
         if grpc::timeout(headers).is_none() {
             let text = String::from_utf8_lossy(timeout.as_bytes()).into_owned();
             return Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
         }
-        metadata.insert(TIMEOUT, timeout.clone());
+        metadata.insert(TIMEOUT_HEADER, timeout.clone());
     }
     let accept = headers.get(header::ACCEPT).cloned().unwrap_or(HeaderValue::from_static("*/*"));
     metadata.insert(GATEWAY_HEADER, accept);

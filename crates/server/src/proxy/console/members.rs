@@ -5,6 +5,7 @@
 
 use crate::grpc::relay::response_data;
 use crate::grpc::{Encoding, KEYSPACE_HEADER, MessageReader, Source};
+use crate::headers::{REQUIRES_LEADER_HEADER, TOKEN_HEADER};
 use crate::http::JsonMethod;
 use crate::limits::Limiter;
 use bytes::Bytes;
@@ -180,10 +181,10 @@ impl Call<'_> {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         if self.needs_leader {
-            headers.insert("hasleader", HeaderValue::from_static("true"));
+            headers.insert(REQUIRES_LEADER_HEADER, HeaderValue::from_static("true"));
         }
         if let Some(token) = token {
-            headers.insert("token", token);
+            headers.insert(TOKEN_HEADER, token);
         }
         request
     }
