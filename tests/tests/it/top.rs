@@ -26,6 +26,7 @@ async fn one_member_reports_for_all_and_a_tenant_sees_only_its_keyspace() {
     let default = Client::connect([cluster.endpoint(1)], options.clone()).await.unwrap();
     let shop = Client::connect([cluster.endpoint(2)], options.keyspace("shop").user("root", "pw")).await.unwrap();
 
+    let is_bordered_hex = |line: &str| line.starts_with('|') && line.contains(r"\x6f\x72\x64\x65\x72\x73\x2f");
     // On a busy machine, the writes can leave the window before the reports are made.
     eventually("reports with the writes", WAIT_TIMEOUT * 3, async || {
         default.put("/private/plans/1", "v", None).await.unwrap();
@@ -37,6 +38,7 @@ async fn one_member_reports_for_all_and_a_tenant_sees_only_its_keyspace() {
             && has(&of_operator, "prefixes", "default", "/private/plans/")
             && has(&of_operator, "users", "shop", "root")
             && has(&of_operator, "clients", "shop", "127.0.0.1")
+            && cli.run("top --once -w table --hex").lines().any(is_bordered_hex)
     })
     .await;
     cli.fails("--keyspace shop --user app:pw top --once", "permission denied");

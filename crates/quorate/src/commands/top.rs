@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::go_compat;
-use crate::output::columns::{REPORT_WIDTH, table};
-use crate::output::{plain_or_quoted, print_line, printable};
+use crate::output::columns::{self, REPORT_WIDTH};
+use crate::output::{Format, Printer, plain_or_quoted, print_line, printable, table};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const ROWS_DEFAULT: usize = 10;
@@ -57,20 +57,22 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 impl TopArgs {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
-        let is_json = context.wants_json()?;
+        // Rejects the formats that the report does not have.
+        context.wants_json()?;
+        let printer = context.printer();
         let service = context.client().await?.activity();
         let first = service.top(TopRequest::default()).await;
         if first.as_ref().is_err_and(Error::is_unimplemented) {
             return Err(CliError::failed("the server does not count its load; it runs etcd or an older Quorate"));
         }
-        self.print(first?, is_json)?;
+        self.print(first?, &printer)?;
         if self.once {
             return Ok(());
         }
         loop {
             tokio::time::sleep(self.interval).await;
             match service.top(TopRequest::default()).await {
-                Ok(response) => self.print(response, is_json)?,
+                Ok(response) => self.print(response, &printer)?,
                 Err(error @ Error::Rejected { .. }) => return Err(error.into()),
                 // An operator may be watching an outage.
                 Err(error) => eprintln!("Warning: no report: {}", printable(&error.to_string())),
@@ -78,11 +80,14 @@ impl TopArgs {
         }
     }
 
-    fn print(&self, mut response: TopResponse, is_json: bool) -> Result<(), CliError> {
+    fn print(&self, mut response: TopResponse, printer: &Printer) -> Result<(), CliError> {
+        let is_json = printer.format == Format::Json;
+        let has_borders = printer.format == Format::Table;
         let redraws = !self.once && !is_json && stdout().is_terminal();
         let screen = rustix::termios::tcgetwinsize(stdout()).ok().filter(|size| redraws && size.ws_row > 0);
-        // Each of the four tables also takes a title and an empty line.
-        let fitting = screen.map(|size| usize::from(size.ws_row).saturating_sub(response.problems.len() + 8) / 4);
+        // Each of the four tables also takes a title and an empty line, and may have three borders.
+        let other_lines = response.problems.len() + 4 * if has_borders { 5 } else { 2 };
+        let fitting = screen.map(|size| usize::from(size.ws_row).saturating_sub(other_lines) / 4);
         let rows = self.limit.map(usize::from).or(fitting).unwrap_or(ROWS_DEFAULT).max(1);
         let TopResponse { keyspaces, users, clients, prefixes, .. } = &mut response;
         for sources in [keyspaces, users, clients, prefixes] {
@@ -93,14 +98,39 @@ impl TopArgs {
             });
             sources.truncate(rows);
         }
+        if printer.hex {
+            for source in &mut response.prefixes {
+                source.name = source.name.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect();
+            }
+        }
         if is_json {
             return print_line(to_json(&response));
         }
-        let text = to_text(&response, screen.map_or(REPORT_WIDTH, |size| size.ws_col.into()));
+        let width = screen.map_or(REPORT_WIDTH, |size| size.ws_col.into());
+        let text = to_text(&response, if has_borders { Layout::Borders } else { Layout::Columns { width } });
         match (redraws, self.once) {
             (true, _) => print_line(format_args!("{CLEAR_SCREEN}{text}")),
             (false, true) => print_line(text),
             (false, false) => print_line(format_args!("{text}\n")),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Layout {
+    Columns { width: usize },
+    Borders,
+}
+
+impl Layout {
+    fn lines<const N: usize>(self, titles: [&str; N], rows: impl Iterator<Item = [String; N]>) -> Vec<String> {
+        match self {
+            Self::Columns { width } => columns::table(titles, rows, width),
+            Self::Borders => {
+                let mut out = Vec::new();
+                table::draw(&titles, &rows.collect::<Vec<_>>(), &mut out);
+                String::from_utf8_lossy(&out).lines().map(str::to_owned).collect()
+            }
         }
     }
 }
@@ -113,7 +143,7 @@ fn rates(source: &LoadSource) -> [String; 3] {
     ]
 }
 
-fn to_text(response: &TopResponse, columns: usize) -> String {
+fn to_text(response: &TopResponse, layout: Layout) -> String {
     let mut lines: Vec<String> = response.problems.iter().map(|it| format!("Warning: {}", printable(it))).collect();
     if response.keyspaces.is_empty() {
         lines.push("No requests in the last 5 seconds.".to_owned());
@@ -123,7 +153,7 @@ fn to_text(response: &TopResponse, columns: usize) -> String {
         let [requests, bytes, time] = rates(source);
         [source.keyspace.clone(), requests, bytes, time]
     });
-    lines.extend(table(["KEYSPACE", "REQUESTS/S", "BYTES/S", "TIME/S"], totals, columns));
+    lines.extend(layout.lines(["KEYSPACE", "REQUESTS/S", "BYTES/S", "TIME/S"], totals));
     let lists = [("USER", &response.users), ("CLIENT", &response.clients), ("PREFIX", &response.prefixes)];
     for (title, sources) in lists.into_iter().filter(|(_, sources)| !sources.is_empty()) {
         let rows = sources.iter().map(|source| {
@@ -132,7 +162,7 @@ fn to_text(response: &TopResponse, columns: usize) -> String {
             [name, source.keyspace.clone(), requests, bytes, time]
         });
         lines.push(String::new());
-        lines.extend(table([title, "KEYSPACE", "REQUESTS/S", "BYTES/S", "TIME/S"], rows, columns));
+        lines.extend(layout.lines([title, "KEYSPACE", "REQUESTS/S", "BYTES/S", "TIME/S"], rows));
     }
     lines.join("\n")
 }
@@ -168,7 +198,9 @@ mod tests {
         let mut response = TopResponse::default();
         response.keyspaces.push(LoadSource::default());
         response.prefixes.push(source);
-        let text = to_text(&response, REPORT_WIDTH);
-        assert!(text.lines().last().unwrap().starts_with(r#""\x1b[2J\n\xff""#), "{text}");
+        for layout in [Layout::Columns { width: REPORT_WIDTH }, Layout::Borders] {
+            let text = to_text(&response, layout);
+            assert!(text.contains(r#""\x1b[2J\n\xff""#) && !text.contains('\x1b'), "{text}");
+        }
     }
 }
