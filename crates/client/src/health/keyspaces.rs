@@ -11,8 +11,9 @@ use super::{Check, Severity};
 const NAMES_MAX: usize = 10;
 
 const REMEDY: &str = "Run `quorate keyspace list` for all problems";
-const OUTAGE_REMEDY: &str = "Run `quorate keyspace list` for all problems. Start the stopped members, or if they are \
-                             lost for good, run `quorate keyspace recover`";
+const OUTAGE_REMEDY: &str = "Run `quorate keyspace list` for all problems. If the members are up, this may be an \
+                             election, so check again. Otherwise start them, or if they are lost for good, run \
+                             `quorate keyspace recover`";
 
 impl Evaluator<'_> {
     pub(super) fn keyspaces(&mut self) {

@@ -288,7 +288,7 @@ keyspaces:
         cluster.yaml:11: a permission needs exactly one of prefix, key (with an optional range-end) and from-key
         cluster.yaml:12: range-end must sort after key
         cluster.yaml:14: role reader has two permissions for prefix x; keep one
-        cluster.yaml:16: the default keyspace has no settings; declare its users and roles at the top level
+        cluster.yaml:16: declare the default keyspace's users and roles at the top level, and set its leader zone with `quorate keyspace update`
         cluster.yaml:16: replicas must be between 1 and 7
         cluster.yaml:17: a keyspace name must be 1 to 63 lowercase letters, digits and inner hyphens
         cluster.yaml:17: the quota must be at least 1MiB and less than 8EiB, or 0 for the members' quota

@@ -321,7 +321,9 @@ fn key_range(permission: &document::Permission) -> Result<KeyRange, &'static str
 
 fn check_keyspace_name(name: &str) -> Result<(), String> {
     if name == DEFAULT_KEYSPACE {
-        return Err("the default keyspace has no settings; declare its users and roles at the top level".into());
+        return Err("declare the default keyspace's users and roles at the top level, and set its leader zone with \
+                    `quorate keyspace update`"
+            .into());
     }
     let is_label = name.len() <= KEYSPACE_NAME_BYTES_MAX
         && name.trim_matches('-') == name

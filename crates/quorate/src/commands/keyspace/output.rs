@@ -159,7 +159,7 @@ fn unmet_leader_zone(keyspace: &KeyspaceStatus) -> Option<String> {
     if has_there("leader") {
         return None;
     }
-    let reason = if has_there("follower") { " yet" } else { ", because no voter there is up" };
+    let reason = if has_there("follower") { " yet" } else { ", because the keyspace has no running voter there" };
     Some(format!("the leader is not in {zone}{reason}"))
 }
 
