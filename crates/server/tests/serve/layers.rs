@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "limits",
     "method",
     "connection",
+    "headers",
     "error",
     "version",
 ];
