@@ -33,15 +33,18 @@
 //! | Folder | Contents |
 //! |---|---|
 //! | `api` | `Node`, its builder and `Keyspace`, with its local and forwarded calls |
-//! | `lifecycle` | Bootstrap, recovery, background tasks, peer request dispatch |
+//! | `lifecycle` | Bootstrap, opening the data, background tasks, peer request dispatch |
+//! | `recovery` | Comparing timelines with the peers, and recovering from a lost quorum or a split brain |
 //! | `reconcile` | The leader's control loop for voters, replicas, drains and scale-down |
 //! | `fleet` | This member's replicas, and the catalog's operations |
 //! | `integrity` | Hash checks, scrubbing, rebuild, offline verification |
+//! | `trash` | Copies of the replicas that lost a recovery |
 //! | `cluster` | Membership, autopilot, versions, health |
 //! | `snapshot` | Snapshot files and restore |
 //! | `keyspace` | One Raft group: validation, proposer, read index, leases, watches, maintenance |
 //! | `raft` | The openraft adapter |
 //! | `peer` | Connections between members |
+//! | `timeline` | The pure decisions on timelines |
 //! | `data_dir` | The data directory's lock, identity and storage |
 //! | `env` | Time, randomness, files, network and threads |
 //! | `common` | Configuration, errors and other shared types |
@@ -64,8 +67,11 @@ mod lifecycle;
 mod peer;
 mod raft;
 mod reconcile;
+mod recovery;
 mod replica;
 mod snapshot;
+mod timeline;
+mod trash;
 
 #[doc(hidden)]
 pub use api::wire;
@@ -80,6 +86,7 @@ pub use common::error::Error;
 #[cfg(feature = "metrics")]
 pub use common::metrics;
 pub use common::options::{Autopilot, NodeOptions};
+pub use common::revision_clock::revision_at;
 pub use common::start_stage::{StartProgress, StartStage};
 pub use common::version::{API_VERSION, ETCD_SERVER, version_json};
 pub use common::{stages, urls};
@@ -101,8 +108,9 @@ pub use quorate_core as core;
 #[cfg(feature = "encryption")]
 pub use quorate_crypto::{CryptoError, KeyId, Keyring, MasterKey};
 pub use quorate_proto::quorate_v1::{
-    KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceSettings, KeyspaceStatus, MemberDrainResponse,
-    ReplicaStatus, ScaleDownResponse, ZoneList,
+    KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceRecovery, KeyspaceSettings, KeyspaceStatus,
+    MemberDrainResponse, RecoverRequest, RecoverResponse, ReplicaStatus, ScaleDownResponse, TimelineSide, TrashEntry,
+    TrashListResponse, ZoneList,
 };
 pub use quorate_storage::engine::is_panic_guarded as is_engine_panic;
 pub use quorate_storage::{HashKv, REVISION_BUMP, bump_amount, bump_to};

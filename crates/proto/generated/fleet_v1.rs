@@ -158,6 +158,205 @@ pub struct BrowseItem {
     #[prost(uint64, tag = "7")]
     pub bytes: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogPosition {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+/// Follows the fields of a stored quorate.peer.v1.Membership, where earlier versions ignore it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredHistory {
+    #[prost(message, optional, tag = "15")]
+    pub history: ::core::option::Option<History>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct History {
+    /// The random ID of the keyspace's first timeline. 0 if it is not known.
+    #[prost(fixed64, tag = "1")]
+    pub root: u64,
+    /// The latest timelines that began since, oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub forks: ::prost::alloc::vec::Vec<Fork>,
+    /// The latest terms that were applied, oldest first.
+    #[prost(message, repeated, tag = "3")]
+    pub terms: ::prost::alloc::vec::Vec<TermMark>,
+}
+/// The beginning of a timeline.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Fork {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// The fork before it. 0 if it leaves the first timeline.
+    #[prost(fixed64, tag = "2")]
+    pub parent: u64,
+    #[prost(enumeration = "ForkCause", tag = "3")]
+    pub cause: i32,
+    /// 0 for a restore, whose hosts have no common clock.
+    #[prost(uint64, tag = "4")]
+    pub time_millis: u64,
+    /// The last entry that it took from its parent. Not set if it took none of the keys.
+    #[prost(message, optional, tag = "5")]
+    pub parent_end: ::core::option::Option<LogPosition>,
+    /// Standing.revision and Standing.writes at that entry.
+    #[prost(int64, tag = "6")]
+    pub parent_revision: i64,
+    #[prost(uint64, tag = "7")]
+    pub parent_writes: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub parent_members: ::prost::alloc::vec::Vec<MemberAddress>,
+    /// The log entry after which it starts, and its first revision.
+    #[prost(message, optional, tag = "9")]
+    pub start: ::core::option::Option<LogPosition>,
+    #[prost(int64, tag = "10")]
+    pub start_revision: i64,
+    /// The rivals that an operator gave up for it.
+    #[prost(message, repeated, tag = "11")]
+    pub discards: ::prost::alloc::vec::Vec<Discard>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberAddress {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Discard {
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
+    /// As Fork.parent.
+    #[prost(fixed64, tag = "2")]
+    pub fork_id: u64,
+    /// What the operator saw of it. A rival that has written more since is a rival again.
+    #[prost(uint64, tag = "3")]
+    pub writes: u64,
+}
+/// A leader's first entry.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TermMark {
+    #[prost(message, optional, tag = "1")]
+    pub position: ::core::option::Option<LogPosition>,
+    #[prost(fixed64, tag = "2")]
+    pub nonce: u64,
+    /// The term of the entry before it, and Standing.writes at that entry.
+    #[prost(uint64, tag = "3")]
+    pub previous_term: u64,
+    #[prost(uint64, tag = "4")]
+    pub writes: u64,
+}
+/// The payload of a blank log entry, which earlier versions ignore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Stamp {
+    /// Random. 0 unless this is a leader's first entry.
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// The leader's, without its terms. A replica adopts what it does not know.
+    #[prost(message, optional, tag = "2")]
+    pub history: ::core::option::Option<History>,
+}
+/// What one replica has.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Standing {
+    /// That of its member.
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub history: ::core::option::Option<History>,
+    #[prost(message, optional, tag = "3")]
+    pub applied: ::core::option::Option<LogPosition>,
+    #[prost(message, optional, tag = "4")]
+    pub last_log: ::core::option::Option<LogPosition>,
+    /// The term of its vote.
+    #[prost(uint64, tag = "5")]
+    pub term: u64,
+    #[prost(int64, tag = "6")]
+    pub revision: i64,
+    /// Grows with every applied change to keys, users and roles.
+    #[prost(uint64, tag = "7")]
+    pub writes: u64,
+    /// The last entry with such a change, if that is not applied yet. Raft's messages leave it out.
+    #[prost(message, optional, tag = "8")]
+    pub unapplied_write: ::core::option::Option<LogPosition>,
+    /// The terms in the rest of its log. They have only `position` and `nonce`.
+    #[prost(message, repeated, tag = "9")]
+    pub unapplied_terms: ::prost::alloc::vec::Vec<TermMark>,
+    #[prost(bool, tag = "10")]
+    pub is_catalog_only: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ForkCause {
+    Recovered = 0,
+    Forced = 1,
+    /// Restored at one or more of the parent's addresses, so it takes the parent's place.
+    Restored = 2,
+    /// Restored at other addresses, as for a drill.
+    Copied = 3,
+}
+impl ForkCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Recovered => "RECOVERED",
+            Self::Forced => "FORCED",
+            Self::Restored => "RESTORED",
+            Self::Copied => "COPIED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECOVERED" => Some(Self::Recovered),
+            "FORCED" => Some(Self::Forced),
+            "RESTORED" => Some(Self::Restored),
+            "COPIED" => Some(Self::Copied),
+            _ => None,
+        }
+    }
+}
+/// What a replica does for clients. Of two rivals, only a more active one may serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Activity {
+    /// It stays out in favour of another timeline.
+    Yielded = 0,
+    /// It has no leader.
+    Waiting = 1,
+    Serving = 2,
+    /// It serves, and has acknowledged a client's write since it started.
+    Writing = 3,
+}
+impl Activity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Yielded => "YIELDED",
+            Self::Waiting => "WAITING",
+            Self::Serving => "SERVING",
+            Self::Writing => "WRITING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "YIELDED" => Some(Self::Yielded),
+            "WAITING" => Some(Self::Waiting),
+            "SERVING" => Some(Self::Serving),
+            "WRITING" => Some(Self::Writing),
+            _ => None,
+        }
+    }
+}
 /// A log entry that changes the catalog. The leader has validated it, so applying it cannot fail.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CatalogChange {
@@ -181,7 +380,7 @@ pub struct CatalogHeader {
     /// The members that must hold no replicas.
     #[prost(uint64, repeated, tag = "2")]
     pub draining: ::prost::alloc::vec::Vec<u64>,
-    /// IDs that `--force-new-cluster` skipped, because log entries that were lost may have given them out.
+    /// IDs that a recovery skipped, because log entries that were lost may have given them out.
     #[prost(message, repeated, tag = "3")]
     pub skipped_ids: ::prost::alloc::vec::Vec<IdRange>,
     /// The members that a scale-down drains and then removes, in that order.
@@ -243,13 +442,6 @@ pub struct Recovery {
     pub start: ::core::option::Option<LogPosition>,
     #[prost(uint64, tag = "4")]
     pub revision_bump: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LogPosition {
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Restore {
@@ -468,6 +660,11 @@ pub struct MemberReport {
     /// The free space that it has beyond its reserve. Not set if that is unknown.
     #[prost(uint64, optional, tag = "5")]
     pub spare_disk_bytes: ::core::option::Option<u64>,
+    #[prost(uint32, tag = "6")]
+    pub trash_entries: u32,
+    /// The other databases that it has found at the cluster's addresses.
+    #[prost(string, repeated, tag = "7")]
+    pub strangers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {
@@ -517,6 +714,15 @@ pub struct ReplicaReport {
     /// Whether it has many committed entries left to apply.
     #[prost(bool, tag = "24")]
     pub has_backlog: bool,
+    /// Whether it leads with a quorum, or hears from a leader.
+    #[prost(bool, tag = "25")]
+    pub has_leader: bool,
+    /// As in KeyspaceStatus.
+    #[prost(string, tag = "26")]
+    pub split_brain: ::prost::alloc::string::String,
+    /// Set in a report on one named keyspace.
+    #[prost(message, optional, tag = "27")]
+    pub standing: ::core::option::Option<Standing>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Leadership {
@@ -667,4 +873,172 @@ impl GroupAction {
             _ => None,
         }
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoveryRequest {
+    #[prost(oneof = "recovery_request::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    pub step: ::core::option::Option<recovery_request::Step>,
+}
+/// Nested message and enum types in `RecoveryRequest`.
+pub mod recovery_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "1")]
+        View(super::ViewRequest),
+        #[prost(message, tag = "2")]
+        Pause(super::Pause),
+        /// Ends a pause for this survivor.
+        #[prost(uint64, tag = "3")]
+        Resume(u64),
+        #[prost(message, tag = "4")]
+        Fork(::prost::alloc::boxed::Box<super::ForkOrder>),
+        /// To the leader of the default keyspace.
+        #[prost(message, tag = "5")]
+        Survivors(super::SurvivorChoices),
+        #[prost(message, tag = "6")]
+        ListTrash(super::Empty),
+        #[prost(message, tag = "7")]
+        RestoreTrash(super::TrashRestore),
+        #[prost(string, tag = "8")]
+        PurgeTrash(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoveryResponse {
+    #[prost(message, optional, tag = "1")]
+    pub rejection: ::core::option::Option<Rejection>,
+    #[prost(message, optional, tag = "2")]
+    pub view: ::core::option::Option<MemberView>,
+    #[prost(message, repeated, tag = "3")]
+    pub trash: ::prost::alloc::vec::Vec<crate::quorate_v1::TrashEntry>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ViewRequest {
+    /// Without it, the view suffices only to tell whether the default keyspace is on the same timeline.
+    #[prost(bool, tag = "1")]
+    pub is_detailed: bool,
+}
+/// What one member has, whether or not it has a quorum.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberView {
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<MemberAddress>,
+    #[prost(message, optional, tag = "2")]
+    pub default_replica: ::core::option::Option<ReplicaView>,
+    /// The rest is only in a detailed view.
+    #[prost(message, repeated, tag = "3")]
+    pub named_replicas: ::prost::alloc::vec::Vec<ReplicaView>,
+    /// In the storage format.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub membership: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "5")]
+    pub members: ::prost::alloc::vec::Vec<MemberAddress>,
+    #[prost(message, repeated, tag = "6")]
+    pub catalog: ::prost::alloc::vec::Vec<Row>,
+    #[prost(message, optional, tag = "7")]
+    pub report: ::core::option::Option<MemberReport>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplicaView {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(uint32, tag = "2")]
+    pub keyspace_id: u32,
+    #[prost(string, tag = "3")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub standing: ::core::option::Option<Standing>,
+    #[prost(enumeration = "Activity", tag = "5")]
+    pub activity: i32,
+    /// Whether it is kept out of service.
+    #[prost(bool, tag = "6")]
+    pub is_held: bool,
+    #[prost(uint64, tag = "7")]
+    pub keys: u64,
+    /// The leader that it hears from, or 0.
+    #[prost(uint64, tag = "8")]
+    pub leader_id: u64,
+}
+/// Takes the default keyspace's replica out of its group until the new timeline has begun.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Pause {
+    #[prost(uint64, tag = "1")]
+    pub survivor_id: u64,
+    /// Whether it applies even if the replica hears from a leader.
+    #[prost(bool, tag = "2")]
+    pub ends_split_brain: bool,
+    /// As Fork.parent. The request is rejected on another timeline.
+    #[prost(fixed64, tag = "3")]
+    pub fork_id: u64,
+}
+/// Has the receiver begin a new timeline of the default keyspace.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForkOrder {
+    /// As Fork.parent. The order is rejected on another timeline.
+    #[prost(fixed64, tag = "1")]
+    pub parent: u64,
+    /// The highest term and the highest index of any known replica.
+    #[prost(message, optional, tag = "2")]
+    pub highest: ::core::option::Option<LogPosition>,
+    #[prost(uint64, tag = "3")]
+    pub revision_bump: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub discards: ::prost::alloc::vec::Vec<Discard>,
+    /// Above the IDs that any known catalog has given out.
+    #[prost(uint32, tag = "5")]
+    pub next_id: u32,
+    /// The member of the same timeline that has applied the most, which may be catalog-only.
+    #[prost(message, optional, tag = "6")]
+    pub newest: ::core::option::Option<ClusterState>,
+    /// The members that take part and had a vote. They get it back as soon as they have caught up.
+    #[prost(uint64, repeated, tag = "7")]
+    pub voter_ids: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SurvivorChoices {
+    #[prost(message, repeated, tag = "1")]
+    pub choices: ::prost::alloc::vec::Vec<SurvivorChoice>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurvivorChoice {
+    #[prost(uint32, tag = "1")]
+    pub keyspace_id: u32,
+    /// Recovery.id of the keyspace's latest recovery, or 0. The request is rejected if there has been another.
+    #[prost(uint32, tag = "2")]
+    pub previous_recovery_id: u32,
+    #[prost(uint32, tag = "3")]
+    pub replica_id: u32,
+    #[prost(message, optional, tag = "4")]
+    pub last_log: ::core::option::Option<LogPosition>,
+    #[prost(uint64, tag = "5")]
+    pub revision_bump: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrashRestore {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub upload: ::core::option::Option<UploadBegin>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub root_password_hash: ::prost::bytes::Bytes,
+}
+/// The RIVALS file.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Rivals {
+    /// This member's replicas that stay out, with the activity that each keeps reporting.
+    #[prost(message, repeated, tag = "1")]
+    pub held: ::prost::alloc::vec::Vec<HeldReplica>,
+    /// The members that they stay out for.
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<MemberView>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldReplica {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    /// As Fork.parent. The entry does not apply on another timeline.
+    #[prost(fixed64, tag = "2")]
+    pub fork_id: u64,
+    #[prost(enumeration = "Activity", tag = "3")]
+    pub activity: i32,
 }

@@ -25,6 +25,9 @@ pub struct Hello {
     pub known_mark: ::core::option::Option<DiskMark>,
     #[prost(message, optional, tag = "9")]
     pub compression: ::core::option::Option<Compression>,
+    /// The timeline of the dialler's default keyspace; 0 if it is not known.
+    #[prost(fixed64, tag = "10")]
+    pub timeline: u64,
 }
 /// Accepts or rejects the handshake.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -76,7 +79,7 @@ pub struct Request {
     pub wal_position: u64,
     #[prost(
         oneof = "request::Kind",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25, 26"
     )]
     pub kind: ::core::option::Option<request::Kind>,
 }
@@ -129,6 +132,9 @@ pub mod request {
         TermCheck(super::TermCheck),
         #[prost(message, tag = "25")]
         LeaderDurable(super::LeaderDurable),
+        /// An encoded quorate.fleet.v1.RecoveryRequest.
+        #[prost(bytes, tag = "26")]
+        Recovery(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -140,7 +146,7 @@ pub struct Response {
     pub wal_position: u64,
     #[prost(
         oneof = "response::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23"
     )]
     pub kind: ::core::option::Option<response::Kind>,
 }
@@ -190,6 +196,9 @@ pub mod response {
         Term(super::ReplicaTerm),
         #[prost(message, tag = "22")]
         LeaderDurable(super::LeaderDurableReply),
+        /// An encoded quorate.fleet.v1.RecoveryResponse.
+        #[prost(bytes, tag = "23")]
+        Recovery(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -214,6 +223,9 @@ pub struct Append {
     /// The commands on keys and leases have been taken out of the entries.
     #[prost(bool, tag = "5")]
     pub catalog_only: bool,
+    /// The leader's encoded quorate.fleet.v1.Standing, or empty once the follower has accepted that.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub standing: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogEntry {
@@ -227,7 +239,7 @@ pub struct LogEntry {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
-    #[prost(oneof = "append_reply::Result", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "append_reply::Result", tags = "1, 2, 3, 4, 5")]
     pub result: ::core::option::Option<append_reply::Result>,
 }
 /// Nested message and enum types in `AppendReply`.
@@ -246,6 +258,9 @@ pub mod append_reply {
         /// The follower is becoming or ceasing to be catalog-only, which takes a snapshot that reaches this index.
         #[prost(uint64, tag = "4")]
         NeedsSnapshot(u64),
+        /// The append did not reach Raft, and the next needs a standing. True if the timelines differ.
+        #[prost(bool, tag = "5")]
+        Refused(bool),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -253,7 +268,7 @@ pub struct Matching {
     #[prost(message, optional, tag = "1")]
     pub log_id: ::core::option::Option<LogId>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteRequest {
     #[prost(message, optional, tag = "1")]
     pub vote: ::core::option::Option<Vote>,
@@ -261,6 +276,9 @@ pub struct VoteRequest {
     pub last_log_id: ::core::option::Option<LogId>,
     #[prost(bool, tag = "3")]
     pub leadership_transfer: bool,
+    /// The candidate's encoded quorate.fleet.v1.Standing.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub standing: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteReply {

@@ -29,10 +29,13 @@ const FILES: &[&str] = &[
     "quorate/v1/overview.proto",
     "quorate/v1/activity.proto",
     "quorate/v1/keyspaces.proto",
+    "quorate/v1/recovery.proto",
     "quorate/v1/peer.proto",
     "quorate/v1/autopilot.proto",
     "quorate/v1/forward.proto",
+    "quorate/v1/timeline.proto",
     "quorate/v1/fleet.proto",
+    "quorate/v1/recovery_peer.proto",
 ];
 
 /// Each file in `generated/`, and the output of [`generate`] that it is.
@@ -61,6 +64,7 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "quorate/v1/overview.proto",
     "quorate/v1/activity.proto",
     "quorate/v1/keyspaces.proto",
+    "quorate/v1/recovery.proto",
 ];
 
 /// Fields that the peer protocol gained after its Rust types were released. Those types are exhaustive, so `peer_v1`
@@ -94,6 +98,12 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("MemberStatus", "activity"),
     ("Request", "leader_durable"),
     ("Response", "leader_durable"),
+    ("Hello", "timeline"),
+    ("Request", "recovery"),
+    ("Response", "recovery"),
+    ("Append", "standing"),
+    ("AppendReply", "refused"),
+    ("VoteRequest", "standing"),
 ];
 
 /// Messages that only those fields use.
@@ -143,6 +153,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
         .extern_path(".mvccpb", "crate::mvccpb")
         .boxed(".quorate.fleet.v1.Request.kind.call")
         .boxed(".quorate.fleet.v1.Response.call")
+        .boxed(".quorate.fleet.v1.RecoveryRequest.step.fork")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -42,6 +42,12 @@ impl Node {
         &self.running().fleet
     }
 
+    /// As [`Node::check_manager`], for calls that also work while the member is held out of service.
+    pub(super) fn check_observer(&self) -> Result<(), Error> {
+        self.check_cluster_admin()?;
+        self.default.check_intact()
+    }
+
     pub(super) fn check_manager(&self) -> Result<(), Error> {
         self.check_cluster_admin()?;
         self.default.check_running()
@@ -125,7 +131,7 @@ impl Node {
     /// # Errors
     /// The caller lacks the root role of the default keyspace.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
-        self.check_manager()?;
+        self.check_observer()?;
         self.refresh_catalog().await;
         fleet::statuses(self.fleet(), None).await
     }
@@ -145,7 +151,7 @@ impl Node {
     /// # Errors
     /// [`KeyspaceError::NotFound`]; as [`Node::keyspaces`].
     pub async fn keyspace_status(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
-        self.check_manager()?;
+        self.check_observer()?;
         self.refresh_catalog().await;
         self.status_of(name).await
     }

@@ -19,6 +19,7 @@ mod membership;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod node;
+mod recovery;
 #[cfg(feature = "store")]
 mod store;
 mod types;

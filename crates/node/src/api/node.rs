@@ -77,7 +77,8 @@ impl Node {
         &self.default.caller
     }
 
-    /// If this member rejects clients until it has been rebuilt from its peers, returns the reason.
+    /// If this member rejects clients, returns the reason: it has to be rebuilt from its peers, takes part in a
+    /// [recovery](Node::recover), or is on a side of a split brain that stays out.
     pub fn out_of_service(&self) -> Option<String> {
         self.default.out_of_service()
     }

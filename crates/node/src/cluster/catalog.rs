@@ -11,8 +11,11 @@ use std::sync::Arc;
 
 const HEADER_ROW: u32 = 0;
 
-/// More IDs than the log entries that `--force-new-cluster` loses can have given out.
+/// More IDs than the log entries that a recovery loses can have given out.
 const SKIPPED_IDS: u32 = 1 << 20;
+
+/// A recovery skips up to this many more, at random, so that two rival timelines do not give out the same IDs.
+const SKIPPED_IDS_SPREAD: u64 = 1 << 22;
 
 /// Whether the store's catalog lists a named keyspace. Does not decode it.
 pub(crate) fn has_keyspaces(store: &Store) -> bool {
@@ -47,6 +50,11 @@ impl Catalog {
             }
         }
         Ok(Self { rows, ..catalog })
+    }
+
+    /// Decodes the rows that another member has sent.
+    pub fn from_rows(rows: &[Row]) -> Result<Self, Error> {
+        Self::decode(Arc::new(rows.iter().map(|row| (row.id, row.value.clone())).collect()))
     }
 
     pub fn is_decoded_from(&self, rows: &Arc<CatalogRows>) -> bool {
@@ -87,11 +95,16 @@ impl Catalog {
 
     /// Whether a replica's files may be discarded.
     ///
-    /// INVARIANT(discard): this is the only evidence on which a member deletes a replica or sets it aside. The catalog
+    /// INVARIANT(discard): a member takes a listed replica out of service only on this evidence. The catalog
     /// drops a replica only after its keyspace has committed a membership without it, or when the keyspace is deleted.
     /// That is permanent, so any member's copy of the catalog can tell.
     pub fn has_released(&self, replica: u32) -> bool {
         self.has_allocated(replica) && !self.lists(replica)
+    }
+
+    /// Whether a recovery skipped `id`, and nothing has been listed under it since.
+    pub fn has_skipped(&self, id: u32) -> bool {
+        id < self.header.next_id && !self.has_allocated(id) && !self.lists(id)
     }
 
     pub fn lists(&self, replica: u32) -> bool {
@@ -170,12 +183,29 @@ impl<'a> CatalogEdit<'a> {
     }
 
     /// Leaves out the IDs that a later, lost version may have given to replicas. Members keep the files of those.
-    pub fn skip_ids(&mut self) -> Result<(), Error> {
+    ///
+    /// `next_id` is the highest counter of any known version.
+    pub fn skip_ids(&mut self, next_id: u32, random: u64) -> Result<(), Error> {
         let start = self.header.next_id;
-        let end = start.checked_add(SKIPPED_IDS).ok_or_else(out_of_ids)?;
+        let end = start
+            .max(next_id)
+            .checked_add(SKIPPED_IDS + (random % SKIPPED_IDS_SPREAD) as u32)
+            .ok_or_else(out_of_ids)?;
         self.header.skipped_ids.push(IdRange { start, end });
         self.header.next_id = end;
         Ok(())
+    }
+
+    /// Lists a keyspace that a lost version created. Its IDs no longer count as skipped, so they can be released.
+    pub fn adopt(&mut self, record: &KeyspaceRecord) {
+        for id in record.replicas.iter().map(|replica| replica.id).chain([record.id]) {
+            let split = |range: &IdRange| {
+                [IdRange { end: range.end.min(id), ..*range }, IdRange { start: range.start.max(id + 1), ..*range }]
+            };
+            let parts = self.header.skipped_ids.iter().flat_map(split);
+            self.header.skipped_ids = parts.filter(|range| range.start < range.end).collect();
+        }
+        self.put(record);
     }
 
     pub fn put(&mut self, record: &KeyspaceRecord) {
@@ -253,7 +283,7 @@ mod tests {
             let [id, listed, _dropped] = [(); 3].map(|()| edit.allocate().unwrap());
             let replicas = vec![Replica { id: listed, ..Replica::default() }];
             edit.put(&KeyspaceRecord { id, name: "a".into(), replicas, ..KeyspaceRecord::default() });
-            edit.skip_ids().unwrap();
+            edit.skip_ids(0, 0).unwrap();
             edit.allocate().unwrap();
         });
         let after_gap = 4 + SKIPPED_IDS;

@@ -12,6 +12,11 @@ impl Expulsion {
         self.0.send_modify(|first| *first = first.take().or(Some(message)));
     }
 
+    /// Forgets a report that came from a rival timeline.
+    pub fn dismiss(&self) {
+        self.0.send_replace(None);
+    }
+
     /// Returns the first message.
     pub async fn wait(&self) -> String {
         // Cannot fail, because `self` owns the sender.

@@ -71,6 +71,7 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
     errors.extend(
         group.state.quarantine_reason().map(|reason| format!("out of service until it has rebuilt itself: {reason}")),
     );
+    errors.extend(group.raft.lineage.split_brain().or_else(|| group.hold_message()));
     let has_leader = group.has_leader();
     if !has_leader {
         errors.push(Error::NoLeader.to_string());

@@ -97,7 +97,8 @@ pub enum Error {
     #[error("etcdserver: request timed out, leader transfer took too long")]
     LeaderTransferTimeout,
     /// This member's data cannot be trusted, so it serves no requests until it has rebuilt from its peers. If this is
-    /// why the node stopped, the rebuild runs on the next start.
+    /// why the node stopped, the rebuild runs on the next start. A member also rejects requests this way during a
+    /// split brain or a [recovery](crate::Node::recover).
     #[error("{0}")]
     Rebuild(String),
     /// This member is not part of the cluster, so it stops. The message explains what to do.

@@ -1,7 +1,8 @@
-//! Small checksummed text files that are replaced atomically.
+//! Small checksummed files that are replaced atomically.
 
 use crate::Error;
 use crate::common::error::Context;
+use prost::Message;
 use quorate_wal::{Disk, DiskFile};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,31 +23,65 @@ pub(crate) fn verify_checksum(text: &str) -> Option<&str> {
 
 /// Reads a small text file. Returns `None` if it does not exist.
 pub(crate) fn read_text(disk: &dyn Disk, path: &Path) -> Result<Option<String>, Error> {
+    // A valid file has only a few lines, so cap the read.
+    Ok(read_bytes(disk, path, 1 << 20)?.map(|text| String::from_utf8_lossy(&text).into_owned()))
+}
+
+/// Reads what [`write_message`] wrote. Returns `None` if the file does not exist.
+pub(crate) fn read_message<M: Message + Default>(
+    disk: &dyn Disk,
+    path: &Path,
+    format: &str,
+) -> Result<Option<M>, Error> {
+    let Some(bytes) = read_bytes(disk, path, 256 << 20)? else { return Ok(None) };
+    let checked = bytes.split_last_chunk().filter(|(body, crc)| crc32c::crc32c(body) == u32::from_le_bytes(**crc));
+    let encoded = checked.and_then(|(body, _)| body.strip_prefix(format.as_bytes())?.strip_prefix(b"\n"));
+    let message = encoded.and_then(|encoded| M::decode(encoded).ok());
+    Ok(Some(message.ok_or("the file is corrupt, or a later version wrote it").context(path.display())?))
+}
+
+/// Atomically writes a line with `format`, the message, and a checksum of both.
+pub(crate) fn write_message(
+    disk: &dyn Disk,
+    dir: &Path,
+    path: &Path,
+    format: &str,
+    message: &impl Message,
+) -> Result<(), Error> {
+    let mut bytes = [format.as_bytes(), b"\n", &message.encode_to_vec()].concat();
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    replace(disk, dir, path, &bytes)
+}
+
+fn read_bytes(disk: &dyn Disk, path: &Path, bytes_max: usize) -> Result<Option<Vec<u8>>, Error> {
     let file = match disk.open_read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.context(path.display())?,
     };
     let length = file.len().context(path.display())?;
-    // A valid file has only a few lines, so cap the read.
-    let mut text = vec![0; usize::try_from(length).unwrap_or(usize::MAX).min(1 << 20)];
+    let mut text = vec![0; usize::try_from(length).unwrap_or(usize::MAX).min(bytes_max)];
     let read = file.read_at(0, &mut text).context(path.display())?;
     text.truncate(read);
-    Ok(Some(String::from_utf8_lossy(&text).into_owned()))
+    Ok(Some(text))
 }
 
 /// Replaces a file in place, without syncing it.
-pub(crate) fn overwrite(disk: &dyn Disk, path: &Path, text: &str) -> io::Result<Arc<dyn DiskFile>> {
+pub(crate) fn overwrite(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
     disk.remove(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     let file = disk.create(path)?;
-    file.write_at(0, text.as_bytes())?;
+    file.write_at(0, content)?;
     Ok(file)
 }
 
 /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory.
 pub(crate) fn write_text(disk: &dyn Disk, dir: &Path, path: &Path, text: &str) -> Result<(), Error> {
+    replace(disk, dir, path, text.as_bytes())
+}
+
+fn replace(disk: &dyn Disk, dir: &Path, path: &Path, content: &[u8]) -> Result<(), Error> {
     let temporary: PathBuf = path.with_extension("new");
     let attempt = || {
-        overwrite(disk, &temporary, text)?.sync_data()?;
+        overwrite(disk, &temporary, content)?.sync_data()?;
         disk.rename(&temporary, path)?;
         disk.sync_dir(dir)
     };

@@ -59,7 +59,7 @@ impl From<Rejection> for KeyspaceError {
 
 impl KeyspaceError {
     /// The form in which the leader returns this error to another member.
-    pub(super) fn into_rejection(self) -> Result<pb::Rejection, Error> {
+    pub(crate) fn into_rejection(self) -> Result<pb::Rejection, Error> {
         let (kind, text) = match self {
             Self::NotFound(name) | Self::NotServedHere { name, .. } => (RejectionKind::NotFound, name),
             Self::Exists(name) => (RejectionKind::Exists, name),
@@ -72,7 +72,7 @@ impl KeyspaceError {
         Ok(pb::Rejection { kind: kind.into(), text })
     }
 
-    pub(super) fn from_rejection(rejection: pb::Rejection) -> Self {
+    pub(crate) fn from_rejection(rejection: pb::Rejection) -> Self {
         match rejection.kind() {
             RejectionKind::NotFound => Self::NotFound(rejection.text),
             RejectionKind::Exists => Self::Exists(rejection.text),

@@ -10,12 +10,15 @@ use super::{Fleet, alarms, named_replica, restore, settings};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::data_dir::identity::record_catalog;
+use crate::data_dir::replicas::stored_replicas;
 use crate::env::blocking;
+use crate::raft::Hold;
 use crate::replica::{MaintenancePool, Replica, ReplicaFiles, Restart, keyspace_span, sync_log};
 use futures::future::join_all;
 use quorate_core::GroupId;
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tracing::Instrument;
@@ -32,8 +35,8 @@ pub(crate) struct Host {
     /// The version that the replicas fully match.
     matched: Weak<Catalog>,
     next_start: BTreeMap<u32, Restart>,
-    /// The replicas that were logged as unknown to the catalog.
-    unknown: BTreeSet<u32>,
+    /// The next attempts at the replicas that are no longer listed, but could not be deleted yet.
+    next_retirement: BTreeMap<u32, Restart>,
     last_error: Option<Error>,
     has_recorded_catalog: bool,
     round: u32,
@@ -56,7 +59,7 @@ impl Host {
             pool: MaintenancePool::default(),
             matched: Weak::new(),
             next_start: BTreeMap::new(),
-            unknown: BTreeSet::new(),
+            next_retirement: BTreeMap::new(),
             last_error: None,
             has_recorded_catalog: false,
             round: 0,
@@ -96,7 +99,7 @@ impl Host {
         let catalog = fleet.catalog()?;
         if !self.matched.ptr_eq(&Arc::downgrade(&catalog)) {
             fleet.changes.send_replace(());
-        } else if self.next_start.is_empty() {
+        } else if self.next_start.is_empty() && !self.next_retirement.values().any(Restart::is_due) {
             return Ok(());
         }
         // Existing replicas start without a quorum of the default keyspace.
@@ -168,8 +171,7 @@ impl Host {
         let files = ReplicaFiles::new(&fleet.config, fleet.env().as_ref());
         let existing = blocking(|| files.list())?;
         // An error must not keep the other replicas from starting.
-        let deleted = delete_obsolete(fleet, catalog, &existing).await;
-        self.report_unknown(catalog, &existing);
+        let deleted = self.retire_unlisted(fleet, catalog, &existing).await;
         self.next_start.retain(|id, _| assigned.contains_key(id));
         fleet.start_errors.lock().retain(|id, _| assigned.contains_key(id));
         let mut is_complete = true;
@@ -177,7 +179,7 @@ impl Host {
             let is_new = !existing.contains(&id);
             let may_be_deleted = is_new && catalog.predates_forced_cluster(id);
             let obstacle = disqualification(record, id, fleet.first_trusted_id)
-                .or(may_be_deleted.then_some("it is missing since --force-new-cluster"));
+                .or(may_be_deleted.then_some("it is missing since the cluster was recovered"));
             if let Some(replica) = fleet.replica(GroupId::new(id)) {
                 if obstacle.is_some() || due_recovery(record, id, &replica.group.state.store).is_some() {
                     self.stop_for_recovery(fleet, &replica).await?;
@@ -196,20 +198,51 @@ impl Host {
                 }
             }
         }
+        fleet.has_started_replicas.store(true, Ordering::Release);
         deleted.map(|()| is_complete)
     }
 
-    /// Logs the replicas that were created in entries of the catalog that `--force-new-cluster` has lost.
-    fn report_unknown(&mut self, catalog: &Catalog, existing: &BTreeSet<u32>) {
-        for &id in existing.iter().filter(|id| **id < catalog.next_id() && !catalog.has_allocated(**id)) {
-            if !catalog.lists(id) && self.unknown.insert(id) {
-                tracing::warn!(
-                    replica = id,
-                    "keeping a replica that the catalog has not known since --force-new-cluster; `quorate snapshot \
-                     save --data-dir` can save its data"
-                );
+    /// Retires the replicas that the catalog has released, or that were created in entries which a recovery has lost.
+    async fn retire_unlisted(
+        &mut self,
+        fleet: &Fleet,
+        catalog: &Catalog,
+        existing: &BTreeSet<u32>,
+    ) -> Result<(), Error> {
+        let is_unlisted = |id: &u32| existing.contains(id) && (catalog.has_released(*id) || catalog.has_skipped(*id));
+        self.next_retirement.retain(|id, _| is_unlisted(id));
+        let is_due = |id: &u32| is_unlisted(id) && self.next_retirement.get(id).is_none_or(Restart::is_due);
+        let mut due = Vec::new();
+        if existing.iter().any(is_due) {
+            due = blocking(|| stored_replicas(&fleet.config.data_dir, fleet.env().as_ref()))?;
+            due.retain(|replica| is_due(&replica.group.get()));
+        }
+        let heirs = join_all(due.iter().map(|replica| fleet.find_heirs(catalog, replica))).await;
+        for (replica, heirs) in due.iter().zip(heirs) {
+            let id = replica.group.get();
+            let retired = match heirs {
+                Some(heirs) => fleet.retire(replica, &heirs).await,
+                None => Ok(false),
+            };
+            match retired {
+                Ok(true) => drop(self.next_retirement.remove(&id)),
+                Ok(false) => self.next_retirement.entry(id).or_default().postpone(),
+                Err(error @ (Error::Stopped | Error::Timeout)) => return Err(error),
+                Err(error) => {
+                    tracing::warn!(keyspace = replica.keyspace, replica = id, %error, "keeping an old replica for now");
+                    self.next_retirement.entry(id).or_default().postpone();
+                }
             }
         }
+        let _open = fleet.lock_open().await?;
+        blocking(|| ReplicaFiles::new(&fleet.config, fleet.env().as_ref()).finish_deletions(&fleet.wal))?;
+        // Opening the WAL finds the logs of deleted replicas again.
+        let is_deleted = |id: &u32| {
+            *id != GroupId::DEFAULT.get()
+                && !existing.contains(id)
+                && (catalog.has_released(*id) || catalog.has_skipped(*id))
+        };
+        Ok(fleet.wal.groups().into_iter().filter(is_deleted).try_for_each(|id| fleet.wal.remove_group(id))?)
     }
 
     /// Fails only if the node is shutting down.
@@ -228,7 +261,13 @@ impl Host {
                 tracing::info!(keyspace = record.name, keyspace_id = record.id, replica = id, "started a replica");
                 self.next_start.remove(&id);
                 fleet.start_errors.lock().remove(&id);
+                let is_unchecked = !is_new && fleet.is_contested.load(Ordering::Acquire);
+                let lineage = &replica.group.raft.lineage;
+                lineage.set_hold(lineage.fork_id(), is_unchecked.then_some(Hold::Unchecked));
                 fleet.replicas.write().insert(replica);
+                if is_unchecked {
+                    fleet.cluster().peers().timeline_alert.notify_one();
+                }
                 fleet.changes.send_replace(());
             }
             Err(error) => {
@@ -252,29 +291,8 @@ async fn create(fleet: &Fleet, record: &KeyspaceRecord, id: u32) -> Result<(), E
     blocking(|| ReplicaFiles::new(&fleet.config, fleet.env().as_ref()).create(id, &record.name))
 }
 
-async fn delete_obsolete(fleet: &Fleet, catalog: &Catalog, existing: &BTreeSet<u32>) -> Result<(), Error> {
-    let files = ReplicaFiles::new(&fleet.config, fleet.env().as_ref());
-    let is_obsolete = |id: &u32| catalog.has_released(*id);
-    for id in existing.iter().copied().filter(is_obsolete) {
-        let _open = fleet.lock_open().await?;
-        if let Some(replica) = fleet.replica(GroupId::new(id)) {
-            if !replica.stop().await {
-                return Err(Error::Timeout);
-            }
-            fleet.forget(&replica);
-            tracing::info!(keyspace = replica.keyspace, replica = id, "deleting a replica");
-        }
-        blocking(|| files.delete(id, &fleet.wal))?;
-    }
-    let _open = fleet.lock_open().await?;
-    blocking(|| files.finish_deletions(&fleet.wal))?;
-    // Recovery finds the logs of deleted replicas again.
-    let mut recovered = fleet.wal.groups().into_iter().filter(|id| *id != GroupId::DEFAULT.get() && is_obsolete(id));
-    Ok(recovered.try_for_each(|id| fleet.wal.remove_group(id))?)
-}
-
 impl Fleet {
-    fn forget(&self, stopped: &Replica) {
+    pub(super) fn forget(&self, stopped: &Replica) {
         self.replicas.write().remove(stopped.id);
         self.changes.send_replace(());
     }

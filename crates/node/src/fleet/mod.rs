@@ -17,9 +17,10 @@ mod monitor;
 mod named_replica;
 pub(crate) mod placement;
 mod pulses;
-mod recovery;
+pub(crate) mod recovery;
 mod report;
 mod restore;
+pub(crate) mod retire;
 mod rpc;
 mod scale_down;
 pub(crate) mod settings;
@@ -48,6 +49,7 @@ use crate::data_dir::encryption::Ciphers;
 use crate::env::Env;
 use crate::keyspace::Group;
 use crate::replica::{Replica, StartChecks};
+use crate::trash::Trash;
 use forwarded_calls::ForwardedCalls;
 use parking_lot::{Mutex, RwLock};
 use quorate_core::GroupId;
@@ -69,6 +71,13 @@ pub(crate) struct Fleet {
     /// See [`Generation::first_trusted_id`](crate::data_dir::generation::Generation::first_trusted_id).
     first_trusted_id: u32,
     start_checks: StartChecks,
+    pub(crate) trash: Arc<Trash>,
+    /// Whether a peer may be on another timeline, so that a replica has to be compared before it serves.
+    pub(crate) is_contested: AtomicBool,
+    /// Whether each replica that was on the disk at the start has been started or has failed to.
+    pub(crate) has_started_replicas: AtomicBool,
+    /// Describes the other databases at the cluster's addresses.
+    pub(crate) strangers: Mutex<Vec<String>>,
     pub(crate) default: Arc<Replica>,
     replicas: RwLock<ReplicaTable>,
     /// Why replicas did not start or were stopped, by their IDs.
@@ -99,6 +108,7 @@ impl Fleet {
         ciphers: Option<Ciphers>,
         first_trusted_id: u32,
         default: Arc<Replica>,
+        trash: Arc<Trash>,
     ) -> Arc<Self> {
         Arc::new(Self {
             uploads: Uploads::new(&config, default.group.state.env.as_ref()),
@@ -108,6 +118,10 @@ impl Fleet {
             wal,
             ciphers,
             first_trusted_id,
+            trash,
+            is_contested: AtomicBool::new(false),
+            has_started_replicas: AtomicBool::new(default.group.state.store.catalog().is_empty()),
+            strangers: Mutex::default(),
             slow_disk_at: Mutex::default(),
             default,
             replicas: RwLock::default(),
@@ -127,11 +141,11 @@ impl Fleet {
         &self.default.group
     }
 
-    fn env(&self) -> &Arc<dyn Env> {
+    pub fn env(&self) -> &Arc<dyn Env> {
         &self.cluster().state.env
     }
 
-    fn me(&self) -> u64 {
+    pub fn me(&self) -> u64 {
         self.cluster().state.member.get()
     }
 

@@ -1,8 +1,8 @@
-//! Rebuilds a keyspace that has lost its quorum from its most advanced surviving replica.
+//! The catalog's record of a named keyspace's recovery, and what members do when they see it.
 //!
-//! The leader of the default keyspace chooses the survivor and records that in the catalog. The survivor's member then
-//! restarts it as the only voter of a [new group](NewGroup), and the other members stop their replicas. Those are
-//! deleted only once the new group has confirmed its membership, and the reconciler adds new ones as usual.
+//! The leader of the default keyspace records the survivor. Its member then restarts it as the only voter of a
+//! [new timeline](NewTimeline), and the other members stop their replicas. Those are [retired](super::retire) once the
+//! new group has confirmed its membership, and the reconciler adds new ones as usual.
 
 use super::admin::named;
 use super::settings::{DEFAULT_KEYSPACE, invalid};
@@ -10,17 +10,18 @@ use super::status::describe_replica;
 use super::survey::{Condition, Survey};
 use super::{Fleet, KeyspaceError};
 use crate::Error;
-use crate::integrity::new_group::NewGroup;
-use crate::raft::{self, LogId, MemberNode};
-use quorate_core::{MemberId, Term};
-use quorate_proto::fleet_v1::{KeyspaceRecord, LogPosition, Recovery, Replica, ReplicaState};
+use crate::cluster::membership;
+use crate::env::Env;
+use crate::raft::{self, MemberNode, NewTimeline};
+use crate::timeline::released;
+use quorate_core::{MemberId, Revision};
+use quorate_proto::fleet_v1::{
+    Fork, ForkCause, KeyspaceRecord, LogPosition, Recovery, Replica, ReplicaState, SurvivorChoice,
+};
 use quorate_proto::quorate_v1::{KeyspaceRecoverRequest, KeyspaceRecoverResponse};
-use quorate_storage::Store;
+use quorate_storage::{REVISION_BUMP, Store, bump_amount};
 use quorate_wal::GroupLog;
 use std::sync::Arc;
-
-/// As for a restore. It covers a week at 1,500 writes a second.
-const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// Leaves room for thousands of recoveries, and for the writes between them.
 const REVISION_BUMP_MAX: u64 = 1_000_000_000_000_000;
@@ -32,7 +33,7 @@ impl Fleet {
         request: KeyspaceRecoverRequest,
     ) -> Result<(u64, KeyspaceRecoverResponse), KeyspaceError> {
         if request.name == DEFAULT_KEYSPACE {
-            return invalid("the default keyspace is recovered with `quorate server --force-new-cluster`");
+            return invalid("the default keyspace is recovered with `quorate recover`");
         }
         let revision_bump = request.revision_bump.unwrap_or(REVISION_BUMP);
         if revision_bump > REVISION_BUMP_MAX {
@@ -40,7 +41,12 @@ impl Fleet {
         }
         let surveyed = named(&*self.catalog()?, &request.name)?.clone();
         let survey = self.survey(Some(surveyed.id)).await?;
-        let (survivor, last_log) = choose_survivor(&surveyed, &survey)?;
+        let (survivor, last_log) = choose_survivor(&surveyed, &survey)
+            .map_err(|obstacle| KeyspaceError::Invalid(obstacle.describe(&request.name)))?;
+        let mut reports = surveyed.replicas.iter().filter_map(|replica| survey.report(replica));
+        if let Some(report) = reports.find(|report| !report.split_brain.is_empty()) {
+            return invalid(report.split_brain.clone());
+        }
         if ![0, survivor.member_id].contains(&request.survivor_member_id) {
             let name = survey.name(survivor.member_id);
             return invalid(format!("the most advanced survivor is now on member {name}; review the recovery again"));
@@ -54,30 +60,88 @@ impl Fleet {
         if request.dry_run {
             return Ok((0, description));
         }
+        let choice = survivor_choice(&surveyed, survivor.id, last_log, revision_bump);
+        Ok((self.record_survivors(&[choice]).await?, description))
+    }
+
+    /// Returns the log index of the change. Leader of the default keyspace only.
+    pub async fn record_survivors(&self, choices: &[SurvivorChoice]) -> Result<u64, KeyspaceError> {
         let edited = self.edit(|edit| {
-            if *named(edit.base, &request.name)? != surveyed {
-                return invalid(format!("keyspace {:?} has just changed; check its status", request.name));
+            for choice in choices {
+                let is_unchanged = |record: &&Arc<KeyspaceRecord>| {
+                    record.recovery.map_or(0, |recovery| recovery.id) == choice.previous_recovery_id
+                        && record.replicas.iter().any(|replica| replica.id == choice.replica_id)
+                };
+                let Some(record) = edit.base.get(choice.keyspace_id).filter(is_unchanged) else {
+                    return invalid("a keyspace has just changed; check its status, and review the recovery again");
+                };
+                let holder = record.replicas.iter().find(|replica| replica.id == choice.replica_id);
+                let names = membership::published_attributes(&self.cluster().state.store);
+                let from = holder.and_then(|holder| Some(names.get(&MemberId::new(holder.member_id))?.name.clone()));
+                tracing::warn!(keyspace = record.name, from, "recovering a keyspace");
+                let id = edit.allocate()?;
+                let last_log = choice.last_log.unwrap_or_default();
+                edit.put(&recovered(record, id, choice.replica_id, last_log, choice.revision_bump));
             }
-            tracing::warn!(keyspace = request.name, from = survey.name(survivor.member_id), "recovering a keyspace");
-            let id = edit.allocate()?;
-            edit.put(&recovered(&surveyed, id, survivor.id, last_log, revision_bump));
             Ok(())
         });
-        Ok((edited.await?, description))
+        edited.await.inspect(|_| self.edited.notify_one())
+    }
+}
+
+pub(crate) fn survivor_choice(
+    record: &KeyspaceRecord,
+    replica_id: u32,
+    last_log: LogPosition,
+    revision_bump: u64,
+) -> SurvivorChoice {
+    let previous_recovery_id = record.recovery.map_or(0, |recovery| recovery.id);
+    SurvivorChoice { keyspace_id: record.id, previous_recovery_id, replica_id, last_log: Some(last_log), revision_bump }
+}
+
+/// Why a keyspace is not recovered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    NeverServed,
+    HasQuorum,
+    FollowsLeader,
+    Electing,
+    NoSurvivor,
+}
+
+impl Obstacle {
+    pub fn describe(self, name: &str) -> String {
+        match self {
+            Self::NeverServed => format!("keyspace {name:?} has never served a request; delete it and start again"),
+            Self::HasQuorum => format!("keyspace {name:?} has a quorum, and needs no recovery"),
+            Self::FollowsLeader => format!(
+                "a replica of keyspace {name:?} follows a leader that this member cannot reach, so the keyspace has a \
+                 quorum; repair the network"
+            ),
+            Self::Electing => {
+                format!("a majority of the replicas of keyspace {name:?} is up, and is electing a leader")
+            }
+            Self::NoSurvivor => format!(
+                "no intact replica of keyspace {name:?} responds; start one of its members, or delete the keyspace and \
+                 use `quorate keyspace restore`"
+            ),
+        }
     }
 }
 
 /// The replica with the most recent log, as in an election, and the end of that log.
-fn choose_survivor<'a>(
+pub(crate) fn choose_survivor<'a>(
     record: &'a KeyspaceRecord,
     survey: &Survey,
-) -> Result<(&'a Replica, LogPosition), KeyspaceError> {
-    let name = &record.name;
+) -> Result<(&'a Replica, LogPosition), Obstacle> {
     if !record.is_ready {
-        return invalid(format!("keyspace {name:?} has never served a request; delete it and start again"));
+        return Err(Obstacle::NeverServed);
     }
     if survey.leader(record).is_some() {
-        return invalid(format!("keyspace {name:?} has a quorum, and needs no recovery"));
+        return Err(Obstacle::HasQuorum);
+    }
+    if record.replicas.iter().filter_map(|replica| survey.report(replica)).any(|report| report.has_leader) {
+        return Err(Obstacle::FollowsLeader);
     }
     let voters = || record.replicas.iter().filter(|it| !it.is_joining && it.state() != ReplicaState::Retired);
     let may_elect = |replica: &&Replica| match survey.condition(replica) {
@@ -86,20 +150,12 @@ fn choose_survivor<'a>(
         Condition::Unreachable | Condition::Lost => false,
     };
     if voters().filter(may_elect).count() > voters().count() / 2 {
-        return invalid(format!("a majority of the replicas of keyspace {name:?} is up, and is electing a leader"));
+        return Err(Obstacle::Electing);
     }
     let survivors = record.replicas.iter().filter_map(|replica| Some((replica, survey.report(replica)?.last_log?)));
     // Index 0 holds only the first membership.
     let survivors = survivors.filter(|(_, last)| last.index > 0);
-    survivors.max_by_key(|(_, last)| (last.term, last.index)).map_or_else(
-        || {
-            invalid(format!(
-                "no intact replica of keyspace {name:?} responds; start one of its members, or delete the keyspace and \
-                 use `quorate keyspace restore`"
-            ))
-        },
-        Ok,
-    )
+    survivors.max_by_key(|(_, last)| (last.term, last.index)).ok_or(Obstacle::NoSurvivor)
 }
 
 fn describe(record: &KeyspaceRecord, survivor: &Replica, survey: &Survey) -> KeyspaceRecoverResponse {
@@ -115,7 +171,7 @@ fn describe(record: &KeyspaceRecord, survivor: &Replica, survey: &Survey) -> Key
         response.discarded.push(describe_replica(replica, false, survey));
         if survey.condition(replica) == Condition::Unreachable {
             let other = survey.name(replica.member_id);
-            response.warnings.push(format!("{other} may have such writes, and deletes its replica if it returns"));
+            response.warnings.push(format!("{other} may have such writes, which go to the trash if it returns"));
         }
     }
     response
@@ -126,12 +182,14 @@ fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosit
     // A survivor from before the previous recovery must skip that group's log and revisions too.
     let missed = record.recovery.filter(|previous| last_log.index < previous.start.unwrap_or_default().index);
     let last = missed.and_then(|previous| previous.start).unwrap_or(last_log);
-    let start = raft::new_group_start(log_id(last), 0);
+    let start = released::fork_start(last, 0);
+    // A bump to a revision, unlike one by an amount, already allows for earlier recoveries.
+    let missed = missed.filter(|_| bump_amount(Revision::ZERO, bump) == bump);
     let mut record = record.clone();
     record.recovery = Some(Recovery {
         id,
         replica_id: survivor,
-        start: Some(LogPosition { term: start.term.get(), index: start.index }),
+        start: Some(start),
         revision_bump: bump + missed.map_or(0, |previous| previous.revision_bump),
     });
     for replica in &mut record.replicas {
@@ -141,12 +199,8 @@ fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosit
     record
 }
 
-fn log_id(position: LogPosition) -> LogId {
-    LogId { term: Term::new(position.term), index: position.index }
-}
-
 /// Why a listed replica must not run, although its files may be intact. A recovery can still choose it.
-pub(super) fn disqualification(record: &KeyspaceRecord, id: u32, first_trusted_id: u32) -> Option<&'static str> {
+pub(crate) fn disqualification(record: &KeyspaceRecord, id: u32, first_trusted_id: u32) -> Option<&'static str> {
     let trusted_since = match record.recovery {
         Some(recovery) if recovery.replica_id == id => recovery.id,
         Some(recovery) if id < recovery.id => return Some("the keyspace was recovered from another replica"),
@@ -163,21 +217,28 @@ pub(super) fn due_recovery(record: &KeyspaceRecord, id: u32, store: &Store) -> O
         .filter(|recovery| recovery.replica_id == id && applied.index < recovery.start.unwrap_or_default().index)
 }
 
+/// A fork that begins now, with a new ID.
+pub(crate) fn new_fork(env: &dyn Env, cause: ForkCause, start: LogPosition) -> Fork {
+    let id = env.random_u64().max(1);
+    Fork { id, cause: cause.into(), time_millis: env.wall_clock_ms(), start: Some(start), ..Fork::default() }
+}
+
 /// Makes the survivor, which is not running, the only voter.
-pub(super) async fn start_new_group(
+pub(super) async fn begin_timeline(
+    fleet: &Fleet,
     recovery: Recovery,
-    me: u64,
     log: &GroupLog,
     store: &Arc<Store>,
 ) -> Result<(), Error> {
-    let group = NewGroup {
-        start: log_id(recovery.start.unwrap_or_default()),
-        me: MemberId::new(me),
-        nodes: [(MemberId::new(me), MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
-        catalog_rows: Vec::new(),
+    let me = MemberId::new(fleet.me());
+    let timeline = NewTimeline {
+        fork: new_fork(fleet.env().as_ref(), ForkCause::Recovered, recovery.start.unwrap_or_default()),
+        me,
+        nodes: [(me, MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
+        catalog: None,
         revision_bump: recovery.revision_bump,
     };
-    group.start(log, store).await
+    timeline.begin_offline(log, store).await
 }
 
 #[cfg(test)]

@@ -19,14 +19,19 @@ const LAG_ENTRIES_MAX: u64 = 256;
 
 impl Fleet {
     /// Reports on the keyspace with this ID, or on all. Does not block on the disk.
-    pub(super) fn report(&self, keyspace: Option<u32>) -> Result<MemberReport, Error> {
+    pub(crate) fn report(&self, keyspace: Option<u32>) -> Result<MemberReport, Error> {
         let catalog = self.catalog()?;
         let running = match keyspace {
             Some(id) => self.replica(GroupId::new(id)).into_iter().collect(),
             None => self.all_replicas(),
         };
-        let running = running.iter().map(|replica| report(replica, &catalog, &self.config));
-        let mut replicas = running.collect::<Result<Vec<_>, _>>()?;
+        let running = running.iter().map(|replica| {
+            let is_compared = keyspace.is_some() && !replica.is_default();
+            let standing = is_compared.then(|| replica.group.raft.lineage.stored().brief_standing());
+            let standing = standing.transpose().map_err(Error::fatal)?;
+            Ok(ReplicaReport { standing, ..report(replica, &catalog, &self.config)? })
+        });
+        let mut replicas = running.collect::<Result<Vec<_>, Error>>()?;
         let start_errors = self.start_errors.lock().clone();
         replicas.extend(start_errors.into_iter().map(|(id, failure)| ReplicaReport {
             id,
@@ -40,6 +45,8 @@ impl Fleet {
             has_slow_disk: self.has_slow_disk(),
             knows_weight_and_leader_zone: true,
             spare_disk_bytes: self.spare_disk_bytes(),
+            trash_entries: self.trash.count() as u32,
+            strangers: self.strangers.lock().clone(),
         })
     }
 
@@ -59,7 +66,7 @@ impl Fleet {
     }
 
     /// What this member has applied of the default keyspace, apart from its data.
-    pub(super) fn cluster_state(&self) -> ClusterState {
+    pub(crate) fn cluster_state(&self) -> ClusterState {
         let cluster = self.cluster();
         let applied = cluster.state.applied();
         let catalog = cluster.state.store.catalog();
@@ -91,6 +98,9 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
         failure: failure.unwrap_or_default(),
         stall: group.stall().map(|stall| stall.to_string()).unwrap_or_default(),
         is_receiving_snapshot: group.is_receiving_snapshot(),
+        has_leader: group.has_leader(),
+        split_brain: group.raft.lineage.split_brain().unwrap_or_default(),
+        standing: None,
         has_backlog: group.has_backlog(),
         is_voter: !role.is_learner,
         // A retired replica still finishes the writes that it has accepted.

@@ -9,6 +9,7 @@ use crate::cluster::membership;
 use quorate_core::{ClusterId, Revision};
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, Replica, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceAlarm, KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
+use std::collections::BTreeSet;
 
 /// The status of the keyspace with this name, or of all, starting with the default.
 pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
@@ -28,7 +29,10 @@ pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<Ke
     let default = default.map(|record| {
         let mut problems = voter_problems(fleet, &record);
         problems.extend(blocked_replacement(fleet, &catalog, &survey));
-        describe(&record, fleet.default.cluster_id, &survey, problems)
+        problems.extend(survey.members.values().flat_map(|member| member.strangers.clone()).collect::<BTreeSet<_>>());
+        let mut status = describe(&record, fleet.default.cluster_id, &survey, problems);
+        status.trash_entries = survey.members.values().map(|member| member.trash_entries).sum();
+        status
     });
     let named = records.into_iter().map(|record| {
         describe(record, cluster_id(fleet, record), &survey, placement_problems(record, &catalog, &survey))
@@ -114,6 +118,12 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
         problems.extend(leader.and_then(|leader| missing_voters(record, leader, survey)));
     }
     let mut status = KeyspaceStatus::default();
+    // The leader knows best which side serves.
+    let mut reports = leader.into_iter().chain(&record.replicas).filter_map(|replica| survey.report(replica));
+    if let Some(report) = reports.find(|report| !report.split_brain.is_empty()) {
+        status.split_brain.clone_from(&report.split_brain);
+        problems.insert(0, report.split_brain.clone());
+    }
     status.alarms =
         alarms::from_reports(record.replicas.iter().filter_map(|it| Some((it.member_id, survey.report(it)?))));
     problems.extend(status.alarms.iter().map(|alarm| alarm_problem(alarm, survey)));
@@ -159,6 +169,12 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
     redacted.name = status.name;
     redacted.state = status.state;
     redacted.problems = status.problems;
+    if !status.split_brain.is_empty() {
+        redacted.split_brain =
+            "split brain: a user with the root role can see its sides with `quorate recover --dry-run`".into();
+        redacted.problems[0].clone_from(&redacted.split_brain);
+    }
+    redacted.trash_entries = status.trash_entries;
     redacted.alarms = status.alarms;
     redacted.backups = status.backups;
     redacted.replicas = status.replicas;

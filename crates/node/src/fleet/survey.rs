@@ -26,6 +26,8 @@ pub(crate) struct Surveyed {
     pub knows_weight_and_leader_zone: bool,
     /// `None` if it is not known.
     pub spare_disk_bytes: Option<u64>,
+    pub trash_entries: u32,
+    pub strangers: Vec<String>,
     /// Whether it is to be replaced, because Raft has not heard from it for too long. Only the reconciler knows.
     pub is_dead: bool,
 }
@@ -44,6 +46,8 @@ impl Surveyed {
         let has_slow_disk = report.as_ref().is_some_and(|report| report.has_slow_disk);
         let knows_weight_and_leader_zone = report.as_ref().is_some_and(|report| report.knows_weight_and_leader_zone);
         let spare_disk_bytes = report.as_ref().and_then(|report| report.spare_disk_bytes);
+        let trash_entries = report.as_ref().map_or(0, |report| report.trash_entries);
+        let strangers = report.as_ref().map(|report| report.strangers.clone()).unwrap_or_default();
         let (zone, replicas) = report.map(|report| (report.zone, report.replicas)).unzip();
         let replicas = replicas.map(|replicas| replicas.into_iter().map(|replica| (replica.id, replica)).collect());
         Self {
@@ -53,6 +57,8 @@ impl Surveyed {
             has_slow_disk,
             knows_weight_and_leader_zone,
             spare_disk_bytes,
+            trash_entries,
+            strangers,
             is_dead: false,
         }
     }

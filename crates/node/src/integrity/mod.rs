@@ -1,7 +1,6 @@
 //! Detects and repairs corruption: hash comparison, scrubbing, rebuild from peers and offline verification.
 
 pub(crate) mod corruption;
-pub(crate) mod new_group;
 pub(crate) mod rebuild;
 pub(crate) mod scrub;
 pub(crate) mod verify;

@@ -152,6 +152,7 @@ impl Group {
             | PeerRequest::Rebuild(_)
             | PeerRequest::PullBegin(_)
             | PeerRequest::PullNext(_)
+            | PeerRequest::Recovery(_)
             | PeerRequest::Fleet(_)
             | PeerRequest::Hash(_) => None,
         }

@@ -39,7 +39,9 @@ use crate::common::stages::{self, Stage};
 use crate::env::Env;
 use crate::env::disk_reads;
 use crate::peer::Peers;
-use crate::raft::{AppliedReply, ProposeError, RaftGroup, RaftOptions, Role, entry_body, is_on_user_data, last_of};
+use crate::raft::{
+    AppliedReply, ProposeError, RaftGroup, RaftOptions, Role, entry_body, is_client_write, is_on_user_data, last_of,
+};
 use archive_hold::ArchiveHold;
 pub(crate) use archive_hold::Backup;
 use bytes::Bytes;
@@ -204,8 +206,11 @@ impl Group {
 
     /// Whether the cluster appears to have a working leader. A leader that has had no quorum acknowledgement for an
     /// election timeout does not count, even if it has not stepped down. Nor does one that this follower has not heard
-    /// from for as long, even if it has not been replaced.
+    /// from for as long, even if it has not been replaced. A replica that is held out of service has none.
     pub(crate) fn has_leader(&self) -> bool {
+        if self.raft.lineage.is_held() {
+            return false;
+        }
         let role = self.role.borrow();
         let silence = match (role.leader, role.is_leader) {
             (None, _) => return false,
@@ -214,6 +219,15 @@ impl Group {
             (Some(_), false) => self.raft.since_contact(),
         };
         silence.is_some_and(|silence| silence <= self.options.raft.election)
+    }
+
+    /// Why the replica is held out of service, as an error message for clients.
+    pub(crate) fn hold_message(&self) -> Option<String> {
+        self.raft.lineage.hold_reason().map(|reason| format!("etcdserver: the member is out of service: {reason}"))
+    }
+
+    pub(crate) fn check_not_held(&self) -> Result<(), Error> {
+        self.hold_message().map_or(Ok(()), |message| Err(Error::Rebuild(message)))
     }
 
     /// Subscribes to role changes.
@@ -248,6 +262,8 @@ impl Group {
         if let Some(error) = self.state.failure() {
             return Err(error);
         }
+        self.check_not_held()?;
+        let is_client_write = is_client_write(&command);
         if command.needs_cluster_version() {
             self.cluster_version().await?;
         }
@@ -276,6 +292,9 @@ impl Group {
             Ok(Resolved { command, sent, stages }) => {
                 stages::record(Stage::Queue, sent.saturating_duration_since(began));
                 stages::record_all(&stages);
+                if is_client_write && command.reply.is_ok() {
+                    self.raft.lineage.record_acknowledged_write();
+                }
                 Ok(Written { reply: command.reply?, revision: command.revision, index: command.index })
             }
             Err(error) => {
@@ -307,6 +326,7 @@ impl Group {
 
     /// Waits until a local read is linearizable: every write acknowledged before the call is visible after it.
     pub(crate) async fn linearize(&self) -> Result<(), Error> {
+        self.check_not_held()?;
         let began = Instant::now();
         let index = self.reads.request().await;
         let confirmed = Instant::now();

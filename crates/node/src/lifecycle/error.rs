@@ -53,22 +53,6 @@ pub(crate) enum StartError {
          --initial-cluster-state existing and an empty data directory"
     )]
     AlreadyBootstrapped { me: MemberId },
-    #[error(
-        "{dir}: this member is catalog-only and has no keys of the default keyspace; use --force-new-cluster on one \
-         of the former voters. If all of them are lost, add --force-new-cluster-without-keys to keep the named \
-         keyspaces and start with an empty default keyspace"
-    )]
-    ForcedWithoutKeys { dir: PathBuf },
-    #[error(
-        "--force-new-cluster: the cluster has a quorum, with member {leader:x} as its leader; start this member \
-         without the flag"
-    )]
-    ForcedDespiteQuorum { leader: MemberId },
-    #[error(
-        "--force-new-cluster: member {survivor:x} has writes that this member lacks; use the flag on that member \
-         instead, or stop it to give those writes up"
-    )]
-    ForcedBehindSurvivor { survivor: MemberId },
 }
 
 impl From<StartError> for Error {

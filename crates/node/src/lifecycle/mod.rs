@@ -1,18 +1,16 @@
-//! Starts and stops a node: bootstrap, recovery, background tasks and the dispatch of peer requests.
+//! Starts and stops a node: bootstrap, opening the data, background tasks and the dispatch of peer requests.
 
 mod bootstrap;
 mod encryption;
 pub(crate) mod error;
-mod force_new_cluster;
 mod lost_files;
+mod open;
 mod peer_service;
-mod recovery;
 mod removal;
-mod rollback;
 mod running;
 mod snapshot_receiver;
 mod start;
-mod survivors;
+mod start_plan;
 mod tasks;
 mod wal;
 

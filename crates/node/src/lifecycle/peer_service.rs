@@ -18,6 +18,7 @@ use crate::keyspace::Group;
 use crate::peer::error::ProtocolError;
 use crate::peer::{Compression, PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
 use crate::raft::ProposeError;
+use crate::recovery::Recovery;
 use crate::replica::Replica;
 use crate::snapshot::member_json;
 use pb::request::Kind as PeerRequest;
@@ -46,6 +47,7 @@ pub(crate) struct Service {
     /// The default keyspace's group.
     pub(crate) group: Arc<Group>,
     pub(crate) fleet: Arc<Fleet>,
+    pub(crate) recovery: Arc<Recovery>,
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) rebuild_permit: RebuildPermit,
     pub(crate) pulls: PullServer,
@@ -104,11 +106,11 @@ impl Service {
         let group = &replica.group;
         match request {
             PeerRequest::Vote(request) => {
-                self.reject_removed(&request)?;
+                self.check_candidate(group, &request)?;
                 Ok(PeerResponse::Vote(Box::pin(group.raft.vote(request, false)).await?))
             }
             PeerRequest::PreVote(request) => {
-                self.reject_removed(&request)?;
+                self.check_candidate(group, &request)?;
                 Ok(PeerResponse::Vote(Box::pin(group.raft.vote(request, true)).await?))
             }
             PeerRequest::LeaderDurable(announcement) => {
@@ -152,6 +154,7 @@ impl Service {
             }
             PeerRequest::Hash(request) => Box::pin(Self::hash(replica, request)).await.map(PeerResponse::Hash),
             PeerRequest::Fleet(request) => Box::pin(self.fleet.serve(request)).await.map(PeerResponse::Fleet),
+            PeerRequest::Recovery(request) => Box::pin(self.recovery.serve(request)).await.map(PeerResponse::Recovery),
             // The report asks the file system for its size, which can block, and that must not stall Raft.
             PeerRequest::Status(request) => Ok(PeerResponse::Status(blocking(|| {
                 let Reporter { health, activity } = &*self.reporter;
@@ -174,8 +177,10 @@ impl Service {
         }
     }
 
-    /// Raft does not notify a removed member, so it starts campaigning. This error reports the removal to it.
-    fn reject_removed(&self, request: &pb::VoteRequest) -> Result<(), Error> {
+    /// Raft does not notify a removed member, so it starts campaigning. If it is on this timeline, the error reports the
+    /// removal to it.
+    fn check_candidate(&self, group: &Group, request: &pb::VoteRequest) -> Result<(), Error> {
+        group.raft.admit_candidate(request)?;
         let candidate = request.vote.map_or(0, |vote| vote.node_id);
         if self.group.state.store.is_member_removed(MemberId::new(candidate)) {
             return Err(Error::Removed(removed_message(MemberId::new(candidate))));
@@ -186,6 +191,8 @@ impl Service {
     async fn hash(replica: &Replica, request: pb::HashRequest) -> Result<pb::HashReply, Error> {
         let Replica { group, hashing, .. } = replica;
         group.state.check_has_data()?;
+        // The hash of another timeline would pass for corruption.
+        group.check_not_held()?;
         let revision = Revision::new(request.revision);
         if request.at_once {
             return hashing.unthrottled(revision).await.map(corruption::to_reply);
@@ -229,7 +236,16 @@ impl PeerService for Service {
     type Outgoing = Outgoing;
 
     fn hello(&self, hello: &pb::Hello) -> pb::HelloReply {
-        let (reason, refusal) = self.check_hello(hello).unwrap_or((pb::Refusal::None, String::new()));
+        let (mut reason, mut refusal) = self.check_hello(hello).unwrap_or((pb::Refusal::None, String::new()));
+        let peers = self.group.peers();
+        if peers.is_other_timeline(hello.timeline) {
+            peers.timeline_alert.notify_one();
+            // The caller would leave its own cluster over what is true only in this one.
+            if matches!(reason, pb::Refusal::Removed | pb::Refusal::Wiped) {
+                reason = pb::Refusal::Cluster;
+                refusal = "this member is on another timeline, of which the caller is not a member".into();
+            }
+        }
         pb::HelloReply {
             cluster_id: self.identity.cluster_id.get(),
             member_id: self.identity.member_id.get(),
@@ -337,7 +353,8 @@ impl PeerService for Service {
                 | PeerRequest::PullBegin(_)
                 | PeerRequest::PullNext(_)
                 | PeerRequest::Hash(_)
-                | PeerRequest::Fleet(_),
+                | PeerRequest::Fleet(_)
+                | PeerRequest::Recovery(_),
                 _,
             ) => Err(failure(&ProtocolError::RequestDuringSnapshot.into())),
         }

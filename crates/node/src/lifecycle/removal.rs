@@ -11,10 +11,11 @@ use crate::common::stop_signal::stop;
 use crate::data_dir::identity::{missing_identity, stored_identity};
 use crate::env::{Env, blocking};
 use crate::integrity::rebuild;
+use crate::recovery::Recovery;
 use crate::replica::stored_replica_ids;
 use crate::{Config, Error};
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -25,13 +26,26 @@ const LOG_EVERY: u32 = 30;
 
 pub(super) async fn stop_when_removed(
     expulsion: Expulsion,
+    recovery: Weak<Recovery>,
     config: Arc<Settings>,
     env: Arc<dyn Env>,
     rpc: Option<Arc<Rpc>>,
     stopped: watch::Sender<Option<Error>>,
 ) {
-    let reason = expulsion.wait().await;
-    let released = wait_for_release(&config, env.as_ref(), rpc.as_deref()).await;
+    let reason = loop {
+        let reason = expulsion.wait().await;
+        let Some(recovery) = recovery.upgrade() else { return };
+        if recovery.accepts_removal().await {
+            break reason;
+        }
+        drop(recovery);
+        expulsion.dismiss();
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    };
+    let mut released = wait_for_release(&config, env.as_ref(), rpc.as_deref()).await;
+    if let Some(recovery) = recovery.upgrade().filter(|_| released.is_ok() && rpc.is_some()) {
+        released = recovery.secure_replicas().await;
+    }
     stop(&stopped, released.err().unwrap_or(Error::Removed(reason)));
 }
 

@@ -10,6 +10,7 @@ use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
 use crate::fleet::Fleet;
 use crate::keyspace::Group;
+use crate::recovery::Recovery;
 use parking_lot::Mutex;
 use quorate_wal::Wal;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub(crate) struct Running {
     /// The default keyspace's group.
     pub(crate) group: Arc<Group>,
     pub(crate) fleet: Arc<Fleet>,
+    pub(crate) recovery: Arc<Recovery>,
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) wal: Wal,
     pub(crate) stopped: watch::Sender<Option<Error>>,

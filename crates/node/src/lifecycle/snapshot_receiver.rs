@@ -8,7 +8,6 @@ use crate::env::blocking;
 use crate::keyspace::{Group, GroupState};
 use crate::peer::error::ProtocolError;
 use crate::peer::{SNAPSHOT_RESUME_TIMEOUT, decode_record};
-use crate::raft;
 use parking_lot::Mutex;
 use quorate_core::GroupId;
 use quorate_proto::peer as pb;
@@ -42,7 +41,7 @@ impl SnapshotReceiver {
     /// Starts or resumes a transfer. Also returns the number of records that it already has.
     pub(super) fn begin(&self, group: &Group, begin: pb::SnapshotBegin) -> Result<(Incoming, u64), Error> {
         let state = &group.state;
-        let transfer = blocking(|| if begin.resume { self.resume(state, &begin) } else { start(state, begin) })?;
+        let transfer = blocking(|| if begin.resume { self.resume(state, &begin) } else { start(group, begin) })?;
         let records = transfer.records;
         let slot = Arc::new(Mutex::new(Some(transfer)));
         let (is_latest, replaced) = oneshot::channel();
@@ -82,10 +81,11 @@ impl SnapshotReceiver {
     }
 }
 
-fn start(state: &GroupState, begin: pb::SnapshotBegin) -> Result<Transfer, Error> {
+fn start(group: &Group, begin: pb::SnapshotBegin) -> Result<Transfer, Error> {
+    let state = &group.state;
     let meta = SnapshotMeta::decode(&begin.meta)?;
+    group.raft.admit_snapshot(&meta)?;
     let installer = state.store.begin_install().map_err(|error| install_error(state, error))?;
-    raft::check_not_fenced(&state.store, meta.applied.index).map_err(Error::fatal)?;
     tracing::info!(parent: &state.span, index = meta.applied.index, "receiving a snapshot from the leader");
     Ok(Transfer { begin, meta, installer, records: 0 })
 }

@@ -1,8 +1,7 @@
 //! Starts a node: recovers its data, then starts Raft, the peer listeners and the background tasks.
 
-use super::recovery::{Recovered, check_data, recover};
+use super::open::{Recovered, check_data, recover};
 use super::removal::wait_for_release;
-use super::rollback;
 use super::running::Running;
 use super::tasks::start_maintenance;
 use super::wal::{OpenWal, close_wal};
@@ -20,7 +19,8 @@ use crate::keyspace::{Resources, group_options};
 use crate::lifecycle::peer_service::Service;
 use crate::lifecycle::snapshot_receiver::SnapshotReceiver;
 use crate::peer::{self, Compression, Identity, Peers, Witness, open_listeners};
-use crate::raft::MemberNode;
+use crate::raft::{MemberNode, Stored};
+use crate::recovery::{Recovery, rollback};
 use crate::replica::{Launch, keyspace_span};
 use crate::{Config, Error};
 use parking_lot::Mutex;
@@ -79,7 +79,7 @@ async fn start_once(
     let rpc = Rpc::new(&config, &env);
     // Encrypting the WAL advances its position, which must not hide a rollback.
     let mut position_before_conversion = None;
-    let Recovered { identity, wal, log_ended, log_retries, store, ciphers, rebuilds, forced, lock } = loop {
+    let Recovered { identity, wal, log_ended, log_retries, store, ciphers, trash, rebuilds, forced, lock } = loop {
         if let Some(recovered) = recover(&config, &env, rpc.as_deref(), log).await? {
             break recovered;
         }
@@ -109,9 +109,10 @@ async fn start_once(
     let hashing = HashRunner::new(env.clone(), store.clone(), resources.full_scans.clone());
     if !forced {
         config.start_progress.enter(StartStage::Comparing);
+        let stored = Stored { cluster_id: identity.cluster_id.get(), member, store: &store, log: &log };
         let (greeted, checked) = tokio::join!(
             rollback::greet_peers(&peers, &store, identity.member_id),
-            check_data(&config, env.as_ref(), member, &hashing, &peers),
+            check_data(&config, env.as_ref(), stored, &hashing, &peers),
         );
         if let Some(known) = *witness.watch_rollback().borrow() {
             return Err(rollback::record(&config, env.as_ref(), known));
@@ -139,13 +140,15 @@ async fn start_once(
     wal.observe_writes(move |took| wal_writes.observe(took));
     group.archive_hold.enable(config.options.archive_log_bytes);
     start_maintenance(&config, env.as_ref(), &group, maintenance);
-    let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone(), expulsion.clone()));
-    let fleet = Fleet::new(config.clone(), wal.clone(), ciphers, generation.first_trusted_id, default);
+    let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone()));
+    let fleet = Fleet::new(config.clone(), wal.clone(), ciphers, generation.first_trusted_id, default, trash);
+    let recovery = Recovery::new(fleet.clone(), identity.clone(), expulsion.clone(), forced)?;
     let service = Arc::new(Service {
         config: config.clone(),
         identity: identity.clone(),
         group: group.clone(),
         fleet: fleet.clone(),
+        recovery: recovery.clone(),
         tunnel_handler: Arc::default(),
         rebuild_permit: RebuildPermit::default(),
         pulls: PullServer::new(),
@@ -164,6 +167,11 @@ async fn start_once(
             members.map(|(id, urls)| (*id, MemberNode { peer_urls: urls.clone(), ..MemberNode::default() })).collect();
         group.raft.initialize(nodes).await?;
     }
+    // After the listeners are open, so that of two members which start together, one sees the other.
+    if let Err(error) = recovery.compare().await {
+        tracing::warn!(%error, "cannot compare timelines with the peers yet");
+    }
+    recovery.warn_if_member_list_is_ignored()?;
     let running = Running {
         config,
         autopilot,
@@ -174,6 +182,7 @@ async fn start_once(
         wal,
         stopped,
         fleet,
+        recovery,
         tunnel_handler: service.tunnel_handler.clone(),
         runtime: Handle::current(),
         log_ended,

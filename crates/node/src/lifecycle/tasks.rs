@@ -2,7 +2,6 @@
 
 use super::lost_files::FileMonitor;
 use super::removal::stop_when_removed;
-use super::rollback;
 use super::running::Running;
 use crate::cluster::attributes::publish;
 use crate::cluster::expulsion::Expulsion;
@@ -19,6 +18,7 @@ use crate::integrity::scrub::{NamedGroups, Scrub};
 use crate::keyspace::Group;
 use crate::peer::Witness;
 use crate::reconcile::Reconciler;
+use crate::recovery::{Recovery, rollback};
 use crate::{Config, Error};
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
@@ -45,7 +45,16 @@ impl Running {
         tasks.push(tokio::spawn(close_stray_links(weak(), peers())));
         tasks.push(tokio::spawn(watch_membership(weak(), peers(), identity.member_id, expulsion.clone())));
         let rpc = autopilot.as_ref().map(|agent| agent.rpc.clone());
-        tasks.push(tokio::spawn(stop_when_removed(expulsion, config.clone(), env.clone(), rpc, stopped.clone())));
+        let recovery = Arc::downgrade(&self.recovery);
+        tasks.push(tokio::spawn(Recovery::watch(recovery.clone())));
+        tasks.push(tokio::spawn(stop_when_removed(
+            expulsion,
+            recovery,
+            config.clone(),
+            env.clone(),
+            rpc,
+            stopped.clone(),
+        )));
         tasks.push(tokio::spawn(watch_failure(weak(), config.clone(), env.clone(), stopped.clone())));
         tasks.push(tokio::spawn(rollback::watch(witness, config.clone(), env.clone(), stopped.clone())));
         tasks.extend(autopilot.clone().map(|agent| tokio::spawn(agent.announce())));

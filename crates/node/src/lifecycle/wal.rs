@@ -1,6 +1,6 @@
 //! Opens and closes the node's write-ahead log.
 
-use super::recovery::durable_positions;
+use super::open::durable_positions;
 use super::running::SHUTDOWN_TIMEOUT;
 use crate::common::DISK_FULL_BACKOFF;
 use crate::data_dir::encryption::Ciphers;

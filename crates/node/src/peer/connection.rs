@@ -4,7 +4,7 @@ use super::compression::CompressedFrames;
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
 use super::round_trip::PROBE_INTERVAL;
-use super::witness::Positions;
+use super::witness::{Direction, Positions};
 use super::{
     Identity, KnownDirectory, OnRejection, Outgoing, PeerError, PeerUrls, ResponseReceiver, Traffic, await_response,
     transfer_time,
@@ -183,7 +183,8 @@ async fn handshake(
             format!("{url}: member {:x} was wiped: its data directory is not the one that the cluster knows", dial.to);
         return Err((PeerError::NotConnected(message), pb::Refusal::None));
     }
-    let positions = witness.map(|witness| witness.check_peer(MemberId::new(reply.member_id), reply.mark));
+    let positions =
+        witness.map(|witness| witness.check_peer(MemberId::new(reply.member_id), reply.mark, Direction::Dialled));
     let positions = positions.transpose().map_err(rolled_back)?.unwrap_or_default();
     let compressed = dial.identity.compression.negotiate(reply.compression.as_ref());
     reader.accepts_compressed = compressed != CompressedFrames::None;

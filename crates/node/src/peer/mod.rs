@@ -42,9 +42,9 @@ use quorate_core::{GroupId, MemberId};
 use quorate_proto::peer as pb;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
 /// Addresses a connection to whichever member is at its URL.
 const ANY_MEMBER: MemberId = MemberId::new(0);
@@ -106,6 +106,8 @@ pub(crate) struct Identity {
     /// `None` for connections that carry no votes or acknowledgements.
     pub witness: Option<Arc<Witness>>,
     pub compression: Arc<Compression>,
+    /// The timeline of the default keyspace; 0 if it is not known.
+    pub timeline: Arc<AtomicU64>,
 }
 
 impl From<&DataIdentity> for Identity {
@@ -131,6 +133,7 @@ impl Identity {
             mark: self.witness.as_ref().map(|witness| witness.own_mark()),
             known_mark: self.witness.as_ref().and_then(|witness| witness.known_mark(to)),
             compression: Some(self.compression.describe()),
+            timeline: self.timeline.load(Ordering::Relaxed),
         }
     }
 }
@@ -154,6 +157,8 @@ pub(crate) struct Peers {
     traffic: Mutex<BTreeMap<MemberId, Arc<Traffic>>>,
     /// How often this member, as leader, sent a follower nothing for two heartbeat intervals.
     pub(crate) late_heartbeats: AtomicU64,
+    /// Signaled at any sign that a peer is on another timeline.
+    pub(crate) timeline_alert: Arc<Notify>,
 }
 
 /// Where a member may be. The handshake tells whether it is there.
@@ -202,7 +207,27 @@ impl Peers {
             members,
             traffic,
             late_heartbeats,
+            timeline_alert: Arc::default(),
         })
+    }
+
+    pub(crate) fn env(&self) -> &Arc<dyn Env> {
+        &self.env
+    }
+
+    pub(crate) fn cluster_id(&self) -> u64 {
+        self.identity.cluster_id
+    }
+
+    /// Sets the timeline that handshakes state.
+    pub(crate) fn set_timeline(&self, timeline: u64) {
+        self.identity.timeline.store(timeline, Ordering::Relaxed);
+    }
+
+    /// Whether a handshake states a timeline that is known to differ from this member's.
+    pub(crate) fn is_other_timeline(&self, timeline: u64) -> bool {
+        let own = self.identity.timeline.load(Ordering::Relaxed);
+        own != 0 && timeline != 0 && own != timeline
     }
 
     /// Sets a member's URLs, and starts its links if it is new.

@@ -3,7 +3,7 @@
 use super::compression::{CompressedFrames, Compression};
 use super::frame::{self, FrameReader};
 use super::log_throttle::LogThrottle;
-use super::witness::Positions;
+use super::witness::{Direction, Positions};
 use super::{Traffic, Witness, autopilot};
 use crate::common::error_code::NO_REPLICA;
 use crate::env::{Accepted, BoxFuture, ByteStream, Listener};
@@ -306,7 +306,7 @@ fn exchange_marks(witness: &Witness, hello: &pb::Hello, reply: &mut pb::HelloRep
     reply.known_mark = witness.known_mark(MemberId::new(hello.member_id));
     let checked = witness
         .check_own(hello.known_mark)
-        .and_then(|()| witness.check_peer(MemberId::new(hello.member_id), hello.mark));
+        .and_then(|()| witness.check_peer(MemberId::new(hello.member_id), hello.mark, Direction::Accepted));
     checked.unwrap_or_else(|refusal| {
         reply.refusal = refusal;
         Positions::default()

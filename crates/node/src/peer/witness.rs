@@ -3,6 +3,9 @@
 //! Such a member has forgotten votes and acknowledged entries, but looks as if it had only restarted. So members send
 //! the position of their WAL with their messages, remember each other's, and compare them in every handshake. A member
 //! is found out by the first peer that has seen it further along. The marks are kept only in memory.
+//!
+//! A copy of a machine has the original's identity, and can dial its peers from anywhere. A position is therefore
+//! evidence only if it comes from a run that has answered at the member's own address.
 
 use parking_lot::Mutex;
 use quorate_core::MemberId;
@@ -21,9 +24,25 @@ const MEMBERS_MAX: usize = 256;
 pub(crate) struct Witness {
     at_start: DiskMark,
     wal_end: DurableEnd,
-    seen: Mutex<BTreeMap<MemberId, Arc<Seen>>>,
+    seen: Mutex<BTreeMap<MemberId, Runs>>,
     /// The mark that has shown this member's own disk to be rolled back.
     rollback: watch::Sender<Option<DiskMark>>,
+}
+
+/// The latest runs of one peer.
+#[derive(Debug, Default)]
+struct Runs {
+    /// The one that answered when this member dialled.
+    dialled: Option<Arc<Seen>>,
+    /// The one that called. Its positions count once it has been dialled too.
+    caller: Option<Arc<Seen>>,
+}
+
+/// Which member opened a connection.
+#[derive(Clone, Copy)]
+pub(super) enum Direction {
+    Dialled,
+    Accepted,
 }
 
 /// One run of a peer.
@@ -75,7 +94,7 @@ impl Witness {
     }
 
     pub(super) fn known_mark(&self, member: MemberId) -> Option<DiskMark> {
-        self.seen.lock().get(&member).map(|seen| seen.mark())
+        self.seen.lock().get(&member)?.dialled.as_ref().map(|seen| seen.mark())
     }
 
     pub(super) fn forget(&self, member: MemberId) {
@@ -99,19 +118,29 @@ impl Witness {
     }
 
     /// Checks a peer's mark, and follows its position from now on.
-    pub(super) fn check_peer(&self, member: MemberId, mark: Option<DiskMark>) -> Result<Positions, String> {
+    pub(super) fn check_peer(
+        &self,
+        member: MemberId,
+        mark: Option<DiskMark>,
+        direction: Direction,
+    ) -> Result<Positions, String> {
         let Some(mark) = mark else { return Ok(Positions::default()) };
         let mut members = self.seen.lock();
-        let seen = match members.get(&member) {
-            // The handshake may be older than what other connections have delivered, so only the peer can judge this.
-            Some(seen) if seen.first.run_id == mark.run_id => seen.clone(),
-            Some(seen) if is_rolled_back(&seen.mark(), &mark) => {
-                return Err(format!("the disk of member {member:x} was restored from an old copy"));
-            }
-            None if members.len() >= MEMBERS_MAX => return Ok(Positions::default()),
-            Some(_) | None => Arc::new(Seen { first: mark, position: AtomicU64::new(mark.position) }),
-        };
-        members.insert(member, seen.clone());
+        if members.len() >= MEMBERS_MAX && !members.contains_key(&member) {
+            return Ok(Positions::default());
+        }
+        let runs = members.entry(member).or_default();
+        let is_this_run = |seen: &&Arc<Seen>| seen.first.run_id == mark.run_id;
+        // A handshake may be older than what other connections have delivered, so only the peer can judge its own run.
+        if runs.dialled.iter().any(|seen| !is_this_run(&seen) && is_rolled_back(&seen.mark(), &mark)) {
+            return Err(format!("the disk of member {member:x} was restored from an old copy"));
+        }
+        let known = runs.dialled.iter().chain(&runs.caller).find(is_this_run).cloned();
+        let seen = known.unwrap_or_else(|| Arc::new(Seen { first: mark, position: AtomicU64::new(mark.position) }));
+        match direction {
+            Direction::Dialled => runs.dialled = Some(seen.clone()),
+            Direction::Accepted => runs.caller = Some(seen.clone()),
+        }
         Ok(Positions(Some((self.wal_end.clone(), seen))))
     }
 }

@@ -1,9 +1,10 @@
 //! The follower's side of replication: passes one connection's appends to Raft.
 
+use super::append_check::AppendCheck;
 use super::catalog_only::Gate;
 use super::codec;
-use super::fence::{check_append_not_fenced, contradicts_applied};
 use super::handle::RaftGroup;
+use super::lineage::Refusal;
 use super::state_machine::ApplyHooks;
 use futures::StreamExt;
 use openraft::raft::AppendError;
@@ -18,10 +19,6 @@ const INFLIGHT_MAX: usize = 16;
 /// Maximum appends per stream that wait for Raft. A distant leader's pipeline arrives at once after a lost packet.
 pub(super) const QUEUED_MAX: usize = 128;
 
-const LOST_ENTRIES: &str = "the leader lacks entries that this replica has applied, so another member's disk must \
-                            have been restored from an old copy; this replica keeps its data and does not follow \
-                            that leader";
-
 /// Feeds appends to Raft and delivers its replies in order. openraft ends its stream after a rejection, so later
 /// requests start a new one.
 pub(super) async fn run<H: ApplyHooks>(
@@ -30,9 +27,9 @@ pub(super) async fn run<H: ApplyHooks>(
     mut requests: mpsc::Receiver<(u64, pb::Append)>,
     reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
 ) {
-    let RaftGroup { raft, contact, store, early_commit, .. } = group;
+    let RaftGroup { raft, contact, lineage, early_commit, .. } = group;
     let metrics = raft.server_metrics();
-    let mut has_logged_lost_entries = false;
+    let mut check = AppendCheck::new(lineage);
     loop {
         let (input, input_rx) = mpsc::channel(INFLIGHT_MAX);
         let stream = futures::stream::unfold(input_rx, |mut rx: mpsc::Receiver<_>| async move {
@@ -76,18 +73,12 @@ pub(super) async fn run<H: ApplyHooks>(
                 request = requests.recv(), if inflight.len() < INFLIGHT_MAX => {
                     let Some((id, mut append)) = request else { return };
                     let commit_index = append.leader_commit.map_or(0, |commit| commit.index);
-                    // An earlier leader may have entries that were never committed.
                     let term = metrics.borrow_watched().vote.leader_id().term;
-                    let is_stale = append.vote.is_none_or(|vote| vote.term < term);
-                    if !is_stale && contradicts_applied(&store, &append) {
-                        if !std::mem::replace(&mut has_logged_lost_entries, true) {
-                            tracing::error!("{LOST_ENTRIES}");
-                        }
-                        reply(id, Err(LOST_ENTRIES.into()));
+                    if let Err(refusal) = check.check(&append, term) {
+                        reply(id, refusal_reply(&append, &refusal));
                         continue;
                     }
-                    let checked = check_append_not_fenced(&store, &append).and_then(|()| gate.check(&mut append));
-                    match checked.and_then(|needed| Ok((needed, codec::append_from_pb(append)?))) {
+                    match gate.check(&mut append).and_then(|needed| Ok((needed, codec::append_from_pb(append)?))) {
                         Ok((Some(index), _)) => {
                             reply(id, Ok(append_reply(pb::append_reply::Result::NeedsSnapshot(index))));
                         }
@@ -115,6 +106,12 @@ pub(super) async fn run<H: ApplyHooks>(
             return;
         }
     }
+}
+
+/// An earlier version understands only an error.
+fn refusal_reply(append: &pb::Append, refusal: &Refusal) -> Result<pb::AppendReply, String> {
+    let refused = pb::append_reply::Result::Refused(matches!(refusal, Refusal::OtherTimeline | Refusal::LostEntries));
+    if append.standing.is_some() { Ok(append_reply(refused)) } else { Err(refusal.to_string()) }
 }
 
 fn append_reply(result: pb::append_reply::Result) -> pb::AppendReply {

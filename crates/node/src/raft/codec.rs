@@ -10,13 +10,13 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 use prost::Message;
 use quorate_core::{MemberId, Term};
-use quorate_proto::fleet_v1::CatalogChange;
+use quorate_proto::fleet_v1::{CatalogChange, Stamp};
 use quorate_proto::peer as pb;
 use quorate_storage::Applied;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// First byte of a log body.
+/// First byte of a log body. If an encoded `quorate.fleet.v1.Stamp` follows, openraft sees a normal entry.
 const BLANK: u8 = 0;
 /// Followed by an encoded `quorate_core` entry.
 pub(super) const NORMAL: u8 = 1;
@@ -83,6 +83,15 @@ pub(super) fn blank_body() -> Bytes {
     Bytes::from_static(&[BLANK])
 }
 
+pub(crate) fn stamp_body(stamp: &Stamp) -> Bytes {
+    [&[BLANK][..], &stamp.encode_to_vec()].concat().into()
+}
+
+/// `None` for any other kind of entry.
+pub(super) fn stamp_of(body: &Bytes) -> Option<io::Result<Stamp>> {
+    Some(Stamp::decode(body.strip_prefix(&[BLANK]).filter(|stamp| !stamp.is_empty())?).map_err(invalid))
+}
+
 /// Prepends the kind byte to an encoded entry.
 pub(crate) fn entry_body(encoded: &[u8]) -> Bytes {
     let mut body = BytesMut::with_capacity(1 + encoded.len());
@@ -124,8 +133,8 @@ pub(super) fn catalog_rows(body: &Bytes) -> Option<io::Result<Vec<(u32, Bytes)>>
 
 pub(super) fn entry_from_body(term: u64, index: u64, body: Bytes) -> io::Result<Entry> {
     let payload = match body.first() {
-        Some(&BLANK) => EntryPayload::Blank,
-        Some(&(NORMAL | CATALOG)) => EntryPayload::Normal(EntryData(body)),
+        Some(&BLANK) if body.len() == 1 => EntryPayload::Blank,
+        Some(&(BLANK | NORMAL | CATALOG)) => EntryPayload::Normal(EntryData(body)),
         Some(&MEMBERSHIP) => {
             EntryPayload::Membership(membership_from_pb(&pb::Membership::decode(&body[1..]).map_err(invalid)?)?)
         }
@@ -200,7 +209,7 @@ pub(crate) fn first_membership(nodes: BTreeMap<MemberId, MemberNode>, last: LogI
 }
 
 /// As [`first_membership`], with all nodes but `voter` as learners.
-pub(crate) fn sole_voter_membership(
+pub(super) fn sole_voter_membership(
     voter: MemberId,
     nodes: BTreeMap<MemberId, MemberNode>,
     last: LogId,
@@ -218,6 +227,9 @@ pub(crate) fn membership_body(nodes: BTreeMap<MemberId, MemberNode>) -> Result<B
 
 /// Checks that this version can decode the body of a log entry.
 pub(crate) fn check_entry(term: u64, index: u64, body: Bytes) -> io::Result<()> {
+    if let Some(stamp) = stamp_of(&body) {
+        return stamp.map(drop);
+    }
     match entry_from_body(term, index, body)?.payload {
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
         EntryPayload::Normal(data) => match catalog_rows(&data.0) {
@@ -273,6 +285,7 @@ pub(super) fn append_to_pb(request: &AppendEntriesRequest<Types>) -> pb::Append 
             .collect(),
         leader_commit: request.leader_commit.as_ref().map(log_id_to_pb),
         catalog_only: false,
+        standing: None,
     }
 }
 
@@ -294,6 +307,7 @@ pub(super) fn vote_request_to_pb(request: &VoteRequest<Types>) -> pb::VoteReques
         vote: Some(vote_to_pb(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id_to_pb),
         leadership_transfer: request.leadership_transfer_from.is_some(),
+        standing: None,
     }
 }
 

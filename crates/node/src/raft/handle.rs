@@ -3,15 +3,16 @@
 use super::catalog_only::Gate;
 use super::durable_marks::DurableMarks;
 use super::early_commit::EarlyCommit;
-use super::fence::check_not_fenced;
 use super::follower_acks::FollowerAcks;
 use super::follower_matches::FollowerMatches;
 use super::leader_contact::LeaderContact;
+use super::lineage::Lineage;
 use super::log_store::LogStore;
 use super::network::{NetworkFactory, SnapshotSource};
 use super::purge::PurgeTarget;
 use super::quiescence::Quiescence;
 use super::role::{Role, is_listed, watch_role};
+use super::standing::snapshot_standing;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
 use super::tick_grid::TickGrid;
 use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, StoredMembership, Types};
@@ -26,7 +27,9 @@ use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, Raft, Snapshot, SnapshotPolicy};
 use parking_lot::Mutex;
+use prost::Message;
 use quorate_core::{GroupId, MemberId, Term};
+use quorate_proto::fleet_v1::Standing;
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use quorate_storage::{Installer, SnapshotMeta as StoredSnapshotMeta, Store};
@@ -66,6 +69,7 @@ pub(crate) enum ProposeError {
 /// One Raft group of this member.
 pub(crate) struct RaftGroup<H: ApplyHooks> {
     pub(super) raft: Raft<Types, StateMachine<H>>,
+    pub(crate) lineage: Arc<Lineage>,
     pub(super) role: watch::Receiver<Role>,
     pub(super) peers: Arc<Peers>,
     pub(super) contact: LeaderContact,
@@ -90,6 +94,7 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
     fn clone(&self) -> Self {
         Self {
             raft: self.raft.clone(),
+            lineage: self.lineage.clone(),
             role: self.role.clone(),
             contact: self.contact.clone(),
             quiescence: self.quiescence.clone(),
@@ -130,14 +135,18 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let election = options.election;
         let holder = hooks.clone();
         let source = SnapshotSource { store: store.clone(), hold_log: Arc::new(move |index| holder.hold_log(index)) };
-        let network = NetworkFactory::new(peers.clone(), source, options, purge_target.clone(), followers.clone());
+        let lineage = Lineage::new(id, store.clone(), log.clone(), peers.clone())?;
+        let mut network = NetworkFactory::new(peers.clone(), source, options, purge_target.clone(), followers.clone());
+        network.lineage = Some(lineage.clone());
         let matches = network.matches.clone();
         let leadership_ended = network.leadership_ended.clone();
         let is_muted = network.is_muted.clone();
         let durable = DurableMarks::default();
-        let state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
+        let mut state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
+        state_machine.lineage = Some(lineage.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
-        let log_store = LogStore::new(log.clone(), durable.clone());
+        let mut log_store = LogStore::new(log.clone(), durable.clone());
+        log_store.lineage = Some(lineage.clone());
         let early_commit = log_store.early_commit.clone();
         let raft = Raft::new(id, config, network, log_store, state_machine);
         let raft = raft.await.context(format_args!("cannot start Raft for group {group}"))?;
@@ -146,6 +155,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let role = watch_role(&raft, group, replica, contact.clone(), quiescence.clone(), leadership_ended);
         let started = Self {
             raft,
+            lineage,
             role,
             contact,
             quiescence,
@@ -197,6 +207,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
         done: impl FnOnce(Result<(), ProposeError>) + Send + 'static,
     ) {
         self.wake().await;
+        if self.lineage.is_held() {
+            return done(Err(ProposeError::NotLeader));
+        }
         let responder = Callback::new(move |result: openraft::raft::ClientWriteResult<Types>| {
             done(match result {
                 Ok(_) => Ok(()),
@@ -265,9 +278,15 @@ impl<H: ApplyHooks> RaftGroup<H> {
         sender
     }
 
-    /// Handles a vote or pre-vote request.
+    /// Fails unless this replica may answer a vote or pre-vote request.
+    pub(crate) fn admit_candidate(&self, request: &pb::VoteRequest) -> Result<(), FatalError> {
+        let candidate = request.standing.clone().map(Standing::decode).transpose().map_err(codec::invalid)?;
+        let last_index = request.last_log_id.map_or(0, |last| last.index);
+        Ok(self.lineage.admit(candidate.as_ref(), last_index).map_err(io::Error::other)?)
+    }
+
+    /// Handles a vote or pre-vote request that was [admitted](Self::admit_candidate).
     pub(crate) async fn vote(&self, request: pb::VoteRequest, pre_vote: bool) -> Result<pb::VoteReply, FatalError> {
-        check_not_fenced(&self.store, request.last_log_id.map_or(0, |last| last.index))?;
         let own_vote = self.raft.server_metrics().borrow_watched().vote;
         if pre_vote && self.has_recent_pulse() {
             return Ok(pb::VoteReply { vote: Some(codec::vote_to_pb(&own_vote)), granted: false, last_log_id: None });
@@ -295,6 +314,12 @@ impl<H: ApplyHooks> RaftGroup<H> {
         }
     }
 
+    /// Fails unless this replica may take a snapshot with this header.
+    pub(crate) fn admit_snapshot(&self, meta: &StoredSnapshotMeta) -> Result<(), FatalError> {
+        let sender = snapshot_standing(self.peers.cluster_id(), meta)?;
+        Ok(self.lineage.admit(Some(&sender), meta.applied.index).map_err(io::Error::other)?)
+    }
+
     /// Installs a fully received snapshot.
     pub(crate) async fn install_snapshot(
         &self,
@@ -303,6 +328,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         installer: Installer,
     ) -> Result<pb::Vote, FatalError> {
         let vote = codec::vote_from_pb(begin.vote.ok_or_else(|| codec::invalid("snapshot has no vote"))?);
+        self.admit_snapshot(&stored)?;
         let last_index = begin.last_log_id.map(|last| last.index);
         let membership = begin.membership.unwrap_or_default();
         let meta = SnapshotMeta {

@@ -6,10 +6,11 @@
 use super::codec;
 use super::durable_marks::DurableMarks;
 use super::early_commit::EarlyCommit;
+use super::lineage::Lineage;
 use super::types::{Entry, LogId, RaftLogId, Types, Vote};
 use crate::data_dir::storage::wal_completion;
 use openraft::OptionalSend;
-use openraft::entry::RaftEntry;
+use openraft::entry::{EntryPayload, RaftEntry};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use quorate_core::Term;
 use quorate_wal::{Completion, GroupLog, LogEntry};
@@ -27,13 +28,26 @@ pub(super) struct LogStore {
     log: GroupLog,
     durable: DurableMarks,
     pub(super) early_commit: Arc<EarlyCommit>,
+    /// Stamps a leader's first entry. openraft replicates and applies that as it reads it back from the log.
+    pub(super) lineage: Option<Arc<Lineage>>,
     /// Counts appends. Clones only read.
     appends: u64,
 }
 
 impl LogStore {
     pub(super) fn new(log: GroupLog, durable: DurableMarks) -> Self {
-        Self { log, durable, early_commit: Arc::default(), appends: 0 }
+        Self { log, durable, early_commit: Arc::default(), lineage: None, appends: 0 }
+    }
+
+    fn encode(&self, entry: &Entry) -> io::Result<LogEntry> {
+        let id = LogId::from(entry.log_id());
+        let lineage = self.lineage.as_ref().filter(|_| matches!(entry.payload, EntryPayload::Blank));
+        let stamp = lineage.map(|lineage| lineage.stamp(id)).transpose()?.flatten();
+        Ok(LogEntry {
+            term: id.term.get(),
+            index: id.index,
+            body: stamp.unwrap_or_else(|| codec::entry_to_body(entry)),
+        })
     }
 
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
@@ -110,13 +124,7 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<LogEntry> = entries
-            .into_iter()
-            .map(|entry| {
-                let id = entry.log_id();
-                LogEntry { term: id.committed_leader_id().term, index: id.index(), body: codec::entry_to_body(&entry) }
-            })
-            .collect();
+        let entries = entries.into_iter().map(|entry| self.encode(&entry)).collect::<io::Result<Vec<_>>>()?;
         let last = entries.last().map(|entry| LogId { term: Term::new(entry.term), index: entry.index });
         let early_commit = self.early_commit.clone();
         let durable = self.durable.clone();

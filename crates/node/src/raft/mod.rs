@@ -2,16 +2,18 @@
 //!
 //! No code outside this module names an openraft type. The rest of the crate uses [`RaftGroup`].
 
+mod append_check;
 mod append_stream;
 mod catalog_only;
 mod codec;
 mod durable_marks;
 mod early_commit;
-mod fence;
 mod follower_acks;
 mod follower_matches;
+mod fork;
 mod handle;
 mod leader_contact;
+mod lineage;
 mod log_store;
 mod membership;
 mod network;
@@ -23,6 +25,7 @@ mod reply;
 mod role;
 mod runtime;
 mod snapshot_sender;
+mod standing;
 mod state_machine;
 #[cfg(test)]
 mod tests;
@@ -32,14 +35,16 @@ mod types;
 pub(crate) use catalog_only::{filter_snapshot, is_catalog_only, is_on_user_data};
 pub(crate) use codec::{
     RaftMember, applied_of, catalog_body, check_entry, commands_of, entry_body, first_membership, is_joint, last_of,
-    members_of, membership_body, membership_index, sole_voter_membership, vote_of,
+    members_of, membership_body, membership_index, stamp_body, vote_of,
 };
-pub(crate) use fence::{check_not_fenced, new_group_start};
+pub(crate) use fork::{CatalogUpdate, NewTimeline, addresses_of, leave_timeline, rewrite_membership};
 pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions};
-pub(crate) use offline::{apply_whole_log, apply_whole_log_in_memory, raise_term};
+pub(crate) use lineage::Hold;
+pub(crate) use offline::{apply_whole_log, apply_whole_log_in_memory, raise_term, reset_log_after};
 pub(crate) use quiescence::Quiescence;
 pub(crate) use reply::{AppliedReply, DeferredReply};
 pub(crate) use role::Role;
-pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes};
+pub(crate) use standing::{Stored, is_client_write, log_continues, snapshot_standing};
+pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes, copy_store};
 pub(crate) use tick_grid::TickGrid;
 pub(crate) use types::{LogId, MemberNode};

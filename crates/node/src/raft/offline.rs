@@ -26,6 +26,19 @@ pub(crate) async fn raise_term(log: &GroupLog, term: Term) -> Result<(), FatalEr
     Ok(durable.await.unwrap_or(Err(WalError::Closed)).map_err(io::Error::other)?)
 }
 
+/// Discards all entries, so that the log continues after `last`.
+pub(crate) async fn reset_log_after(log: &GroupLog, last: LogId) -> Result<(), WalError> {
+    let state = log.state();
+    let purged = state.purged.map_or(0, |(_, purged)| purged);
+    log.truncate_after(last.index.checked_sub(1).map(|before| before.max(purged)))?;
+    log.purge(last.term.get(), last.index)?;
+    // Writes complete in order, so once the vote is durable, so are the truncation and the purge.
+    let Some(vote) = state.vote else { return Ok(()) };
+    let (completion, durable) = wal_completion();
+    log.save_vote(vote, completion)?;
+    durable.await.unwrap_or(Err(WalError::Closed))
+}
+
 /// Applies every entry of `log` that `store` lacks, committed or not, and flushes the result. Blocks on disk I/O.
 pub(crate) fn apply_whole_log(log: &GroupLog, store: &Arc<Store>) -> Result<(), FatalError> {
     while apply_next_entries(log, store)? {

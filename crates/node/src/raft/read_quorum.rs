@@ -54,7 +54,7 @@ impl Evidence {
 impl<H: ApplyHooks> RaftGroup<H> {
     /// This replica's term. It comes from the log, which has every vote before the candidate hears of it.
     pub(crate) fn replica_term(&self) -> Option<pb::ReplicaTerm> {
-        let vote = self.log.state().vote.filter(|_| !self.role.borrow().stopped)?;
+        let vote = self.log.state().vote.filter(|_| !self.role.borrow().stopped && !self.lineage.has_left_group())?;
         let term = codec::vote_from_bytes(&vote).ok()?.leader_id().term;
         Some(pb::ReplicaTerm { member_id: self.id.get(), replica_id: self.log.id(), term })
     }
@@ -64,6 +64,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ///
     /// If the read arrived at another member, `reader` is the term that it had afterwards.
     pub(crate) async fn read_index(&self, reader: Option<pb::ReplicaTerm>) -> Result<LogId, ProposeError> {
+        if self.lineage.is_held() {
+            return Err(ProposeError::NotLeader);
+        }
         let id = match self.quiescent_log_end() {
             Some(id) => id,
             // openraft responds at once within its lease. That only supplies the index, and confirms nothing.

@@ -5,17 +5,23 @@
 
 use super::codec;
 use super::durable_marks::DurableMarks;
+use super::fork::NewTimeline;
+use super::lineage::Lineage;
 use super::reply::{AppliedReply, ReplyBuilder};
+use super::standing::writes;
 use super::types::{CommittedLeaderId, Entry, LogId, Membership, RaftLogId, SnapshotMeta, StoredMembership, Types};
 use crate::common::DISK_FULL_BACKOFF;
 use crate::env::blocking;
+use crate::timeline::history;
 use futures::{Stream, TryStreamExt};
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
 use quorate_core::codec::{Entry as Commands, decode_entry};
 use quorate_core::{Command, Delta, KeyRange, MemberId, Op, Rejection, Request, Revision, SystemChange, Txn, View};
+use quorate_proto::fleet_v1::{Stamp, TermMark};
 use quorate_storage::{Applied, Installer, SharedRecords, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
+use quorate_wal::GroupLog;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,11 +114,18 @@ pub(crate) struct StateMachine<H> {
     store: Arc<Store>,
     hooks: Arc<H>,
     durable: DurableMarks,
+    /// `None` while Raft is not running.
+    pub(super) lineage: Option<Arc<Lineage>>,
 }
 
 impl<H> Clone for StateMachine<H> {
     fn clone(&self) -> Self {
-        Self { store: self.store.clone(), hooks: self.hooks.clone(), durable: self.durable.clone() }
+        Self {
+            store: self.store.clone(),
+            hooks: self.hooks.clone(),
+            durable: self.durable.clone(),
+            lineage: self.lineage.clone(),
+        }
     }
 }
 
@@ -123,11 +136,13 @@ pub(crate) enum SnapshotHandle {
     Export { store: Arc<Store>, floor: Box<dyn Send> },
     /// A snapshot that a follower has received and staged next to its live state.
     Received { installer: Box<Installer>, meta: Box<StoredSnapshotMeta> },
+    /// A new timeline, made from this replica's own state and log.
+    Fork(Box<NewTimeline>, GroupLog),
 }
 
 impl<H: ApplyHooks> StateMachine<H> {
     pub(super) fn new(store: Arc<Store>, hooks: Arc<H>, durable: DurableMarks) -> Self {
-        Self { store, hooks, durable }
+        Self { store, hooks, durable, lineage: None }
     }
 
     fn fail(&self, error: impl std::fmt::Display) -> io::Error {
@@ -153,6 +168,9 @@ impl<H: ApplyHooks> StateMachine<H> {
             }
             EntryPayload::Normal(data) => {
                 let undecodable = |e: String| self.fail(format!("log entry {} cannot be decoded: {e}", log_id.index));
+                if let Some(stamp) = codec::stamp_of(&data.0) {
+                    return self.apply_stamp(stamp.map_err(|e| undecodable(e.to_string()))?, log_id, times);
+                }
                 if let Some(rows) = codec::catalog_rows(&data.0) {
                     let rows = rows.map_err(|e| undecodable(e.to_string()))?;
                     let mut writer = self.store.writer();
@@ -173,14 +191,39 @@ impl<H: ApplyHooks> StateMachine<H> {
             }
             EntryPayload::Membership(membership) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
+                let history = history::read(&self.store.membership())?;
+                let stored = history::attach(&codec::encode_membership(&stored), history)?;
                 let mut writer = self.store.writer();
-                writer.set_membership(codec::encode_membership(&stored), applied);
+                writer.set_membership(stored.into(), applied);
                 writer.publish();
                 drop(writer);
                 self.hooks.on_membership(log_id);
                 Ok(())
             }
         }
+    }
+
+    fn apply_stamp(&self, stamp: Stamp, log_id: LogId, times: ApplyTimes) -> io::Result<()> {
+        let revision = self.store.revision();
+        let mark = TermMark {
+            position: Some(log_id.into()),
+            previous_term: self.store.applied().term,
+            writes: writes(revision, &self.store.auth()),
+            ..TermMark::default()
+        };
+        let mut history = history::read(&self.store.membership())?;
+        history::apply_stamp(&mut history, stamp, mark);
+        let membership = history::attach(&self.store.membership(), history)?;
+        let mut writer = self.store.writer();
+        writer.set_membership(membership.into(), codec::applied_of(log_id));
+        writer.publish();
+        drop(writer);
+        self.hooks.on_applied(revision, &[], &[], Vec::new(), log_id, times);
+        self.history_changed()
+    }
+
+    fn history_changed(&self) -> io::Result<()> {
+        self.lineage.as_ref().map_or(Ok(()), |lineage| lineage.history_changed())
     }
 
     fn apply_commands(&self, entry: Commands, applied: Applied, log_id: LogId, times: ApplyTimes) -> io::Result<()> {
@@ -247,20 +290,6 @@ impl<H: ApplyHooks> StateMachine<H> {
         }
     }
 
-    fn copy_from(&self, other: &Store) -> Result<Applied, StorageError> {
-        let mut export = other.export();
-        let mut installer = self.store.begin_install()?;
-        loop {
-            let records = export.next(COPY_BYTES)?;
-            if records.is_empty() {
-                return installer.finish(export.meta());
-            }
-            for record in records {
-                installer.push(record)?;
-            }
-        }
-    }
-
     fn export(&self) -> io::Result<SmSnapshot> {
         let (last_log_id, last_membership) = self.current_applied_state()?;
         let floor = self.hooks.hold_log(last_log_id.map_or(0, |id| id.index()));
@@ -268,6 +297,21 @@ impl<H: ApplyHooks> StateMachine<H> {
             meta: SnapshotMeta { last_log_id, last_membership },
             snapshot: SnapshotHandle::Export { store: self.store.clone(), floor },
         })
+    }
+}
+
+/// Replaces the state of `to` with that of `from`. Blocks on the disk.
+pub(crate) fn copy_store(from: &Store, to: &Arc<Store>) -> Result<Applied, StorageError> {
+    let mut export = from.export();
+    let mut installer = to.begin_install()?;
+    loop {
+        let records = export.next(COPY_BYTES)?;
+        if records.is_empty() {
+            return installer.finish(export.meta());
+        }
+        for record in records {
+            installer.push(record)?;
+        }
     }
 }
 
@@ -344,11 +388,15 @@ impl<H: ApplyHooks> RaftStateMachine<Types> for StateMachine<H> {
         match snapshot {
             SnapshotHandle::Received { mut installer, meta } => self.finish_install(&mut installer, &meta).await?,
             // An in-process network passes the sender's store directly.
-            SnapshotHandle::Export { store, .. } => self.copy_from(&store).map_err(|e| self.fail(e))?,
+            SnapshotHandle::Export { store, .. } => copy_store(&store, &self.store).map_err(|e| self.fail(e))?,
+            SnapshotHandle::Fork(timeline, log) => {
+                blocking(|| timeline.write(&log, &self.store)).map_err(|e| self.fail(e))?;
+                self.store.applied()
+            }
         };
         let last = meta.last_log_id.map(LogId::from).unwrap_or_default();
         self.hooks.on_snapshot(last);
-        Ok(())
+        self.history_changed()
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SmSnapshot>, io::Error> {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, RaftTypeConfig};
 use quorate_core::{MemberId, Term};
+use quorate_proto::fleet_v1::LogPosition;
 use quorate_proto::peer as pb;
 use std::fmt;
 
@@ -66,6 +67,18 @@ impl From<pb::LogId> for LogId {
 }
 
 impl From<LogId> for pb::LogId {
+    fn from(id: LogId) -> Self {
+        Self { term: id.term.get(), index: id.index }
+    }
+}
+
+impl From<LogPosition> for LogId {
+    fn from(position: LogPosition) -> Self {
+        Self { term: Term::new(position.term), index: position.index }
+    }
+}
+
+impl From<LogId> for LogPosition {
     fn from(id: LogId) -> Self {
         Self { term: id.term.get(), index: id.index }
     }

@@ -96,6 +96,7 @@ impl Replica {
         let state = &self.group.state;
         self.has_caught_up.load(Ordering::Acquire)
             && !self.group.role().is_learner
+            && !self.group.raft.lineage.is_held()
             && state.failure().is_none()
             && state.quarantine_reason().is_none()
     }

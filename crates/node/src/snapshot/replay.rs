@@ -41,6 +41,8 @@ pub struct Replay {
     target: NewStore,
     members_id: ClusterId,
     member: MemberId,
+    /// The membership and history of the base.
+    parent: Bytes,
 }
 
 impl BaseInstall {
@@ -58,7 +60,12 @@ impl BaseInstall {
         let config = Config { engine_cache_bytes: CACHE_BYTES, record_cache_bytes: CACHE_BYTES, ..config.clone() };
         let target = restore::create_store(&config, env.as_ref(), keyring)?;
         let installer = target.store.begin_install()?;
-        Ok(Self { replay: Replay { config, env, target, members_id, member }, installer, meta, cluster })
+        Ok(Self {
+            replay: Replay { config, env, target, members_id, member, parent: Bytes::new() },
+            installer,
+            meta,
+            cluster,
+        })
     }
 
     /// Discards the records so far, and starts with the header of another base.
@@ -86,7 +93,7 @@ impl BaseInstall {
     /// [`Error::Fatal`]: records are missing, or the disk fails.
     pub fn finish(self) -> Result<Replay, Error> {
         self.installer.finish_as_new(&self.meta, self.cluster)?;
-        Ok(self.replay)
+        Ok(Replay { parent: self.meta.membership, ..self.replay })
     }
 }
 
@@ -196,7 +203,14 @@ impl Replay {
         let target = self.target.create_beside(&config, self.env())?;
         let installer = target.store.begin_install()?;
         let cluster = NewCluster { membership, ..restore::without_members(0) };
-        let replay = Self { config, env: self.env.clone(), target, members_id: self.members_id, member: self.member };
+        let replay = Self {
+            config,
+            env: self.env.clone(),
+            target,
+            members_id: self.members_id,
+            member: self.member,
+            parent: Bytes::new(),
+        };
         Ok(BaseInstall { replay, installer, meta, cluster })
     }
 
@@ -239,8 +253,10 @@ impl Replay {
         revision_bump: u64,
         replicas: &[u32],
     ) -> Result<Restored, Error> {
+        let revision = self.revision();
         let content = self.complete(origin, revision_bump)?;
         let cluster_id = identity::restored_cluster_id(self.members_id, &content, revision_bump);
+        restore::record_restore(&self.target.store, &self.parent, revision, cluster_id)?;
         restore::finish(&self.config, &self.env, &self.target, cluster_id, self.member, replicas).await
     }
 }

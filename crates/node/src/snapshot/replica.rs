@@ -173,8 +173,7 @@ fn apply_log(log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
     {
         return Err(SnapshotError::EngineBehindLog { purged }.into());
     }
-    // A follower's state can be ahead of its log, whose later entries are then those of a deposed leader.
-    if applied.is_some_and(|last| log.term_at(last.index) != Some(last.term.get())) {
+    if !raft::log_continues(log, applied) {
         return Ok(());
     }
     Ok(raft::apply_whole_log_in_memory(log, store)?)

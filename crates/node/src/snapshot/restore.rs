@@ -15,10 +15,12 @@ use crate::env::Env;
 use crate::raft::{self, LogId, MemberNode};
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::{HashCheck, Opened, SnapshotFile};
+use crate::timeline::history;
 use crate::{Config, Error};
 use bytes::Bytes;
 use quorate_core::{ClusterId, GroupId, MemberId, Revision, Term};
 use quorate_crypto::Keyring;
+use quorate_proto::fleet_v1::{Fork, ForkCause};
 use quorate_storage::{HashKv, Installer, NewCluster, SnapshotMeta, Store};
 use quorate_wal::{Wal, WalError};
 use sha2::{Digest, Sha256};
@@ -109,6 +111,7 @@ pub async fn restore_with(
     let new = new_cluster(members.into_iter().map(|(id, (_, urls))| (id, urls)), restore.revision_bump)?;
     installer.finish_as_new(&meta, new)?;
     let cluster_id = identity::restored_cluster_id(members_id, &sha256, restore.revision_bump);
+    record_restore(&target.store, &meta.membership, meta.revision, cluster_id)?;
     finish(config, env, &target, cluster_id, me, &[]).await
 }
 
@@ -204,6 +207,33 @@ impl NewStore {
 /// Creates an empty store. With a `keyring`, it is encrypted under a new data key, which only [`finish`] saves.
 pub(crate) fn create_store(config: &Config, env: &dyn Env, keyring: Option<&Keyring>) -> Result<NewStore, Error> {
     NewStore::create(config, env, keyring.map(Ciphers::generate).transpose()?)
+}
+
+/// Begins a timeline in a store that was restored at `revision` from data with the `parent` membership. Its ID is that
+/// of the new cluster, which every host derives from the same inputs.
+pub(super) fn record_restore(
+    store: &Store,
+    parent: &[u8],
+    revision: Revision,
+    cluster_id: ClusterId,
+) -> Result<(), Error> {
+    let parent_members = raft::addresses_of(parent)?;
+    let mut urls = raft::addresses_of(&store.membership())?.into_iter().flat_map(|member| member.peer_urls);
+    let is_in_place = urls.any(|url| parent_members.iter().any(|member| member.peer_urls.contains(&url)));
+    let mut history = history::read(parent).map_err(Error::fatal)?;
+    // The log starts again.
+    history.terms.clear();
+    let fork = Fork {
+        id: cluster_id.get(),
+        cause: if is_in_place { ForkCause::Restored } else { ForkCause::Copied }.into(),
+        parent_revision: revision.get(),
+        parent_members,
+        start: Some(RESTORED_LOG_ID.into()),
+        start_revision: store.revision().get(),
+        ..Fork::default()
+    };
+    history::push_fork(&mut history, fork);
+    raft::rewrite_membership(store, history::attach(&store.membership(), history).map_err(Error::fatal)?.into())
 }
 
 /// Writes the log and the identity once the store, and those of the named keyspaces' `replicas`, are complete.

@@ -8,23 +8,16 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_server::offline::{REVISION_BUMP, bump_to};
+use quorate_server::offline::{REVISION_BUMP, bump_to, revision_at};
 
 use crate::error::CliError;
 use crate::go_compat;
-
-/// The Unix time of revision 0: the start of 2025.
-const EPOCH: Duration = Duration::from_secs(1_735_689_600);
 
 /// The start of 2026. An earlier time comes from a clock that was never set.
 const TIME_MIN: Duration = Duration::from_secs(1_767_225_600);
 
 /// How far `--revision-time` may be ahead of the clock. Until that time, later restores would start below this one.
 const TIME_AHEAD_MAX: Duration = Duration::from_secs(3600);
-
-/// More than a keyspace's average write rate. Revisions stay below 10^14 until 2056, which Lua and JavaScript print
-/// exactly.
-const REVISIONS_PER_MILLISECOND: u64 = 100;
 
 /// How a restore continues the snapshot's revisions.
 #[derive(Debug, Clone, Default, Args)]
@@ -91,7 +84,7 @@ impl BumpArgs {
 }
 
 fn bump_to_time(time: Duration) -> u64 {
-    bump_to((time - EPOCH).as_millis() as u64 * REVISIONS_PER_MILLISECOND)
+    bump_to(revision_at(time))
 }
 
 /// Warns that revisions may be reused, and returns the fixed bump.

@@ -7,7 +7,7 @@ use super::owner::Owner;
 use crate::error::StartError;
 pub use quorate_core::Revision;
 use quorate_node::env::{Env, OsEnv};
-pub use quorate_node::{Defragmented, REVISION_BUMP, bump_amount, bump_to};
+pub use quorate_node::{Defragmented, REVISION_BUMP, bump_amount, bump_to, revision_at};
 use quorate_node::{Error, Keyring};
 use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;

@@ -129,16 +129,26 @@ impl LocalKeyspace {
             || self.running.autopilot.is_some() && has_keyspaces(&self.running.group.state.store)
     }
 
-    /// Fails if the group has stopped or this member is quarantined.
+    /// Fails if the group has stopped or this member is out of service.
     pub(super) fn check_running(&self) -> Result<(), Error> {
+        self.check_intact()?;
+        self.group().check_not_held()
+    }
+
+    /// Fails if the group has stopped or this member is quarantined.
+    pub(super) fn check_intact(&self) -> Result<(), Error> {
         if let Some(error) = self.group().state.failure() {
             return Err(error);
         }
-        self.out_of_service().map_or(Ok(()), |reason| Err(Error::Rebuild(reason)))
+        self.quarantine_message().map_or(Ok(()), |reason| Err(Error::Rebuild(reason)))
     }
 
-    /// If this member rejects clients until it has been rebuilt from its peers, returns the reason.
+    /// If this member rejects clients, returns the reason.
     pub(super) fn out_of_service(&self) -> Option<String> {
+        self.quarantine_message().or_else(|| self.group().hold_message())
+    }
+
+    fn quarantine_message(&self) -> Option<String> {
         let reason = self.group().state.quarantine_reason()?;
         Some(format!("etcdserver: the member is out of service until it has rebuilt itself: {reason}"))
     }

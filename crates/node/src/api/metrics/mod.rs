@@ -58,7 +58,7 @@ impl Node {
 fn scrape(running: &Running) -> Scrape {
     let mut out = Scrape::default();
     replicas::add_unlabelled(&running.fleet.default, &mut out);
-    for add in [peers, wal, encryption, scrubber, replicas::add_named] {
+    for add in [peers, wal, encryption, scrubber, trash, replicas::add_named] {
         add(running, &mut out);
     }
     out
@@ -99,6 +99,10 @@ fn encryption(running: &Running, out: &mut Scrape) {
 }
 
 /// One scrubber reads the WAL and the engines of all replicas.
+fn trash(running: &Running, out: &mut Scrape) {
+    out.gauge("quorate_trash_entries", "Replicas in this member's trash.", running.fleet.trash.count());
+}
+
 fn scrubber(running: &Running, out: &mut Scrape) {
     let counters = &running.group.state.metrics;
     out.counter("quorate_scrub_bytes_total", "Bytes read by the scrubber.", &counters.scrub_bytes);

@@ -139,6 +139,11 @@ pub(super) const ROWS: &[Row] = &[
     })
     .unlabelled("quorate_out_of_service")
     .for_every_replica(),
+    gauge("split_brain", "Whether this member knows of a rival timeline.", |it| {
+        it.group.raft.lineage.split_brain().is_some().to_f64()
+    })
+    .unlabelled("quorate_split_brain")
+    .for_every_replica(),
     // Watches
     gauge("watchers", "Watchers.", |it| it.group.state.hub.metrics().watchers().to_f64())
         .unlabelled("etcd_debugging_mvcc_watcher_total")

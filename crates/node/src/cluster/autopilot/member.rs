@@ -3,7 +3,6 @@
 use super::MEMBERS_MAX;
 use super::rpc::{Address, Rpc, RpcError, rejected};
 use crate::cluster::catalog::{Catalog, has_keyspaces};
-use crate::cluster::expulsion::{Expulsion, removed_message};
 use crate::cluster::membership;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
@@ -42,7 +41,6 @@ pub(crate) struct Agent {
     config: Arc<Settings>,
     group: Weak<Group>,
     identity: DataIdentity,
-    expulsion: Expulsion,
     /// The latest response of each other member, and when it arrived.
     descriptions: Mutex<BTreeMap<MemberId, (pb::Response, Instant)>>,
     /// When the retirement notice arrived, or the start if it was found on disk.
@@ -52,20 +50,13 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    pub fn new(
-        rpc: Arc<Rpc>,
-        config: Arc<Settings>,
-        group: &Arc<Group>,
-        identity: DataIdentity,
-        expulsion: Expulsion,
-    ) -> Arc<Self> {
+    pub fn new(rpc: Arc<Rpc>, config: Arc<Settings>, group: &Arc<Group>, identity: DataIdentity) -> Arc<Self> {
         let retiring = has_retirement_notice(&config, rpc.env.as_ref());
         Arc::new(Self {
             rpc,
             config,
             group: Arc::downgrade(group),
             identity,
-            expulsion,
             descriptions: Mutex::default(),
             retiring_since: Mutex::new(retiring.then(Instant::now)),
             other_clusters: Mutex::default(),
@@ -318,7 +309,9 @@ impl Agent {
         }
         match self.rpc.call_any(&leader_urls, &self.request(pb::Action::Join)).await {
             Ok(response) if response.sender_removed => {
-                self.expulsion.report(removed_message(self.identity.member_id));
+                // Only the handshake tells whether that leader is on this member's timeline.
+                let Some(peers) = self.group.upgrade().map(|group| group.peers().clone()) else { return };
+                join_all(leader_urls.iter().map(|url| peers.introduce(url))).await;
             }
             Ok(_) => {}
             Err(error) => {

@@ -28,15 +28,7 @@ pub(in crate::fleet) async fn create_first_replica(
     let id = restore.replica_id;
     let nodes = [(MemberId::new(fleet.me()), MemberNode { replica: id, ..MemberNode::default() })].into();
     let membership = raft::first_membership(nodes, RESTORED_LOG_ID)?;
-    blocking(move || {
-        let mut writer = store.writer();
-        writer.set_membership(membership, raft::applied_of(RESTORED_LOG_ID));
-        writer.publish();
-        drop(writer);
-        // A flush alone would write nothing back, because the log position has not changed.
-        while !store.write_back(usize::MAX)?.empty {}
-        store.flush()
-    })?;
+    blocking(move || raft::rewrite_membership(&store, membership))?;
 
     let (LogId { term, index }, log) = (RESTORED_LOG_ID, fleet.wal.group(id));
     let (completion, durable) = wal_completion();

@@ -21,7 +21,7 @@ mod pull;
 pub(crate) use marker::RebuildMarker;
 pub(crate) use peers_file::{PeersFile, others};
 pub(crate) use permit::RebuildPermit;
-pub(crate) use pull::{Outgoing, PullServer, Puller, align_log, gap_before_log, pull, reset_log_after};
+pub(crate) use pull::{Outgoing, PullServer, Puller, align_log, gap_before_log, pull};
 
 use crate::cluster::membership;
 use crate::common::settings::Settings;

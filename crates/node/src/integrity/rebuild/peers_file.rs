@@ -49,7 +49,8 @@ impl PeersFile {
             if let Some(others) = self.others()
                 && written.as_ref() != Some(&others)
             {
-                let outcome = overwrite(self.state.env.disk().as_ref(), &self.path, &format(&others)).map(drop);
+                let outcome =
+                    overwrite(self.state.env.disk().as_ref(), &self.path, format(&others).as_bytes()).map(drop);
                 if let Err(error) = &outcome {
                     // Retried at the next membership change or restart.
                     tracing::warn!(%error, path = %self.path.display(), "cannot write the PEERS file");

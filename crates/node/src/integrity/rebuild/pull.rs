@@ -5,13 +5,16 @@ use crate::cluster::expulsion::removed_message;
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::DataIdentity;
-use crate::data_dir::storage::{create_replacement, replacement_error, wal_completion};
-use crate::env::Env;
+use crate::data_dir::replicas::DEFAULT_KEYSPACE;
+use crate::data_dir::storage::{create_replacement, open_store, replacement_error};
+use crate::env::{Env, blocking};
 use crate::integrity::rebuild::RebuildMarker;
 use crate::keyspace::Group;
 use crate::peer::error::ProtocolError;
 use crate::peer::{self, Compression, Connection, Identity, PeerError, Peers, fleet_call};
-use crate::raft::{self, LogId};
+use crate::raft::{self, Stored};
+use crate::timeline::relation::is_contained;
+use crate::trash::Trash;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Alarm, AlarmKind, GroupId, MemberId, Term};
@@ -19,7 +22,7 @@ use quorate_proto::fleet_v1::Empty;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::peer as pb;
 use quorate_storage::{Applied, Exporter, SnapshotMeta};
-use quorate_wal::{GroupLog, Wal, WalError};
+use quorate_wal::{GroupLog, Wal};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,6 +93,9 @@ impl PullServer {
         {
             return reject("this member's own data may be corrupt");
         }
+        if let Some(reason) = group.raft.lineage.hold_reason() {
+            return reject(&reason);
+        }
         if group.state.is_catalog_only() {
             return reject("this member does not store the default keyspace");
         }
@@ -114,6 +120,7 @@ pub(crate) struct Puller<'a> {
     pub env: &'a Arc<dyn Env>,
     pub identity: &'a DataIdentity,
     pub ciphers: Option<&'a Ciphers>,
+    pub trash: &'a Trash,
 }
 
 /// Replaces this member's storage engine with a copy of a peer's state and aligns the log with it. Retries forever, so
@@ -133,14 +140,18 @@ pub(crate) async fn pull(
     tracing::warn!(why = marker.due, attempt = marker.attempts, "rebuilding this member before it rejoins the cluster");
     let log = wal.group(GroupId::DEFAULT.get());
     let purged = log.state().purged.map_or(0, |(_, index)| index);
-    let applied = loop {
+    let pulled = loop {
         match attempt(puller, &marker, purged, is_rolled_back).await {
-            Ok(applied) => break applied,
+            Ok(pulled) => break pulled,
             Err(removed @ Error::Removed(_)) => return Err(removed),
             Err(error) => tracing::warn!(%error, "cannot rebuild from peers yet"),
         }
         tokio::time::sleep(RETRY_BACKOFF).await;
     };
+    if is_rolled_back {
+        blocking(|| keep_unless_contained(puller, &log, &pulled))?;
+    }
+    let applied = pulled.applied;
     env.finish_replacement(config.engine, &config.data_dir).map_err(|error| replacement_error(config, &error))?;
     // The replacement engine is already durable.
     align_log(&log, applied, || Ok(())).await?;
@@ -153,13 +164,32 @@ pub(crate) async fn pull(
     Ok(())
 }
 
+/// An old disk usually has nothing that the cluster lacks. It does if the cluster went on from a still older copy.
+fn keep_unless_contained(puller: &Puller, log: &GroupLog, pulled: &SnapshotMeta) -> Result<(), Error> {
+    let Puller { config, env, identity, ciphers, trash } = *puller;
+    let store = match open_store(config, env.as_ref(), ciphers) {
+        Ok(store) => store,
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the old disk's engine, so it is replaced without a comparison");
+            return Ok(());
+        }
+    };
+    let cluster_id = identity.cluster_id.get();
+    let old = Stored { cluster_id, member: identity.member_id, store: &store, log };
+    let pulled = raft::snapshot_standing(cluster_id, pulled).map_err(Error::fatal)?;
+    if is_contained(&old.standing().map_err(Error::fatal)?, &pulled) {
+        return Ok(());
+    }
+    trash.keep(DEFAULT_KEYSPACE, old, "the cluster continued from another copy of this member's disk")
+}
+
 /// Tries to pull the state from each known peer in turn.
 async fn attempt(
     puller: &Puller<'_>,
     marker: &RebuildMarker,
     purged: u64,
     is_rolled_back: bool,
-) -> Result<Applied, Error> {
+) -> Result<SnapshotMeta, Error> {
     let Puller { config, env, identity, .. } = *puller;
     let own: BTreeSet<&String> = config.initial_advertise_peer_urls.iter().chain(&config.listen_peer_urls).collect();
     let known = marker.peer_urls.iter().chain(identity.initial_members.values().flatten());
@@ -179,7 +209,7 @@ async fn attempt(
             receive(puller, &me.compression, &connection, begin).await
         };
         match outcome.await {
-            Ok(applied) => return Ok(applied),
+            Ok(pulled) => return Ok(pulled),
             Err(removed @ Error::Removed(_)) => return Err(removed),
             Err(error) => failures.push(format!("{}: {error}", url[0])),
         }
@@ -199,7 +229,7 @@ async fn receive(
     compression: &Compression,
     from: &Connection,
     begin: pb::PullBegin,
-) -> Result<Applied, Error> {
+) -> Result<SnapshotMeta, Error> {
     let call = async |request| from.call(GroupId::DEFAULT, request, CHUNK_TIMEOUT).await.map_err(Error::fatal);
     let unexpected = || ProtocolError::UnexpectedPullResponse.into();
     let PeerResponse::PullBegin(pb::PullBeginReply { meta }) = call(PeerRequest::PullBegin(begin)).await? else {
@@ -223,7 +253,8 @@ async fn receive(
             installer.push(peer::decode_record(record)?)?;
         }
     }
-    Ok(installer.finish(&meta)?)
+    installer.finish(&meta)?;
+    Ok(meta)
 }
 
 /// The log is purged only up to the engine's durable index. If the engine is now behind that, the entries in between
@@ -257,27 +288,15 @@ pub(crate) async fn align_log(
         return Ok(());
     }
     make_durable()?;
-    Ok(reset_log_after(log, last).await?)
-}
-
-/// Discards all entries, so that the log continues after `last`.
-pub(crate) async fn reset_log_after(log: &GroupLog, last: LogId) -> Result<(), WalError> {
-    let state = log.state();
-    let purged = state.purged.map_or(0, |(_, purged)| purged);
-    log.truncate_after(last.index.checked_sub(1).map(|before| before.max(purged)))?;
-    log.purge(last.term.get(), last.index)?;
-    // Writes complete in order, so once the vote is durable, so are the truncation and the purge.
-    let Some(vote) = state.vote else { return Ok(()) };
-    let (completion, durable) = wal_completion();
-    log.save_vote(vote, completion)?;
-    durable.await.unwrap_or(Err(WalError::Closed))
+    Ok(raft::reset_log_after(log, last).await?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::LogId;
     use bytes::Bytes;
-    use quorate_wal::Completion;
+    use quorate_wal::{Completion, WalError};
     use quorate_wal::{LogEntry, OsDisk, WalOptions};
     use std::path::Path;
 

@@ -34,6 +34,7 @@ fn append(term: u64, index: u64, body: Bytes, catalog_only: bool) -> pb::Append 
         entries: vec![pb::LogEntry { term, index, body }],
         leader_commit: None,
         catalog_only,
+        standing: None,
     }
 }
 

@@ -129,6 +129,10 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Appends<'_, S> {
             // Earlier requests have either arrived too or been lost with the connection.
             network.timed_out_bytes.store(0, Relaxed);
         }
+        if response.is_err() {
+            // The next append may take a new connection.
+            network.is_introduced.store(false, Relaxed);
+        }
         let result = network.append_result(sent.vote, response.map_err(rpc_error)?).await?;
         let result = network.check_match(sent, result)?;
         if let Ok(_) | Err(AppendError::Conflict { .. }) = &result {
@@ -150,6 +154,7 @@ impl Network {
             return Err(back_off("a later leader has committed entries"));
         }
         let mut append = codec::append_to_pb(request);
+        append.standing = self.standing(!self.is_introduced.load(Relaxed))?;
         self.filter.lock().append(&mut append).map_err(|error| network_error(error.to_string()))?;
         Ok(append)
     }
@@ -204,7 +209,14 @@ impl Network {
         let PeerResponse::Append(pb::AppendReply { result: Some(result) }) = response else {
             return Err(self.unexpected_response("an append"));
         };
+        self.is_introduced.store(!matches!(result, pb::append_reply::Result::Refused(_)), Relaxed);
         Ok(match result {
+            pb::append_reply::Result::Refused(is_other_timeline) => {
+                if is_other_timeline {
+                    self.peers.timeline_alert.notify_one();
+                }
+                return Err(back_off("follower has not accepted this leader's timeline"));
+            }
             pb::append_reply::Result::Matching(matching) => Ok(matching.log_id.map(codec::log_id_from_pb)),
             pb::append_reply::Result::Conflict(id) => {
                 Err(AppendError::Conflict { log_id: codec::log_id_from_pb(id), hint: None })

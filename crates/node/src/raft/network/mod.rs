@@ -9,6 +9,7 @@ use super::codec;
 use super::follower_acks::FollowerAcks;
 use super::follower_matches::FollowerMatches;
 use super::handle::RaftOptions;
+use super::lineage::Lineage;
 use super::purge::PurgeTarget;
 use super::snapshot_sender::{END_TIMEOUT, SendError, SnapshotSender};
 use super::state_machine::{SmSnapshot, SnapshotHandle};
@@ -16,6 +17,7 @@ use super::types::{MemberNode, Types, Vote};
 use crate::common::error_code::{NO_REPLICA, REMOVED};
 use crate::env::blocking;
 use crate::peer::{PeerError, Peers, Traffic};
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream};
 use openraft::OptionalSend;
@@ -61,6 +63,8 @@ pub(super) struct NetworkFactory {
     pub(super) leadership_ended: watch::Sender<()>,
     /// Fails all appends while it is set; see [`MUTED_LEASES`](super::handle::MUTED_LEASES).
     pub(super) is_muted: Arc<AtomicBool>,
+    /// Without it, messages are those of a version before timelines.
+    pub(super) lineage: Option<Arc<Lineage>>,
 }
 
 impl NetworkFactory {
@@ -83,6 +87,7 @@ impl NetworkFactory {
             matches: Arc::default(),
             leadership_ended: watch::Sender::default(),
             is_muted: Arc::default(),
+            lineage: None,
         }
     }
 
@@ -106,6 +111,8 @@ impl NetworkFactory {
             matches: self.matches.clone(),
             leadership_ended: self.leadership_ended.clone(),
             is_muted: self.is_muted.clone(),
+            lineage: self.lineage.clone(),
+            is_introduced: AtomicBool::new(false),
             is_heartbeat,
             timed_out_bytes: AtomicUsize::default(),
         }
@@ -139,6 +146,9 @@ pub(super) struct Network {
     matches: Arc<FollowerMatches>,
     leadership_ended: watch::Sender<()>,
     is_muted: Arc<AtomicBool>,
+    lineage: Option<Arc<Lineage>>,
+    /// Whether the follower has accepted this leader's standing.
+    is_introduced: AtomicBool,
     /// Whether this client sends only heartbeats.
     is_heartbeat: bool,
     /// Bytes of appends that timed out. They may still be queued on the link, ahead of new requests.
@@ -154,6 +164,20 @@ impl Network {
             self.peers.report_rejection(pb::Refusal::Removed, &failure.text);
         }
         result.map_err(rpc_error)
+    }
+
+    /// The standing for a message; empty unless it `is_needed`. Fails if the replica has left its group.
+    fn standing(&self, is_needed: bool) -> RpcResult<Option<Bytes>> {
+        let Some(lineage) = &self.lineage else { return Ok(None) };
+        if lineage.has_left_group() {
+            return Err(RPCError::Unreachable(Unreachable::from_string("this replica is out of service")));
+        }
+        let standing = if is_needed { lineage.introduction() } else { Ok(Bytes::new()) };
+        standing.map(Some).map_err(|error| network_error(error.to_string()))
+    }
+
+    fn encode_vote(&self, request: &VoteRequest<Types>) -> RpcResult<pb::VoteRequest> {
+        Ok(pb::VoteRequest { standing: self.standing(true)?, ..codec::vote_request_to_pb(request) })
     }
 
     fn unexpected_response(&self, request: &str) -> RPCError<Types> {
@@ -205,13 +229,13 @@ impl RaftNetworkV2<Types> for Network {
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _option: RPCOption) -> RpcResult<VoteResponse<Types>> {
-        let response = self.call(PeerRequest::Vote(codec::vote_request_to_pb(&request)), self.timeout).await?;
+        let response = self.call(PeerRequest::Vote(self.encode_vote(&request)?), self.timeout).await?;
         let PeerResponse::Vote(reply) = response else { return Err(self.unexpected_response("a vote request")) };
         codec::vote_response_from_pb(reply).map_err(|error| network_error(error.to_string()))
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<Types>, _option: RPCOption) -> RpcResult<VoteResponse<Types>> {
-        let response = self.call(PeerRequest::PreVote(codec::vote_request_to_pb(&request)), self.timeout).await?;
+        let response = self.call(PeerRequest::PreVote(self.encode_vote(&request)?), self.timeout).await?;
         let PeerResponse::Vote(reply) = response else { return Err(self.unexpected_response("a pre-vote request")) };
         codec::vote_response_from_pb(reply).map_err(|error| network_error(error.to_string()))
     }
@@ -260,12 +284,18 @@ impl RaftNetworkV2<Types> for Network {
 
 impl Network {
     async fn send_snapshot(&self, vote: Vote, store: &Store) -> RpcResult<SnapshotResponse<Types>> {
+        self.standing(false)?;
         // Connect first, because an export scans the index, and openraft keeps trying a follower that is down.
         let connection = self.peers.connect_for_snapshot(self.target, END_TIMEOUT).await.map_err(rpc_error)?;
         let mut export = blocking(|| store.export());
         self.filter.lock().snapshot(&mut export).map_err(|error| network_error(error.to_string()))?;
         match SnapshotSender::new(&self.peers, self.target, self.group, export).send(connection, vote).await {
             Ok(vote) => Ok(SnapshotResponse::new(vote)),
+            // A follower on another timeline refuses every attempt, and each export scans the index.
+            Err(error @ SendError::Peer(PeerError::Failed(_))) => {
+                tokio::time::sleep(self.timeout / 4).await;
+                Err(network_error(error.to_string()))
+            }
             Err(SendError::Peer(error)) => Err(rpc_error(error)),
             Err(error) => Err(network_error(error.to_string())),
         }

@@ -60,8 +60,18 @@ impl Layout<'_> {
 
     /// The entries that belong to one identity, other than the identity file itself.
     pub fn data_entries(self) -> Result<Vec<String>, Error> {
-        let known =
-            [WAL, "GENERATION", "PEERS", "REBUILD", "RETIRED", "rebuild", SUSPECT_FILE, KEYSPACES_DIR, MARKER_REQUIRED];
+        let known = [
+            WAL,
+            "GENERATION",
+            "PEERS",
+            "REBUILD",
+            "RETIRED",
+            "RIVALS",
+            "rebuild",
+            SUSPECT_FILE,
+            KEYSPACES_DIR,
+            MARKER_REQUIRED,
+        ];
         let mut names = files::names(self.0)?;
         names.retain(|name| name.starts_with("engine.") || known.contains(&name.as_str()));
         names.sort();

@@ -2,25 +2,28 @@
 //!
 //! Corrupt or lost state schedules a rebuild from the other members, if there are any.
 
+use super::start_plan::{Markers, StartPlan};
 use super::wal::{OpenWal, open_wal, reject_stale_wal, retry_space};
 use crate::cluster::autopilot::{self, Rpc};
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
 use crate::data_dir::encryption::Ciphers;
-use crate::data_dir::generation::Generation;
 use crate::data_dir::identity::{self, DataIdentity};
 use crate::data_dir::lock::{lock_data_dir_with_retry, lock_error, lock_wal_dir_with_retry};
 use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::data_dir::storage::wal_dir;
-use crate::env::Env;
+use crate::env::{Env, blocking};
 use crate::integrity::corruption::{self, HashRunner};
 use crate::integrity::rebuild::{self, RebuildMarker};
-use crate::lifecycle::{bootstrap, encryption, force_new_cluster, rollback};
+use crate::lifecycle::{bootstrap, encryption};
 use crate::peer::{Peers, open_listeners};
-use crate::raft::{LogId, last_of, members_of};
+use crate::raft::{LogId, Stored, last_of, members_of};
+use crate::recovery::force::Force;
+use crate::recovery::{has_other_timeline, rollback};
 use crate::replica::{has_replicas, open_engine, suspect_all_engines};
+use crate::trash::Trash;
 use crate::{Config, Error};
-use quorate_core::{GroupId, MemberId};
+use quorate_core::GroupId;
 use quorate_storage::Store;
 use quorate_wal::Wal;
 use std::collections::BTreeMap;
@@ -37,6 +40,7 @@ pub(super) struct Recovered {
     pub log_retries: JoinSet<()>,
     pub store: Arc<Store>,
     pub ciphers: Option<Ciphers>,
+    pub trash: Arc<Trash>,
     /// The number of consecutive rebuilds so far.
     pub rebuilds: u32,
     /// Whether this start applies `--force-new-cluster`.
@@ -48,7 +52,7 @@ pub(super) struct Recovered {
 ///
 /// Returns `None` after staging the encrypted copy of a plaintext directory. The next call switches to that copy.
 pub(super) async fn recover(
-    config: &Settings,
+    config: &Arc<Settings>,
     env: &Arc<dyn Env>,
     rpc: Option<&Rpc>,
     log: &mut Option<OpenWal>,
@@ -81,9 +85,10 @@ pub(super) async fn recover(
         encryption::convert_skipped(config, env.as_ref(), ciphers).await?;
     }
     suspect_all_engines(config, env.as_ref())?;
-    // A forced start uses only local data, because the peers may be permanently lost.
-    let forced = force_new_cluster::is_due(config, env.as_ref())?;
-    let others = if forced { Vec::new() } else { rebuild::others(config, env.as_ref(), &identity) };
+    let markers = Markers::read(config, env.as_ref(), &identity)?;
+    let plan = markers.decide(config.force_new_cluster);
+    let forced = plan == StartPlan::Force;
+    let others = if forced { Vec::new() } else { markers.peer_urls.clone() };
     let ((wal, mut ended), preparer) = open_wal(config, wal_dir.clone(), &identity, ciphers, &others, env).await?;
     // It would create and rename files while a conversion replaces them.
     if convert_with.is_none() {
@@ -97,7 +102,22 @@ pub(super) async fn recover(
         identity::store_identity(config, env.as_ref(), &identity)?;
     }
     autopilot::remove_candidate_file(&config.data_dir, env.as_ref())?;
-    let rebuilds = if forced { 0 } else { rebuild_if_due(config, env, &identity, ciphers, &wal).await? };
+    let trash = blocking(|| Trash::open(config, env, &identity, ciphers))?;
+    let rebuilds = match plan {
+        StartPlan::Resume { rebuilds } => rebuilds,
+        StartPlan::Rebuild { marker, is_rolled_back } => {
+            let attempts = marker.attempts;
+            config.start_progress.enter(StartStage::Rebuilding);
+            let puller = rebuild::Puller { config, env, identity: &identity, ciphers, trash: &trash };
+            rebuild::pull(&puller, &wal, marker, is_rolled_back).await?;
+            config.start_progress.enter(StartStage::Opening);
+            attempts
+        }
+        StartPlan::Force => {
+            rollback::check_before_force(config, env.as_ref(), &identity, &wal, &markers.peer_urls).await?;
+            0
+        }
+    };
     let store = open_or_rebuild(config, env.as_ref(), ciphers, &wal, &others).await?;
     // Engines do not sync the directory entry of a new file, and an earlier process may have crashed before it did.
     // Without this, a power failure could lose the state after the log has been purged.
@@ -117,8 +137,14 @@ pub(super) async fn recover(
             (Err(error), None) => Err(error),
         };
     }
-    // After the alignment, because the entry that this appends must be the last in the log.
-    force_new_cluster::apply_flag(config, env.as_ref(), &identity, &wal, &store).await?;
+    if forced {
+        let log = wal.group(GroupId::DEFAULT.get());
+        let replica =
+            Stored { cluster_id: identity.cluster_id.get(), member: identity.member_id, store: &store, log: &log };
+        let force = Force::check(config, env.as_ref(), replica, &markers.peer_urls).await?;
+        force.apply(config, env.as_ref(), &identity, &log, &store).await?;
+    }
+    markers.update(config, env.as_ref())?;
     // The data directory's lock is released last, so a process waiting for it finds the WAL unlocked.
     let lock = Box::new((log_lock, lock));
     Ok(Some(Recovered {
@@ -128,6 +154,7 @@ pub(super) async fn recover(
         log_retries,
         store,
         ciphers: ciphers.cloned(),
+        trash,
         rebuilds,
         forced,
         lock,
@@ -138,11 +165,15 @@ pub(super) async fn recover(
 pub(super) async fn check_data(
     config: &Config,
     env: &dyn Env,
-    member: MemberId,
+    replica: Stored<'_>,
     hashing: &HashRunner,
     peers: &Peers,
 ) -> Result<(), Error> {
+    let member = replica.member;
     let checked = corruption::check_at_start(config, GroupId::DEFAULT, member, hashing, peers).await;
+    if matches!(checked, Ok(Some(_))) && has_other_timeline(env, replica).await? {
+        return Ok(());
+    }
     let store = hashing.store();
     let (failure, reason) = match (checked, store.corruption()) {
         (Ok(None), _) => return Ok(()),
@@ -211,29 +242,6 @@ async fn align_log(wal: &Wal, store: &Store) -> Result<(), Error> {
         Ok(())
     };
     rebuild::align_log(&wal.group(GroupId::DEFAULT.get()), store.applied(), make_durable).await
-}
-
-/// Runs a pending rebuild, if any. Returns the number of consecutive rebuilds.
-async fn rebuild_if_due(
-    config: &Settings,
-    env: &Arc<dyn Env>,
-    identity: &DataIdentity,
-    ciphers: Option<&Ciphers>,
-    wal: &Wal,
-) -> Result<u32, Error> {
-    let mut marker = RebuildMarker::read(&config.data_dir, env.as_ref())?.unwrap_or_default();
-    let attempts = marker.attempts;
-    let is_rolled_back = Generation::read(&config.data_dir, env.as_ref())?.is_rolled_back;
-    if is_rolled_back {
-        marker.due = Some(rollback::REASON.to_owned());
-        marker.peer_urls = rebuild::others(config, env.as_ref(), identity);
-    }
-    if marker.due.is_some() {
-        config.start_progress.enter(StartStage::Rebuilding);
-        rebuild::pull(&rebuild::Puller { config, env, identity, ciphers }, wal, marker, is_rolled_back).await?;
-        config.start_progress.enter(StartStage::Opening);
-    }
-    Ok(attempts)
 }
 
 /// Opens the storage engine. Schedules a rebuild if its data is corrupt or lost and the member has peers.

@@ -24,13 +24,13 @@ use quorate_wal::Wal;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-pub(super) const REASON: &str =
+pub(crate) const REASON: &str =
     "its disk was restored from an old copy, so it has forgotten votes and acknowledged writes";
 
 /// Returns the generation in which the member starts, once its default keyspace is open.
 ///
-/// A member that forces a new cluster is right by definition, whatever its peers have seen of it before.
-pub(super) fn settle(config: &Config, env: &dyn Env, store: &Store, is_forced: bool) -> Result<Generation, Error> {
+/// A member that forces a new cluster continues the default keyspace as it is, whatever its peers have seen of it.
+pub(crate) fn settle(config: &Config, env: &dyn Env, store: &Store, is_forced: bool) -> Result<Generation, Error> {
     let stored = Generation::read(&config.data_dir, env)?;
     let mut generation = Generation { is_rolled_back: false, ..stored };
     if stored.is_rolled_back {
@@ -47,7 +47,7 @@ pub(super) fn settle(config: &Config, env: &dyn Env, store: &Store, is_forced: b
 
 /// Gives every peer that is up the chance to speak before this member votes. Two members with old disks could
 /// otherwise elect one of themselves first.
-pub(super) async fn greet_peers(peers: &Peers, store: &Store, me: MemberId) -> Result<(), Error> {
+pub(crate) async fn greet_peers(peers: &Peers, store: &Store, me: MemberId) -> Result<(), Error> {
     let others = members_of(&store.membership())?.into_iter().filter(|member| member.id != me);
     join_all(others.map(async |member| peers.greet(&member.node.peer_urls).await)).await;
     Ok(())
@@ -55,13 +55,37 @@ pub(super) async fn greet_peers(peers: &Peers, store: &Store, me: MemberId) -> R
 
 /// Asks the peers at `urls` before the WAL is encrypted. That advances its position, so after a crash that follows, no
 /// peer could tell that the disk was rolled back.
-pub(super) async fn check_before_conversion(
+pub(crate) async fn check_before_conversion(
     config: &Config,
     env: &dyn Env,
     identity: &DataIdentity,
     wal: &Wal,
     urls: &[String],
 ) -> Result<(), Error> {
+    ask_peers(config, env, identity, wal, urls).await?.map_or(Ok(()), |known| Err(record(config, env, known)))
+}
+
+/// Asks the peers at `urls` before a forced start, whose new generation would hide a rollback from the named keyspaces.
+pub(crate) async fn check_before_force(
+    config: &Config,
+    env: &dyn Env,
+    identity: &DataIdentity,
+    wal: &Wal,
+    urls: &[String],
+) -> Result<(), Error> {
+    let Some(known) = ask_peers(config, env, identity, wal, urls).await? else { return Ok(()) };
+    tracing::warn!("this member's replicas of named keyspaces will not run again: {REASON}");
+    write_generation(config, env, known)
+}
+
+/// Returns the mark that shows a rollback, if a peer has one.
+async fn ask_peers(
+    config: &Config,
+    env: &dyn Env,
+    identity: &DataIdentity,
+    wal: &Wal,
+    urls: &[String],
+) -> Result<Option<DiskMark>, Error> {
     let generation = Generation::read(&config.data_dir, env)?.number;
     let wal_end = wal.durable_end();
     let witness = Witness::new(identity.data_dir_id, env.random_u64(), generation, wal_end.position(), wal_end);
@@ -69,12 +93,16 @@ pub(super) async fn check_before_conversion(
     let timeout = config.election_timeout;
     // A peer that is down knows nothing.
     drop(join_all(urls.chunks(1).map(|url| Peers::connect_once(env, &me, url, timeout, timeout))).await);
-    let known = *witness.watch_rollback().borrow();
-    known.map_or(Ok(()), |known| Err(record(config, env, known)))
+    Ok(*witness.watch_rollback().borrow())
+}
+
+fn write_generation(config: &Config, env: &dyn Env, known: DiskMark) -> Result<(), Error> {
+    let number = Generation::number_after(known.generation, env);
+    Generation { number, is_rolled_back: true, ..Generation::read(&config.data_dir, env)? }.write(&config.data_dir, env)
 }
 
 /// Records the rollback that `known` shows, and returns the error with which the node stops.
-pub(super) fn record(config: &Config, env: &dyn Env, known: DiskMark) -> Error {
+pub(crate) fn record(config: &Config, env: &dyn Env, known: DiskMark) -> Error {
     if !rebuild::is_enabled(config) {
         return Error::Fatal(format!(
             "{}: this member cannot rejoin, because {REASON}. Start it with --self-rebuild, or remove it and add it \
@@ -82,15 +110,12 @@ pub(super) fn record(config: &Config, env: &dyn Env, known: DiskMark) -> Error {
             config.data_dir.display()
         ));
     }
-    let recorded = Generation::read(&config.data_dir, env).and_then(|stored| {
-        let number = Generation::number_after(known.generation, env);
-        Generation { number, is_rolled_back: true, ..stored }.write(&config.data_dir, env)
-    });
+    let recorded = write_generation(config, env, known);
     recorded.err().unwrap_or_else(|| Error::Rebuild(format!("the member rebuilds itself from the others: {REASON}")))
 }
 
 /// Stops the node once a peer that was unreachable at the start shows a rollback.
-pub(super) async fn watch(
+pub(crate) async fn watch(
     witness: Arc<Witness>,
     config: Arc<Settings>,
     env: Arc<dyn Env>,

@@ -1,0 +1,117 @@
+//! Takes a replica of a named keyspace out of service, after the catalog has stopped listing it.
+//!
+//! The catalog does not know what a replica holds. Its files are therefore deleted only once another replica has shown
+//! that it contains them, or the trash has a copy.
+
+use super::{Fleet, active_replicas};
+use crate::Error;
+use crate::cluster::catalog::Catalog;
+use crate::data_dir::replicas::StoredReplica;
+use crate::env::blocking;
+use crate::raft::Stored;
+use crate::replica::{ReplicaFiles, open_engine};
+use crate::timeline::relation::{Relation, is_contained, is_empty, relation};
+use futures::future::join_all;
+use quorate_proto::fleet_v1::Standing;
+use quorate_storage::Store;
+use std::sync::Arc;
+
+/// What is known of a keyspace, apart from the replica that it no longer lists.
+pub(crate) enum Heirs {
+    /// The keyspace was deleted, or moved away under a version that cannot compare replicas.
+    NotNeeded,
+    /// No replica can vouch for this one, for the given reason.
+    None(&'static str),
+    /// The replicas that responded.
+    Replicas { standings: Vec<Standing>, predates_recovery: bool },
+}
+
+const RECOVERED: &str = "the keyspace continued without some of this replica's writes";
+
+impl Fleet {
+    /// Asks the keyspace's current replicas. `None` if the replica may yet be listed again.
+    pub(super) async fn find_heirs(&self, catalog: &Catalog, replica: &StoredReplica) -> Option<Heirs> {
+        let id = replica.group.get();
+        let is_released = catalog.has_released(id);
+        // A later keyspace of the same name has a higher ID.
+        let Some(record) = catalog.find(&replica.keyspace).filter(|record| record.id < id) else {
+            return Some(if is_released { Heirs::NotNeeded } else { Heirs::None("a recovery left its keyspace out") });
+        };
+        if !record.is_ready {
+            return is_released.then_some(Heirs::NotNeeded);
+        }
+        let reports = join_all(active_replicas(record).map(async |heir| {
+            let replicas = self.fetch_report(heir.member_id, Some(record.id)).await?.replicas;
+            replicas.into_iter().find(|report| report.id == heir.id && report.is_voter && report.failure.is_empty())
+        }));
+        let reports: Vec<_> = reports.await.into_iter().flatten().collect();
+        // The reconciler lists a replica again if its group still has it.
+        let mut groups = reports.iter().filter_map(|report| report.leadership.as_ref());
+        if !is_released && !groups.any(|group| group.members.iter().all(|member| member.replica_id != id)) {
+            return None;
+        }
+        let predates_recovery = record.recovery.is_some_and(|recovery| id < recovery.id && id != recovery.replica_id);
+        if !reports.is_empty() && reports.iter().all(|report| report.standing.is_none()) {
+            return Some(if predates_recovery { Heirs::None(RECOVERED) } else { Heirs::NotNeeded });
+        }
+        let standings = reports.into_iter().filter_map(|report| report.standing).collect();
+        Some(Heirs::Replicas { standings, predates_recovery })
+    }
+
+    /// Stops the replica and deletes its files. Returns false if it has to stay until an heir responds or catches up.
+    pub(crate) async fn retire(&self, replica: &StoredReplica, heirs: &Heirs) -> Result<bool, Error> {
+        let id = replica.group.get();
+        let _open = self.lock_open().await?;
+        let running = self.replica(replica.group);
+        if let Some(running) = &running {
+            if !running.stop().await {
+                return Err(Error::Timeout);
+            }
+            self.forget(running);
+        }
+        if !self.secure(replica, running.map(|running| running.group.state.store.clone()), heirs).await? {
+            return Ok(false);
+        }
+        tracing::info!(keyspace = replica.keyspace, replica = id, "deleting a replica");
+        blocking(|| ReplicaFiles::new(&self.config, self.env().as_ref()).delete(id, &self.wal)).map(|()| true)
+    }
+
+    /// Returns whether the replica's writes now exist elsewhere.
+    pub(crate) async fn secure(
+        &self,
+        replica: &StoredReplica,
+        open: Option<Arc<Store>>,
+        heirs: &Heirs,
+    ) -> Result<bool, Error> {
+        let env = self.env().as_ref();
+        let (standings, reason, may_be_unique) = match heirs {
+            Heirs::NotNeeded => return Ok(true),
+            Heirs::None(reason) => (&[][..], *reason, true),
+            Heirs::Replicas { standings, .. } if standings.is_empty() => return Ok(false),
+            Heirs::Replicas { standings, predates_recovery } => (&standings[..], RECOVERED, *predates_recovery),
+        };
+        let store = match open {
+            Some(store) => store,
+            None if !blocking(|| replica.has_engine_dir(env)) => return Ok(true),
+            None => {
+                let ciphers = blocking(|| replica.engine_ciphers(self.ciphers.as_ref(), env))?;
+                match open_engine(&self.replica_config(replica.group.get()), env, ciphers, !may_be_unique).await {
+                    Ok(store) => store,
+                    // The group has replaced it for that reason.
+                    Err(error) if error.is_corruption() && !may_be_unique => return Ok(true),
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        };
+        let log = self.wal.group(replica.group.get());
+        let stored = Stored { store: &store, log: &log, ..self.cluster().raft.lineage.stored() };
+        let own = stored.standing().map_err(Error::fatal)?;
+        if is_empty(&own) || standings.iter().any(|heir| is_contained(&own, heir)) {
+            return Ok(true);
+        }
+        if !standings.is_empty() && standings.iter().all(|heir| relation(&own, heir) == Relation::Same) {
+            return Ok(false);
+        }
+        blocking(|| self.trash.keep(&replica.keyspace, stored, reason)).map(|()| true)
+    }
+}

@@ -1,0 +1,168 @@
+//! Begins a new timeline from one replica, which becomes the only voter. Every kind of recovery ends here.
+//!
+//! The fork is recorded before anything else changes. A replica that crashes halfway has applied entries that were
+//! never committed, and that record keeps it from returning to its old group with them.
+
+use super::codec::{self, applied_of};
+use super::handle::RaftGroup;
+use super::offline::{apply_whole_log, raise_term, reset_log_after};
+use super::standing::{Stored, log_continues, writes};
+use super::state_machine::{ApplyHooks, SnapshotHandle};
+use super::types::{LogId, MemberNode, SnapshotMeta, Vote};
+use crate::Error;
+use crate::env::blocking;
+use crate::timeline::history;
+use bytes::Bytes;
+use openraft::Snapshot;
+use quorate_core::MemberId;
+use quorate_proto::fleet_v1::{Fork, LogPosition, MemberAddress};
+use quorate_storage::Store;
+use quorate_wal::GroupLog;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Gives the changes to the catalog, once the store has applied the whole log.
+pub(crate) type CatalogUpdate = Box<dyn FnOnce(&Store) -> Result<Vec<(u32, Bytes)>, Error> + Send>;
+
+pub(crate) struct NewTimeline {
+    /// Its ID, cause, time, start and discards. The replica supplies the rest.
+    pub fork: Fork,
+    /// The only voter.
+    pub me: MemberId,
+    /// The membership, which includes `me`.
+    pub nodes: BTreeMap<MemberId, MemberNode>,
+    pub catalog: Option<CatalogUpdate>,
+    /// The lost replicas may have been ahead of this one. Clients that saw their revisions must not see the same
+    /// numbers again with different content.
+    pub revision_bump: u64,
+}
+
+/// The members of a stored membership, without their names.
+pub(crate) fn addresses_of(membership: &[u8]) -> Result<Vec<MemberAddress>, Error> {
+    let address = |member: codec::RaftMember| MemberAddress {
+        id: member.id.get(),
+        name: String::new(),
+        peer_urls: member.node.peer_urls,
+    };
+    Ok(codec::members_of(membership)?.into_iter().map(address).collect())
+}
+
+/// Durably replaces the stored membership, at the same log position. Blocks on the disk.
+pub(crate) fn rewrite_membership(store: &Store, membership: Bytes) -> Result<(), Error> {
+    let mut writer = store.writer();
+    let applied = writer.applied();
+    writer.set_membership(membership, applied);
+    writer.publish();
+    drop(writer);
+    // A flush alone would write nothing back, because the log position has not changed.
+    while !store.write_back(usize::MAX)?.empty {}
+    Ok(store.flush().map(drop)?)
+}
+
+/// Leaves the old timeline, and applies all of the replica's entries, because any of them may have been acknowledged.
+/// Repeating it is harmless. Blocks on the disk.
+pub(crate) fn leave_timeline(me: MemberId, log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
+    let standing = Stored { cluster_id: 0, member: me, store, log }.brief_standing().map_err(Error::fatal)?;
+    if !history::is_forking(&standing) {
+        let mut history = history::of(&standing).clone();
+        let unfinished = Fork {
+            id: me.get() ^ standing.last_log.unwrap_or_default().index,
+            parent_end: standing.last_log.filter(|_| !standing.is_catalog_only),
+            parent_revision: standing.revision,
+            parent_writes: standing.writes,
+            start: Some(LogPosition { term: u64::MAX, index: u64::MAX }),
+            ..Fork::default()
+        };
+        history::push_fork(&mut history, unfinished);
+        rewrite_membership(store, history::attach(&store.membership(), history).map_err(Error::fatal)?.into())?;
+    }
+    if log_continues(log, codec::last_of(store.applied())) {
+        apply_whole_log(log, store)?;
+    }
+    Ok(())
+}
+
+impl NewTimeline {
+    fn start(&self) -> LogId {
+        self.fork.start.unwrap_or_default().into()
+    }
+
+    fn membership(&self) -> Result<Bytes, Error> {
+        Ok(codec::sole_voter_membership(self.me, self.nodes.clone(), self.start())?)
+    }
+
+    /// Changes the store. Its last flush is the commit point. Blocks on the disk.
+    pub(super) fn write(self, log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
+        // Apply first, because a transaction's result depends on the revisions that it sees.
+        leave_timeline(self.me, log, store)?;
+        let membership = self.membership()?;
+        let applied = applied_of(self.start());
+        let mut history = history::read(&store.membership()).map_err(Error::fatal)?;
+        let mut fork = self.fork;
+        let unfinished = history.forks.pop().unwrap_or_default();
+        fork.parent_end = unfinished.parent_end;
+        fork.parent_members = addresses_of(&store.membership())?;
+        (fork.parent_revision, fork.parent_writes) = if unfinished.start_revision == 0 {
+            (store.revision().get(), writes(store.revision(), &store.auth()))
+        } else {
+            (unfinished.parent_revision, unfinished.parent_writes)
+        };
+        if self.revision_bump > 0 {
+            // After a crash, the bumped revision must not pass for what was taken from the parent.
+            let mut before_bump = history.clone();
+            let Fork { parent_revision, parent_writes, .. } = fork;
+            before_bump.forks.push(Fork {
+                parent_revision,
+                parent_writes,
+                start_revision: parent_revision,
+                ..unfinished
+            });
+            rewrite_membership(store, history::attach(&store.membership(), before_bump).map_err(Error::fatal)?.into())?;
+            let revision = store.bump_revision(self.revision_bump)?;
+            tracing::warn!(revision = revision.get(), "bumped the revision; all earlier revisions are compacted");
+        }
+        fork.start_revision = store.revision().get();
+        tracing::warn!(timeline = format!("{:x}", fork.id), revision = fork.start_revision, "beginning a new timeline");
+        history::push_fork(&mut history, fork);
+        let membership = history::attach(&membership, history).map_err(Error::fatal)?;
+        let catalog_rows = self.catalog.map(|update| update(store)).transpose()?.unwrap_or_default();
+        let mut writer = store.writer();
+        writer.set_catalog_rows(catalog_rows, applied);
+        writer.set_membership(membership.into(), applied);
+        writer.publish();
+        drop(writer);
+        Ok(store.flush().map(drop)?)
+    }
+
+    /// Begins the timeline on a replica whose Raft is not running. After a crash past the commit point, the next start
+    /// aligns the log with the engine.
+    pub async fn begin_offline(self, log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
+        let start = self.start();
+        raise_term(log, start.term).await?;
+        blocking(|| self.write(log, store))?;
+        Ok(reset_log_after(log, start).await?)
+    }
+}
+
+impl<H: ApplyHooks> RaftGroup<H> {
+    /// The latest membership in the log, committed or not.
+    pub(crate) fn latest_members(&self) -> Result<Vec<codec::RaftMember>, Error> {
+        Ok(codec::members_of(&codec::encode_membership(&self.membership()))?)
+    }
+
+    /// Begins the timeline on this running replica, which must be held. To Raft, that is a snapshot from a leader that
+    /// it never hears from again. It purges the log only after the state machine has installed that.
+    pub(crate) async fn begin_timeline(&self, timeline: NewTimeline) -> Result<(), Error> {
+        assert!(self.lineage.has_left_group(), "INVARIANT(timeline): a replica forks only outside its group");
+        let start = timeline.start();
+        let meta = SnapshotMeta {
+            last_log_id: Some(codec::log_id(start.term.get(), start.index)),
+            last_membership: codec::decode_membership(&timeline.membership()?).map_err(Error::fatal)?,
+        };
+        let snapshot = Snapshot { meta, snapshot: SnapshotHandle::Fork(Box::new(timeline), self.log.clone()) };
+        // No member has the ID 0.
+        let vote = Vote::new_committed(start.term.get(), MemberId::new(0));
+        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(Error::fatal)?;
+        if response.vote == vote { Ok(()) } else { Err(Error::LeaderChanged) }
+    }
+}

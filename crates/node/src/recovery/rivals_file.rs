@@ -1,0 +1,86 @@
+//! The `RIVALS` file, which exists while a replica stays out for another timeline.
+//!
+//! Without it, a restart while the other side is down would put that replica back into service.
+
+use crate::Error;
+use crate::data_dir::text_file::{read_message, remove_file, write_message};
+use crate::env::blocking;
+use parking_lot::Mutex;
+use quorate_proto::fleet_v1::{Activity, HeldReplica, Rivals};
+use quorate_wal::Disk;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const FILE: &str = "RIVALS";
+const FORMAT: &str = "quorate-rivals-1";
+
+pub(super) struct RivalsFile {
+    dir: PathBuf,
+    disk: Arc<dyn Disk>,
+    latest: Mutex<Arc<Rivals>>,
+    /// The holds that the file has.
+    stored: Mutex<Vec<HeldReplica>>,
+}
+
+impl RivalsFile {
+    pub fn open(dir: &Path, disk: Arc<dyn Disk>) -> Result<Self, Error> {
+        let rivals: Rivals = read_message(disk.as_ref(), &dir.join(FILE), FORMAT)?.unwrap_or_default();
+        Ok(Self {
+            dir: dir.to_owned(),
+            disk,
+            stored: Mutex::new(rivals.held.clone()),
+            latest: Mutex::new(Arc::new(rivals)),
+        })
+    }
+
+    pub fn get(&self) -> Arc<Rivals> {
+        self.latest.lock().clone()
+    }
+
+    /// The activity that a replica keeps reporting, if it stays out on the timeline of `fork_id`.
+    pub fn activity(&self, replica: u32, fork_id: u64) -> Option<Activity> {
+        self.get().held.iter().find(|held| held.id == replica && held.fork_id == fork_id).map(HeldReplica::activity)
+    }
+
+    /// Writes the file only if the holds have changed, because a rival that serves changes all the time.
+    pub fn set(&self, rivals: Rivals) -> Result<(), Error> {
+        let rivals = Arc::new(rivals);
+        *self.latest.lock() = rivals.clone();
+        if *self.stored.lock() == rivals.held {
+            return Ok(());
+        }
+        let path = self.dir.join(FILE);
+        if rivals.held.is_empty() {
+            blocking(|| remove_file(self.disk.as_ref(), &self.dir, &path))?;
+        } else {
+            blocking(|| write_message(self.disk.as_ref(), &self.dir, &path, FORMAT, &*rivals))?;
+        }
+        self.stored.lock().clone_from(&rivals.held);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_wal::OsDisk;
+
+    #[test]
+    fn format_1_is_stable_and_checksummed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
+        let open = || RivalsFile::open(dir.path(), Arc::new(OsDisk));
+        let held = HeldReplica { id: 5, fork_id: 7, activity: Activity::Writing.into() };
+        open().unwrap().set(Rivals { held: vec![held], members: Vec::new() }).unwrap();
+        let mut bytes = std::fs::read(&path).unwrap();
+        assert_eq!(&bytes[..bytes.len() - 4], b"quorate-rivals-1\n\x0a\x0d\x08\x05\x11\x07\0\0\0\0\0\0\0\x18\x03");
+        let file = open().unwrap();
+        assert_eq!([7, 8].map(|fork_id| file.activity(5, fork_id)), [Some(Activity::Writing), None]);
+
+        bytes[20] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        assert!(open().is_err());
+        file.set(Rivals::default()).unwrap();
+        assert!(!path.exists());
+    }
+}

@@ -1,0 +1,101 @@
+//! Sends and serves the requests of `recovery_peer.proto`.
+
+use super::Recovery;
+use crate::Error;
+use crate::common::error::Context;
+use crate::env::{Env, blocking};
+use crate::fleet::KeyspaceError;
+use crate::peer::{Identity, PeerError, Peers, fleet_call};
+use bytes::Bytes;
+use prost::Message;
+use quorate_core::GroupId;
+use quorate_proto::fleet_v1::recovery_request::Step;
+use quorate_proto::fleet_v1::{MemberAddress, RecoveryRequest, RecoveryResponse};
+use quorate_proto::peer::request::Kind as PeerRequest;
+use quorate_proto::peer::response::Kind as PeerResponse;
+use std::time::Duration;
+
+/// How long a member may take to accept a connection. Some are expected to be lost.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For a step that reads or writes a whole keyspace.
+pub(super) const BULK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+pub(super) fn encode(step: Step) -> PeerRequest {
+    PeerRequest::Recovery(RecoveryRequest { step: Some(step) }.encode_to_vec().into())
+}
+
+/// Calls a member of `cluster_id` without naming this one, which a member of another timeline may have removed.
+pub(super) async fn call_at(
+    env: &dyn Env,
+    cluster_id: u64,
+    urls: &[String],
+    request: PeerRequest,
+    timeout: Duration,
+) -> Result<PeerResponse, PeerError> {
+    let guest = Identity { cluster_id, ..Identity::default() };
+    Peers::connect_once(env, &guest, urls, CONNECT_TIMEOUT, timeout)
+        .await?
+        .call(GroupId::DEFAULT, request, timeout)
+        .await
+}
+
+impl Recovery {
+    /// Serves an encoded request from a peer.
+    pub async fn serve(&self, request: Bytes) -> Result<Bytes, Error> {
+        let request = RecoveryRequest::decode(request).context("cannot decode a recovery request")?;
+        let response = match self.execute(request.step.ok_or(Error::NotCapable)?).await {
+            Ok(response) => response,
+            Err(error) => RecoveryResponse { rejection: Some(error.into_rejection()?), ..Default::default() },
+        };
+        Ok(response.encode_to_vec().into())
+    }
+
+    async fn execute(&self, step: Step) -> Result<RecoveryResponse, KeyspaceError> {
+        let mut response = RecoveryResponse::default();
+        let executed = async {
+            match step {
+                Step::View(request) => response.view = Some(self.view(request.is_detailed)?),
+                Step::Pause(request) => {
+                    self.begin_pause(request).await?;
+                    response.view = Some(self.view(true)?);
+                }
+                Step::Resume(survivor) => self.end_pause(survivor).await,
+                Step::Fork(order) => Box::pin(self.fork(*order)).await?,
+                Step::Survivors(survivors) => _ = Box::pin(self.fleet.record_survivors(&survivors.choices)).await?,
+                Step::ListTrash(_) => response.trash = self.fleet.trash.entries(),
+                Step::RestoreTrash(request) => Box::pin(self.upload_entry(request)).await?,
+                Step::PurgeTrash(id) => blocking(|| self.fleet.trash.purge(&id))?,
+            }
+            Ok(())
+        };
+        match executed.await {
+            Ok(()) => Ok(response),
+            // An error code would lose the text, and the caller's own node has not failed.
+            Err(KeyspaceError::Node(Error::Fatal(text) | Error::Rebuild(text))) => {
+                Err(KeyspaceError::Placement(format!("member {}: {text}", self.fleet.config.name)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Has a member of `cluster_id` execute a step. That may be this one.
+    pub(super) async fn call(
+        &self,
+        cluster_id: u64,
+        member: &MemberAddress,
+        step: Step,
+        timeout: Duration,
+    ) -> Result<RecoveryResponse, KeyspaceError> {
+        if cluster_id == self.identity.cluster_id.get() && member.id == self.fleet.me() {
+            let outcome = tokio::time::timeout(timeout, Box::pin(self.execute(step))).await;
+            return outcome.unwrap_or(Err(Error::Timeout.into()));
+        }
+        let response = call_at(self.fleet.env().as_ref(), cluster_id, &member.peer_urls, encode(step), timeout).await;
+        if let Some(error) = response.as_ref().err().filter(|error| !matches!(error, PeerError::Failed(_))) {
+            return Err(KeyspaceError::Placement(format!("member {}: {error}; run the command again", member.name)));
+        }
+        let mut response: RecoveryResponse = fleet_call::decode_as(response)?;
+        response.rejection.take().map_or(Ok(response), |rejection| Err(KeyspaceError::from_rejection(rejection)))
+    }
+}

@@ -1,0 +1,160 @@
+//! Groups a keyspace's replicas into the sides of a split brain, and describes those to operators. Pure.
+
+use super::picture::{Kin, View};
+use crate::timeline::history::{self, fork_id, recency, timeline_id, unshared_forks};
+use crate::timeline::relation::{Relation, is_empty, terms};
+use quorate_proto::fleet_v1::{Fork, ForkCause, Standing};
+use quorate_proto::quorate_v1::TimelineSide;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// The positions of one timeline's replicas in their [`Kin`], starting with the best one to continue from.
+pub(super) type Side = Vec<usize>;
+
+impl Kin<'_> {
+    fn standing(&self, replica: usize) -> &Standing {
+        self.family.replicas[replica].standing
+    }
+
+    fn is_serving(&self, side: &Side) -> bool {
+        side.iter()
+            .map(|replica| self.holders[*replica])
+            .any(|(view, replica)| view.has_answered && replica.leader_id != 0)
+    }
+
+    /// The timelines among which an operator would have to choose. One that is about to follow another is left out.
+    pub fn sides(&self) -> Vec<Side> {
+        let mut replicas: Vec<usize> = (0..self.holders.len()).collect();
+        replicas.retain(|other| self.family.relation(0, *other) != Relation::Unrelated);
+        replicas.sort_by_key(|position| {
+            let (view, replica) = self.holders[*position];
+            let standing = self.standing(*position);
+            let leads = replica.leader_id == view.member.id;
+            let has_data = (!is_empty(standing), view.has_answered, !standing.is_catalog_only);
+            (Reverse((has_data, leads, recency(standing.last_log))), &view.member.name)
+        });
+        let mut sides: Vec<Side> = Vec::new();
+        for replica in replicas {
+            let fits =
+                |side: &&mut Side| side.iter().all(|other| self.family.relation(replica, *other) == Relation::Same);
+            match sides.iter_mut().find(fits) {
+                Some(side) => side.push(replica),
+                None => sides.push(vec![replica]),
+            }
+        }
+        sides.iter().filter(|side| !sides.iter().any(|later| self.is_superseded(side, later))).cloned().collect()
+    }
+
+    fn is_superseded(&self, side: &Side, later: &Side) -> bool {
+        let (view, replica) = self.holders[later[0]];
+        let is_abandoned = !view.has_answered || (replica.is_held && self.is_serving(side));
+        matches!(self.family.relation(side[0], later[0]), Relation::Successor | Relation::Winner)
+            && !self.family.are_sides_rivals(side[0], later[0])
+            && !is_abandoned
+    }
+
+    pub fn describe(&self, sides: &[Side], now_ms: u64) -> Vec<TimelineSide> {
+        sides.iter().map(|side| self.describe_side(side, sides, now_ms)).collect()
+    }
+
+    fn describe_side(&self, side: &Side, sides: &[Side], now_ms: u64) -> TimelineSide {
+        let (view, replica) = self.holders[side[0]];
+        let own = self.standing(side[0]);
+        let rivals = || sides.iter().filter(|other| *other != side).map(|other| other[0]);
+        let has_same_forks = |other: &&Standing| fork_id(history::of(other)) == fork_id(history::of(own));
+        let twins: Vec<_> = rivals().map(|other| self.standing(other)).filter(has_same_forks).collect();
+        let has_diverged = twins.iter().any(|twin| twin.cluster_id == own.cluster_id);
+        let recorded = Some(timeline_id(history::of(own))).filter(|id| *id != 0);
+        let id = first_term_of_its_own(own, &twins).filter(|_| has_diverged).or(recorded);
+
+        let mut facts = Vec::new();
+        if has_diverged {
+            facts.push("parted from the other when a member's disk was restored from an old copy".to_owned());
+        } else {
+            // A restore records its fork in the default keyspace.
+            let is_restored = rivals().any(|other| self.standing(other).cluster_id != own.cluster_id);
+            let origin = if is_restored { &view.standing } else { own };
+            facts.push(describe_origin(origin, now_ms));
+            let count = rivals().filter_map(|other| revisions_of_its_own(own, self.standing(other))).min();
+            facts.extend(count.map(|count| format!("revisions that only it has: {count}")));
+        }
+        if own.unapplied_write.is_some() && !self.is_serving(side) {
+            facts.push("its log has further writes that may have been acknowledged".into());
+        }
+        if replica.keyspace_id == 0 {
+            let others: Vec<_> = rivals().map(|other| self.holders[other].0).collect();
+            facts.extend(keyspaces_of_its_own(view, &others));
+        }
+        if !view.has_answered {
+            facts.push("it does not respond, and may have changed since".into());
+        }
+        let mut described = TimelineSide::default();
+        described.timeline = format!("{:x}", id.unwrap_or(own.cluster_id ^ u64::from(replica.keyspace_id)));
+        let names: BTreeSet<_> = side.iter().map(|replica| self.holders[*replica].0.member.name.clone()).collect();
+        described.members = names.into_iter().collect();
+        described.description = facts.join("; ");
+        described.revision = own.revision;
+        described.keys = replica.keys;
+        described.is_serving = self.is_serving(side);
+        described
+    }
+
+    /// `None` unless an operator has to choose between timelines.
+    pub fn split_brain(&self, now_ms: u64) -> Option<String> {
+        let sides = Some(self.sides()).filter(|sides| sides.len() > 1)?;
+        let sides = self.describe(&sides, now_ms).into_iter().map(|side| {
+            let TimelineSide { timeline, members, description, revision, keys, is_serving, .. } = side;
+            let state = if is_serving { "serves" } else { "is out of service" };
+            format!(
+                "timeline {timeline} on {} {state} at revision {revision} (keys: {keys}; {description})",
+                members.join(", ")
+            )
+        });
+        Some(format!(
+            "split brain: {}. All of them keep their data; choose one with `quorate recover --keep TIMELINE`",
+            sides.collect::<Vec<_>>().join(", and ")
+        ))
+    }
+}
+
+/// Sides that diverged without a fork are named after the nonce of the first leader that only they had.
+fn first_term_of_its_own(own: &Standing, twins: &[&Standing]) -> Option<u64> {
+    let is_shared = |nonce: &u64| twins.iter().any(|twin| terms(twin).any(|mark| mark.nonce == *nonce));
+    let nonces: Vec<u64> = terms(own).map(|mark| mark.nonce).collect();
+    nonces.get(nonces.iter().rposition(is_shared).map_or(0, |shared| shared + 1)).copied()
+}
+
+fn describe_origin(standing: &Standing, now_ms: u64) -> String {
+    let Some(fork) = history::of(standing).forks.last() else { return "the original".into() };
+    if history::is_forking(standing) {
+        return "begun by a recovery that was interrupted".into();
+    }
+    let age = match now_ms.saturating_sub(fork.time_millis) / 1000 {
+        seconds @ ..120 => format!("{seconds} seconds"),
+        seconds @ 120..7200 => format!("{} minutes", seconds / 60),
+        seconds => format!("{} hours", seconds / 3600),
+    };
+    match fork.cause() {
+        ForkCause::Recovered => format!("recovered from revision {}, {age} ago", fork.parent_revision),
+        ForkCause::Forced => format!("begun by --force-new-cluster from revision {}, {age} ago", fork.parent_revision),
+        ForkCause::Restored | ForkCause::Copied => "restored from a backup".into(),
+    }
+}
+
+/// The revisions since the two parted, without those that a bump skipped.
+fn revisions_of_its_own(own: &Standing, other: &Standing) -> Option<i64> {
+    let own_forks = unshared_forks(history::of(own), history::of(other));
+    let other_forks = unshared_forks(history::of(other), history::of(own));
+    let parted_at = own_forks.first().into_iter().chain(other_forks.first()).map(|fork| fork.parent_revision).min()?;
+    let skipped = |fork: &Fork| (fork.start_revision - fork.parent_revision).max(0);
+    Some((own.revision - parted_at - own_forks.iter().map(skipped).sum::<i64>()).max(0))
+}
+
+fn keyspaces_of_its_own(own: &View, others: &[&View]) -> Option<String> {
+    const NAMES_MAX: usize = 10;
+    let is_own = |name: &&str| others.iter().all(|other| other.has_answered && other.catalog.find(name).is_none());
+    let names: Vec<&str> = own.catalog.keyspaces().map(|record| record.name.as_str()).filter(is_own).collect();
+    let (shown, rest) = names.split_at(names.len().min(NAMES_MAX));
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    (!names.is_empty()).then(|| format!("keyspaces that only it has: {}{more}", shown.join(", ")))
+}

@@ -1,0 +1,60 @@
+//! Reports other databases at the cluster's addresses. Clients that use those addresses would reach both.
+
+use super::Recovery;
+use super::picture::{Picture, View};
+use crate::Error;
+use crate::cluster::membership::published_attributes;
+use crate::timeline::relation::{Relation, relation};
+use quorate_core::Revision;
+
+impl Recovery {
+    /// Returns why this member must not serve, if a stranger is one of its founders. The founders of a new cluster wait
+    /// for such a member too, but it may have been down then.
+    pub(super) fn report_strangers(&self, picture: &Picture, has_asked_outside: bool) -> Result<Option<String>, Error> {
+        let config = &self.fleet.config;
+        let store = &self.fleet.cluster().state.store;
+        let members = self.members()?;
+        let is_stranger = |view: &&View| relation(&picture.own().standing, &view.standing) == Relation::Unrelated;
+        let mut reports = Vec::new();
+        let mut obstacle = None;
+        for view in picture.views.iter().filter(is_stranger) {
+            let is_there = |url: &String| view.member.peer_urls.contains(url);
+            let member = members.iter().find(|member| member.peer_urls.iter().any(is_there));
+            let is_listed = config.initial_cluster.iter().any(|(name, url)| is_there(url) && *name == view.member.name);
+            if member.is_none() && !(is_listed && members.len() == 1) {
+                continue;
+            }
+            let report = format!(
+                "{} at {} belongs to another cluster, with other data; to make one cluster, add each new member to the \
+                 existing one with `quorate member add`, and start it with an empty data directory",
+                view.member.name,
+                view.member.peer_urls.join(",")
+            );
+            let founder =
+                self.identity.initial_members.keys().find(|id| member.is_some_and(|member| member.id == id.get()));
+            let never_joined = founder.is_some_and(|id| !published_attributes(store).contains_key(id));
+            if is_listed && never_joined && store.revision() == Revision::INITIAL && store.catalog().is_empty() {
+                obstacle = Some(report.clone());
+            }
+            reports.push(report);
+        }
+        if has_asked_outside || members.len() > 1 {
+            let earlier = std::mem::replace(&mut *self.fleet.strangers.lock(), reports.clone());
+            reports.iter().filter(|report| !earlier.contains(report)).for_each(|report| tracing::warn!("{report}"));
+        }
+        Ok(obstacle)
+    }
+
+    /// The list applies only at the first start, which surprises an operator who means to grow the cluster with it.
+    pub fn warn_if_member_list_is_ignored(&self) -> Result<(), Error> {
+        let config = &self.fleet.config;
+        let lists_others = config.initial_cluster.iter().any(|(name, _)| *name != config.name);
+        if lists_others && self.identity.initial_members.len() == 1 && self.members()?.len() <= 1 {
+            tracing::warn!(
+                "--initial-cluster names other members, but this member already has a cluster of its own and serves it \
+                 alone. Add each of them with `quorate member add`, and start it with --initial-cluster-state existing"
+            );
+        }
+        Ok(())
+    }
+}

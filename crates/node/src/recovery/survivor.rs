@@ -1,0 +1,129 @@
+//! A member's steps in the recovery of the default keyspace: leaving the old group, and beginning the new timeline.
+
+use super::Recovery;
+use crate::Error;
+use crate::cluster::catalog::{Catalog, CatalogEdit};
+use crate::env::Env;
+use crate::fleet::KeyspaceError;
+use crate::fleet::recovery::new_fork;
+use crate::raft::{self, CatalogUpdate, Hold, MemberNode, NewTimeline};
+use crate::timeline::history::recency;
+use crate::timeline::released;
+use bytes::Bytes;
+use quorate_core::MemberId;
+use quorate_proto::fleet_v1::{self as pb, Fork, ForkCause, ForkOrder, LogPosition, Standing};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// After this long, a replica whose recovery was interrupted returns to its group.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// This member's promise to one recovery.
+pub(super) struct Pause {
+    survivor: u64,
+    until: Instant,
+}
+
+impl Pause {
+    pub fn has_ended(&self) -> bool {
+        Instant::now() >= self.until
+    }
+}
+
+/// The highest term and the highest index among `standings`.
+pub(super) fn highest<'a>(standings: impl Iterator<Item = &'a Standing>) -> LogPosition {
+    standings.fold(LogPosition::default(), |highest, standing| {
+        let (term, index) = recency(standing.last_log);
+        LogPosition { term: highest.term.max(term).max(standing.term), index: highest.index.max(index) }
+    })
+}
+
+pub(super) fn fork_of_default(
+    env: &dyn Env,
+    cause: ForkCause,
+    highest: LogPosition,
+    me: MemberId,
+    nodes: &BTreeMap<MemberId, MemberNode>,
+) -> Fork {
+    new_fork(env, cause, released::fork_start(highest, nodes.range(..me).count()))
+}
+
+/// Replaces the survivor's catalog with a `newer` one, if any, and makes it safe to continue from there.
+pub(super) fn continue_catalog(newer: Option<Catalog>, next_id: u32, random: u64) -> CatalogUpdate {
+    Box::new(move |store| {
+        let newest = newer.map_or_else(|| Catalog::decode(store.catalog()), Ok)?;
+        let mut edit = CatalogEdit::new(&newest);
+        edit.skip_ids(next_id, random)?;
+        edit.set_leaving(Vec::new(), 0);
+        let mut rows: BTreeMap<u32, Bytes> = store.catalog().keys().map(|id| (*id, Bytes::new())).collect();
+        rows.extend(newest.rows().iter().map(|(id, row)| (*id, row.clone())));
+        rows.extend(edit.finish().into_iter().flat_map(|change| change.rows).map(|row| (row.id, row.value)));
+        Ok(rows.into_iter().collect())
+    })
+}
+
+impl Recovery {
+    fn conflict(&self, cause: &str) -> KeyspaceError {
+        KeyspaceError::Placement(format!("member {} {cause}; run the command again", self.fleet.config.name))
+    }
+
+    pub(super) async fn begin_pause(&self, request: pb::Pause) -> Result<(), KeyspaceError> {
+        let cluster = self.fleet.cluster();
+        let lineage = &cluster.raft.lineage;
+        let mut pause = self.pause.lock().await;
+        let is_for_another = |pause: &Pause| pause.survivor != request.survivor_id && !pause.has_ended();
+        if lineage.fork_id() != request.fork_id || (lineage.is_held() && pause.as_ref().is_some_and(is_for_another)) {
+            return Err(self.conflict("takes part in another recovery"));
+        }
+        if cluster.has_leader() && !request.ends_split_brain {
+            return Err(self.conflict("hears from a leader again"));
+        }
+        *pause = Some(Pause { survivor: request.survivor_id, until: Instant::now() + PAUSE_TIMEOUT });
+        lineage.set_hold(request.fork_id, Some(Hold::Paused));
+        self.fleet.is_contested.store(true, Ordering::Release);
+        cluster.peers().timeline_alert.notify_one();
+        Ok(())
+    }
+
+    /// The next comparison then decides what the replica does.
+    pub(super) async fn end_pause(&self, survivor: u64) {
+        self.pause.lock().await.take_if(|pause| pause.survivor == survivor);
+    }
+
+    /// Makes this member the only voter of a new timeline. All other members stay, as learners.
+    pub(super) async fn fork(&self, order: ForkOrder) -> Result<(), KeyspaceError> {
+        let raft = &self.fleet.cluster().raft;
+        let env = self.fleet.env().as_ref();
+        let mut pause = self.pause.lock().await;
+        if raft.lineage.fork_id() != order.parent || raft.lineage.hold() != Some(Hold::Paused) {
+            return Err(self.conflict("is no longer ready for this recovery"));
+        }
+        let own = raft.lineage.stored().brief_standing().map_err(Error::fatal)?;
+        let newer = order.newest.filter(|newest| recency(newest.applied) > recency(own.last_log));
+        let members =
+            newer.as_ref().map_or_else(|| raft.latest_members(), |newer| Ok(raft::members_of(&newer.membership)?))?;
+        let me = self.identity.member_id;
+        let mut nodes: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member.node)).collect();
+        let peer_urls = self.fleet.config.initial_advertise_peer_urls.clone();
+        nodes.entry(me).or_insert(MemberNode { peer_urls, ..MemberNode::default() });
+        for (id, node) in &mut nodes {
+            node.promote = *id != me && order.voter_ids.contains(&id.get());
+            node.catalog_only &= *id != me && !node.promote;
+        }
+        let fork = fork_of_default(env, ForkCause::Recovered, order.highest.unwrap_or_default(), me, &nodes);
+        let newer = newer.map(|newer| Catalog::from_rows(&newer.catalog)).transpose()?;
+        let timeline = NewTimeline {
+            fork: Fork { discards: order.discards, ..fork },
+            me,
+            nodes,
+            catalog: Some(continue_catalog(newer, order.next_id, env.random_u64())),
+            revision_bump: order.revision_bump,
+        };
+        raft.begin_timeline(timeline).await?;
+        *self.chosen_at.lock() = Some(Instant::now());
+        *pause = None;
+        Ok(())
+    }
+}

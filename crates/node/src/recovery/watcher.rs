@@ -1,0 +1,227 @@
+//! Compares this member's timelines with its peers', before it serves and from time to time afterwards, and puts each
+//! replica on the [`Course`] that follows.
+
+use super::Recovery;
+use super::picture::{Kin, Picture, View};
+use crate::Error;
+use crate::env::blocking;
+use crate::raft::{self, Hold};
+use crate::replica::Replica;
+use crate::timeline::course::Course;
+use crate::timeline::history::{self, fork_id};
+use quorate_core::GroupId;
+use quorate_proto::fleet_v1::{Activity, HeldReplica, History, Rivals, Stamp};
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+
+/// The interval between comparisons while all is well, in election timeouts. A message from another timeline starts
+/// one at once.
+const CALM_ELECTIONS: u32 = 5;
+
+/// Addresses outside the membership are dialled once in this many rounds. A member that runs there dials this one.
+const OUTSIDE_ROUNDS: u32 = 6;
+
+/// How much a comparison asks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    Members,
+    AllAddresses,
+    Detailed,
+}
+
+impl Recovery {
+    /// Runs until the recovery is dropped.
+    pub async fn watch(recovery: Weak<Self>) {
+        let Some(fleet) = recovery.upgrade().map(|recovery| recovery.fleet.clone()) else { return };
+        let alert = fleet.cluster().peers().timeline_alert.clone();
+        let election = fleet.config.election_timeout;
+        let mut is_contested = fleet.is_contested.load(Ordering::Acquire);
+        drop(fleet);
+        let mut last_error = None;
+        for round in (0..OUTSIDE_ROUNDS).cycle() {
+            let interval = if is_contested { election / 4 } else { election * CALM_ELECTIONS };
+            let depth = match tokio::time::timeout(interval, alert.notified()).await {
+                Ok(()) => Depth::Detailed,
+                Err(_elapsed) if round == 0 => Depth::AllAddresses,
+                Err(_elapsed) => Depth::Members,
+            };
+            let Some(recovery) = recovery.upgrade() else { return };
+            let error = recovery.compare_at(depth).await.err();
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                tracing::warn!(%error, "cannot settle this member's timeline yet");
+            }
+            last_error = error;
+            is_contested = recovery.fleet.is_contested.load(Ordering::Acquire);
+            let is_following = matches!(recovery.fleet.cluster().raft.lineage.hold(), Some(Hold::Following { .. }));
+            drop(recovery);
+            // A rival raises the alert with every message.
+            tokio::time::sleep(if is_following { election / 10 } else { election / 2 }).await;
+        }
+    }
+
+    /// Asks at every recorded address, and sets the holds.
+    pub async fn compare(&self) -> Result<(), Error> {
+        self.compare_at(Depth::AllAddresses).await
+    }
+
+    async fn compare_at(&self, depth: Depth) -> Result<(), Error> {
+        let fleet = &self.fleet;
+        let lineage = &fleet.cluster().raft.lineage;
+        let before = (lineage.fork_id(), lineage.hold());
+        let has_started_replicas = fleet.has_started_replicas.load(Ordering::Acquire);
+        let is_calm = depth != Depth::Detailed && !fleet.is_contested.load(Ordering::Acquire);
+        let brief = if is_calm { self.ask_briefly(depth == Depth::AllAddresses).await? } else { None };
+        let is_detailed = brief.is_none();
+        let others = match brief {
+            Some(views) => views,
+            None => self.ask_everyone().await?.views,
+        };
+        let mut pause = self.pause.lock().await;
+        // The answers are from before a step of a recovery.
+        if before != (lineage.fork_id(), lineage.hold()) {
+            return Ok(());
+        }
+        pause.take_if(|pause| pause.has_ended() || lineage.hold() != Some(Hold::Paused));
+        let picture = self.picture(others, is_detailed)?;
+        let obstacle = self.report_strangers(&picture, is_detailed || depth == Depth::AllAddresses)?;
+        if !is_detailed && !history::is_forking(&picture.own().standing) {
+            lineage.set_hold(before.0, obstacle.map(|reason| Hold::Out { reason }));
+            drop(pause);
+            return self.begin_history(&picture).await;
+        }
+        let default = blocking(|| picture.default_kin());
+        let course = default.family.course(0);
+        let successor = match course {
+            Course::Follow { replica, .. } => Some(&picture.views[replica]),
+            Course::Serve | Course::Prevail | Course::StayOut(_) => None,
+        };
+        if pause.is_some() && successor.is_none() {
+            return Ok(());
+        }
+        let mut round = Round { recovery: self, rivals: Rivals::default(), is_contested: false };
+        blocking(|| {
+            round.steer(&fleet.default, &default, course, obstacle);
+            round.steer_named(&picture, &default, successor);
+        });
+        round.finish(has_started_replicas)?;
+        drop(pause);
+        // The standing is final only if the replica had left its group before it was read.
+        let is_final = !matches!(before.1, None | Some(Hold::Unchecked)) && has_started_replicas;
+        match course {
+            Course::Follow { replica, needs_trash } if is_final => {
+                self.follow(picture.own(), &picture.views[replica], needs_trash).await
+            }
+            Course::Serve | Course::Prevail => self.adopt_keyspaces(&picture, &default).await,
+            Course::Follow { .. } | Course::StayOut(_) => Ok(()),
+        }
+    }
+
+    /// Gives a cluster from before timelines its root, once every member has said that it knows no other.
+    async fn begin_history(&self, picture: &Picture) -> Result<(), Error> {
+        let cluster = self.fleet.cluster();
+        let role = cluster.role();
+        let own = &picture.own().standing;
+        if !role.is_leader
+            || history::of(own).root != 0
+            || own.applied.is_none_or(|applied| applied.term != role.term.get())
+        {
+            return Ok(());
+        }
+        let mut known = History::default();
+        for member in self.members()? {
+            let is_member = |view: &&View| view.member.id == member.id && view.standing.cluster_id == own.cluster_id;
+            let is_current =
+                |view: &&View| view.standing.applied.is_some_and(|applied| applied.term == role.term.get());
+            let Some(view) = picture.views.iter().find(is_member).filter(is_current) else { return Ok(()) };
+            let History { root, forks, .. } = history::of(&view.standing).clone();
+            history::apply_stamp(
+                &mut known,
+                Stamp { nonce: 0, history: Some(History { root, forks, terms: Vec::new() }) },
+                Default::default(),
+            );
+        }
+        if known.root == 0 {
+            known.root = self.fleet.env().random_u64().max(1);
+        }
+        // The next round repeats a proposal that fails.
+        cluster.raft.propose(raft::stamp_body(&Stamp { nonce: 0, history: Some(known) }), role.term, drop).await;
+        Ok(())
+    }
+}
+
+/// The holds of one comparison.
+struct Round<'a> {
+    recovery: &'a Recovery,
+    rivals: Rivals,
+    is_contested: bool,
+}
+
+impl Round<'_> {
+    /// `replica` is the first of `kin`. It stays out for `obstacle` even if its course lets it serve.
+    fn steer(&mut self, replica: &Replica, kin: &Kin, course: Course, obstacle: Option<String>) {
+        let lineage = &replica.group.raft.lineage;
+        let fork_id = fork_id(history::of(kin.family.replicas[0].standing));
+        let is_split = matches!(course, Course::Prevail | Course::StayOut(_));
+        let split_brain = is_split.then(|| kin.split_brain(self.recovery.fleet.env().wall_clock_ms())).flatten();
+        match (lineage.set_split_brain(split_brain.clone()), &split_brain) {
+            (None, Some(description)) => tracing::error!(keyspace = replica.keyspace, "{description}"),
+            (Some(_), None) => tracing::info!(keyspace = replica.keyspace, "this member no longer sees a split brain"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        let unfinished = || "a recovery has not finished; run `quorate recover`".to_owned();
+        let (hold, activity) = match course {
+            Course::Serve | Course::Prevail => (obstacle.map(|reason| Hold::Out { reason }), None),
+            Course::StayOut(activity) => {
+                (Some(Hold::Out { reason: split_brain.unwrap_or_else(unfinished) }), Some(activity))
+            }
+            Course::Follow { .. } => {
+                let ongoing = lineage.hold().filter(|hold| matches!(hold, Hold::Following { .. }));
+                (ongoing.or(Some(Hold::Following { fork_id: None })), Some(Activity::Yielded))
+            }
+        };
+        lineage.set_hold(fork_id, hold);
+        self.is_contested |= activity.is_some() || kin.dissenters().next().is_some();
+        if let Some(activity) = activity {
+            self.rivals.held.push(HeldReplica { id: replica.id, fork_id, activity: activity.into() });
+            for view in kin.dissenters() {
+                if self.rivals.members.iter().all(|known| known.member.as_ref() != Some(&view.member)) {
+                    self.rivals.members.push(view.to_remembered());
+                }
+            }
+        }
+    }
+
+    /// A named keyspace's replica never changes its timeline in place. It stays held until the catalog replaces it.
+    fn steer_named(&mut self, picture: &Picture, default: &Kin, successor: Option<&View>) {
+        let own = picture.own();
+        for view in own.named.values().filter(|view| !own.has_given_up(view)) {
+            let Some(replica) = self.recovery.fleet.replica(GroupId::new(view.id)) else { continue };
+            let kin = picture.named_kin(default, 0, &view.keyspace, view.keyspace_id);
+            let is_given_up =
+                |later: &View| later.standing.cluster_id != own.standing.cluster_id || later.has_given_up(view);
+            let course = if successor.is_some_and(is_given_up) {
+                Course::StayOut(Activity::Yielded)
+            } else {
+                kin.family.course(0)
+            };
+            self.steer(&replica, &kin, course, None);
+        }
+    }
+
+    fn finish(mut self, has_started_replicas: bool) -> Result<(), Error> {
+        // The replicas that are still to start have not been judged.
+        if !has_started_replicas {
+            let earlier = self.recovery.rivals.get();
+            let is_pending = |held: &&HeldReplica| self.recovery.fleet.replica(GroupId::new(held.id)).is_none();
+            self.rivals.held.extend(earlier.held.iter().filter(is_pending));
+            for view in &earlier.members {
+                if self.rivals.members.iter().all(|known| known.member != view.member) {
+                    self.rivals.members.push(view.clone());
+                }
+            }
+        }
+        let is_contested = self.is_contested || !self.rivals.members.is_empty();
+        self.recovery.fleet.is_contested.store(is_contested, Ordering::Release);
+        self.recovery.rivals.set(self.rivals)
+    }
+}

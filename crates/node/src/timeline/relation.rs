@@ -1,0 +1,148 @@
+//! Tells how two replicas of a keyspace are related.
+//!
+//! INVARIANT(timeline): a replica takes entries only from its own timeline. It moves to another one only if that has
+//! every write that the replica may have acknowledged, or after it has put a copy of itself into the trash.
+
+use super::history::{self, fork_id, recency, unshared_forks};
+use super::released;
+use quorate_proto::fleet_v1::{Fork, ForkCause, LogPosition, Standing, TermMark};
+
+/// What another replica's timeline is to this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Relation {
+    /// Raft decides between them.
+    Same,
+    /// It continues this one, and has all of this replica's writes.
+    Successor,
+    /// An operator chose it over this one, which has writes of its own.
+    Winner,
+    /// This one is its successor or winner.
+    Superseded,
+    /// Neither may replace the other.
+    Rival,
+    /// It belongs to another database, as at a reused address.
+    Unrelated,
+}
+
+pub(crate) fn relation(own: &Standing, other: &Standing) -> Relation {
+    if !are_related(own, other) {
+        Relation::Unrelated
+    } else if are_on_one_timeline(own, other) {
+        Relation::Same
+    } else if continues(other, own) {
+        Relation::Successor
+    } else if has_discarded(other, own) {
+        Relation::Winner
+    } else if continues(own, other) || has_discarded(own, other) {
+        Relation::Superseded
+    } else {
+        Relation::Rival
+    }
+}
+
+/// Whether `own` can be deleted, because `other` has all of its writes.
+pub(crate) fn is_contained(own: &Standing, other: &Standing) -> bool {
+    match relation(own, other) {
+        Relation::Same => recency(other.applied) >= recency(own.applied),
+        Relation::Successor => true,
+        Relation::Winner | Relation::Superseded | Relation::Rival | Relation::Unrelated => is_empty(own),
+    }
+}
+
+/// Whether the replica has received nothing yet. Index 0 holds only the first membership.
+pub(crate) fn is_empty(standing: &Standing) -> bool {
+    standing.last_log.is_none_or(|last| last.index == 0)
+}
+
+/// Whether an operator gave up `loser`, as it is now, for the timeline of `winner`.
+pub(crate) fn has_discarded(winner: &Standing, loser: &Standing) -> bool {
+    let timeline = (loser.cluster_id, fork_id(history::of(loser)));
+    let mut discards = history::of(winner).forks.iter().flat_map(|fork| &fork.discards);
+    discards.any(|discard| (discard.cluster_id, discard.fork_id) == timeline && loser.writes <= discard.writes)
+}
+
+fn are_related(a: &Standing, b: &Standing) -> bool {
+    let [of_a, of_b] = [a, b].map(history::of);
+    if of_a.root == 0 || of_b.root == 0 {
+        return a.cluster_id == b.cluster_id;
+    }
+    let mut forks = unshared_forks(of_a, of_b).iter().chain(unshared_forks(of_b, of_a));
+    of_a.root == of_b.root && forks.all(|fork| fork.cause() != ForkCause::Copied)
+}
+
+fn are_on_one_timeline(a: &Standing, b: &Standing) -> bool {
+    if a.cluster_id != b.cluster_id {
+        return false;
+    }
+    if is_empty(a) || is_empty(b) {
+        return true;
+    }
+    let have_same_forks = fork_id(history::of(a)) == fork_id(history::of(b))
+        || released::has_followed(a, b)
+        || released::has_followed(b, a);
+    have_same_forks && !share_a_term_number(terms(a), b) && !contradict(&applied_positions(a), &applied_positions(b))
+}
+
+/// Whether `later` descends from the timeline of `own`, and took all of that replica's writes along.
+fn continues(later: &Standing, own: &Standing) -> bool {
+    let forks = &history::of(later).forks;
+    let Some(first) = forks.iter().position(|fork| fork.parent == fork_id(history::of(own))) else { return false };
+    let has_kept_keys = forks[first..].iter().all(|fork| fork.parent_end.is_some());
+    let has_no_keys = own.is_catalog_only || (own.revision <= 1 && own.unapplied_write.is_none());
+    later.cluster_id == own.cluster_id
+        && (own.is_catalog_only || own.writes <= forks[first].parent_writes)
+        && (has_no_keys || (has_kept_keys && precedes(own, &forks[first], later)))
+}
+
+/// Whether the last write of `own` is among the entries that `fork`, which `later` has, took from its parent.
+fn precedes(own: &Standing, fork: &Fork, later: &Standing) -> bool {
+    let end = fork.parent_end.unwrap_or_default();
+    // In a log that would have lost an election to the survivor's, the entries that the survivor lacks are uncommitted.
+    let unapplied = own.unapplied_write.filter(|_| recency(own.last_log) > recency(fork.parent_end));
+    if unapplied.is_some_and(|write| write.index > end.index) {
+        return false;
+    }
+    let last_write = unapplied.unwrap_or_else(|| end_of_applied_writes(own));
+    let mut needed = applied_positions(own);
+    needed.retain(|position| position.index <= last_write.index);
+    needed.push(last_write);
+    let mut taken = applied_positions(later);
+    taken.retain(|position| position.index <= end.index);
+    taken.push(end);
+    let last_term = own.unapplied_write.map_or(last_write.term, |write| write.term);
+    let needed_terms = terms(own).filter(|mark| mark.position.unwrap_or_default().term <= last_term);
+    last_write.term <= end.term && !share_a_term_number(needed_terms, later) && !contradict(&needed, &taken)
+}
+
+/// The last applied entry, apart from later terms in which nothing was written.
+fn end_of_applied_writes(standing: &Standing) -> LogPosition {
+    let first_idle = history::of(standing).terms.iter().find(|mark| mark.writes >= standing.writes);
+    first_idle.map_or(standing.applied.unwrap_or_default(), entry_before)
+}
+
+fn entry_before(mark: &TermMark) -> LogPosition {
+    LogPosition { term: mark.previous_term, index: mark.position.unwrap_or_default().index.saturating_sub(1) }
+}
+
+/// All the terms that the replica remembers, oldest first.
+pub(crate) fn terms(standing: &Standing) -> impl Iterator<Item = &TermMark> {
+    history::of(standing).terms.iter().chain(&standing.unapplied_terms)
+}
+
+/// Entries that the replica is known to have applied.
+fn applied_positions(standing: &Standing) -> Vec<LogPosition> {
+    let marks = history::of(standing).terms.iter();
+    marks.flat_map(|mark| [entry_before(mark), mark.position.unwrap_or_default()]).chain(standing.applied).collect()
+}
+
+/// Whether two leaders had the same term. That takes a member whose disk went back and forgot its vote.
+fn share_a_term_number<'a>(mut marks: impl Iterator<Item = &'a TermMark>, other: &Standing) -> bool {
+    let term = |mark: &TermMark| mark.position.unwrap_or_default().term;
+    marks.any(|mark| terms(other).any(|theirs| term(theirs) == term(mark) && theirs.nonce != mark.nonce))
+}
+
+/// Whether no log can have the entries of both lists, because its terms never decrease.
+fn contradict(a: &[LogPosition], b: &[LogPosition]) -> bool {
+    let overwrites = |new: &LogPosition, old: &LogPosition| new.index <= old.index && new.term > old.term;
+    a.iter().any(|a| b.iter().any(|b| overwrites(a, b) || overwrites(b, a)))
+}

@@ -1,0 +1,33 @@
+//! The rules for members and data from before timelines. No other code decides by rank or by the distance of indexes.
+//!
+//! Those versions tell a recovered group from the lost one only by a jump in its log. They reject messages from far
+//! behind, and take a snapshot from far ahead. A new timeline therefore still starts with that jump.
+
+use super::history::{self, timeline_id};
+use quorate_proto::fleet_v1::{LogPosition, Standing};
+
+/// More entries than a replica of a working group ever lags behind.
+const INDEX_STEP: u64 = 1 << 40;
+
+/// More elections than the lost group can have held unseen.
+const TERM_STEP: u64 = 1 << 20;
+
+/// The entry after which a new timeline starts, if no known replica is beyond `highest`.
+///
+/// `rank` is the survivor's position among the members. It keeps an earlier version from mixing two survivors' logs.
+pub(crate) fn fork_start(highest: LogPosition, rank: usize) -> LogPosition {
+    let steps = rank as u64 + 1;
+    LogPosition { term: highest.term + steps * TERM_STEP, index: highest.index + steps * INDEX_STEP }
+}
+
+/// Whether a sender whose log reaches `index` belongs to a group that was recovered without it.
+pub(crate) fn is_fenced(applied_index: u64, index: u64) -> bool {
+    applied_index.saturating_sub(index) > INDEX_STEP / 2
+}
+
+/// Whether `own` took the latest fork of `other` while it ran an earlier version, which then dropped the history.
+pub(super) fn has_followed(own: &Standing, other: &Standing) -> bool {
+    let start = history::of(other).forks.last().and_then(|fork| fork.start);
+    let applied = own.applied.unwrap_or_default();
+    timeline_id(history::of(own)) == 0 && start.is_some_and(|start| applied.index >= start.index)
+}

@@ -1,0 +1,255 @@
+//! The trash: copies of replicas that were taken out of service, but may have the only copy of an acknowledged write.
+//!
+//! Entry `ID` is an engine in `trash/ID/` that has applied the replica's whole log. It has a copy of `IDENTITY`, so its
+//! key outlives the member's. `trash/ID.entry` describes a complete entry, and `trash/ID.partial` marks one that is
+//! being written or purged. Nothing but an operator's purge deletes a complete entry.
+
+use crate::common::error::Context;
+use crate::common::settings::Settings;
+use crate::data_dir::encryption::Ciphers;
+use crate::data_dir::identity::{DataIdentity, missing_identity, store_identity, stored_identity};
+use crate::data_dir::storage::open_store;
+use crate::data_dir::text_file::{read_message, remove_file, write_message, write_text};
+use crate::env::Env;
+use crate::raft::{self, Stored};
+use crate::timeline::history::{self, recency, timeline_id};
+use crate::{Config, Error};
+use parking_lot::Mutex;
+use quorate_proto::quorate_v1::TrashEntry;
+use quorate_storage::Store;
+use quorate_wal::GroupLog;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+const DIR: &str = "trash";
+const FORMAT: &str = "quorate-trash-1";
+const ENTRY: &str = "entry";
+const PARTIAL: &str = "partial";
+
+/// The size of each cache. An entry is read or written once, in order.
+const CACHE_BYTES: usize = 8 << 20;
+
+/// One member's trash. All methods but [`Trash::entries`] block on the disk.
+pub(crate) struct Trash {
+    config: Arc<Settings>,
+    env: Arc<dyn Env>,
+    identity: DataIdentity,
+    ciphers: Option<Ciphers>,
+    dir: PathBuf,
+    entries: Mutex<BTreeMap<String, TrashEntry>>,
+    /// Held while files change.
+    changing: Mutex<()>,
+}
+
+impl Trash {
+    /// Lists the entries, removes partial ones, and encrypts all with the member's current key.
+    pub fn open(
+        config: &Arc<Settings>,
+        env: &Arc<dyn Env>,
+        identity: &DataIdentity,
+        ciphers: Option<&Ciphers>,
+    ) -> Result<Arc<Self>, Error> {
+        let trash = Self {
+            config: config.clone(),
+            env: env.clone(),
+            identity: identity.clone(),
+            ciphers: ciphers.cloned(),
+            dir: config.data_dir.join(DIR),
+            entries: Mutex::default(),
+            changing: Mutex::default(),
+        };
+        let names = match env.disk().list(&trash.dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            names => names.context(trash.dir.display())?,
+        };
+        for (id, extension) in names.iter().filter_map(|name| name.split_once('.')) {
+            if extension == PARTIAL && trash.env.disk().open_read(&trash.path(id, PARTIAL)).is_ok() {
+                trash.remove_partial(id)?;
+            } else if extension == ENTRY {
+                trash.load(id);
+            }
+        }
+        Ok(Arc::new(trash))
+    }
+
+    /// A damaged entry must not keep the member from starting. It stays listed, so that an operator sees it.
+    fn load(&self, id: &str) {
+        let read = read_message::<TrashEntry>(self.env.disk().as_ref(), &self.path(id, ENTRY), FORMAT);
+        let mut entry = read.clone().ok().flatten().unwrap_or_default();
+        id.clone_into(&mut entry.id);
+        entry.member_name.clone_from(&self.config.name);
+        if let Err(error) = read {
+            entry.reason = error.to_string();
+        }
+        self.entries.lock().insert(entry.id.clone(), entry.clone());
+        if let Err(error) = self.apply_current_key(entry) {
+            tracing::error!(entry = id, %error, "cannot encrypt an entry of the trash with the current key");
+        }
+    }
+
+    fn apply_current_key(&self, mut entry: TrashEntry) -> Result<(), Error> {
+        if self.ciphers.is_none() {
+            return Ok(());
+        }
+        let (config, identity, ciphers) = self.unlock(&entry.id)?;
+        if let Some(Ciphers { data_key, .. }) = ciphers {
+            if identity.data_key.is_some_and(|stored| stored.key_id() != data_key.key_id()) {
+                store_identity(&config, self.env.as_ref(), &DataIdentity { data_key: Some(data_key), ..identity })?;
+            }
+            return Ok(());
+        }
+        let plaintext = entry.id.clone();
+        entry.id = entry_id(plaintext.as_bytes());
+        self.write(entry, &*self.read(&plaintext)?, None)?;
+        self.purge(&plaintext)
+    }
+
+    fn path(&self, id: &str, extension: &str) -> PathBuf {
+        self.dir.join(id).with_extension(extension)
+    }
+
+    fn engine_config(&self, id: &str) -> Config {
+        let data_dir = self.dir.join(id);
+        Config {
+            data_dir,
+            engine_cache_bytes: CACHE_BYTES,
+            record_cache_bytes: CACHE_BYTES,
+            ..Config::clone(&self.config)
+        }
+    }
+
+    pub fn entries(&self) -> Vec<TrashEntry> {
+        self.entries.lock().values().cloned().collect()
+    }
+
+    pub fn count(&self) -> usize {
+        self.entries.lock().len()
+    }
+
+    pub fn has(&self, id: &str) -> bool {
+        self.entries.lock().contains_key(id)
+    }
+
+    /// Keeps a copy of a replica that takes no more entries. Does nothing if it has that copy already.
+    ///
+    /// INVARIANT(trash): a replica is deleted or overwritten only after this call, unless a surviving timeline is known
+    /// to contain its writes or its keyspace was deleted.
+    pub fn keep(&self, keyspace: &str, replica: Stored, reason: &str) -> Result<(), Error> {
+        let standing = replica.brief_standing().map_err(Error::fatal)?;
+        // The memory engine keeps nothing beyond the life of its store.
+        if standing.is_catalog_only || self.config.engine.path(&self.dir).is_none() {
+            return Ok(());
+        }
+        let history = history::of(&standing);
+        let (term, index) = recency(standing.last_log);
+        let nonce = history.terms.last().map_or(0, |mark| mark.nonce);
+        let origin = [self.identity.data_dir_id, replica.log.id().into(), timeline_id(history), nonce, term, index];
+        let mut entry = TrashEntry::default();
+        entry.id = entry_id(origin.map(u64::to_be_bytes).as_flattened());
+        entry.keyspace = keyspace.to_owned();
+        entry.member_name.clone_from(&self.config.name);
+        entry.timeline = format!("{:x}", timeline_id(history));
+        entry.reason = reason.to_owned();
+        entry.time_millis = self.env.wall_clock_ms();
+        self.write(entry, replica.store, Some(replica.log))
+    }
+
+    fn write(&self, mut entry: TrashEntry, source: &Store, log: Option<&GroupLog>) -> Result<(), Error> {
+        let _changing = self.changing.lock();
+        let id = entry.id.clone();
+        if self.has(&id) {
+            return Ok(());
+        }
+        let needed_bytes = source.engine_usage()?.file_bytes;
+        if source.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < needed_bytes) {
+            return Err(Error::Fatal(format!("the trash needs {needed_bytes} bytes of free disk space for a copy")));
+        }
+        let disk = self.env.disk();
+        let partial = self.path(&id, PARTIAL);
+        disk.create_dir_all(&self.dir)
+            .and_then(|()| disk.sync_dir(&self.config.data_dir))
+            .context(self.dir.display())?;
+        write_text(disk.as_ref(), &self.dir, &partial, "")?;
+        if let Err(error) = self.copy(&mut entry, source, log) {
+            return self.remove_partial(&id).and(Err(error));
+        }
+        write_message(disk.as_ref(), &self.dir, &partial, FORMAT, &entry)?;
+        self.rename(&id, PARTIAL, ENTRY)?;
+        tracing::warn!(
+            keyspace = entry.keyspace,
+            entry = id,
+            revision = entry.revision,
+            reason = entry.reason,
+            "put a replica into the trash; see `quorate trash list`"
+        );
+        self.entries.lock().insert(id, entry);
+        Ok(())
+    }
+
+    fn copy(&self, entry: &mut TrashEntry, source: &Store, log: Option<&GroupLog>) -> Result<(), Error> {
+        let config = self.engine_config(&entry.id);
+        let dir = &config.data_dir;
+        self.env.remove_engine_dir(dir).and_then(|()| self.env.disk().create_dir_all(dir)).context(dir.display())?;
+        let copy = open_store(&config, self.env.as_ref(), self.ciphers.as_ref())?;
+        copy.set_compression(true)?;
+        let applied = raft::copy_store(source, &copy)?;
+        if let Some(log) = log.filter(|log| raft::log_continues(log, raft::last_of(applied))) {
+            raft::apply_whole_log(log, &copy)?;
+        }
+        entry.revision = copy.revision().get();
+        entry.keys = copy.metrics().keys;
+        entry.disk_bytes = copy.engine_usage()?.file_bytes;
+        // This also syncs the directory entry of the engine.
+        store_identity(&config, self.env.as_ref(), &self.identity)
+    }
+
+    fn unlock(&self, id: &str) -> Result<(Config, DataIdentity, Option<Ciphers>), Error> {
+        let config = self.engine_config(id);
+        let dir = &config.data_dir;
+        let identity = stored_identity(dir, self.env.as_ref())?.ok_or_else(|| missing_identity(dir))?;
+        let ciphers = Ciphers::unlock(dir, &identity, self.config.options.encryption.as_ref())?;
+        Ok((Config { engine: identity.engine, ..config }, identity, ciphers))
+    }
+
+    /// Opens the engine of an entry that the trash [has](Self::has).
+    pub fn read(&self, id: &str) -> Result<Arc<Store>, Error> {
+        let (config, _, ciphers) = self.unlock(id)?;
+        let store = open_store(&config, self.env.as_ref(), ciphers.as_ref())?;
+        match raft::last_of(store.applied()) {
+            Some(_) => Ok(store),
+            None => Err(Error::Fatal(format!("{}: the engine's files are missing", config.data_dir.display()))),
+        }
+    }
+
+    /// Deletes an entry, if it exists.
+    pub fn purge(&self, id: &str) -> Result<(), Error> {
+        let _changing = self.changing.lock();
+        if !self.has(id) {
+            return Ok(());
+        }
+        self.rename(id, ENTRY, PARTIAL)?;
+        self.entries.lock().remove(id);
+        tracing::warn!(entry = id, "purged an entry of the trash");
+        self.remove_partial(id)
+    }
+
+    fn rename(&self, id: &str, from: &str, to: &str) -> Result<(), Error> {
+        let disk = self.env.disk();
+        let from = self.path(id, from);
+        Ok(disk.rename(&from, &self.path(id, to)).and_then(|()| disk.sync_dir(&self.dir)).context(from.display())?)
+    }
+
+    fn remove_partial(&self, id: &str) -> Result<(), Error> {
+        let dir = self.dir.join(id);
+        self.env.remove_engine_dir(&dir).context(dir.display())?;
+        remove_file(self.env.disk().as_ref(), &self.dir, &self.path(id, PARTIAL))
+    }
+}
+
+/// Derived from the content's origin, so that a copy which is repeated after a crash gets the same ID.
+fn entry_id(origin: &[u8]) -> String {
+    Sha256::digest(origin)[..6].iter().map(|byte| format!("{byte:02x}")).collect()
+}
