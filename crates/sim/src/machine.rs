@@ -612,6 +612,12 @@ impl Env for SimEnv {
         self.remove_files(dir)
     }
 
+    fn move_engine_dir(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.rename(&from.join("engine.redb"), &to.join("engine.redb"))?;
+        self.disk.sync_dir(to)?;
+        self.disk.sync_dir(from)
+    }
+
     fn connect(&self, url: String) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
         let handles = self.handles.clone();
         let peer_clock = move |machine: usize| handles[machine].clock();

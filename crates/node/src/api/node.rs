@@ -114,7 +114,7 @@ impl Node {
     }
 
     /// Waits until this member knows a leader, has applied everything committed before it started, and has published
-    /// its name and client URLs.
+    /// its name and client URLs. A member that stays out of a split brain is not ready until that ends.
     ///
     /// # Errors
     /// The reason the node stopped, if it stops first.
@@ -131,6 +131,9 @@ impl Node {
                     Err(_elapsed) if self.has_leader() => tracing::info!("catching up with the leader"),
                     Err(_elapsed) => tracing::info!("waiting for a leader"),
                 }
+            }
+            while self.running().group.raft.lineage.is_held() {
+                tokio::time::sleep(self.config().heartbeat_interval).await;
             }
             let mut applied = state.watch_applied();
             let me = self.running().identity.member_id;

@@ -7,7 +7,9 @@ use crate::raft::{RaftMember, members_of};
 use crate::timeline::course::{Family, Seen};
 use crate::timeline::relation::{Relation, relation};
 use bytes::Bytes;
-use quorate_proto::fleet_v1::{KeyspaceRecord, MemberAddress, MemberReport, MemberView, ReplicaView, Standing};
+use quorate_proto::fleet_v1::{
+    Activity, KeyspaceRecord, MemberAddress, MemberReport, MemberView, ReplicaView, Standing,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -142,7 +144,14 @@ impl Picture {
                 continue;
             }
             let would_lose_keyspace = view.keyspaces_unknown_to(successor).any(|record| !successor.can_adopt(record));
-            if would_lose_keyspace || kin.family.side(later, own).any(|other| has_more_than(view, &self.views[other])) {
+            let is_in_use =
+                |replica: &&ReplicaView| replica.activity() == Activity::Writing && !view.has_given_up(replica);
+            let would_stop_writes =
+                view.named.values().filter(is_in_use).any(|replica| successor.has_given_up(replica));
+            if would_lose_keyspace
+                || would_stop_writes
+                || kin.family.side(later, own).any(|other| has_more_than(view, &self.views[other]))
+            {
                 kin.family.make_rivals(own, later);
             }
         }

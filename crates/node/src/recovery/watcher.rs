@@ -84,8 +84,9 @@ impl Recovery {
         pause.take_if(|pause| pause.has_ended() || lineage.hold() != Some(Hold::Paused));
         let picture = self.picture(others, is_detailed)?;
         let obstacle = self.report_strangers(&picture, is_detailed || depth == Depth::AllAddresses)?;
+        let obstacle = obstacle.map(|reason| Hold::Out { reason });
         if !is_detailed && !history::is_forking(&picture.own().standing) {
-            lineage.set_hold(before.0, obstacle.map(|reason| Hold::Out { reason }));
+            lineage.set_hold(before.0, obstacle);
             drop(pause);
             return self.begin_history(&picture).await;
         }
@@ -98,6 +99,9 @@ impl Recovery {
         if pause.is_some() && successor.is_none() {
             return Ok(());
         }
+        // Whether two timelines are rivals also depends on their named keyspaces.
+        let is_undecided = !has_started_replicas && default.dissenters().next().is_some();
+        let obstacle = obstacle.or(before.1.clone().filter(|hold| is_undecided && *hold == Hold::Unchecked));
         let mut round = Round { recovery: self, rivals: Rivals::default(), is_contested: false };
         blocking(|| {
             round.steer(&fleet.default, &default, course, obstacle);
@@ -157,8 +161,8 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// `replica` is the first of `kin`. It stays out for `obstacle` even if its course lets it serve.
-    fn steer(&mut self, replica: &Replica, kin: &Kin, course: Course, obstacle: Option<String>) {
+    /// `replica` is the first of `kin`. It gets the hold `obstacle` if its course lets it serve.
+    fn steer(&mut self, replica: &Replica, kin: &Kin, course: Course, obstacle: Option<Hold>) {
         let lineage = &replica.group.raft.lineage;
         let fork_id = fork_id(history::of(kin.family.replicas[0].standing));
         let is_split = matches!(course, Course::Prevail | Course::StayOut(_));
@@ -170,7 +174,7 @@ impl Round<'_> {
         }
         let unfinished = || "a recovery has not finished; run `quorate recover`".to_owned();
         let (hold, activity) = match course {
-            Course::Serve | Course::Prevail => (obstacle.map(|reason| Hold::Out { reason }), None),
+            Course::Serve | Course::Prevail => (obstacle, None),
             Course::StayOut(activity) => {
                 (Some(Hold::Out { reason: split_brain.unwrap_or_else(unfinished) }), Some(activity))
             }

@@ -31,8 +31,12 @@ impl Cluster {
         cluster
     }
 
-    /// Machines that are still off.
+    /// Machines that are still off. With `RUST_LOG`, their logs are part of the test's output.
     pub fn new(size: usize, base: Config, seed: u64) -> Self {
+        if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
+            // Fails only if an earlier cluster of this process has done it.
+            let _ = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_test_writer().try_init();
+        }
         quorate_node::env::seed_thread(Some(seed));
         let link = Link { blocked: false, delay_ms: (LINK_DELAY_MS, LINK_DELAY_MS), loss: 0 };
         let network = Network::new(size, &link, Random::new(seed));

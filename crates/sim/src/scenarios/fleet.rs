@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use futures::FutureExt;
 use quorate_core::{ClusterId, KeyRange, Put, RangeRequest};
 use quorate_node::{Autopilot, InitialClusterState, Node};
+use quorate_wal::Disk;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -104,13 +105,22 @@ impl Fleet {
         for (index, node) in self.nodes() {
             assert_eq!(*self.cluster_id.get_or_insert(node.cluster_id()), node.cluster_id(), "a second cluster formed");
             if node.should_rejoin() {
-                let machine = &mut self.cluster.machines[index];
-                machine.wipe();
-                machine.config_mut().initial_cluster_state = InitialClusterState::Existing;
-                self.cluster.boot(index);
+                self.rejoin(index);
             }
         }
         assert!(self.cluster.failures().iter().all(Option::is_none), "{:?}", self.cluster.failures());
+    }
+
+    /// Restarts a member with nothing but its trash.
+    pub fn rejoin(&mut self, index: usize) {
+        let machine = &mut self.cluster.machines[index];
+        machine.kill();
+        let trash = machine.data_dir().join("trash");
+        for file in machine.disk.files().iter().filter(|file| !file.starts_with(&trash)) {
+            machine.disk.remove(file).and_then(|()| machine.disk.sync_dir(file.parent().unwrap())).unwrap();
+        }
+        machine.config_mut().initial_cluster_state = InitialClusterState::Existing;
+        self.cluster.boot(index);
     }
 
     pub fn leader(&self) -> Option<(usize, Node)> {

@@ -1,5 +1,6 @@
 //! Incidents that an operator meets sooner or later. None may cost a keyspace its data.
 
+use super::recovery::{assert_in_trash, keep_side_of, out_of_service};
 use super::scripted::{assert_value, holders, put, start, wait_for_leader_of};
 use super::{replica_files, settings};
 use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet, address};
@@ -13,7 +14,7 @@ use std::time::Duration;
 const BUMP: i64 = 1_000_000_000;
 
 /// Machines 0 to 2 vote. Keyspace `t` has one replica on each of the others, and the value `kept`.
-fn with_tenant(zones: &str) -> Fleet {
+pub(super) fn with_tenant(zones: &str) -> Fleet {
     let mut fleet = start(zones, 3, |_| {});
     fleet.boot(&Vec::from_iter(3..zones.len()));
     fleet.wait_formed(3);
@@ -24,7 +25,7 @@ fn with_tenant(zones: &str) -> Fleet {
 }
 
 /// Three machines that all hold `default` and `t`.
-fn three_members() -> Fleet {
+pub(super) fn three_members() -> Fleet {
     let mut fleet = start("abc", 3, |_| {});
     fleet.create_keyspace("t", settings(3, ""));
     fleet.wait_healthy();
@@ -35,15 +36,15 @@ fn member_id(fleet: &Fleet, machine: usize) -> MemberId {
     fleet.cluster.handles[machine].node().unwrap().member_id()
 }
 
-fn kill(fleet: &mut Fleet, machines: &[usize]) {
+pub(super) fn kill(fleet: &mut Fleet, machines: &[usize]) {
     machines.iter().for_each(|machine| fleet.cluster.machines[*machine].kill());
 }
 
-fn status(fleet: &mut Fleet, via: usize, keyspace: &'static str) -> KeyspaceStatus {
+pub(super) fn status(fleet: &mut Fleet, via: usize, keyspace: &'static str) -> KeyspaceStatus {
     fleet.cluster.call(via, move |node| async move { node.keyspace_status(keyspace).await }).unwrap()
 }
 
-fn force_new_cluster(fleet: &mut Fleet, machine: usize) {
+pub(super) fn force_new_cluster(fleet: &mut Fleet, machine: usize) {
     kill(fleet, &[machine]);
     let config = fleet.cluster.machines[machine].config_mut();
     config.force_new_cluster = true;
@@ -80,7 +81,7 @@ fn a_forced_cluster_keeps_the_keyspaces_that_it_has_never_heard_of() {
 }
 
 #[test]
-fn old_voters_that_return_with_a_leader_of_their_own_are_fenced() {
+fn two_sides_that_both_took_writes_stop_until_one_is_kept() {
     let mut fleet = three_members();
     put(&mut fleet, "t", "kept");
     kill(&mut fleet, &[1, 2]);
@@ -93,12 +94,16 @@ fn old_voters_that_return_with_a_leader_of_their_own_are_fenced() {
     put(&mut fleet, DEFAULT_KEYSPACE, "old cluster");
 
     fleet.partition(&[]);
+    fleet.eventually(|fleet| (out_of_service(fleet) == [0, 1, 2]).then_some(()).ok_or("a side serves".into()));
+    assert_value(&mut fleet, "t", "kept");
+    keep_side_of(&mut fleet, 1, "m0");
     fleet
         .eventually(|fleet| (1..3).all(|it| fleet.cluster.revision(it) > BUMP).then_some(()).ok_or("old state".into()));
     fleet.wait_voters(&[0, 1, 2]);
     fleet.wait_healthy();
     assert_value(&mut fleet, DEFAULT_KEYSPACE, "new cluster");
     assert_value(&mut fleet, "t", "kept");
+    assert_in_trash(&mut fleet, DEFAULT_KEYSPACE, "old cluster");
 }
 
 #[test]
@@ -317,6 +322,13 @@ fn a_rollback_that_no_peer_saw_leaves_the_last_good_replica_alone() {
     for keyspace in [DEFAULT_KEYSPACE, "t"] {
         let status = status(&mut fleet, 1, keyspace);
         assert_eq!(status.state, "degraded", "{status:?}");
+        assert!(status.split_brain.contains("on m0 is out of service"), "{status:?}");
+    }
+    keep_side_of(&mut fleet, 1, "m0");
+    fleet.wait_voters(&[0, 1, 2]);
+    fleet.wait_healthy();
+    for keyspace in [DEFAULT_KEYSPACE, "t"] {
+        assert_value(&mut fleet, keyspace, "acknowledged");
     }
 }
 

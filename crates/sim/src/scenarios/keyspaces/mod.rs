@@ -1,13 +1,15 @@
 //! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, [`incidents`],
-//! [`forwarding`], [`quiescence`] and replicas with a [`backlog`].
+//! [`recovery`], a [`careless`] operator, [`forwarding`], [`quiescence`] and replicas with a [`backlog`].
 
 mod backlog;
+mod careless;
 mod catalog_only;
 mod convergence;
 mod failures;
 mod forwarding;
 mod incidents;
 mod quiescence;
+mod recovery;
 mod scripted;
 
 use super::fleet::Fleet;
