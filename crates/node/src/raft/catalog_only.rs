@@ -38,7 +38,14 @@ pub(crate) fn is_on_user_data(command: &Command) -> bool {
 
 /// The member's flag in a stored membership, or `None` if that does not list it.
 pub(crate) fn is_catalog_only(membership: &[u8], member: MemberId) -> io::Result<Option<bool>> {
-    Ok(codec::decode_membership(membership)?.membership().get_node(&member).map(|node| node.catalog_only))
+    let stored = codec::decode_membership(membership)?;
+    let flag = stored.membership().get_node(&member).map(|node| node.catalog_only);
+    // Only in debug builds, because the bytes may come from a peer.
+    debug_assert!(
+        flag != Some(true) || stored.membership().voter_ids().all(|voter| voter != member),
+        "INVARIANT(catalog-only): a voter has the keys"
+    );
+    Ok(flag)
 }
 
 /// Removes the user data from a snapshot if its membership says so for `member`. Returns that flag.

@@ -84,6 +84,11 @@ impl EarlyCommit {
         }
     }
 
+    /// The latest entry that this replica has announced.
+    pub fn announced(&self) -> LogId {
+        self.state.lock().announced
+    }
+
     /// Raises the leader's read index to the last entry that a follower may have committed.
     pub fn raise_read_index(&self, read: LogId) -> LogId {
         let announced = self.state.lock().announced;
@@ -165,6 +170,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
             state.announced = entry;
             (entry, metrics.membership_config.clone())
         };
+        // A later leader may have truncated the log since the metrics were taken.
+        assert!(
+            entry.index <= self.durable_index() || self.replica_term().is_none_or(|own| own.term > entry.term.get()),
+            "INVARIANT(early-commit): the leader announces only durable entries"
+        );
         let announcement = pb::LeaderDurable { leader_id: self.id.get(), log_id: Some(entry.into()) };
         for (follower, replica) in quorum_partners(membership.membership(), self.id) {
             let replication = Replication { term: entry.term, replica };

@@ -49,6 +49,11 @@ impl Evidence {
     fn is_sufficient(&self) -> bool {
         is_majority(self.membership.membership().get_joint_config(), |id| self.members.contains(&id))
     }
+
+    fn blocks_elections(&self) -> bool {
+        let mut configs = self.membership.membership().get_joint_config().iter();
+        configs.all(|voters| voters.difference(&self.members).count() <= voters.len() / 2)
+    }
 }
 
 impl<H: ApplyHooks> RaftGroup<H> {
@@ -75,6 +80,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let mut evidence = Evidence { term: id.term, membership: self.membership(), members: [self.id].into() };
         reader.into_iter().for_each(|reader| self.add_evidence(&mut evidence, reader));
         if evidence.is_sufficient() {
+            assert!(evidence.blocks_elections(), "INVARIANT(read-majority): the other voters cannot elect a leader");
             return Ok(id);
         }
         // Boxed, so that the future of a follower's read, which usually ends above, stays small.
@@ -121,6 +127,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
                 None => responses.extend(others.drain(..).filter_map(ask)),
             }
         }
+        assert!(evidence.blocks_elections(), "INVARIANT(read-majority): the other voters cannot elect a leader");
         *self.last_majority.lock() = evidence.members;
         true
     }
@@ -137,8 +144,13 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// The latest of the commit index, this leader's first entry, and the last entry that it has announced.
     pub(super) async fn read_log_id(&self, option: LinearizerOption) -> Result<LogId, ProposeError> {
+        let announced = self.early_commit.announced();
         match self.raft.get_read_log_id(option).await {
-            Ok((read, _applied)) => Ok(self.early_commit.raise_read_index(LogId::from(*read.log_id()))),
+            Ok((read, _applied)) => {
+                let id = self.early_commit.raise_read_index(LogId::from(*read.log_id()));
+                assert!(id >= announced, "INVARIANT(early-commit): the read index covers every announced entry");
+                Ok(id)
+            }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ProposeError::NotLeader),
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ProposeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
