@@ -91,6 +91,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-client",
         ],
     ),
+    ("quorate-model", &[]),
     ("quorate-testkit", &[]),
     ("xtask", &[]),
     // These two drive server processes over the network, so they must not use server internals.

@@ -20,6 +20,7 @@ mod fuzz;
 mod integration;
 mod layers;
 mod macos;
+mod model;
 mod mutation_table;
 mod mutations;
 mod package;
@@ -66,6 +67,7 @@ usage: cargo xtask <command>
   sim [--rare] [ARGS...]
                         run the deterministic simulation; --rare enables failpoints;
                         ARGS go to `quorate-sim` (--help lists them)
+  model [FILTER]        check the models of timelines and of early commit with larger bounds than `test`
   chaos [--dev] [ARGS...]
                         inject seeded faults into real server processes;
                         ARGS go to `quorate-chaos` (--help lists them)
@@ -109,6 +111,7 @@ fn dispatch(args: &[String]) -> Result<()> {
         "audit" => audit::run(),
         "bench" => bench::run(rest),
         "sim" => sim::run(rest),
+        "model" => model::run(rest),
         "chaos" => chaos::run(rest),
         "fuzz" => fuzz::run(rest),
         "upgrade" => compat::upgrade(rest),
