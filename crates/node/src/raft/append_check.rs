@@ -5,9 +5,10 @@
 use super::codec::last_of;
 use super::lineage::{Lineage, Refusal};
 use super::types::LogId;
+use crate::timeline::relation::lacks_applied;
 use prost::Message;
 use quorate_core::Term;
-use quorate_proto::fleet_v1::Standing;
+use quorate_proto::fleet_v1::{LogPosition, Standing};
 use quorate_proto::peer as pb;
 use std::io;
 use std::sync::Arc;
@@ -43,9 +44,7 @@ impl AppendCheck {
         }
         // Standings show only what a leader has applied, and it may need this replica to commit the entry that differs.
         // An earlier leader may have entries that were never committed.
-        let applied = last_of(self.lineage.stored().store.applied()).filter(|_| vote.term >= own_term);
-        if applied.is_some_and(|applied| log_ids(append).any(|id| id.index <= applied.index && id.term > applied.term))
-        {
+        if vote.term >= own_term && self.leader_lacks_applied(append, vote.term)? {
             if !std::mem::replace(&mut self.has_logged_lost_entries, true) {
                 tracing::error!("{}", Refusal::LostEntries);
             }
@@ -53,6 +52,18 @@ impl AppendCheck {
             return Err(Refusal::LostEntries);
         }
         Ok(())
+    }
+
+    fn leader_lacks_applied(&self, append: &pb::Append, term: u64) -> io::Result<bool> {
+        let stored = self.lineage.stored();
+        let Some(applied) = last_of(stored.store.applied()) else { return Ok(false) };
+        // Spares the usual append the reading of the history.
+        if log_ids(append).all(|id| id.term == applied.term || (id.term > applied.term && id.index > applied.index)) {
+            return Ok(false);
+        }
+        let own = stored.brief_standing()?;
+        let entries: Vec<_> = log_ids(append).map(LogPosition::from).collect();
+        Ok(term >= own.term && lacks_applied(&entries, &own))
     }
 }
 

@@ -49,6 +49,11 @@ pub(crate) fn is_contained(own: &Standing, other: &Standing) -> bool {
     }
 }
 
+/// Whether a log with these `entries` must lack an entry that `own` has applied.
+pub(crate) fn lacks_applied(entries: &[LogPosition], own: &Standing) -> bool {
+    contradict(entries, &applied_positions(own))
+}
+
 /// Whether the replica has received nothing yet. Index 0 holds only the first membership.
 pub(crate) fn is_empty(standing: &Standing) -> bool {
     standing.last_log.is_none_or(|last| last.index == 0)

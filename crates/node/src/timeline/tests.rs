@@ -1,0 +1,209 @@
+//! Examples of each rule. `crates/model` checks how the rules work together.
+
+use super::course::{Course, Family, Seen};
+use super::history;
+use super::relation::Relation::{Rival, Same, Successor, Superseded, Unrelated, Winner};
+use super::relation::{is_contained, lacks_applied, relation};
+use super::released::fork_start;
+use quorate_proto::fleet_v1::Activity::{Serving, Waiting, Writing, Yielded};
+use quorate_proto::fleet_v1::{Discard, Fork, ForkCause, History, LogPosition, Standing, TermMark};
+
+/// Builds a standing from the events in a replica's life.
+struct Replica(Standing);
+
+fn empty() -> Replica {
+    Replica(Standing { cluster_id: 1, revision: 1, writes: 1, ..Standing::default() })
+}
+
+fn original() -> Replica {
+    empty().elect(1, 11).write()
+}
+
+impl Replica {
+    fn with(mut self, change: impl FnOnce(&mut Standing)) -> Self {
+        change(&mut self.0);
+        self
+    }
+
+    fn last(&self) -> LogPosition {
+        self.0.last_log.unwrap_or_default()
+    }
+
+    fn applied_to(self, position: LogPosition) -> Self {
+        Self(Standing { applied: Some(position), last_log: Some(position), ..self.0 })
+    }
+
+    fn elect(mut self, term: u64, nonce: u64) -> Self {
+        let position = LogPosition { term, index: self.last().index + 1 };
+        let mark = TermMark { position: Some(position), previous_term: self.last().term, writes: self.0.writes, nonce };
+        let own = self.0.history.get_or_insert_default();
+        history::apply_stamp(own, history::stamp(own, position.index, nonce), mark);
+        self.applied_to(position)
+    }
+
+    fn log_write(self) -> Self {
+        let position = Some(LogPosition { index: self.last().index + 1, ..self.last() });
+        Self(Standing { last_log: position, unapplied_write: position, ..self.0 })
+    }
+
+    fn write(self) -> Self {
+        let position = LogPosition { index: self.last().index + 1, ..self.last() };
+        Self(Standing { revision: self.0.revision + 1, writes: self.0.writes + 1, ..self.0 }).applied_to(position)
+    }
+
+    fn fork_with(mut self, id: u64, change: impl FnOnce(&mut Fork)) -> Self {
+        let start = fork_start(self.last(), 0);
+        let mut fork = Fork {
+            id,
+            parent_end: self.0.last_log,
+            parent_writes: self.0.writes,
+            start: Some(start),
+            ..Fork::default()
+        };
+        change(&mut fork);
+        history::push_fork(self.0.history.get_or_insert_default(), fork);
+        self.applied_to(start)
+    }
+
+    fn fork(self, id: u64) -> Self {
+        self.fork_with(id, |_| {})
+    }
+
+    fn restore(self, cause: ForkCause) -> Self {
+        let restored = self.fork_with(2, |fork| {
+            fork.parent_end = None;
+            fork.set_cause(cause);
+        });
+        restored.with(|standing| standing.cluster_id = 2)
+    }
+
+    fn without_history(self) -> Self {
+        self.with(|standing| standing.history = None)
+    }
+}
+
+fn recovered() -> Replica {
+    original().fork(7)
+}
+
+/// An operator has chosen it over `original().write()`.
+fn kept() -> Replica {
+    let discard = Discard { cluster_id: 1, fork_id: 0, writes: original().write().0.writes };
+    recovered().fork_with(8, |fork| fork.discards.push(discard))
+}
+
+#[test]
+fn relations_follow_from_the_histories() {
+    let catalog_only = original().write().with(|standing| standing.is_catalog_only = true);
+    for (case, own, other, expected) in [
+        ("a lagging follower", original(), original().elect(2, 12).write(), Same),
+        ("a deposed leader", original().log_write(), original().elect(2, 12), Same),
+        ("a new member", empty(), recovered(), Same),
+        ("an earlier version", original().without_history(), original(), Same),
+        ("one that took the fork", recovered().without_history(), recovered(), Same),
+        ("a recovery", original(), recovered().write(), Successor),
+        ("two in a row", original(), recovered().fork(8), Successor),
+        ("an election past the fork", original().elect(2, 12), recovered(), Successor),
+        ("a logged write that it took", original().log_write(), original().write().fork(7), Successor),
+        ("a write that lost an election", original().log_write(), original().elect(2, 12).fork(7), Successor),
+        ("a catalog-only member", catalog_only, recovered(), Successor),
+        ("a write past the fork", original().write(), recovered(), Rival),
+        ("a logged write past the fork", original().log_write(), recovered(), Rival),
+        ("as many writes, but others", original().write(), original().elect(2, 12).write().fork(7), Rival),
+        ("a survivor without keys", original(), original().fork_with(7, |fork| fork.parent_end = None), Rival),
+        ("two survivors", recovered(), original().fork(8), Rival),
+        ("a forgotten fork", original(), (1..=17).fold(original(), Replica::fork), Rival),
+        ("a reused term", original().elect(2, 12), original().elect(2, 13), Rival),
+        ("an overwritten entry", original().write(), original().elect(2, 12), Rival),
+        ("a restore in place", original(), original().restore(ForkCause::Restored), Rival),
+        ("the operator's choice", original().write(), kept(), Winner),
+        ("a write after that choice", original().write().write(), kept(), Rival),
+        ("a drill", original(), original().restore(ForkCause::Copied), Unrelated),
+        ("a reused address", original(), empty().elect(1, 21), Unrelated),
+    ] {
+        assert_eq!(relation(&own.0, &other.0), expected, "{case}");
+        let inverse = if matches!(expected, Successor | Winner) { Superseded } else { expected };
+        assert_eq!(relation(&other.0, &own.0), inverse, "{case}, seen from the other side");
+    }
+}
+
+#[test]
+fn a_replica_is_contained_only_in_one_with_all_its_writes() {
+    for (case, own, heir, expected) in [
+        ("a replica that is ahead", original(), original().write(), true),
+        ("one that lags", original().write(), original(), false),
+        ("a successor", original(), recovered(), true),
+        ("a rival", original().write(), recovered(), false),
+        ("a winner", original().write(), kept(), false),
+        ("the parent", recovered(), original(), false),
+    ] {
+        assert_eq!(is_contained(&own.0, &heir.0), expected, "{case}");
+    }
+}
+
+#[test]
+fn one_entry_can_show_that_a_leader_lacks_an_applied_one() {
+    // Term 1 has the indexes 1 and 2, and term 2 has 3 and 4.
+    let own = original().elect(2, 12).write().0;
+    for (case, term, index, expected) in [
+        ("an earlier entry", 1, 2, false),
+        ("the last applied one", 2, 4, false),
+        ("a new leader's first", 3, 5, false),
+        ("a later term in its place", 3, 4, true),
+        ("an earlier term in its place", 1, 4, true),
+        ("an earlier term that lasted longer", 1, 3, true),
+    ] {
+        assert_eq!(lacks_applied(&[LogPosition { term, index }], &own), expected, "{case}");
+    }
+}
+
+#[test]
+fn only_the_more_active_rival_serves() {
+    let [old, new] = [original().write().0, recovered().0];
+    for (activities, expected) in [
+        ([Writing, Serving], [Course::Prevail, Course::StayOut(Yielded)]),
+        ([Waiting, Serving], [Course::StayOut(Yielded), Course::Prevail]),
+        ([Waiting, Yielded], [Course::Prevail, Course::StayOut(Yielded)]),
+        ([Writing, Writing], [Course::StayOut(Writing); 2]),
+        ([Waiting, Waiting], [Course::StayOut(Waiting); 2]),
+    ] {
+        let seen = [&old, &new].into_iter().zip(activities);
+        let family =
+            Family::new(seen.map(|(standing, activity)| Seen { standing, activity, is_held: false }).collect());
+        assert_eq!([0, 1].map(|own| family.course(own)), expected, "{activities:?}");
+    }
+}
+
+#[test]
+fn a_replica_follows_only_a_timeline_that_serves() {
+    let follow = |needs_trash| Course::Follow { replica: 1, needs_trash };
+    let unfinished = || recovered().applied_to(original().last());
+    for (case, replicas, expected) in [
+        ("a successor", vec![(original(), Waiting), (recovered(), Serving)], follow(false)),
+        ("a winner", vec![(original().write(), Writing), (kept(), Serving)], follow(true)),
+        ("the parent", vec![(recovered(), Waiting), (original(), Serving)], Course::Serve),
+        ("a held successor", vec![(original(), Serving), (recovered(), Yielded)], Course::Prevail),
+        ("an unfinished fork", vec![(original(), Serving), (unfinished(), Waiting)], Course::Prevail),
+        ("its own unfinished fork", vec![(unfinished(), Waiting)], Course::StayOut(Yielded)),
+        (
+            "its leader's rival",
+            vec![(original(), Serving), (recovered(), Serving), (original().write(), Writing)],
+            Course::Prevail,
+        ),
+    ] {
+        let seen = replicas.iter().map(|(replica, activity)| Seen {
+            standing: &replica.0,
+            activity: *activity,
+            is_held: *activity == Yielded,
+        });
+        assert_eq!(Family::new(seen.collect()).course(0), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_history_replaces_the_one_in_a_stored_membership() {
+    let [first, second] = [recovered(), kept()].map(|replica| replica.0.history.unwrap());
+    let stored = history::attach(&history::attach(&[], first).unwrap(), second.clone()).unwrap();
+    assert_eq!(history::read(&stored).unwrap(), second);
+    assert!(history::attach(&stored, History::default()).unwrap().is_empty());
+}
