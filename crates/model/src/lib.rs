@@ -6,3 +6,10 @@
 mod check;
 #[cfg(test)]
 mod shortcuts;
+/// The product's own source, so that the model cannot drift from it.
+#[cfg(test)]
+#[path = "../../node/src/timeline/mod.rs"]
+#[allow(dead_code)]
+mod timeline;
+#[cfg(test)]
+mod timelines;

@@ -7,7 +7,7 @@
 //! The product also waits for the leader's first entry and its membership to commit before it announces anything. The
 //! model announces without that wait, which only adds behaviours.
 
-use crate::check::{assert_fails, assert_holds, is_deep};
+use crate::check::{Checkable, assert_fails, assert_holds, is_deep};
 use stateright::{Model, Property};
 
 const MEMBERS: usize = 4;
@@ -291,6 +291,8 @@ impl Shortcuts {
         }
     }
 }
+
+impl Checkable for Shortcuts {}
 
 impl Model for Shortcuts {
     type State = State;

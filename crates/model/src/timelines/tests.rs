@@ -1,0 +1,113 @@
+//! The bounds within which the model is checked.
+
+use super::cluster::{ALL, Budget, Cluster};
+use super::operator::Incident::{self, Drill, Force, ForkHalfway, Keep, Recover, Restore, SwapDisk};
+use super::promises::{LOGS_MATCH, NOTHING_DESTROYED, NOTHING_REPLACED, ONE_SIDE_SERVES};
+use super::raft::Rules;
+use super::{Step, Timelines};
+use crate::check::{assert_fails, assert_holds, is_deep};
+use stateright::Model;
+
+const RECOVERIES: &[Incident] = &[Force, ForkHalfway, Recover, Keep];
+const ANYTHING: &[Incident] = &[Force, ForkHalfway, Recover, Keep, SwapDisk, Restore, Drill];
+
+/// The numbers of writes, elections, failures and copies. Every machine starts with a copy of its disk.
+type Bounds = [u8; 4];
+
+fn model(incidents: &[&'static [Incident]], [writes, elections, failures, copies]: Bounds) -> Timelines {
+    let budget = Budget { writes, elections, failures, copies, incidents: incidents.len() as u8 };
+    Timelines { rules: Rules::Timelines, budget, incidents: incidents.to_vec(), wants_examples: false }
+}
+
+fn exhaust(incidents: &[&'static [Incident]], quick: Bounds, deep: Bounds) {
+    assert_holds(model(incidents, if is_deep() { deep } else { quick }));
+}
+
+#[test]
+fn crashes_and_partitions() {
+    exhaust(&[], [1, 2, 1, 0], [2, 2, 1, 0]);
+}
+
+#[test]
+fn one_recovery() {
+    exhaust(&[RECOVERIES], [1, 1, 0, 0], [1, 1, 1, 0]);
+}
+
+#[test]
+fn writes_on_both_sides() {
+    exhaust(&[&[Force]], [2, 0, 1, 0], [2, 1, 0, 0]);
+}
+
+#[test]
+fn a_second_recovery() {
+    exhaust(&[&[Force], &[Force, Keep]], [1, 0, 0, 0], [2, 0, 0, 0]);
+}
+
+#[test]
+fn a_rollback() {
+    exhaust(&[&[SwapDisk]], [1, 2, 0, 0], [1, 2, 0, 1]);
+}
+
+#[test]
+fn a_restore_and_the_return_of_the_old_disk() {
+    exhaust(&[&[Restore, Drill], &[SwapDisk, Keep]], [1, 0, 0, 0], [2, 0, 0, 0]);
+}
+
+#[test]
+fn long_sequences_of_mistakes() {
+    let sequences: [&[&[Incident]]; 5] = [
+        &[RECOVERIES],
+        &[RECOVERIES; 3],
+        &[&[SwapDisk], &[SwapDisk], RECOVERIES],
+        &[&[Force], &[Keep], &[SwapDisk]],
+        &[ANYTHING; 5],
+    ];
+    for incidents in sequences {
+        model(incidents, [4, 4, 2, 2]).assert_holds_on_walks(if is_deep() { 30_000 } else { 1_000 });
+    }
+}
+
+#[test]
+fn new_writes_on_an_older_copy_of_a_loser_go_to_the_trash() {
+    let model = model(&[&[Force], &[Keep], &[SwapDisk]], [2, 1, 0, 1]);
+    let alone = 0b100;
+    let steps = [
+        (2, Step::Operate { incident: Force, reached: alone }),
+        (2, Step::CopyDisk),
+        (2, Step::Watch { reached: alone }),
+        (2, Step::Write),
+        (0, Step::Operate { incident: Keep, reached: ALL }),
+        (2, Step::Operate { incident: SwapDisk, reached: alone }),
+        (2, Step::Watch { reached: alone }),
+        (2, Step::Campaign { voter: 2 }),
+        (2, Step::Write),
+        (2, Step::Watch { reached: ALL }),
+        (0, Step::Replicate { to: 2 }),
+    ];
+    let end = steps.into_iter().try_fold(Cluster::new(model.budget), |cluster, step| model.next_state(&cluster, step));
+    let facts = end.unwrap().facts;
+    assert_ne!(facts.replaced & facts.trashed, 0);
+    assert_eq!(facts.destroyed, 0);
+}
+
+#[test]
+fn every_decision_is_reached() {
+    assert_holds(Timelines { wants_examples: true, ..model(&[&[Force], &[Force, Keep, Drill]], [2, 0, 0, 0]) });
+}
+
+#[test]
+fn the_released_rules_break_every_promise() {
+    for (broken, property) in [
+        (model(&[&[Force]], [1, 0, 0, 0]), NOTHING_DESTROYED),
+        (model(&[&[Restore]], [2, 0, 0, 0]), ONE_SIDE_SERVES),
+        (model(&[&[Force]], [1, 0, 0, 0]), NOTHING_REPLACED),
+        (model(&[&[SwapDisk]], [0, 2, 0, 0]), LOGS_MATCH),
+    ] {
+        assert_fails(Timelines { rules: Rules::Released, ..broken }, property, "with the released rules");
+    }
+}
+
+#[test]
+fn the_released_rules_suffice_without_an_operator() {
+    assert_holds(Timelines { rules: Rules::Released, ..model(&[], [1, 1, 1, 0]) });
+}
