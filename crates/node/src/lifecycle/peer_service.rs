@@ -17,7 +17,7 @@ use crate::integrity::rebuild::{Outgoing, PullServer, RebuildPermit};
 use crate::keyspace::Group;
 use crate::peer::error::ProtocolError;
 use crate::peer::{Compression, PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
-use crate::raft::ProposeError;
+use crate::raft::{Hold, ProposeError};
 use crate::recovery::Recovery;
 use crate::replica::Replica;
 use crate::snapshot::member_json;
@@ -84,8 +84,10 @@ impl Service {
             );
             return Some((pb::Refusal::Cluster, text));
         }
+        // The timeline that this member is leaving may have removed the members of the one that it follows.
+        let is_followed = self.group.raft.lineage.hold() == Some(Hold::Following { fork_id: Some(hello.timeline) });
         // Check this before the target id, because a removed member may be dialing members that have also left.
-        if store.is_member_removed(member) {
+        if store.is_member_removed(member) && !is_followed {
             return Some((pb::Refusal::Removed, removed_message(member)));
         }
         if hello.to_member_id != 0 && hello.to_member_id != self.identity.member_id.get() {

@@ -5,6 +5,7 @@ use crate::cluster::catalog::Catalog;
 use crate::fleet::recovery::disqualification;
 use crate::raft::{RaftMember, members_of};
 use crate::timeline::course::{Family, Seen};
+use crate::timeline::history;
 use crate::timeline::relation::{Relation, relation};
 use bytes::Bytes;
 use quorate_proto::fleet_v1::{
@@ -150,6 +151,7 @@ impl Picture {
                 view.named.values().filter(is_in_use).any(|replica| successor.has_given_up(replica));
             if would_lose_keyspace
                 || would_stop_writes
+                || is_abandoned(successor, view)
                 || kin.family.side(later, own).any(|other| has_more_than(view, &self.views[other]))
             {
                 kin.family.make_rivals(own, later);
@@ -182,6 +184,18 @@ impl Picture {
         }
         kin
     }
+}
+
+/// Whether `later` is a forced timeline that nobody has used, and that would expel `own` from a cluster that serves.
+fn is_abandoned(later: &View, own: &View) -> bool {
+    let is_unused =
+        history::of(&later.standing).forks.last().is_some_and(|fork| fork.start_revision == later.standing.revision);
+    let has_come_back = match later.default.activity() {
+        Activity::Yielded => true,
+        Activity::Waiting => own.default.activity() >= Activity::Serving,
+        Activity::Serving | Activity::Writing => false,
+    };
+    is_unused && has_come_back && !later.has_member(own.member.id)
 }
 
 /// Whether a named keyspace on `own` has writes that its replica on `other` will never have.

@@ -108,8 +108,12 @@ impl Recovery {
         let mut nodes: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member.node)).collect();
         let peer_urls = self.fleet.config.initial_advertise_peer_urls.clone();
         nodes.entry(me).or_insert(MemberNode { peer_urls, ..MemberNode::default() });
+        // The sides of a split brain may have had different voters.
+        let voters_max = self.fleet.config.options.autopilot.as_ref().map_or(usize::MAX, |it| it.cluster_size);
+        let mut voters = 1;
         for (id, node) in &mut nodes {
-            node.promote = *id != me && order.voter_ids.contains(&id.get());
+            node.promote = *id != me && order.voter_ids.contains(&id.get()) && voters < voters_max;
+            voters += usize::from(node.promote);
             node.catalog_only &= *id != me && !node.promote;
         }
         let fork = fork_of_default(env, ForkCause::Recovered, order.highest.unwrap_or_default(), me, &nodes);

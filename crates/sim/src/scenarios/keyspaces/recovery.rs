@@ -300,3 +300,23 @@ fn a_forced_member_does_not_hide_its_rollback_from_its_named_keyspaces() {
     let problems = status(&mut fleet, 0, "t").problems;
     assert!(problems.iter().any(|problem| problem.contains("restored from an old copy")), "{problems:?}");
 }
+
+#[test]
+fn an_unused_forced_member_does_not_expel_an_idle_cluster_and_rejoins_it() {
+    let mut fleet = start("abc", 3, |_| {});
+    put_via(&mut fleet, 0, "kept");
+    fleet.run_for(Duration::from_secs(1));
+    kill(&mut fleet, &[1, 2]);
+    force_new_cluster(&mut fleet, 0);
+    fleet.wait_leader();
+    // It has now marked the others as removed.
+    fleet.run_for(SETTLE);
+    kill(&mut fleet, &[0]);
+    restart(&mut fleet, &[1, 2]);
+    restart(&mut fleet, &[0]);
+    assert_eq!(out_of_service(&fleet), [0]);
+    keep_side_of(&mut fleet, 1, "m1");
+    assert_eq!(out_of_service(&fleet), [0; 0]);
+    fleet.wait_voters(&[0, 1, 2]);
+    assert_value(&mut fleet, DEFAULT_KEYSPACE, "kept");
+}
