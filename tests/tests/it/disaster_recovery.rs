@@ -1,5 +1,5 @@
-//! Follows `docs/operations/DISASTER-RECOVERY.md` on a cluster with TLS, authentication, autopilot, keyspaces, encryption and
-//! backup.
+//! Follows `DISASTER-RECOVERY.md` and `RECOVERY-TOOLS.md` of `docs/operations` on a cluster with TLS, authentication,
+//! autopilot, keyspaces, encryption and backup.
 
 use quorate_testkit::Signal;
 use quorate_tests::manual::recipe;
@@ -125,6 +125,40 @@ mod slow {
             "quorate --keyspace team-a --user root:secret put after recovery\nquorate put after recovery",
         );
         cluster.eventually(1, "quorate backup verify file://$PWD/archive");
+    }
+
+    #[test]
+    fn the_old_members_return_after_a_recovery_and_after_a_restore() {
+        let Some(mut cluster) = Production::start(21, &[1, 2, 3], &[]) else { return };
+        cluster.create("team-a", "a,b,c", &[1, 2, 3]);
+        [2, 3].into_iter().for_each(|number| cluster.site.stop(number, Signal::KILL));
+        let output = cluster.site.run(&cluster.script(1, &recipe("recover")));
+        assert!(output.contains("Keyspace team-a recovered at revision"), "{output}");
+        [2, 3].into_iter().for_each(|number| cluster.start_member(number));
+        cluster.eventually(1, "test $(quorate keyspace list | grep -c healthy) = 2");
+        cluster.assert_serves(3, "team-a");
+
+        cluster.eventually(1, "quorate snapshot save before.db");
+        cluster.eventually(1, "quorate put only old");
+        [2, 3].into_iter().for_each(|number| drop(cluster.eventually(number, "quorate put synced x")));
+        (1..=3).for_each(|number| cluster.site.stop(number, Signal::KILL));
+        let restore = "rm -r /var/lib/quorate\nquorate snapshot restore before.db --name n1 --data-dir /var/lib/quorate \
+             --initial-cluster n1=https://10.0.0.1:2380 --initial-advertise-peer-urls https://10.0.0.1:2380";
+        cluster.site.run(&cluster.script(1, restore));
+        cluster.start_member(1);
+        cluster.eventually(1, "quorate put only restored");
+        [2, 3].into_iter().for_each(|number| cluster.start_member(number));
+        let health = cluster.eventually(1, "(quorate check health || true) | grep 'on n2, n3 is out of service'");
+        cluster.site.run(&cluster.script(2, "if quorate --command-timeout 2s put second cluster; then exit 1; fi"));
+
+        let timeline = health.split(" on n1 serves").next().and_then(|before| before.rsplit(' ').next()).unwrap();
+        cluster.site.run(&cluster.script(1, &format!("quorate recover --keep {timeline} --yes")));
+        assert_eq!(cluster.eventually(2, "quorate get only --print-value-only"), "restored\n");
+        let entry = cluster.eventually(1, "quorate trash list | grep team-a | grep -oE '\\b[0-9a-f]{12}\\b'");
+        cluster
+            .site
+            .run(&cluster.script(1, &format!("quorate trash restore {} old-team-a --replicas 1", &entry[..12])));
+        cluster.assert_serves(1, "old-team-a");
     }
 
     #[test]

@@ -21,6 +21,7 @@ const RUN_ELSEWHERE: &[&str] = &[
     "tls-renew",
     "diagnose",
     "disaster-without-keys",
+    "recover",
     "recover-keyspace",
     "save-replica",
     "secure-cluster",
