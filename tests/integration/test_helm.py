@@ -21,7 +21,7 @@ from harness.protection import Protection
 from harness.sandbox import Sandbox
 
 CHART = DEPLOY / "helm/quorate"
-PREVIOUS_RELEASE = "3ad9611"
+RELEASE_WITHOUT_HOOK = "3ad9611"
 IMAGE_VALUES = ("--set=image.repository=localhost/quorate", "--set=image.tag=latest")
 CERT_MANAGER = ("--set=tls.source=cert-manager", "--set=tls.issuerRef.name=private-ca")
 TIMEOUTS = ("--dial-timeout=30s", "--command-timeout=60s")
@@ -392,7 +392,7 @@ def test_upgrade_roll_back_and_restore_with_every_feature(protection: Protection
     cluster = release.cluster
     cluster.give_access(protection)
     cluster.add_volumes(6)
-    run("git", "-C", ROOT, "archive", "--output", work / "previous.tar", PREVIOUS_RELEASE, "deploy/helm/quorate")
+    run("git", "-C", ROOT, "archive", "--output", work / "previous.tar", RELEASE_WITHOUT_HOOK, "deploy/helm")
     run("tar", "--extract", "--file", work / "previous.tar", "--directory", work)
     release.deploy("--wait", chart=work / "deploy/helm/quorate")
     release.cli("keyspace", "create", "orders")

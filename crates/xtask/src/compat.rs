@@ -13,10 +13,10 @@ use crate::{dependency_cache, files, test, tools};
 const FIRST_RELEASE: &str = "d516861";
 
 /// The commit of the latest release.
-const PREVIOUS_RELEASE: &str = "3ad9611";
+const PREVIOUS_RELEASE: &str = "e691c067";
 
 /// The commits of all releases.
-const RELEASES: [&str; 2] = [FIRST_RELEASE, PREVIOUS_RELEASE];
+const RELEASES: [&str; 3] = [FIRST_RELEASE, "3ad9611", PREVIOUS_RELEASE];
 
 /// rustdoc's JSON output is unstable. A wrapper enables it for rustdoc alone, so that dependencies are not rebuilt.
 const RUSTDOC_WRAPPER: &str = "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n";

@@ -21,7 +21,9 @@ class PreviousRelease:
         assert _SOURCE, "QUORATE_PREVIOUS_RELEASE is not set; run this test with `cargo xtask integration`"
         self.source = Path(_SOURCE)
         self.binary = self.source / "target/debug/quorate"
-        self.version: str = tomllib.loads((self.source / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+        version = tomllib.loads((self.source / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+        # Sorts before the current package even while both trees have the same version.
+        self.version = f"{version}~previous"
         self.deb = work / "previous.deb"
         self._pack(work / "previous")
 

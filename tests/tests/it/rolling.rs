@@ -82,6 +82,7 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     let bytes = |server: &Server| std::fs::read(server.binary()).expect("a program");
     assert!(bytes(&old) != bytes(&new), "the old and new binaries are identical");
     let has_keyspaces = old.knows("--listen-keyspace-urls");
+    let has_compression = old.knows("--compression");
     let started = if has_keyspaces {
         start_with_autopilot_and_keyspace(old.clone()).await
     } else {
@@ -95,7 +96,7 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     }
     // Until the last member is upgraded, no format changes, and so the others can be rolled back.
     for (member, binary) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
-        assert!((0..3).all(|member| !cluster.log(member).contains(ENABLED)));
+        assert!(has_compression || (0..3).all(|member| !cluster.log(member).contains(ENABLED)));
         for clients in &clients {
             clients.client.put("compressible", compression::value(member, 20_000), None).await.expect("a put");
         }
@@ -107,6 +108,11 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
     }
     for member in 0..3 {
         stop_and_start(&mut cluster, &clients, member, Some(&old)).await;
+        if has_compression {
+            // The upgrade has changed no format that this release checks, so the way back stays open.
+            cluster.wait_member_ready(member).await;
+            continue;
+        }
         // The format has now changed. The old binary must report that and leave the data untouched.
         cluster.wait_exit(member, WAIT_TIMEOUT).await.expect("the old binary exits");
         assert!(cluster.log(member).contains("has format"), "{}", cluster.log(member));
