@@ -10,13 +10,13 @@ use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::scratch_dir;
 
 /// A user with a home directory of their own.
-struct User {
+pub struct User {
     quorate: Quorate,
-    home: tempfile::TempDir,
+    pub home: tempfile::TempDir,
 }
 
 impl User {
-    fn new() -> Option<Self> {
+    pub fn new() -> Option<Self> {
         Some(Self { quorate: Quorate::find()?, home: scratch_dir().unwrap() })
     }
 
@@ -38,7 +38,7 @@ impl User {
 
     /// Checks the exit code and a part of the output, and returns standard output and standard error.
     #[track_caller]
-    fn expect(&self, line: &str, code: i32, expected: &str) -> String {
+    pub fn expect(&self, line: &str, code: i32, expected: &str) -> String {
         let output = self.command(line).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(output.status.code() == Some(code) && text.contains(expected), "{line}: {}\n{text}", output.status);

@@ -53,6 +53,8 @@ mod metrics;
 mod migrate;
 mod old_data;
 mod old_keyspaces;
+mod old_recovery;
+mod old_setup;
 mod overload;
 mod partition;
 mod patroni;

@@ -34,6 +34,7 @@ const FIXTURES: &[(&str, Engines)] = &[
     ("redb-4", Engines::Redb),
     ("sled-4", Engines::Sled),
     ("redb-5-encrypted", Engines::Redb),
+    ("sled-e691c067-encrypted", Engines::Sled),
 ];
 
 /// Fixtures that include a snapshot file. Its format does not depend on the engine.
@@ -62,12 +63,8 @@ pub fn spec(name: &str, engines: Engines) -> ClusterSpec {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_of_earlier_builds_open_with_all_content() {
     for (name, engines) in FIXTURES {
-        let unpack = |cluster: &Cluster, member: usize| {
-            let dir = cluster.data_dir(member);
-            std::fs::create_dir_all(&dir).expect("a directory");
-            tar(&["-xzf", &file(name, "tar.gz").to_string_lossy(), "-C", &dir.to_string_lossy()]);
-        };
-        let Some(mut cluster) = Cluster::start_on(spec(name, *engines), unpack).await else { return };
+        let prepare = |cluster: &Cluster, member: usize| unpack(name, &cluster.data_dir(member));
+        let Some(mut cluster) = Cluster::start_on(spec(name, *engines), prepare).await else { return };
         if !cluster.is_quorate() {
             return;
         }
@@ -130,6 +127,12 @@ fn restorable(description: &str) -> Vec<&str> {
 
 fn snapshot_path(cluster: &Cluster) -> String {
     cluster.dir().join("snapshot.db").display().to_string()
+}
+
+/// Extracts a fixture into `dir`, which is created if needed.
+pub fn unpack(name: &str, dir: &Path) {
+    std::fs::create_dir_all(dir).expect("a directory");
+    tar(&["-xzf", &file(name, "tar.gz").to_string_lossy(), "-C", &dir.to_string_lossy()]);
 }
 
 fn pack(archive: &Path, dir: &Path, entry: &str) {
