@@ -6,7 +6,7 @@
 
 use crate::Location;
 use crate::error::Result;
-use crate::format::{Base, Head, Home, Member, Name, Pack, Segment, TimelineId};
+use crate::format::{Base, Fork, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId, unseal};
 use crate::times;
 use quorate_core::Revision;
 use std::cmp::Reverse;
@@ -32,6 +32,13 @@ pub(crate) struct Catalog {
     /// The data directories that the timeline lists, and [those of its predecessors](inherit_members). Only a reader of
     /// the whole archive loads them.
     pub members: BTreeSet<u64>,
+    /// Loaded like `members`, as are the next fields. `None` if an earlier version began the timeline.
+    pub origin: Option<Origin>,
+    /// The members that the origin names.
+    pub founders: Vec<String>,
+    /// Inherited like `members`, because replicas remember only their latest forks.
+    pub forks: BTreeSet<u64>,
+    pub is_retired: bool,
 }
 
 /// The pack that holds each segment, and the segment's offset in it.
@@ -80,14 +87,35 @@ pub(crate) async fn members(location: &Location, timeline: TimelineId) -> Result
     Ok(list(location, timeline, None).await?.into_iter().map(|(Member(id), _)| id).collect())
 }
 
-/// Gives each timeline the members of those that it succeeds. It then also succeeds their predecessors, although all of
-/// their members may have been replaced. `catalogs` are oldest first.
+pub(crate) async fn origin(location: &Location, timeline: TimelineId) -> Result<Option<Origin>> {
+    Ok(list(location, timeline, None).await?.pop().map(|(origin, _)| origin))
+}
+
+/// The [branch](Origin::branch) of a timeline whose origin may be unknown.
+pub(crate) fn branch(origin: Option<Origin>) -> u64 {
+    origin.map_or(0, |origin| origin.branch)
+}
+
+pub(crate) async fn newest_head(location: &Location, timeline: TimelineId) -> Result<Option<Head>> {
+    Ok(list(location, timeline, None).await?.pop().map(|(head, _)| head))
+}
+
+/// `head` is the timeline's newest.
+pub(crate) async fn is_retired(location: &Location, timeline: TimelineId, head: Option<Head>) -> Result<bool> {
+    Ok(list::<Retired>(location, timeline, None).await?.iter().any(|(retired, _)| *retired == Retired::at(head)))
+}
+
+/// Gives each timeline the members of its cluster's earlier ones. It then also recognizes their predecessors,
+/// although all of their members may have been replaced. `catalogs` are oldest first.
 pub(crate) fn inherit_members(catalogs: &mut [Catalog]) {
     for position in 1..catalogs.len() {
         let (earlier, later) = catalogs.split_at_mut(position);
         for predecessor in earlier {
-            if later[0].succeeds(predecessor) {
+            if later[0].is_of_same_cluster(predecessor) {
                 later[0].members.extend(&predecessor.members);
+            }
+            if later[0].succeeds(predecessor) {
+                later[0].forks.extend(&predecessor.forks);
             }
         }
     }
@@ -114,6 +142,10 @@ impl Catalog {
             places: Places::default(),
             announced_base: None,
             members: BTreeSet::new(),
+            origin: None,
+            founders: Vec::new(),
+            forks: BTreeSet::new(),
+            is_retired: false,
         }
     }
 
@@ -132,11 +164,35 @@ impl Catalog {
         Ok(Self { bases, segments, heads, ..Self::empty(Home::Own(timeline)) })
     }
 
+    /// As [`Self::load`], with what relates the timeline to others.
+    pub(crate) async fn load_with_origin(location: &Location, timeline: TimelineId) -> Result<Self> {
+        // First, because the other objects are uploaded before any segment.
+        let mut catalog = Self::load(location, timeline).await?;
+        catalog.members = members(location, timeline).await?;
+        catalog.is_retired = is_retired(location, timeline, catalog.heads.last().copied()).await?;
+        if let Some((origin, bytes)) = list::<Origin>(location, timeline, None).await?.pop() {
+            let name = origin.path(timeline);
+            let object = location.get_start(&name, bytes).await?.unwrap_or_default();
+            // The names are only shown to people, so damage to them must not prevent a restore.
+            let frames = unseal(&name, None, &object).unwrap_or_default();
+            catalog.founders = frames.iter().map(|frame| String::from_utf8_lossy(frame).into_owned()).collect();
+            catalog.forks = list(location, timeline, None).await?.into_iter().map(|(Fork(id), _)| id).collect();
+            catalog.origin = Some(origin);
+        }
+        Ok(catalog)
+    }
+
+    /// Whether one cluster, or copies of it, wrote both timelines.
+    pub(crate) fn is_of_same_cluster(&self, other: &Self) -> bool {
+        self.home.timeline().cluster == other.home.timeline().cluster && !self.members.is_disjoint(&other.members)
+    }
+
     /// Whether the cluster that wrote `other` began this timeline later, after a recovery or a gap. Needs no clock.
     pub(crate) fn succeeds(&self, other: &Self) -> bool {
-        let own_id = self.home.timeline();
-        let other_id = other.home.timeline();
-        own_id.cluster == other_id.cluster && own_id > other_id && !self.members.is_disjoint(&other.members)
+        self.is_of_same_cluster(other)
+            && self.home.timeline() > other.home.timeline()
+            && branch(self.origin) == branch(other.origin)
+            && (self.origin.is_none() || other.origin.is_none_or(|origin| origin.is_known_to(&self.forks)))
     }
 
     /// Oldest first.

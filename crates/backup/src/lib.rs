@@ -32,7 +32,8 @@ mod store;
 mod times;
 
 pub use archive::{
-    Archive, KeyspaceBackup, KeyspaceOutcome, Plan, Point, PointSnapshot, RestoredCluster, Target, Timeline, Window,
+    Archive, KeyspaceBackup, KeyspaceOutcome, Plan, Point, PointSnapshot, RestoredCluster, Target, Timeline,
+    TimelineOrigin, Window,
 };
 pub use archiver::{Archiver, BackupOptions, BackupStatus, StatusReader};
 pub use error::BackupError;

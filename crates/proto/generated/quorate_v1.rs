@@ -557,6 +557,12 @@ pub struct BackupReport {
     /// The ID of the key that encrypts the uploads. Empty without one, and from earlier versions.
     #[prost(string, tag = "11")]
     pub key_id: ::prost::alloc::string::String,
+    /// Timelines of this cluster with entries that it lacks, because machines were copied or reverted.
+    #[prost(string, repeated, tag = "12")]
+    pub rival_timelines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If this cluster started empty, the timelines of the clusters that had used the archive until then.
+    #[prost(string, repeated, tag = "13")]
+    pub earlier_timelines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The file system of one of the member's directories.
 #[non_exhaustive]

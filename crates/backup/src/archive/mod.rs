@@ -1,5 +1,6 @@
 //! Reads an archive: lists its timelines, verifies them, and restores a point.
 
+mod choice;
 mod cluster;
 mod keyspaces;
 mod objects;
@@ -13,11 +14,11 @@ mod summary;
 pub use cluster::{KeyspaceOutcome, RestoredCluster};
 pub use plan::{Plan, Target};
 pub use snapshot::PointSnapshot;
-pub use summary::{KeyspaceBackup, Point, Timeline, Window};
+pub use summary::{KeyspaceBackup, Point, Timeline, TimelineOrigin, Window};
 
 use crate::catalog::{self, Catalog};
 use crate::error::{BackupError, Result};
-use crate::format::Base;
+use crate::format::{Base, Name, Retired};
 use crate::{BackupUrl, Location};
 use keyspaces::Keyspaces;
 use quorate_crypto::Keyring;
@@ -52,8 +53,7 @@ impl Archive {
         let mut catalogs = Vec::new();
         for id in catalog::timelines(&location).await? {
             if id.to_string().starts_with(timeline.unwrap_or_default()) {
-                let members = catalog::members(&location, id).await?;
-                catalogs.push(Catalog { members, ..Catalog::load(&location, id).await? });
+                catalogs.push(Catalog::load_with_origin(&location, id).await?);
             }
         }
         catalog::inherit_members(&mut catalogs);
@@ -88,6 +88,22 @@ impl Archive {
         self.catalogs.iter().zip(&self.keyspaces).map(summarize).collect()
     }
 
+    /// Sets aside the timeline that the archive was opened with, and returns its ID. Restores then use it only when it
+    /// is named, and health checks no longer warn about it. Nothing is deleted, and the effect ends if a cluster writes
+    /// to the timeline again.
+    ///
+    /// # Errors
+    /// The store fails, or the archive was opened with more than one timeline.
+    pub async fn retire(self) -> Result<String> {
+        let [catalog] = &self.catalogs[..] else {
+            let timelines = choice::describe_timelines(&self.catalogs);
+            return Err(BackupError::Target(format!("choose one timeline to retire with --timeline:{timelines}")));
+        };
+        let timeline = catalog.home.timeline();
+        self.location.put(&Retired::at(catalog.heads.last().copied()).path(timeline), bytes::Bytes::new()).await?;
+        Ok(timeline.to_string())
+    }
+
     /// Whether a restore or a verification has found that an object was deleted since the listing, as retention does.
     /// It may succeed once the archive is opened again.
     pub fn is_outdated(&self) -> bool {
@@ -97,7 +113,7 @@ impl Archive {
     /// Finds the objects that restore `target`.
     ///
     /// # Errors
-    /// [`BackupError::Target`] if no window holds it, or windows of several timelines do.
+    /// [`BackupError::Target`] if no window holds it, or several timelines could be meant.
     pub fn plan(&self, target: Target) -> Result<Plan> {
         Plan::new(&self.location, &self.catalogs, &self.keyspaces, target)
     }

@@ -1,9 +1,9 @@
 //! Takes one named keyspace out of a cluster's archive.
 
+use super::choice::{choose, is_eligible, replaces};
 use super::keyspaces::{Keyspaces, Known};
-use super::plan::choose;
 use super::selection::{Choice, choose_span, select};
-use super::summary::{Point, Window};
+use super::summary::{Point, Timeline, Window};
 use super::{Archive, Plan, Target};
 use crate::catalog::{Catalog, Span};
 use crate::error::{BackupError, Result};
@@ -49,6 +49,9 @@ impl Archive {
         let mut candidates = Vec::new();
         let mut damage = None;
         for (timeline, keyspaces) in self.catalogs.iter().zip(&self.keyspaces) {
+            if !is_eligible(&self.catalogs, timeline) {
+                continue;
+            }
             for choice in choices(keyspaces, name, target) {
                 match choice {
                     Choice::Restore { ends_early: Some(_), .. } if matches!(target, Target::Revision(_)) => {}
@@ -72,7 +75,8 @@ impl Archive {
             candidates.retain(is_preferred);
         } else if moment == target {
             let timelines: Vec<_> = candidates.iter().map(|candidate| candidate.timeline).collect();
-            candidates.retain(|candidate| !timelines.iter().any(|other| other.succeeds(candidate.timeline)));
+            candidates
+                .retain(|candidate| !timelines.iter().any(|other| replaces(&self.catalogs, other, candidate.timeline)));
         }
         match candidates.pop() {
             Some(Candidate { timeline, track, span, ends_early }) if candidates.is_empty() => {
@@ -88,10 +92,11 @@ impl Archive {
 
     fn no_plan(&self, name: &str, target: Target, reason: &str) -> BackupError {
         let mut message = format!("{target} of keyspace {name} {reason}:");
-        for keyspaces in &self.keyspaces {
+        for (catalog, keyspaces) in self.catalogs.iter().zip(&self.keyspaces) {
             for summary in keyspaces.summaries().into_iter().filter(|summary| summary.name == name) {
                 let zones = (!summary.is_covered).then(|| "limited to some zones; use its own backup URL".to_owned());
                 let lines = summary.windows.iter().map(ToString::to_string).chain(summary.problems).chain(zones);
+                let lines = Timeline::new(catalog).remarks().into_iter().chain(lines);
                 message.extend(lines.map(|line| format!("\n  timeline {}: {line}", keyspaces.timeline)));
             }
         }

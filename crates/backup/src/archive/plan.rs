@@ -1,8 +1,9 @@
 //! Chooses the timeline, base and segments that restore a point.
 
+use super::choice::{choose, describe_timelines};
 use super::keyspaces::Keyspaces;
 use super::replay::Replayer;
-use super::summary::{Point, Timeline, Window, rfc3339, system_time};
+use super::summary::{Point, Window, rfc3339, system_time};
 use crate::Location;
 use crate::catalog::{Catalog, Span, Stored};
 use crate::error::{BackupError, Result};
@@ -173,52 +174,6 @@ impl Plan {
     }
 }
 
-/// The windows and problems of each timeline, as indented lines that each start with a newline.
-fn describe_timelines(catalogs: &[Catalog]) -> String {
-    let mut text = String::new();
-    for Timeline { id, windows, problems, .. } in catalogs.iter().map(Timeline::new) {
-        for line in windows.iter().map(Window::to_string).chain(problems) {
-            text += &format!("\n  timeline {id}: {line}");
-        }
-    }
-    text
-}
-
-/// Chooses the timeline to restore. Several clusters can share a URL, so if more than one timeline covers the target
-/// and they do not continue each other, this fails. It also fails if the latest write is wanted and cannot be restored.
-pub(super) fn choose(catalogs: &[Catalog], target: Target) -> std::result::Result<(&Catalog, Span), &'static str> {
-    let mut candidates: Vec<(&Catalog, Span)> = Vec::new();
-    for catalog in catalogs {
-        let span = catalog.spans().into_iter().rfind(|span| target.is_in(Window::new(span)));
-        candidates.extend(span.map(|span| (catalog, span)));
-    }
-    let has_successor = |catalog: &Catalog| candidates.iter().any(|(other, _)| other.succeeds(catalog));
-    let newest = candidates.iter().filter(|(catalog, _)| !has_successor(catalog)).max_by_key(|(_, it)| it.end_time_ms);
-    let (catalog, span) = newest.cloned().ok_or("is outside the restorable window")?;
-
-    // A cluster that was restored or recovered takes over from its predecessors, in time and in revisions.
-    let start = &catalog.bases[0].0;
-    let is_rival = |(other, other_span): &(&Catalog, Span)| {
-        // The same cluster may have archived its old entries again, so only a revision can be ambiguous.
-        let is_overtaken = catalog.succeeds(other)
-            && !matches!(target, Target::Revision(_))
-            && other_span.end_revision <= span.end_revision;
-        let has_ended = other_span.end_time_ms <= start.time_ms && other_span.end_revision <= start.revision;
-        other.home != catalog.home && !is_overtaken && !has_ended
-    };
-    // Without a base, nothing shows how far a timeline has come.
-    let may_be_newer = |other: &Catalog| other.bases.is_empty() && !catalog.succeeds(other);
-    let latest_is_unknown = target == Target::Latest && catalogs.iter().any(may_be_newer);
-    if latest_is_unknown || candidates.iter().any(is_rival) {
-        return Err("could be in more than one timeline; choose one with --timeline");
-    }
-    let ends_at_gap = span.end_index < catalog.end_index();
-    if target == Target::Latest && ends_at_gap {
-        return Err("cannot be restored; choose an earlier point with --to-time or --to-revision");
-    }
-    Ok((catalog, span))
-}
-
 /// If the writes around the target have times that cannot be trusted, returns the last point before them.
 pub(super) fn last_point_before_wrong_clock(span: &Span, target: Target) -> Option<Point> {
     let times = span.segment_times();
@@ -251,46 +206,4 @@ pub(super) fn trim(mut span: Span, target: Target) -> Span {
     span.bases.truncate(newest + 1);
     span.segments.truncate(last.map_or(usize::MAX, |last| last + 1));
     span
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::catalog::tests::catalog;
-    use crate::format::Home;
-    use quorate_core::ClusterId;
-
-    #[test]
-    fn a_later_timeline_of_the_same_members_is_chosen_once_it_has_overtaken_the_earlier() {
-        let timeline = |created_ms, member, objects| Catalog {
-            home: Home::Own(TimelineId::new(ClusterId::new(1), created_ms, None)),
-            members: [member].into(),
-            ..catalog(objects)
-        };
-        for (member, objects, target, is_chosen) in [
-            (7, "b0 !0-9", Target::Latest, true),
-            (7, "b0 !0-3", Target::Latest, false),
-            (7, "b0 !0-9", Target::Revision(Revision::new(4)), false),
-            // Another cluster with the same configuration.
-            (8, "b0 !0-9", Target::Latest, false),
-            (8, "b6 !5-9", Target::Latest, true),
-        ] {
-            let catalogs = [timeline(1, 7, "b0 !0-5"), timeline(2, member, objects)];
-            let chosen = choose(&catalogs, target).ok().map(|(chosen, _)| chosen.home == catalogs[1].home);
-            assert_eq!(chosen, is_chosen.then_some(true), "{member} {objects} {target}");
-        }
-    }
-
-    #[test]
-    fn a_timeline_succeeds_one_whose_members_were_all_replaced_and_whose_clock_was_ahead() {
-        let timelines = [(1, [1, 2], "b0 !0-3 h3"), (2, [2, 3], "b3 !3-5"), (3, [3, 4], "b5 !5-9")];
-        let mut catalogs = timelines.map(|(created_ms, members, objects)| Catalog {
-            home: Home::Own(TimelineId::new(ClusterId::new(1), created_ms, None)),
-            members: members.into(),
-            ..catalog(objects)
-        });
-        assert!(choose(&catalogs, Target::Latest).is_err());
-        crate::catalog::inherit_members(&mut catalogs);
-        assert_eq!(choose(&catalogs, Target::Latest).unwrap().1.end_index, 9);
-    }
 }

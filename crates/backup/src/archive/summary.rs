@@ -1,6 +1,7 @@
 //! What an archive can restore, as shown to users.
 
 use crate::catalog::{Catalog, Span};
+use crate::format::Cause;
 use quorate_core::Revision;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -20,6 +21,48 @@ pub struct Timeline {
     pub bytes: u64,
     /// The named keyspaces, by name. A name that was deleted and used again appears once for each use.
     pub keyspaces: Vec<KeyspaceBackup>,
+    /// How it began. `None` if an earlier version began it.
+    pub origin: Option<TimelineOrigin>,
+    /// Whether it has been [set aside](super::Archive::retire).
+    pub is_retired: bool,
+}
+
+/// Who began a timeline, when and why. `Display` says all of that in one line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TimelineOrigin {
+    cause: Cause,
+    /// The time on the leader's clock.
+    pub time: SystemTime,
+    /// The name and the peer URLs of each voter at that time. Empty if that record is corrupt.
+    pub members: Vec<String>,
+}
+
+impl TimelineOrigin {
+    /// `created`, `restored`, `enabled`, `recovered`, `diverged` or `repaired`.
+    pub fn cause(&self) -> &'static str {
+        self.cause.name()
+    }
+
+    /// [`Self::time`] in the form of [`Point::rfc3339`].
+    pub fn rfc3339(&self) -> String {
+        rfc3339(self.time)
+    }
+}
+
+impl fmt::Display for TimelineOrigin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cause = match self.cause {
+            Cause::Created => "with a new cluster",
+            Cause::Restored => "with a restored cluster",
+            Cause::Enabled => "with a cluster that already had data",
+            Cause::Recovered => "after a recovery",
+            Cause::Diverged => "after machines were copied or reverted",
+            Cause::Repaired => "to repair the backup",
+        };
+        let members = if self.members.is_empty() { "unknown members".to_owned() } else { self.members.join(", ") };
+        write!(f, "began at {} {cause}, on {members}", self.rfc3339())
+    }
 }
 
 /// What a timeline holds of one named keyspace.
@@ -77,7 +120,26 @@ impl Timeline {
         }
         let sizes = catalog.bases.iter().map(|base| base.1).chain(catalog.segments.iter().map(|segment| segment.1));
         let windows = catalog.spans().iter().map(Window::new).collect();
-        Self { id: catalog.home.timeline().to_string(), windows, problems, bytes: sizes.sum(), keyspaces: Vec::new() }
+        let origin = catalog.origin.map(|origin| TimelineOrigin {
+            cause: origin.cause,
+            time: system_time(origin.time_ms),
+            members: catalog.founders.clone(),
+        });
+        Self {
+            id: catalog.home.timeline().to_string(),
+            windows,
+            problems,
+            bytes: sizes.sum(),
+            keyspaces: Vec::new(),
+            origin,
+            is_retired: catalog.is_retired,
+        }
+    }
+
+    /// Lines that help a person to tell this timeline from others: its origin, and whether it is retired.
+    pub fn remarks(&self) -> Vec<String> {
+        let retired = self.is_retired.then(|| "retired, so only --timeline restores it".to_owned());
+        self.origin.iter().map(ToString::to_string).chain(retired).collect()
     }
 }
 

@@ -119,7 +119,7 @@ async fn export(context: &Context, kind: BaseKind) -> Result<(BaseExport, u64)> 
     if kind == BaseKind::Empty {
         let entries = context.blocking(|source| Ok(source.read(0..u64::MAX, FRAME_BYTES as u64)?)).await?;
         if let Some(time_ms) = entries.iter().find_map(|entry| entry_time_ms(&entry.commands)) {
-            return Ok((BaseExport::empty(), time_ms));
+            return Ok((context.source.export_empty(), time_ms));
         }
     }
     let has_quorum = confirmed_time_ms(context).await > 0;

@@ -9,6 +9,7 @@ use crate::format::{TimelineId, entry_hash};
 use parking_lot::Mutex;
 use quorate_node::archive::ArchiveSource;
 use quorate_node::{Error, Node};
+use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::Notify;
 
@@ -23,6 +24,8 @@ pub(super) struct Context {
     pub expected: Mutex<Option<Expected>>,
     /// Starts the next audit early.
     pub suspicion: Notify,
+    /// Remembered because the log entry that gives one away is purged sooner or later.
+    pub timelines_of_copies: Mutex<BTreeSet<TimelineId>>,
     clock: Mutex<RetentionClock>,
 }
 
@@ -38,6 +41,7 @@ impl Context {
             status,
             expected: Mutex::default(),
             suspicion: Notify::new(),
+            timelines_of_copies: Mutex::default(),
             clock,
         }
     }
@@ -76,6 +80,14 @@ impl Context {
         }
         let source = self.source.clone();
         tokio::task::spawn_blocking(move || work(&source)).await.map_err(|_| Error::Stopped)?
+    }
+
+    /// Whether the log has an entry before `next`, with another hash. A catalog-only member's log is filtered, so it
+    /// proves nothing.
+    pub(super) async fn contradicts(&self, next: u64, hash: u64) -> Result<bool> {
+        let differs = self.hash_before(next).await?.is_some_and(|own| own != hash);
+        let is_filtered = self.is_cluster() && self.node.is_catalog_only();
+        Ok(differs && !is_filtered)
     }
 
     /// The hash of the applied entry before `next`, unless the log lacks it.

@@ -2,12 +2,13 @@
 
 use super::audit::{Expected, Verdict};
 use super::context::{Context, now_ms};
-use super::resume::{Tail, find_tail, record_gap};
+use super::resume::{Tail, find_tail, record_gap, was_recovered_since};
 use super::status::Task;
+use super::tip;
 use crate::catalog::members;
 use crate::error::Result;
 use crate::format::{
-    FrameWriter, Head, Home, Member, Name, Segment, TimelineId, encode_entries, entry_hash, entry_time_ms,
+    Cause, FrameWriter, Head, Home, Member, Name, Segment, TimelineId, encode_entries, entry_hash, entry_time_ms,
 };
 use crate::times::SKEW_MS;
 use bytes::Bytes;
@@ -30,9 +31,19 @@ pub(super) struct LogWriter<'a> {
     context: &'a Context,
     /// `None` until the archive has been listed.
     tail: Option<Tail>,
-    uploads_since_head: u32,
+    /// `None` until this leader has written a head.
+    uploads_since_head: Option<u32>,
     /// Announces the timeline after a leader change and after a gap, when it may need a base.
     started: watch::Sender<Option<TimelineId>>,
+}
+
+/// What one upload has to do.
+struct Round {
+    /// From [`confirmed_time_ms`].
+    time_ms: u64,
+    is_idle: bool,
+    is_head_due: bool,
+    is_last: bool,
 }
 
 /// A segment that is ready to upload.
@@ -45,7 +56,7 @@ pub(super) struct Encoded {
 
 impl<'a> LogWriter<'a> {
     pub(super) fn new(context: &'a Context, started: watch::Sender<Option<TimelineId>>) -> Self {
-        Self { context, tail: None, uploads_since_head: 0, started }
+        Self { context, tail: None, uploads_since_head: None, started }
     }
 
     pub(super) async fn run(&mut self) -> Infallible {
@@ -53,6 +64,9 @@ impl<'a> LogWriter<'a> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            if self.tail.as_ref().is_some_and(|tail| was_recovered_since(&self.context.source, tail.segment)) {
+                self.set_tail(None);
+            }
             let outcome = match self.obey_audit().await {
                 Ok(()) => self.upload(false).await,
                 failed => failed,
@@ -63,28 +77,55 @@ impl<'a> LogWriter<'a> {
 
     /// Leaves the timeline if the audit has found that it must not be continued.
     async fn obey_audit(&mut self) -> Result<()> {
-        let context = self.context;
-        let verdict = context.expected.lock().as_ref().and_then(|expected| expected.verdict.clone());
-        let (Some(verdict), Some(old)) = (verdict, &self.tail) else { return Ok(()) };
-        self.tail = match verdict {
+        let verdict = self.context.expected.lock().as_ref().and_then(|expected| expected.verdict.clone());
+        match verdict {
+            None => {}
             // The search for the tail then fails with the reason.
-            Verdict::Encrypted => None,
-            Verdict::Replace { newest, reason } => {
-                context.location.create_private_directory().await?;
-                // A restore needs these to tell that the new timeline succeeds what remains of the old one.
-                for id in &old.members {
-                    context.location.put(&Member(*id).path(old.timeline), Bytes::new()).await?;
-                }
-                let timeline = old.timeline.to_string();
-                tracing::error!(timeline, reason, "the backup cannot be trusted; starting a new timeline");
-                context.status.gap();
-                context.status.record(Task::History, None);
-                Some(Tail::new(context, Some(newest)))
-            }
-        };
-        *context.expected.lock() = self.tail.as_ref().map(Expected::new);
-        self.started.send_replace(None);
+            Some(Verdict::Encrypted) => self.set_tail(None),
+            Some(Verdict::Replace { cause, reason }) => self.replace_timeline(cause, &reason).await?,
+        }
         Ok(())
+    }
+
+    fn set_tail(&mut self, tail: Option<Tail>) {
+        *self.context.expected.lock() = tail.as_ref().map(Expected::new);
+        self.started.send_replace(tail.as_ref().and_then(|tail| tail.segment.map(|_| tail.timeline)));
+        self.uploads_since_head = None;
+        self.tail = tail;
+    }
+
+    async fn replace_timeline(&mut self, cause: Cause, reason: &str) -> Result<()> {
+        let context = self.context;
+        let Some(old) = &self.tail else { return Ok(()) };
+        if !context.node.leads() {
+            return Err(quorate_node::Error::NotLeader.into());
+        }
+        context.location.create_private_directory().await?;
+        // A restore needs these to tell that the new timeline succeeds what remains of the old one.
+        for id in &old.members {
+            context.location.put(&Member(*id).path(old.timeline), Bytes::new()).await?;
+        }
+        let new = Tail::begin(context, cause, Some(old)).await?;
+        let timeline = old.timeline.to_string();
+        tracing::error!(timeline, reason, "the backup cannot be trusted; starting a new timeline");
+        // A divergence has a warning of its own, which lasts until an operator has looked at it.
+        if cause != Cause::Diverged {
+            context.status.gap();
+        }
+        context.status.record(Task::History, None);
+        self.set_tail(Some(new));
+        Ok(())
+    }
+
+    /// Forks if the timeline no longer ends in this cluster's history.
+    async fn check_tip(&mut self, is_head_due: bool) -> Result<()> {
+        let Some(tail) = &mut self.tail else { return Ok(()) };
+        let reason = match tip::find_mismatch(self.context, tail).await? {
+            None if is_head_due => tip::find_fork_request(self.context, tail).await?,
+            reason => reason,
+        };
+        let Some(reason) = reason else { return Ok(()) };
+        self.replace_timeline(Cause::Diverged, &reason).await
     }
 
     /// Uploads what is left, and a head.
@@ -97,26 +138,34 @@ impl<'a> LogWriter<'a> {
 
     async fn upload(&mut self, is_last: bool) -> Result<()> {
         let context = self.context;
-        let tail = match &mut self.tail {
-            Some(tail) => tail,
-            none => {
-                let tail = none.insert(find_tail(context).await?);
-                let url = context.options.url.to_string();
-                let timeline = tail.timeline.to_string();
-                tracing::info!(url, timeline, "archiving writes");
-                *context.expected.lock() = Some(Expected::new(tail));
-                self.started.send_replace(tail.segment.map(|_| tail.timeline));
-                tail
-            }
-        };
+        if self.tail.is_none() {
+            let tail = find_tail(context).await?;
+            let url = context.options.url.to_string();
+            let timeline = tail.timeline.to_string();
+            tracing::info!(url, timeline, "archiving writes");
+            self.set_tail(Some(tail));
+        }
+        let Some(tail) = &mut self.tail else { return Ok(()) };
         record_gap(context, &mut tail.segment);
+        // Read before `is_idle`, so that every write which was acknowledged by this time counts there.
+        let time_ms = confirmed_time_ms(context).await;
+        let is_idle = is_archived(context, tail);
+        let is_head_due = is_last || is_head_due(tail, is_idle, time_ms, self.uploads_since_head);
+        if !is_idle || is_head_due {
+            self.check_tip(is_head_due).await?;
+        }
+        self.append(Round { time_ms, is_idle, is_head_due, is_last }).await
+    }
+
+    async fn append(&mut self, Round { time_ms, is_idle, is_head_due, is_last }: Round) -> Result<()> {
+        let context = self.context;
+        let Some(tail) = &mut self.tail else { return Ok(()) };
         for id in &context.source.data_dir_ids() - &tail.members {
             context.location.put(&Member(id).path(tail.timeline), Bytes::new()).await?;
             tail.members.insert(id);
         }
-        let time_ms = confirmed_time_ms(context).await;
-        let is_idle = is_archived(context, tail);
-        let mut is_complete = is_idle;
+        // A timeline that has just been forked needs its first segment.
+        let mut is_complete = is_idle && tail.segment.is_some();
         while !is_complete {
             let timeline = tail.timeline;
             let encoded = next_segment(context, Home::Own(timeline), &mut tail.segment, time_ms).await?;
@@ -141,12 +190,10 @@ impl<'a> LogWriter<'a> {
             expected.segment = Some(segment);
             expected.members.clone_from(&tail.members);
         });
-        self.uploads_since_head += 1;
-        let is_behind = tail.head.is_none_or(|head| is_idle && head.next != segment.next);
-        let uploads_max = if time_ms > segment.time_ms + QUIET_MS { UPLOADS_PER_QUIET_HEAD } else { UPLOADS_PER_HEAD };
-        if is_last || is_behind || self.uploads_since_head >= uploads_max {
+        self.uploads_since_head = self.uploads_since_head.map(|uploads| uploads + 1);
+        if is_head_due || tail.head.is_none() {
             write_head(context, tail, time_ms).await?;
-            self.uploads_since_head = 0;
+            self.uploads_since_head = Some(0);
             // One request notices within seconds that the whole timeline has gone.
             if !is_last && !members(&context.location, tail.timeline).await?.is_superset(&tail.members) {
                 context.suspicion.notify_one();
@@ -171,6 +218,14 @@ pub(super) fn is_ahead(segment: &Segment, now_ms: u64) -> bool {
 
 async fn write_no_op(context: &Context) -> Result<()> {
     Ok(timeout(UPLOAD_INTERVAL, context.source.write_no_op()).await.map_err(|_| quorate_node::Error::Timeout)??)
+}
+
+/// A new leader writes a head at once, because that is how another writer of the timeline notices it.
+fn is_head_due(tail: &Tail, is_idle: bool, time_ms: u64, uploads_since_head: Option<u32>) -> bool {
+    let (Some(segment), Some(head), Some(uploads)) = (tail.segment, tail.head, uploads_since_head) else { return true };
+    let is_behind = is_idle && head.next != segment.next;
+    let is_quiet = is_idle && time_ms > segment.time_ms + QUIET_MS;
+    is_behind || uploads + 1 >= if is_quiet { UPLOADS_PER_QUIET_HEAD } else { UPLOADS_PER_HEAD }
 }
 
 fn is_archived(context: &Context, tail: &Tail) -> bool {

@@ -10,8 +10,11 @@ mod context;
 mod encryption;
 mod keyspaces;
 mod log;
+mod neighbours;
+mod origin;
 mod resume;
 mod status;
+mod tip;
 
 pub use status::{BackupStatus, StatusReader};
 
@@ -161,6 +164,7 @@ async fn run_own(context: &Context, stop: CancellationToken) {
             () = &mut stopped => true,
             never = log.run() => match never {},
             never = bases::run(context, runs.clone()) => match never {},
+            never = neighbours::run(context, runs.clone()) => match never {},
             never = catalog.run() => match never {},
             never = keyspaces::retention::run(context, runs) => match never {},
             never = audit::run(context) => match never {},

@@ -5,9 +5,10 @@
 
 use super::context::{Context, now_ms};
 use super::encryption;
-use crate::catalog::{list, members, timelines};
+use super::origin::{self, Parent};
+use crate::catalog::{self, list, members, timelines};
 use crate::error::Result;
-use crate::format::{Head, Segment, TimelineId};
+use crate::format::{Cause, Head, Origin, Segment, TimelineId};
 use crate::history;
 use quorate_node::archive::ArchiveSource;
 use std::collections::BTreeSet;
@@ -19,13 +20,24 @@ pub(super) struct Tail {
     pub members: BTreeSet<u64>,
     pub segment: Option<Segment>,
     pub head: Option<Head>,
+    /// `None` if an earlier version began the timeline.
+    pub origin: Option<Origin>,
+    /// The heads of other writers whose segments agree with the log.
+    pub checked_heads: Vec<Head>,
 }
 
 impl Tail {
-    /// The start of a new timeline, which sorts after `previous`.
-    pub(super) fn new(context: &Context, previous: Option<TimelineId>) -> Self {
-        let timeline = TimelineId::new(context.node.cluster_id(), now_ms(), previous);
-        Self { timeline, members: BTreeSet::new(), segment: None, head: None }
+    fn new(timeline: TimelineId, origin: Option<Origin>) -> Self {
+        Self { timeline, members: BTreeSet::new(), segment: None, head: None, origin, checked_heads: Vec::new() }
+    }
+
+    /// Begins a timeline that sorts after all others with this cluster's ID.
+    pub(super) async fn begin(context: &Context, cause: Cause, parent: Option<&Self>) -> Result<Self> {
+        let cluster = context.node.cluster_id();
+        let newest = timelines(&context.location).await?.into_iter().rfind(|other| other.cluster == cluster);
+        let timeline = TimelineId::new(cluster, now_ms(), newest.max(parent.map(|parent| parent.timeline)));
+        let parent = parent.map(|&Self { timeline, origin, segment, .. }| Parent { timeline, origin, segment });
+        Ok(Self::new(timeline, Some(origin::record(context, timeline, cause, parent).await?)))
     }
 }
 
@@ -34,9 +46,13 @@ pub(super) async fn own_timeline(context: &Context) -> Result<Option<Tail>> {
     let own = context.source.data_dir_ids();
     for timeline in timelines(location).await?.into_iter().rev().filter(|id| id.cluster == context.node.cluster_id()) {
         let members = members(location, timeline).await?;
-        if !own.is_disjoint(&members) {
-            let head = list(location, timeline, None).await?.pop().map(|(head, _)| head);
-            return Ok(Some(Tail { timeline, members, segment: None, head }));
+        if own.is_disjoint(&members) {
+            continue;
+        }
+        let origin = catalog::origin(location, timeline).await?;
+        if origin::is_on_own_branch(context, timeline, origin).await? {
+            let head = catalog::newest_head(location, timeline).await?;
+            return Ok(Some(Tail { members, head, ..Tail::new(timeline, origin) }));
         }
     }
     Ok(None)
@@ -50,7 +66,9 @@ pub(super) async fn archived_index(context: &Context) -> Result<u64> {
 /// Returns the tail of this cluster's timeline, or a new timeline if there is none that agrees with the log.
 pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
     context.location.create_private_directory().await?;
-    let Some(mut tail) = own_timeline(context).await? else { return Ok(Tail::new(context, None)) };
+    let Some(mut tail) = own_timeline(context).await? else {
+        return Tail::begin(context, origin::first_cause(context)?, None).await;
+    };
     let after = tail.head.map(|head| format!("{:020}", head.first));
     let mut segments = list::<Segment>(&context.location, tail.timeline, after.as_deref()).await?;
     if segments.is_empty() && after.is_some() {
@@ -60,47 +78,67 @@ pub(super) async fn find_tail(context: &Context) -> Result<Tail> {
     encryption::check_tail(context, tail.timeline, newest).await?;
     tail.segment = newest.map(|(segment, _)| segment);
     let Some(segment) = tail.segment else { return Ok(tail) };
-    if !continues(context, &segment).await? {
+    if let Some(cause) = find_break(context, &segment).await? {
         let timeline = tail.timeline.to_string();
-        tracing::warn!(timeline, "the archive holds log entries that this cluster lacks; starting a new timeline");
-        return Ok(Tail::new(context, Some(tail.timeline)));
+        tracing::warn!(
+            timeline,
+            cause = cause.name(),
+            "the archive holds log entries that this cluster lacks; starting a new timeline"
+        );
+        return Tail::begin(context, cause, Some(&tail)).await;
     }
     Ok(tail)
 }
 
-/// Whether the keyspace's log is the one that `segment`, the newest in the archive, was taken from.
+/// Why the keyspace's log does not continue `segment`, the newest in the archive. `None` if it does.
 ///
-/// A recovery from a lost quorum resets the log, so there may be no entry left to compare. A large jump of the index or
-/// the revision gives it away then, and so does the compaction that comes with a small one. A compaction during a gap
-/// looks the same and also starts a new history, which costs nothing, because a gap needs a new base anyway.
-pub(super) async fn continues(context: &Context, segment: &Segment) -> Result<bool> {
+/// A recovery from a lost quorum resets the log, so there may be no entry left to compare. The replica's history tells
+/// then. An earlier version's small bump shows only as a compaction. A compaction during a gap looks the same and also
+/// starts a new history, which costs nothing, because a gap needs a new base anyway.
+pub(super) async fn find_break(context: &Context, segment: &Segment) -> Result<Option<Cause>> {
     let source = &context.source;
     // Everything in the archive is committed, so after this the member has applied all of it.
     context.node.catch_up().await?;
-    if segment.next > source.next_index() {
-        return Ok(false);
-    }
-    if let Some(hash) = context.hash_before(segment.next).await? {
-        return Ok(hash == segment.last_hash);
+    let hash = context.hash_before(segment.next).await?;
+    if hash == Some(segment.last_hash) && !has_forked_after(source, segment) {
+        return Ok(None);
     }
     if was_recovered(source, segment) {
-        return Ok(false);
+        return Ok(Some(Cause::Recovered));
+    }
+    let is_ahead = segment.next > source.next_index() || segment.revision > *source.revisions().end();
+    if is_ahead || hash.is_some() {
+        return Ok(Some(Cause::Diverged));
     }
     let is_compacted = *source.revisions().start() > segment.revision;
     if is_compacted {
         record_gap(context, &mut Some(*segment));
     }
-    Ok(!is_compacted)
+    Ok(is_compacted.then_some(Cause::Repaired))
 }
 
+/// Whether the replica has been recovered while it ran, after this member archived `segment`.
+pub(super) fn was_recovered_since(source: &ArchiveSource, segment: Option<Segment>) -> bool {
+    segment.is_some_and(|segment| segment.next < source.next_index() && has_forked_after(source, &segment))
+}
+
+fn has_forked_after(source: &ArchiveSource, segment: &Segment) -> bool {
+    source.ancestry().is_ok_and(|ancestry| ancestry.fork_index >= segment.next)
+}
+
+/// Earlier versions did not record their recoveries, so a jump of the index or the revision counts too.
 pub(super) fn was_recovered(source: &ArchiveSource, segment: &Segment) -> bool {
     // The revision is read first, so that the index accounts for all of it.
     let revision = *source.revisions().end();
-    history::was_recovered(segment, source.next_index(), revision)
+    has_forked_after(source, segment) || history::was_recovered(segment, source.next_index(), revision)
 }
 
 /// Gives up on the tail if the entries after it have been purged.
 pub(super) fn record_gap(context: &Context, tail: &mut Option<Segment>) {
+    // A recovery is no gap: the writer needs the tail to notice that it must begin a new history.
+    if was_recovered_since(&context.source, *tail) {
+        return;
+    }
     if let Some(segment) = tail.take_if(|segment| segment.next < context.source.first_index()) {
         tracing::error!(
             keyspace = context.node.keyspace_name(),

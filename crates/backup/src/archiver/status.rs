@@ -36,6 +36,11 @@ pub struct BackupStatus {
     pub uploaded_bytes: u64,
     /// Requests to the store since the start, for all keyspaces together. Each deleted object counts as one.
     pub requests: u64,
+    /// Timelines of this cluster with entries that it lacks, because machines were copied or reverted. Leaves out those
+    /// that are [retired](crate::Archive::retire), as does the next field.
+    pub rival_timelines: Vec<String>,
+    /// If this cluster started empty, the timelines of the clusters that had used the archive until then.
+    pub earlier_timelines: Vec<String>,
 }
 
 /// Reads an [`Archiver`](super::Archiver)'s status. Cheap to clone.
@@ -51,13 +56,14 @@ pub(super) enum Task {
     Audit,
     /// Looks for objects that only earlier points need.
     History,
+    Neighbours,
 }
 
 #[derive(Debug, Default)]
 struct State {
     status: BackupStatus,
     /// The latest error of each [`Task`].
-    errors: [Option<String>; 6],
+    errors: [Option<String>; 7],
     archived_index: u64,
     applied_index: u64,
     /// When the oldest entry that is not archived was applied, or slightly earlier.
@@ -108,7 +114,14 @@ impl StatusReader {
         self.0.lock().status.is_active = true;
     }
 
+    pub(super) fn set_neighbours(&self, rivals: Vec<String>, earlier: Vec<String>) {
+        let status = &mut self.0.lock().status;
+        status.rival_timelines = rivals;
+        status.earlier_timelines = earlier;
+    }
+
     pub(super) fn end(&self) {
+        self.set_neighbours(Vec::new(), Vec::new());
         let mut state = self.0.lock();
         let status = BackupStatus { is_active: false, last_success: None, last_base: None, ..state.status.clone() };
         let keyspaces = std::mem::take(&mut state.keyspaces);
@@ -176,7 +189,7 @@ impl StatusReader {
         match (error, task) {
             (Some(_), _) => state.status.failures += 1,
             (None, Task::Log) => state.status.last_success = Some(SystemTime::now()),
-            (None, Task::Base | Task::Catalog | Task::Retention | Task::Audit | Task::History) => {}
+            (None, Task::Base | Task::Catalog | Task::Retention | Task::Audit | Task::History | Task::Neighbours) => {}
         }
         state.errors[task as usize] = error.map(ToString::to_string);
     }

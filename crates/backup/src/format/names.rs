@@ -20,6 +20,11 @@ impl TimelineId {
         Self { cluster, stamp: time_ms << Self::RANDOM_BITS | rand::random_range(0..1 << Self::RANDOM_BITS) }
     }
 
+    /// Identifies the timeline among those of its cluster. Never 0.
+    pub(crate) fn stamp(self) -> u64 {
+        self.stamp
+    }
+
     pub(crate) fn created_ms(self) -> u64 {
         self.stamp >> Self::RANDOM_BITS
     }

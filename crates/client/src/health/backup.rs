@@ -14,6 +14,10 @@ const RECENT_GAP: Duration = Duration::from_hours(1);
 const STORE_REMEDY: &str = "Check the object store, the member's credentials for it, and its log";
 const GAP_REMEDY: &str = "Check with `quorate backup list` that a new window has begun. The member's log gives the \
     cause, such as deleted objects. After an outage, raise --backup-buffer-bytes";
+const EARLIER_REMEDY: &str = "If the members have lost their volumes, mount those again or restore that timeline. If \
+    the new cluster is intended, run `quorate backup retire URL --timeline ID`";
+const RIVAL_REMEDY: &str = "Stop any copy, and compare the timelines with `quorate backup list`. Restore what you need \
+    from the other one, then run `quorate backup retire URL --timeline ID`";
 
 fn backup_of(member: &MemberObservation) -> Option<&BackupReport> {
     if let Report::Received(report) = &member.report { report.backup.as_ref() } else { None }
@@ -30,6 +34,7 @@ impl Evaluator<'_> {
         let reports: Vec<_> = members.iter().filter_map(|member| Some((member, backup_of(member)?))).collect();
         for (member, report) in &reports {
             self.member_backup(member, report);
+            self.other_timelines(report);
         }
         self.keyspace_backups(!reports.is_empty());
         if !reports.is_empty() {
@@ -77,6 +82,19 @@ impl Evaluator<'_> {
         }
         for (severity, problem, remedy) in problems {
             self.flag(severity, Check::Backup, member.label(), problem, remedy);
+        }
+    }
+
+    fn other_timelines(&mut self, report: &BackupReport) {
+        let earlier = "this cluster is new, and its backup URL holds an earlier cluster";
+        let rival = "machines were copied or reverted, and the backup holds another history of this cluster";
+        for (timelines, problem, remedy) in
+            [(&report.earlier_timelines, earlier, EARLIER_REMEDY), (&report.rival_timelines, rival, RIVAL_REMEDY)]
+        {
+            if !timelines.is_empty() {
+                let message = format!("{problem} in timeline {}", timelines.join(", "));
+                self.add(Severity::Warning, Check::Backup, message, remedy);
+            }
         }
     }
 

@@ -4,12 +4,13 @@
 use crate::cluster::catalog::Catalog;
 use crate::fleet::is_in_cluster_backup;
 use crate::keyspace::{Backup, Group};
+use crate::timeline::history;
 use crate::{Error, Node, raft};
 use bytes::Bytes;
 use prost::Message;
 use quorate_core::{GroupId, Record, Revision, Term};
 use quorate_crypto::Keyring;
-use quorate_proto::fleet_v1::KeyspaceRecord;
+use quorate_proto::fleet_v1::{Fork, ForkCause, KeyspaceRecord};
 use quorate_proto::quorate_v1::{BackupReport, KeyspaceSettings};
 use quorate_storage::{Exporter, SnapshotMeta};
 use std::collections::BTreeSet;
@@ -63,6 +64,33 @@ pub struct Position {
     pub next_index: u64,
     /// The revision after the entries before it.
     pub revision: Revision,
+}
+
+/// Where a keyspace's data came from, according to its replica. All of it is empty if that is not known.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ancestry {
+    /// How the data came into this cluster.
+    pub beginning: Beginning,
+    /// The ID of the latest recovery or restore, or 0 if there was none.
+    pub fork: u64,
+    /// The index of the entry after which the log continued then.
+    pub fork_index: u64,
+    /// The IDs of the recoveries and restores that led here, and of the rivals that an operator gave up on the way.
+    pub forks: BTreeSet<u64>,
+}
+
+/// How a keyspace's data came into its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Beginning {
+    /// It predates the record of this.
+    #[default]
+    Unknown,
+    /// The keyspace started empty.
+    Created,
+    /// From a backup or a snapshot.
+    Restored,
 }
 
 /// A committed log entry.
@@ -235,6 +263,37 @@ impl ArchiveSource {
         // A named keyspace has no member table, and must keep its timeline when all of its replicas move.
         let members = self.node.running().group.state.store.members().into_iter();
         members.map(|(_, attributes)| attributes.data_dir_id).filter(|id| *id != 0).collect()
+    }
+
+    /// The replica's recorded history.
+    ///
+    /// # Errors
+    /// [`Error::Fatal`] if it cannot be decoded.
+    pub fn ancestry(&self) -> Result<Ancestry, Error> {
+        let history = history::read(&self.group().state.store.membership()).map_err(Error::fatal)?;
+        let is_restore = |fork: &Fork| matches!(fork.cause(), ForkCause::Restored | ForkCause::Copied);
+        let beginning = if history.forks.iter().any(is_restore) {
+            Beginning::Restored
+        } else if history.root != 0 {
+            Beginning::Created
+        } else {
+            Beginning::Unknown
+        };
+        let discarded = history.forks.iter().flat_map(|fork| &fork.discards).map(|discard| discard.fork_id);
+        Ok(Ancestry {
+            beginning,
+            fork: history::fork_id(&history),
+            fork_index: history.forks.last().and_then(|fork| fork.start).map_or(0, |start| start.index),
+            forks: history.forks.iter().map(|fork| fork.id).chain(discarded).filter(|id| *id != 0).collect(),
+        })
+    }
+
+    /// As [`BaseExport::empty`], with the current members and history. The archived log has neither, and a restored
+    /// cluster needs them to recognize the members that it replaces.
+    pub fn export_empty(&self) -> BaseExport {
+        let mut export = BaseExport::empty();
+        export.meta.membership = self.group().state.store.membership();
+        export
     }
 
     /// Starts a copy of the applied state. Blocks while it counts the records.

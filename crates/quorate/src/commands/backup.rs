@@ -1,4 +1,4 @@
-//! `backup list`, `verify` and `restore`. They work on the archive alone and contact no member.
+//! `backup list`, `verify`, `restore` and `retire`. They work on the archive alone and contact no member.
 
 use clap::{Args, Subcommand};
 use indicatif::DecimalBytes;
@@ -54,6 +54,20 @@ pub enum BackupCommand {
                             restore s3://backups/prod --to-time 2026-03-01T14:29:59Z --data-dir /var/lib/quorate"
     )]
     Restore(Box<RestoreArgs>),
+
+    /// Set a timeline aside, so that restores and health checks ignore it
+    #[command(after_help = "Deletes nothing: --timeline still restores it. Stop the cluster that writes it first, \
+                            because its next upload ends the effect.\n\nExample:\n  quorate backup retire \
+                            s3://backups/prod --timeline 5efbdc27da28f443-1a2b6f554bf5573d")]
+    #[command(mut_arg("timeline", |arg| arg.required(true).help("The timeline's id, or a unique start of it")))]
+    Retire {
+        #[command(flatten)]
+        archive: ArchiveArgs,
+
+        /// Accepted so that all `backup` commands take the same options. No key is needed.
+        #[command(flatten)]
+        keys: KeyArgs,
+    },
 }
 
 /// The archive to read.
@@ -113,6 +127,10 @@ impl BackupCommand {
                 Self::List { archive, keys: _ } => print(&archive.open().await?.timelines(), context),
                 Self::Verify { archive, keys } => verify(archive, &keys, context).await,
                 Self::Restore(args) => args.run().await,
+                Self::Retire { archive, keys: _ } => {
+                    let timeline = archive.open().await?.retire().await?;
+                    print_line(format_args!("Retired timeline {timeline}; --timeline still restores it"))
+                }
             }
         };
         tokio::select! {
@@ -186,6 +204,7 @@ impl RestoreArgs {
         let restore = async |archive: &Archive| {
             let mut plan = archive.plan(point.target().unwrap_or(Target::Latest))?;
             skip_keyspace.iter().try_for_each(|name| plan.skip_keyspace(name))?;
+            note_origin(archive, &plan)?;
             let progress = Progress::new("restoring", Unit::Bytes);
             let report = |done, total| progress.update(done, total);
             let restored =
@@ -225,6 +244,17 @@ fn print_outcome(name: &str, outcome: &KeyspaceOutcome) -> Result<(), CliError> 
         KeyspaceOutcome::LeftOut(reason) => warn(format_args!("keyspace {name} is NOT restored: {reason}")),
         other => warn(format_args!("keyspace {name}: {other:?}")),
     }
+}
+
+/// Says whose data is restored if there was a choice. A drill that began after the original cluster had stopped looks
+/// like its successor.
+pub(super) fn note_origin(archive: &Archive, plan: &Plan) -> Result<(), CliError> {
+    let timelines = archive.timelines();
+    let id = plan.timeline();
+    let chosen = timelines.iter().find(|timeline| timeline.id == id).filter(|_| timelines.len() > 1);
+    let Some(origin) = chosen.and_then(|timeline| timeline.origin.as_ref()) else { return Ok(()) };
+    let note = format!("note: timeline {id} {origin}; `quorate backup list` shows the others\n");
+    write(note.as_bytes(), std::io::stderr())
 }
 
 /// A recovery may have left the default keyspace with fewer keys, or with none.
@@ -273,8 +303,13 @@ fn to_json(timeline: &Timeline) -> serde_json::Value {
             "problems": keyspace.problems,
         })
     };
+    let origin = timeline.origin.as_ref();
+    let origin =
+        origin.map(|origin| json!({ "cause": origin.cause(), "time": origin.rfc3339(), "members": origin.members }));
     json!({
         "id": timeline.id,
+        "origin": origin,
+        "retired": timeline.is_retired,
         "bytes": timeline.bytes,
         "windows": windows(&timeline.windows),
         "problems": timeline.problems,
@@ -286,6 +321,7 @@ const NOT_COVERED: &str = "limited to some zones, so this archive does not cover
 
 fn print_simple(timeline: &Timeline) -> Result<(), CliError> {
     print_line(format_args!("Timeline {}, {}", timeline.id, DecimalBytes(timeline.bytes)))?;
+    timeline.remarks().iter().try_for_each(|remark| print_line(format_args!("  {remark}")))?;
     if timeline.keyspaces.is_empty() {
         return print_windows("  ", &timeline.windows, &timeline.problems);
     }

@@ -72,5 +72,7 @@ fn report(status: BackupStatus) -> BackupReport {
     report.gaps = status.gaps;
     report.uploaded_bytes = status.uploaded_bytes;
     report.requests = status.requests;
+    report.rival_timelines = status.rival_timelines;
+    report.earlier_timelines = status.earlier_timelines;
     report
 }

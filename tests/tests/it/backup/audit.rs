@@ -3,6 +3,7 @@
 use quorate_client::KeyspaceOptions;
 
 use super::keyspaces::{connect, write};
+use super::timelines::copy_directory;
 use super::*;
 
 /// A short retention shortens the time between audits.
@@ -82,10 +83,7 @@ mod slow {
         let mut original = Cluster::start(archive.spec(1).flag(FREQUENT_AUDITS)).await.unwrap();
         archive.wait_for(put(&original, "k", "1").await).await;
         original.terminate(0).await;
-        let prepare = |copy: &Cluster, member| {
-            let mut cp = std::process::Command::new("cp");
-            assert!(cp.arg("-aT").arg(original.data_dir(0)).arg(copy.data_dir(member)).status().unwrap().success());
-        };
+        let prepare = |copy: &Cluster, member| copy_directory(&original.data_dir(0), &copy.data_dir(member));
         let copy = Cluster::start_on(archive.spec(1).flag(FREQUENT_AUDITS), prepare).await.unwrap();
         archive.wait_for(put(&copy, "k", "copy").await).await;
         original.restart(0);

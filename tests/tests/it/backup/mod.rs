@@ -6,6 +6,7 @@ mod faults;
 mod keyspaces;
 mod restore;
 mod stores;
+mod timelines;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

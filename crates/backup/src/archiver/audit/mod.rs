@@ -16,7 +16,7 @@ use super::resume::Tail;
 use super::status::Task;
 use crate::catalog::timelines;
 use crate::error::{BackupError, Result};
-use crate::format::{Segment, TimelineId};
+use crate::format::{Cause, Segment, TimelineId};
 use keyspaces::KeyspaceAudit;
 use own::OwnAudit;
 use rivals::{Rival, Rivals};
@@ -47,14 +47,15 @@ pub(super) struct Expected {
 pub(super) enum Verdict {
     /// Another member has begun to encrypt it, and this one has no key.
     Encrypted,
-    /// A new timeline must take its place, and sort after `newest`.
-    Replace { newest: TimelineId, reason: String },
+    /// A new timeline must take its place.
+    Replace { cause: Cause, reason: String },
 }
 
 #[derive(PartialEq, Eq)]
 enum Finding {
     Encrypted,
     Damage(String),
+    Diverged(String),
 }
 
 impl Expected {
@@ -97,25 +98,25 @@ impl Audit {
         context.location.check_mounted().await?;
         let mut all = timelines(&context.location).await?;
         all.retain(|other| other.cluster == expected.timeline.cluster);
-        let newest = all.iter().copied().fold(expected.timeline, TimelineId::max);
         let finding = self.inspect(context, expected).await?;
         // A listing is not atomic, so an upload or retention can look like damage once.
         if finding.is_some() && self.inspect(context, expected).await? == finding {
             return Ok(finding.map(|finding| match finding {
                 Finding::Encrypted => Verdict::Encrypted,
-                Finding::Damage(reason) => Verdict::Replace { newest, reason },
+                Finding::Damage(reason) => Verdict::Replace { cause: Cause::Repaired, reason },
+                Finding::Diverged(reason) => Verdict::Replace { cause: Cause::Diverged, reason },
             }));
         }
         match self.rivals.find(context, expected, &all).await? {
             None => Ok(None),
             Some(Rival::Active(other)) => Err(BackupError::Config(format!(
-                "a copy of this cluster's data directory is writing timeline {other} in {}; stop the copy, and delete \
-                 that timeline",
+                "a copy of this cluster's data directory is writing timeline {other} in {}; stop the copy, and run \
+                 `quorate backup retire` on its timeline",
                 context.options.url
             ))),
             Some(Rival::Newer(other)) => {
-                let reason = format!("a restore would prefer timeline {other}, which this cluster does not write");
-                Ok(Some(Verdict::Replace { newest, reason }))
+                let reason = format!("the newest timeline is {other}, which this cluster does not write");
+                Ok(Some(Verdict::Replace { cause: Cause::Repaired, reason }))
             }
         }
     }

@@ -1,15 +1,12 @@
 //! Audits a timeline's own objects: the newest base, and the segments from there to the end.
 
 use super::super::context::Context;
-use super::super::encryption;
+use super::super::{encryption, tip};
 use super::{Expected, Finding};
 use crate::catalog::{list, members};
 use crate::error::Result;
 use crate::format::{Base, Member, Name, Segment};
 use std::collections::BTreeMap;
-
-/// The most segments of other writers that one audit compares with the log.
-const COMPARISONS_MAX: usize = 64;
 
 #[derive(Default)]
 pub(super) struct OwnAudit {
@@ -52,23 +49,11 @@ impl OwnAudit {
             first_index = segment.first;
             end = Some((segment.first, segment.previous_hash));
         }
-        for segment in others.into_values().rev().take(COMPARISONS_MAX).collect::<Vec<_>>() {
-            if is_foreign(context, &segment).await? {
-                let path = segment.path(timeline);
-                return Ok(Some(Finding::Damage(format!("{path} was written by a copy of a data directory"))));
-            }
+        if let Some(segment) = tip::find_foreign(context, others.into_values().collect()).await? {
+            let path = segment.path(timeline);
+            return Ok(Some(Finding::Diverged(format!("{path} was written by a copy of a data directory"))));
         }
         self.first_index = first_index;
         Ok(None)
     }
-}
-
-/// Whether the segment holds entries that this cluster never committed.
-async fn is_foreign(context: &Context, segment: &Segment) -> Result<bool> {
-    if segment.next > context.source.next_index() {
-        // This member may have been deposed without knowing it.
-        context.node.catch_up().await?;
-    }
-    let is_ahead = segment.next > context.source.next_index();
-    Ok(is_ahead || context.hash_before(segment.next).await?.is_some_and(|hash| hash != segment.last_hash))
 }

@@ -2,7 +2,7 @@
 
 use super::super::context::Context;
 use super::Expected;
-use crate::catalog::{list, members};
+use crate::catalog::{is_retired, members, newest_head};
 use crate::error::Result;
 use crate::format::{Head, TimelineId};
 use std::collections::BTreeMap;
@@ -40,13 +40,14 @@ impl Rivals {
             if members(&context.location, other).await?.is_disjoint(&expected.members) {
                 continue;
             }
-            let Some((head, _)) = list::<Head>(&context.location, other, None).await?.pop() else { continue };
+            let Some(head) = newest_head(&context.location, other).await? else { continue };
             let is_newer = other > expected.timeline;
             let (last_head, changed) = self.0.entry(other).or_insert((head, is_newer.then(Instant::now)));
             if std::mem::replace(last_head, head) != head {
                 *changed = Some(Instant::now());
             }
-            if changed.is_some_and(|changed| changed.elapsed() < STOPPED_AFTER) {
+            let has_changed = changed.is_some_and(|changed| changed.elapsed() < STOPPED_AFTER);
+            if has_changed && !is_retired(&context.location, other, Some(head)).await? {
                 return Ok(Some(Rival::Active(other)));
             }
             newer = newer.or(is_newer.then_some(Rival::Newer(other)));

@@ -7,13 +7,14 @@
 use super::super::context::{Context, now_ms};
 use super::super::encryption;
 use super::super::log::{Encoded, QUIET_MS, UPLOAD_INTERVAL, confirmed_time_ms, correct_time, is_ahead, next_segment};
-use super::super::resume::{continues, own_timeline, was_recovered};
+use super::super::resume::{find_break, own_timeline, was_recovered, was_recovered_since};
 use super::super::status::Task;
+use super::super::tip::is_foreign;
 use super::packs::PackWriter;
 use super::{Ledger, Replicas, Stream, Tail, catalog};
-use crate::catalog::timelines;
+use crate::catalog::{list, timelines};
 use crate::error::{BackupError, Result};
-use crate::format::{Home, Mark, MemberHead, Name, Part, TimelineId, Track, encode_rows, seal};
+use crate::format::{Cause, Home, Mark, MemberHead, Name, Part, TimelineId, Track, encode_rows, seal};
 use crate::shared;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -78,6 +79,9 @@ impl<'a> Leader<'a> {
         if streams.is_empty() && self.replicas.ledger.lock().marks.is_empty() {
             return Ok(true);
         }
+        for stream in &streams {
+            stream.tail.lock().take_if(|tail| was_recovered_since(&stream.context.source, tail.segment));
+        }
         let outcome = self.upload(&streams, is_last).await;
         if let Err(error) = &outcome {
             self.replicas.log.log_failure(error);
@@ -88,7 +92,8 @@ impl<'a> Leader<'a> {
     }
 
     async fn upload(&mut self, streams: &[Arc<Stream>], is_last: bool) -> Result<bool> {
-        if self.session.is_none() || has_passed(REFRESH_INTERVAL, self.timeline_checked) {
+        let is_outdated = |session: &Session| session.is_outdated(self.replicas.context, streams);
+        if self.session.as_ref().is_none_or(is_outdated) || has_passed(REFRESH_INTERVAL, self.timeline_checked) {
             self.find_timeline(streams).await?;
         }
         let replicas = &*self.replicas;
@@ -103,7 +108,9 @@ impl<'a> Leader<'a> {
                 replicas.context.location.url()
             )));
         };
-        let new_leaders: Vec<_> = streams.iter().filter(|stream| stream.leads() && stream.tail().is_none()).collect();
+        let is_new =
+            |stream: &Stream| stream.leads() && stream.tail().is_none() && !stream.awaits_fork(session.timeline);
+        let new_leaders: Vec<_> = streams.iter().filter(|stream| is_new(stream)).collect();
         let holds_log = || streams.iter().any(|stream| stream.tail().is_none() && !session.is_released(stream));
         if !new_leaders.is_empty() || has_passed(REFRESH_INTERVAL, session.heads_read) && holds_log() {
             session.read_heads(replicas, streams).await?;
@@ -119,6 +126,9 @@ impl<'a> Leader<'a> {
         let is_quiet = has_passed(Duration::from_millis(QUIET_MS), session.last_segment);
         let interval = if is_quiet { QUIET_HEAD_INTERVAL } else { HEAD_INTERVAL };
         let is_head_due = !led.is_empty() && (is_last || has_passed(interval, session.head_written));
+        if is_head_due && session.has_unknown_head(replicas.context).await? {
+            session.read_heads(replicas, streams).await?;
+        }
         let is_complete = session.upload_segments(replicas, &led, is_head_due).await?;
         if is_head_due || !deposed.is_empty() || replicas.ledger.lock().is_urgent {
             session.write_head(replicas, &led).await?;
@@ -176,6 +186,31 @@ impl Session {
         }
     }
 
+    /// Whether this member knows that the default keyspace has left the timeline, or is about to.
+    fn is_outdated(&self, context: &Context, streams: &[Arc<Stream>]) -> bool {
+        let has_moved = context.expected.lock().as_ref().is_some_and(|expected| expected.timeline > self.timeline);
+        has_moved || streams.iter().any(|stream| stream.awaits_fork(self.timeline))
+    }
+
+    /// Whether there is a head in this member's name that it does not remember writing, as a copy of it would leave.
+    async fn has_unknown_head(&self, context: &Context) -> Result<bool> {
+        let heads = list::<MemberHead>(&context.location, self.timeline, None).await?;
+        Ok(heads.iter().any(|(head, _)| head.member == context.node.member_id() && !self.own_heads.contains(head)))
+    }
+
+    /// Asks for a fork if one of `marks` contradicts the log of a keyspace that this member archives.
+    async fn check_marks(&self, streams: &[Arc<Stream>], marks: &[Mark]) -> Result<()> {
+        for stream in streams {
+            let Some(tail) = stream.tail() else { continue };
+            let Some(mark) = marks.iter().find(|mark| mark.track == tail.track) else { continue };
+            // A keyspace without a quorum cannot tell, and must not delay the others.
+            if matches!(timeout(UPLOAD_INTERVAL, is_foreign(&stream.context, &mark.segment)).await, Ok(Ok(true))) {
+                stream.request_fork(self.timeline).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the heads, as last read, cover all that the replica has applied.
     fn is_released(&self, stream: &Stream) -> bool {
         self.known.get(&stream.keyspace).is_some_and(|mark| mark.segment.next >= stream.context.source.next_index())
@@ -188,6 +223,11 @@ impl Session {
         let heads = shared::heads(&context.location, self.timeline).await?.found;
         let (own, others): (Vec<_>, Vec<_>) =
             heads.into_iter().partition(|(head, _)| head.member == context.node.member_id());
+        for (head, marks) in &own {
+            if !self.own_heads.contains(head) {
+                self.check_marks(streams, marks).await?;
+            }
+        }
         let others = shared::newest_marks(others.iter().flat_map(|(_, marks)| marks));
         let mut ledger = replicas.ledger.lock();
         if self.heads_read.is_none() {
@@ -224,11 +264,12 @@ impl Session {
             if mark.is_some_and(has_gap) && since.elapsed() < HANDOVER_TIMEOUT {
                 self.handovers.insert(stream.keyspace, since);
             } else {
-                ready.push(resume(stream, mark));
+                ready.push(resume(stream, self.timeline, mark));
             }
         }
         for (stream, outcome) in join_all(ready).await {
             match outcome {
+                Ok(_) if stream.awaits_fork(self.timeline) => {}
                 Ok((tail, mark)) => {
                     if mark.is_none() && !self.unlisted.contains(&stream.keyspace) {
                         self.unlisted.push(stream.keyspace);
@@ -373,12 +414,19 @@ fn fail(replicas: &Replicas<'_>, stream: &Stream, error: BackupError) {
 }
 
 /// Continues from `mark` if the keyspace has the same history, and otherwise starts a new track.
-async fn resume<'s>(stream: &'s Stream, mark: Option<&Mark>) -> (&'s Stream, Result<(Tail, Option<Mark>)>) {
+async fn resume<'s>(
+    stream: &'s Stream,
+    timeline: TimelineId,
+    mark: Option<&Mark>,
+) -> (&'s Stream, Result<(Tail, Option<Mark>)>) {
     let find = async {
         if let Some(mark) = mark {
-            let is_continued = timeout(UPLOAD_INTERVAL * 2, continues(&stream.context, &mark.segment)).await;
-            if is_continued.map_err(|_| quorate_node::Error::Timeout)?? {
+            let cause = timeout(UPLOAD_INTERVAL * 2, find_break(&stream.context, &mark.segment)).await;
+            let Some(cause) = cause.map_err(|_| quorate_node::Error::Timeout)?? else {
                 return Ok((Tail { track: mark.track, segment: Some(mark.segment) }, Some(mark.clone())));
+            };
+            if cause == Cause::Diverged {
+                stream.request_fork(timeline).await?;
             }
             tracing::warn!(keyspace = stream.name(), "the keyspace does not continue its backup; starting a new base");
         }

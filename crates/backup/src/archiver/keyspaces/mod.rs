@@ -6,6 +6,7 @@
 //! leader of the default keyspace also archives the [catalog](catalog), and applies [retention](retention).
 
 pub(super) mod catalog;
+mod fork;
 mod leader;
 mod packs;
 pub(super) mod retention;
@@ -71,6 +72,8 @@ struct Stream {
     context: Context,
     /// `None` unless this member archives the keyspace.
     tail: Mutex<Option<Tail>>,
+    /// The timeline that this replica last asked to leave, and when.
+    fork_request: Mutex<Option<(TimelineId, Instant)>>,
     base_attempts: Mutex<BaseAttempts>,
     /// Whether the replica has stopped, or the backup no longer covers it.
     has_ended: AtomicBool,
@@ -176,6 +179,7 @@ impl Replicas<'_> {
                     keyspace: source.keyspace_id(),
                     context: self.context.for_keyspace(source),
                     tail: Mutex::default(),
+                    fork_request: Mutex::default(),
                     base_attempts: Mutex::default(),
                     has_ended: AtomicBool::new(false),
                     has_work: AtomicBool::new(true),

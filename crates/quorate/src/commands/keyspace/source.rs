@@ -8,7 +8,9 @@ use quorate_backup::{Archive, BackupError, BackupUrl, PointSnapshot, Target};
 use quorate_crypto::{Decryptor, Keyring, is_encrypted};
 use quorate_server::offline::{self, Revision, SNAPSHOT_CONTEXT};
 
-use crate::commands::backup::{despite_retention, note_previous_timeline, warn_damaged_bases, warn_ends_early};
+use crate::commands::backup::{
+    despite_retention, note_origin, note_previous_timeline, warn_damaged_bases, warn_ends_early,
+};
 use crate::commands::revision_bump::fixed_bump;
 use crate::commands::snapshot_url::LocalSnapshot;
 use crate::error::CliError;
@@ -69,6 +71,7 @@ impl Source {
         let replay = async |archive: &Archive| {
             let plan = archive.plan_keyspace(keyspace, target.unwrap_or(Target::Latest))?;
             plan.ends_early().iter().try_for_each(|end| warn_ends_early(keyspace, end))?;
+            note_origin(archive, &plan)?;
             note_previous_timeline(&plan)?;
             let progress = Progress::new("replaying", Unit::Bytes);
             Ok(plan.snapshot(keyring, |done, total| progress.update(done, total)).await?)

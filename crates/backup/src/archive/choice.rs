@@ -1,0 +1,188 @@
+//! Decides which timeline a restore means. Pure.
+//!
+//! A timeline is chosen only if it has replaced every other one that could be meant. Otherwise a person must choose.
+
+use super::Target;
+use super::summary::{Timeline, Window};
+use crate::catalog::{Catalog, Span};
+use crate::format::Cause;
+use quorate_core::Revision;
+
+/// The origin, windows and problems of each timeline, as indented lines that each start with a newline.
+pub(super) fn describe_timelines(catalogs: &[Catalog]) -> String {
+    let mut text = String::new();
+    for timeline in catalogs.iter().map(Timeline::new) {
+        let windows = timeline.windows.iter().map(Window::to_string);
+        for line in timeline.remarks().into_iter().chain(windows).chain(timeline.problems) {
+            text += &format!("\n  timeline {}: {line}", timeline.id);
+        }
+    }
+    text
+}
+
+/// A retired timeline is restored only if it is the only one, as when the caller has named it.
+pub(super) fn is_eligible(catalogs: &[Catalog], catalog: &Catalog) -> bool {
+    !catalog.is_retired || catalogs.len() == 1
+}
+
+/// Chooses the timeline to restore. Fails if several could be meant, or if the latest write is wanted and cannot be
+/// restored.
+pub(super) fn choose(catalogs: &[Catalog], target: Target) -> Result<(&Catalog, Span), &'static str> {
+    let eligible = || catalogs.iter().filter(|catalog| is_eligible(catalogs, catalog));
+    let candidates: Vec<_> = eligible().filter_map(|catalog| Some((catalog, span_with(catalog, target)?))).collect();
+    let has_successor = |catalog: &Catalog| candidates.iter().any(|(other, _)| other.succeeds(catalog));
+    let newest =
+        candidates.iter().filter(|(catalog, _)| !has_successor(catalog)).max_by_key(|(_, span)| span.end_time_ms);
+    let (catalog, span) = newest.cloned().ok_or("is outside the restorable window")?;
+    if eligible().any(|other| other.home != catalog.home && is_rival(catalogs, (catalog, &span), other, target)) {
+        return Err("could be in more than one timeline; choose one with --timeline");
+    }
+    let ends_at_gap = span.end_index < catalog.end_index();
+    if target == Target::Latest && ends_at_gap {
+        return Err("cannot be restored; choose an earlier point with --to-time or --to-revision");
+    }
+    Ok((catalog, span))
+}
+
+fn span_with(catalog: &Catalog, target: Target) -> Option<Span> {
+    catalog.spans().into_iter().rfind(|span| target.is_in(Window::new(span)))
+}
+
+/// Whether `other` could be meant instead of the chosen timeline.
+fn is_rival(catalogs: &[Catalog], (chosen, span): (&Catalog, &Span), other: &Catalog, target: Target) -> bool {
+    if other.bases.is_empty() {
+        // Nothing shows how far it has come.
+        return target == Target::Latest && !chosen.succeeds(other);
+    }
+    let is_replaced = replaces(catalogs, chosen, other);
+    let started_empty = with_predecessors(catalogs, chosen)
+        .any(|catalog| catalog.origin.is_some_and(|origin| origin.cause == Cause::Created));
+    let may_descend = if chosen.is_of_same_cluster(other) { is_replaced } else { !started_empty };
+    let start = &chosen.bases[0].0;
+    let took_over_from = |other: &Span| may_descend && other.end_time_ms <= start.time_ms;
+
+    if let Some(other_span) = span_with(other, target) {
+        // The same cluster may have archived its old entries again, so only a revision can be ambiguous.
+        let is_overtaken =
+            is_replaced && !matches!(target, Target::Revision(_)) && other_span.end_revision <= span.end_revision;
+        let has_ended = took_over_from(&other_span) && other_span.end_revision <= start.revision;
+        return !is_overtaken && !has_ended;
+    }
+    // A cluster that was lost just before the target does not hold it, while a drill that ran beside it does.
+    let Some(target_ms) = target.time_ms() else { return false };
+    let last_before = other.spans().into_iter().rfind(|span| span.start_time_ms <= target_ms);
+    let is_same_chain = is_replaced || replaces(catalogs, other, chosen);
+    !is_same_chain && last_before.is_some_and(|span| !took_over_from(&span))
+}
+
+/// Whether `later` succeeds `earlier`, and the members that a recovery left behind have not gone on writing there.
+pub(super) fn replaces(catalogs: &[Catalog], later: &Catalog, earlier: &Catalog) -> bool {
+    let went_on = with_predecessors(catalogs, later)
+        .filter_map(|catalog| catalog.origin)
+        .filter(|origin| origin.cause == Cause::Recovered && origin.parent == earlier.home.timeline().stamp())
+        .map(|origin| origin.parent_revision)
+        .max()
+        .filter(|left_at| *left_at != Revision::ZERO)
+        .is_some_and(|left_at| earlier.segments.iter().any(|(segment, _)| segment.revision > left_at));
+    later.succeeds(earlier) && !went_on
+}
+
+fn with_predecessors<'a>(catalogs: &'a [Catalog], last: &'a Catalog) -> impl Iterator<Item = &'a Catalog> {
+    catalogs.iter().filter(|catalog| last.succeeds(catalog)).chain([last])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::summary::system_time;
+    use crate::catalog::tests::catalog;
+    use crate::format::{Home, Origin, TimelineId};
+    use quorate_core::ClusterId;
+
+    #[test]
+    fn a_later_timeline_of_the_same_members_is_chosen_once_it_has_overtaken_the_earlier() {
+        let timeline = |created_ms, member, objects| Catalog {
+            home: Home::Own(TimelineId::new(ClusterId::new(1), created_ms, None)),
+            members: [member].into(),
+            ..catalog(objects)
+        };
+        for (member, objects, target, is_chosen) in [
+            (7, "b0 !0-9", Target::Latest, true),
+            (7, "b0 !0-3", Target::Latest, false),
+            (7, "b0 !0-9", Target::Revision(Revision::new(4)), false),
+            // Another cluster with the same configuration.
+            (8, "b0 !0-9", Target::Latest, false),
+            (8, "b6 !5-9", Target::Latest, true),
+        ] {
+            let catalogs = [timeline(1, 7, "b0 !0-5"), timeline(2, member, objects)];
+            let chosen = choose(&catalogs, target).ok().map(|(chosen, _)| chosen.home == catalogs[1].home);
+            assert_eq!(chosen, is_chosen.then_some(true), "{member} {objects} {target}");
+        }
+    }
+
+    #[test]
+    fn a_timeline_succeeds_one_whose_members_were_all_replaced_and_whose_clock_was_ahead() {
+        let timelines = [(1, [1, 2], "b0 !0-3 h3"), (2, [2, 3], "b3 !3-5"), (3, [3, 4], "b5 !5-9")];
+        let mut catalogs = timelines.map(|(created_ms, members, objects)| Catalog {
+            home: Home::Own(TimelineId::new(ClusterId::new(1), created_ms, None)),
+            members: members.into(),
+            ..catalog(objects)
+        });
+        assert!(choose(&catalogs, Target::Latest).is_err());
+        crate::catalog::inherit_members(&mut catalogs);
+        assert_eq!(choose(&catalogs, Target::Latest).unwrap().1.end_index, 9);
+    }
+
+    /// A timeline that ends at 5, and a later one whose writer found the first at `parent_revision`.
+    fn pair(cause: Cause, parent_revision: i64, objects: &str) -> [Catalog; 2] {
+        let first = Catalog { members: [7].into(), ..catalog("b0 !0-5") };
+        let origin = Origin {
+            cause,
+            time_ms: 2,
+            fork: 0,
+            parent: first.home.timeline().stamp(),
+            parent_revision: Revision::new(parent_revision),
+            branch: u64::from(cause == Cause::Diverged),
+            anchor_next: 0,
+            anchor_hash: 0,
+        };
+        let second = Catalog {
+            home: Home::Own(TimelineId::new(ClusterId::new(1), 2, None)),
+            members: [if matches!(cause, Cause::Created | Cause::Restored) { 8 } else { 7 }].into(),
+            origin: Some(origin),
+            ..catalog(objects)
+        };
+        [first, second]
+    }
+
+    #[test]
+    fn a_recovery_replaces_another_only_if_its_replicas_know_that_one() {
+        for (forks, is_chosen) in [(vec![2], false), (vec![1, 2], true)] {
+            let mut catalogs = pair(Cause::Recovered, 5, "b6 !5-9");
+            catalogs[0].origin = catalogs[1].origin.map(|origin| Origin { fork: 1, parent: 0, ..origin });
+            catalogs[1].forks.extend(forks);
+            assert_eq!(choose(&catalogs, Target::Latest).is_ok(), is_chosen);
+        }
+    }
+
+    #[test]
+    fn a_later_timeline_is_chosen_only_if_the_earlier_is_replaced_or_retired() {
+        for (incident, mut catalogs, is_chosen) in [
+            ("a restore", pair(Cause::Restored, 0, "b6 !5-9"), true),
+            ("a drill", pair(Cause::Restored, 0, "b3 !2-9"), false),
+            ("lost volumes", pair(Cause::Created, 0, "b6 !5-9"), false),
+            ("reverted machines", pair(Cause::Diverged, 5, "b6 !5-9"), false),
+            ("a recovery", pair(Cause::Recovered, 5, "b6 !5-9"), true),
+            ("a recovery beside the majority", pair(Cause::Recovered, 3, "b6 !5-9"), false),
+            ("lost objects", pair(Cause::Repaired, 3, "b0 !0-9"), true),
+        ] {
+            for target in [Target::Latest, Target::Time(system_time(8))] {
+                for is_retired in [false, true] {
+                    catalogs[0].is_retired = is_retired;
+                    let end = choose(&catalogs, target).ok().map(|(_, span)| span.end_index);
+                    assert_eq!(end, (is_chosen || is_retired).then_some(9), "{incident}, {target}");
+                }
+            }
+        }
+    }
+}

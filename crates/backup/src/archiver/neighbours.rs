@@ -1,0 +1,91 @@
+//! Finds the timelines whose data this cluster lacks although an operator would expect it there, for the health check.
+//!
+//! Everything is read from the archive, so a finding survives restarts and elections until its timeline is retired.
+
+use super::context::Context;
+use super::status::Task;
+use crate::Location;
+use crate::catalog::{branch, is_retired, members, newest_head, origin, timelines};
+use crate::error::Result;
+use crate::format::{Cause, TimelineId};
+use crate::times::SKEW_MS;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How often to look whether the timelines that were found are retired. Without any, that needs no request.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Relation {
+    /// Written by a copy of this cluster, or by this cluster before its machines were reverted.
+    Rival,
+    /// Written by another cluster, before this one started empty at `created_ms`.
+    Earlier { created_ms: u64 },
+}
+
+/// Searches the archive whenever `runs` announces a timeline. Runs on the leader.
+pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> Infallible {
+    let mut searched = None;
+    let mut found = Vec::new();
+    loop {
+        let own = *runs.borrow_and_update();
+        let update = async {
+            if let Some(own) = own.filter(|own| searched != Some(*own)) {
+                found = search(&context.location, own).await?;
+                searched = Some(own);
+            }
+            found = unresolved(&context.location, &found).await?;
+            let (rivals, earlier) = found.iter().partition(|(_, relation)| *relation == Relation::Rival);
+            let ids = |found: Vec<&(TimelineId, Relation)>| found.iter().map(|(id, _)| id.to_string()).collect();
+            context.status.set_neighbours(ids(rivals), ids(earlier));
+            Ok(())
+        };
+        context.status.report(Task::Neighbours, update.await);
+        // The sender outlives this future, so an early return is always an announcement.
+        let _ = timeout(INTERVAL, runs.changed()).await;
+    }
+}
+
+async fn search(location: &Location, own: TimelineId) -> Result<Vec<(TimelineId, Relation)>> {
+    let own_origin = origin(location, own).await?;
+    let mut own_members = members(location, own).await?;
+    let mut own_origins = Vec::from_iter(own_origin);
+    let mut found = Vec::new();
+    let mut strangers = Vec::new();
+    // Newest first, so that the members of each predecessor lead to the one before it.
+    for other in timelines(location).await?.into_iter().rev() {
+        if other == own {
+            continue;
+        }
+        let other_members = members(location, other).await?;
+        if other.cluster != own.cluster || other_members.is_disjoint(&own_members) {
+            strangers.push(other);
+            continue;
+        }
+        own_members.extend(other_members);
+        let other_origin = origin(location, other).await?;
+        own_origins.extend(other_origin);
+        if branch(other_origin) != branch(own_origin) {
+            found.push((other, Relation::Rival));
+        }
+    }
+    if let Some(first) = own_origins.iter().rfind(|origin| origin.cause == Cause::Created) {
+        found.extend(strangers.into_iter().map(|other| (other, Relation::Earlier { created_ms: first.time_ms })));
+    }
+    Ok(found)
+}
+
+/// Drops the timelines that are retired or deleted, and those of a cluster that runs beside this one.
+async fn unresolved(location: &Location, found: &[(TimelineId, Relation)]) -> Result<Vec<(TimelineId, Relation)>> {
+    let mut remaining = Vec::new();
+    for &(timeline, relation) in found {
+        let Some(head) = newest_head(location, timeline).await? else { continue };
+        let shares_url = matches!(relation, Relation::Earlier { created_ms } if head.time_ms > created_ms + SKEW_MS);
+        if !shares_url && !is_retired(location, timeline, Some(head)).await? {
+            remaining.push((timeline, relation));
+        }
+    }
+    Ok(remaining)
+}

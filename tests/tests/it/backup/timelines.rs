@@ -1,0 +1,160 @@
+//! Archives that hold several histories: of a drill, a clone, reverted machines, or a cluster that lost its volumes.
+
+use quorate_client::KeyspaceOptions;
+
+use super::keyspaces::{connect, write};
+use super::*;
+
+const ASKS: &str = "choose one with --timeline";
+const DIVERGED: &str = "machines were copied or reverted";
+
+impl Archive {
+    /// Waits until there are two timelines with a base, and returns the flag that selects each.
+    async fn two_timelines(&self) -> [String; 2] {
+        wait("a second timeline", async || (self.windows().len() >= 2).then_some(())).await;
+        let flag = |timeline: &Value| format!("--timeline={}", timeline["id"].as_str().unwrap());
+        self.timelines().iter().map(flag).collect::<Vec<_>>().try_into().unwrap()
+    }
+
+    /// Checks that health has the warning until the timeline is retired.
+    async fn retire_to_end_warning(&self, cluster: &Cluster, timeline: &str, warning: &str) {
+        wait_for_health(cluster, 0, warning).await;
+        self.run("retire", &[timeline]).unwrap();
+        let endpoint = format!("--endpoints={}", cluster.endpoint(0));
+        wait("the end of the warning", async || {
+            let health = String::from_utf8(self.quorate.output(&["check", "health", &endpoint]).stdout).unwrap();
+            (health.contains("backup_lag") && !health.contains(warning)).then_some(())
+        })
+        .await;
+    }
+}
+
+pub(super) fn copy_directory(from: &Path, to: &Path) {
+    assert!(std::process::Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_after_the_loss_of_a_cluster_does_not_restore_its_drill() {
+    let Some(archive) = Archive::new() else { return };
+    let mut production = Cluster::start(archive.spec(1)).await.unwrap();
+    archive.wait_for(put(&production, "k", "before").await).await;
+    let mut drill = archive.restore(archive.spec(1), &[]).await;
+    let [_, of_drill] = archive.two_timelines().await;
+    archive.wait_for(put(&production, "k", "production").await).await;
+    production.terminate(0).await;
+    put(&drill, "k", "drill").await;
+    let time = archive.wait_for(put(&drill, "k", "drill").await).await;
+    let error = archive.rejected_restore(&["--to-time", &time]);
+    assert!(error.contains(ASKS) && error.contains("with a new cluster, on m0 (http"), "{error}");
+    assert!(error.contains("with a restored cluster"), "{error}");
+
+    // The drill's last upload undoes the first attempt.
+    archive.run("retire", &[&of_drill]).unwrap();
+    drill.terminate(0).await;
+    assert!(archive.rejected_restore(&[]).contains(ASKS));
+    assert!(archive.run("retire", &["--timeline="]).unwrap_err().to_string().contains("choose one timeline"));
+    archive.run("retire", &[&of_drill]).unwrap();
+    assert!(archive.restore_report(&[]).contains("to revision 3\n"));
+    assert!(archive.restore_report(&[&of_drill]).contains("to revision 4\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_does_not_append_to_what_its_clone_has_written() {
+    let Some(archive) = Archive::new() else { return };
+    let mut original = Cluster::start(archive.spec(1)).await.unwrap();
+    archive.wait_for(put(&original, "k", "before").await).await;
+    original.stop(0);
+    let prepare = |clone: &Cluster, member| copy_directory(&original.data_dir(0), &clone.data_dir(member));
+    let mut clone = Cluster::start_on(archive.spec(1), prepare).await.unwrap();
+    put(&clone, "k", "clone").await;
+    archive.wait_for(put(&clone, "k", "clone").await).await;
+    clone.terminate(0).await;
+    original.cont(0);
+    archive.wait_for(put(&original, "k", "original").await).await;
+
+    let [of_clone, of_original] = archive.two_timelines().await;
+    let error = archive.rejected_restore(&[]);
+    assert!(error.contains(ASKS) && error.contains(DIVERGED), "{error}");
+    wait_for_health(&original, 0, DIVERGED).await;
+    // The clone returns to its own timeline, although the other is newer and lists its data directory too.
+    clone.restart(0);
+    archive.wait_for(put(&clone, "k", "clone").await).await;
+    assert!(archive.restore_report(&[&of_clone]).contains("to revision 5\n"));
+    assert!(archive.restore_report(&[&of_original]).contains("to revision 3\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_asks_which_of_two_recoveries_is_meant() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(archive.spec(1)).await.unwrap();
+    archive.wait_for(put(&cluster, "k", "before").await).await;
+    cluster.terminate(0).await;
+    let image = archive.dir.path().join("image");
+    std::fs::rename(cluster.data_dir(0), &image).unwrap();
+    for bump in [1000, 2000] {
+        copy_directory(&image, &cluster.data_dir(0));
+        cluster.restart_with(0, &["--force-new-cluster", &format!("--force-new-cluster-bump-amount={bump}")]);
+        archive.wait_for(put(&cluster, "k", "forced").await).await;
+        cluster.terminate(0).await;
+        std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    }
+    let error = archive.rejected_restore(&[]);
+    assert!(error.contains(ASKS) && error.matches("after a recovery").count() == 2, "{error}");
+}
+
+/// Reverts the only member after a write to `keyspace`, which then overtakes its lost history.
+async fn revert_after_a_write_to(keyspace: &str) {
+    let Some(archive) = Archive::new() else { return };
+    let key = archive.key_flag();
+    let mut cluster = Cluster::start(archive.spec(1).flag(&key)).await.unwrap();
+    connect(&cluster, "default").await.keyspace_create("a", KeyspaceOptions::new(), None).await.unwrap();
+    archive.wait_for_keyspace("a", write(&cluster, "a", "before").await).await;
+    archive.wait_for(put(&cluster, "k", "before").await).await;
+    let image = archive.dir.path().join("image");
+    cluster.stop(0);
+    copy_directory(&cluster.data_dir(0), &image);
+    cluster.cont(0);
+    write(&cluster, keyspace, "lost").await;
+    cluster.terminate(0).await;
+    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    copy_directory(&image, &cluster.data_dir(0));
+    cluster.restart(0);
+
+    write(&cluster, keyspace, "reverted").await;
+    write(&cluster, keyspace, "reverted").await;
+    let [before, _] = archive.two_timelines().await;
+    archive.wait_for_keyspace("a", if keyspace == "a" { 4 } else { 2 }).await;
+    archive.wait_for(if keyspace == "a" { 2 } else { 4 }).await;
+    assert!(archive.rejected_restore(&[&key]).contains(ASKS));
+    assert!(archive.restore_report(&[&key, &before]).contains("to revision 3\n"));
+    archive.retire_to_end_warning(&cluster, &before, DIVERGED).await;
+    assert!(archive.restore_report(&[&key]).contains("to revision 4\n"));
+    archive.run("verify", &[&key]).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reverted_cluster_does_not_replace_the_writes_that_it_lost() {
+    revert_after_a_write_to("default").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reverted_named_keyspace_forks_the_timeline_too() {
+    revert_after_a_write_to("a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_cluster_warns_about_the_earlier_one_until_that_is_retired() {
+    const WARNING: &str = "this cluster is new, and its backup URL holds an earlier cluster";
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(archive.spec(1)).await.unwrap();
+    archive.wait_for(put(&cluster, "k", "v").await).await;
+    cluster.terminate(0).await;
+    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    cluster.restart(0);
+    let [earlier, _] = archive.two_timelines().await;
+    wait_for_health(&cluster, 0, WARNING).await;
+    assert!(archive.rejected_restore(&[]).contains(ASKS));
+    cluster.kill9(0);
+    cluster.restart(0);
+    archive.retire_to_end_warning(&cluster, &earlier, WARNING).await;
+}
