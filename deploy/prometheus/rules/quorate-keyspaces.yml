@@ -33,6 +33,24 @@ groups:
 
   - name: quorate-keyspaces
     rules:
+      # These two rules cover the default keyspace too.
+      - alert: QuorateSplitBrain
+        expr: |
+          max by (quorate_cluster, keyspace) (
+            quorate_keyspace_split_brain{quorate_cluster!=""}
+            or label_replace(quorate_split_brain{quorate_cluster!=""}, "keyspace", "default", "", "")
+          ) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} of {{ $labels.quorate_cluster }} has a split brain."
+          runbook_url: docs/operations/RUNBOOKS.md#quoratesplitbrain
+      - alert: QuorateTrashNotEmpty
+        expr: max by (quorate_cluster) (quorate_trash_entries{quorate_cluster!=""}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The trash of {{ $labels.quorate_cluster }} may hold writes that are not served."
+          runbook_url: docs/operations/RUNBOOKS.md#quoratetrashnotempty
       - alert: QuorateKeyspaceNoLeader
         expr: max by (quorate_cluster, keyspace) (quorate_keyspace_has_leader{quorate_cluster!=""}) == 0
         for: 1m

@@ -179,3 +179,28 @@ tests:
             exp_annotations:
               summary: a2 detected corruption in keyspace orders in the last hour.
               runbook_url: docs/operations/RUNBOOKS.md#quoratekeyspacecorruptiondetected
+
+  - name: one member reports a split brain, and keeps the losing side in its trash
+    interval: 1m
+    input_series:
+      - {series: 'quorate_keyspace_split_brain{quorate_cluster="a", keyspace="orders", instance="a1"}', values: 0 1 0x6}
+      - {series: 'quorate_keyspace_split_brain{quorate_cluster="a", keyspace="orders", instance="a2"}', values: 0x8}
+      - {series: 'quorate_trash_entries{quorate_cluster="a", instance="a1"}', values: 0 0 1x6}
+      - {series: 'quorate_trash_entries{quorate_cluster="b", instance="b1"}', values: 0x8}
+    alert_rule_test:
+      - alertname: QuorateSplitBrain
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, quorate_cluster: a, keyspace: orders}
+            exp_annotations:
+              summary: Keyspace orders of a has a split brain.
+              runbook_url: docs/operations/RUNBOOKS.md#quoratesplitbrain
+      - {alertname: QuorateSplitBrain, eval_time: 2m}
+      - {alertname: QuorateTrashNotEmpty, eval_time: 6m}
+      - alertname: QuorateTrashNotEmpty
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a}
+            exp_annotations:
+              summary: The trash of a may hold writes that are not served.
+              runbook_url: docs/operations/RUNBOOKS.md#quoratetrashnotempty
