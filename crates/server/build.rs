@@ -20,6 +20,7 @@ const FILES: &[&str] = &[
     "quorate/v1/overview.proto",
     "quorate/v1/activity.proto",
     "quorate/v1/keyspaces.proto",
+    "quorate/v1/recovery.proto",
 ];
 
 /// Protobuf packages and their modules in `quorate-proto`.

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use tokio::sync::{Mutex, MutexGuard};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -79,6 +80,15 @@ impl Auth {
 
     pub(crate) fn has_user(&self) -> bool {
         self.user.is_some()
+    }
+
+    /// The user and password in HTTP's Basic scheme, which cannot express a name with a colon.
+    pub(crate) fn basic(&self) -> Option<MetadataValue<Ascii>> {
+        let (name, password) = self.user.as_ref().filter(|(name, _)| !name.contains(':'))?;
+        let encoded = BASE64_STANDARD.encode(format!("{name}:{password}"));
+        let mut value: MetadataValue<Ascii> = format!("Basic {encoded}").parse().ok()?;
+        value.set_sensitive(true);
+        Some(value)
     }
 
     /// Acquires the login lock. Only for clients with a user.

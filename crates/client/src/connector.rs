@@ -11,8 +11,10 @@ use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use quorate_endpoint::{Endpoint, Stream, TlsClient};
+use quorate_proto::health::HealthCheckRequest;
+use quorate_proto::health::health_client::HealthClient;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint as Settings};
 use tower_service::Service;
 
@@ -23,6 +25,9 @@ use crate::{ConnectOptions, Error};
 
 /// The prefix of the error for a plaintext connection to a TLS server.
 pub(crate) const SPEAKS_TLS: &str = "the server speaks TLS";
+
+/// How long to wait for SETTINGS before [`request_settings`] asks for them. Calls try the ready members meanwhile.
+const SETTINGS_PATIENCE: Duration = Duration::from_millis(300);
 
 /// See [`ConnectOptions::dialer`].
 pub(crate) type Dialer = dyn Fn(&Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync;
@@ -49,6 +54,7 @@ pub(crate) struct Connector {
     dialer: Option<Arc<Dialer>>,
     named_keyspace: Option<Selection>,
     timeout: Duration,
+    is_for_outages: bool,
 }
 
 impl Connector {
@@ -68,6 +74,7 @@ impl Connector {
             dialer: options.dialer.clone(),
             named_keyspace,
             timeout: options.connect_timeout,
+            is_for_outages: options.is_for_outages(),
         })
     }
 
@@ -104,8 +111,15 @@ impl Connector {
         let closed = Arc::new(AtomicBool::new(false));
         let stream = Some(ObservedStream::new(stream, sender, closed.clone()));
         let channel = self.settings.connect_with_connector(SingleUse { stream, closed: closed.clone() }).await;
+        let handshake = match channel.as_ref().ok().filter(|_| self.is_for_outages) {
+            Some(channel) => tokio::select! {
+                handshake = handshake => handshake,
+                never = request_settings(channel.clone()) => match never {},
+            },
+            None => handshake.await,
+        };
         // The handshake's error comes first because it is more specific than tonic's.
-        match handshake.await {
+        match handshake {
             Ok(Ok(())) => Ok(Established { channel: channel.map_err(io::Error::other)?, closed }),
             Ok(Err(HandshakeError::Io(error))) => Err(error),
             Ok(Err(HandshakeError::ExpectsTls)) => {
@@ -118,6 +132,14 @@ impl Connector {
             Err(_) => Err(io::Error::other("the server closed the connection during the HTTP/2 handshake")),
         }
     }
+}
+
+/// A member that is not ready withholds its SETTINGS until a request arrives, so this sends one that has no effect.
+async fn request_settings(channel: Channel) -> std::convert::Infallible {
+    sleep(SETTINGS_PATIENCE).await;
+    // The handshake reports a broken connection, and the response does not matter.
+    let _ = HealthClient::new(channel).check(HealthCheckRequest::default()).await;
+    std::future::pending().await
 }
 
 impl fmt::Debug for Connector {

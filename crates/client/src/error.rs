@@ -133,6 +133,11 @@ impl Error {
         self.is_rejected_with(text::NO_SPACE)
     }
 
+    /// Whether the call failed because the members that responded have no leader.
+    pub fn is_no_leader(&self) -> bool {
+        matches!(self, Error::Unavailable { message, .. } if message == text::NO_LEADER)
+    }
+
     /// Whether the user lacks a required permission.
     pub fn is_permission_denied(&self) -> bool {
         // The lock and election services do not preserve the status code.

@@ -66,6 +66,7 @@ mod maintenance;
 mod options;
 mod placement;
 pub mod raw;
+mod recovery;
 mod selection;
 mod session;
 mod span;
@@ -73,6 +74,7 @@ pub mod store;
 #[cfg_attr(not(feature = "tls"), path = "without_tls.rs")]
 mod tls;
 mod transport;
+mod trash;
 mod txn;
 mod watch;
 mod zone;
@@ -93,10 +95,12 @@ pub use quorate_endpoint::Endpoint;
 pub use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, HashKvResponse, Member, StatusResponse};
 pub use quorate_proto::mvccpb::KeyValue;
 pub use quorate_proto::quorate_v1::{
-    KeyChange, KeyspaceCreateResponse, KeyspaceRestoreResponse, KeyspaceSettings, KeyspaceStatus, ListEntry,
-    MemberDrainResponse, PrefixUsage, ReplicaStatus,
+    KeyChange, KeyspaceCreateResponse, KeyspaceRecovery, KeyspaceRestoreResponse, KeyspaceSettings, KeyspaceStatus,
+    ListEntry, MemberDrainResponse, PrefixUsage, RecoverResponse, ReplicaStatus, TimelineSide, TrashEntry,
+    TrashListResponse,
 };
 pub use quorate_proto::v3electionpb::LeaderResponse;
+pub use recovery::RecoveryPlan;
 pub use session::Session;
 #[cfg(feature = "tls")]
 pub use tls::TlsOptions;

@@ -35,6 +35,7 @@ pub struct ConnectOptions {
     pub(crate) zone: Option<String>,
     pub(crate) keyspace: Option<String>,
     pub(crate) direct: bool,
+    pub(crate) for_outages: bool,
     #[cfg(feature = "tls")]
     pub(crate) tls: Option<TlsOptions>,
     pub(crate) connector: Option<Arc<Connector>>,
@@ -56,6 +57,7 @@ impl ConnectOptions {
             zone: None,
             keyspace: None,
             direct: true,
+            for_outages: false,
             #[cfg(feature = "tls")]
             tls: None,
             connector: None,
@@ -146,6 +148,17 @@ impl ConnectOptions {
         self
     }
 
+    /// Makes status, health and recovery calls work while the cluster has no quorum. Default false. It is meant for
+    /// administrative tools, and has no effect in a named keyspace.
+    ///
+    /// The client then also connects to members that have restarted and are not ready, which other clients avoid. A
+    /// login needs a quorum, so [`Client::connect`](crate::Client::connect) waits for it only up to the connect
+    /// timeout, and calls that need no leader carry the [user](Self::user)'s password.
+    pub fn for_outages(mut self, for_outages: bool) -> Self {
+        self.for_outages = for_outages;
+        self
+    }
+
     /// Sets the TLS options, and enables TLS for endpoints without a scheme. `http` endpoints stay plaintext. `https`
     /// endpoints always use TLS, by default with [`TlsOptions::new`].
     #[cfg(feature = "tls")]
@@ -183,6 +196,10 @@ impl ConnectOptions {
         self
     }
 
+    pub(crate) fn is_for_outages(&self) -> bool {
+        self.for_outages && self.keyspace.as_deref().is_none_or(|name| name == "default")
+    }
+
     pub(crate) fn selection(&self) -> Result<Option<Selection>, Error> {
         self.keyspace.as_deref().map(Selection::new).transpose()
     }
@@ -211,6 +228,7 @@ impl fmt::Debug for ConnectOptions {
             .field("zone", &self.zone)
             .field("keyspace", &self.keyspace)
             .field("direct", &self.direct)
+            .field("for_outages", &self.for_outages)
             .field("connector", &self.connector.is_some())
             .field("dialer", &self.dialer.is_some())
             .finish()

@@ -364,6 +364,20 @@ service! {
     }
 }
 
+service! {
+    /// Disaster recovery and the trash, for clients of the default keyspace.
+    Recovery at "quorate.v1.Recovery" {
+        /// Plans or runs a recovery, which can take long. See also [`Client::plan_recovery`].
+        recover = "Recover" by[recover_effect] (qpb::RecoverRequest) -> qpb::RecoverResponse;
+        /// Lists the trash of all members.
+        trash_list = "TrashList" read_anywhere (qpb::TrashListRequest) -> qpb::TrashListResponse;
+        /// Creates a keyspace from an entry of the trash.
+        trash_restore = "TrashRestore" write (qpb::TrashRestoreRequest) -> qpb::TrashRestoreResponse;
+        /// Deletes entries of the trash for good.
+        trash_purge = "TrashPurge" write_anywhere (qpb::TrashPurgeRequest) -> qpb::TrashPurgeResponse;
+    }
+}
+
 macro_rules! accessors {
     ($($(#[$doc:meta])* $name:ident -> $service:ident;)*) => {
         /// Access to the [raw](crate::raw) RPCs, with the same load balancing, retries and timeout as the other
@@ -413,6 +427,8 @@ accessors! {
     keyspaces -> Keyspaces;
     /// Returns the raw Fleet service.
     fleet -> Fleet;
+    /// Returns the raw Recovery service.
+    recovery -> Recovery;
 }
 
 async fn open<Req, Resp>(
@@ -441,6 +457,10 @@ fn txn_effect(request: &TxnRequest) -> (Effect, bool) {
         }
     }
     effect
+}
+
+fn recover_effect(request: &qpb::RecoverRequest) -> (Effect, bool) {
+    (if request.dry_run { Effect::Read } else { Effect::Write }, false)
 }
 
 fn member_list_effect(request: &MemberListRequest) -> (Effect, bool) {

@@ -188,7 +188,9 @@ impl Transport {
         let deadline = Instant::now() + timeout;
         let mut backoff = TokenBackoff::default();
         loop {
-            let token = self.token(deadline).await?;
+            // etcd and older members take the password for an invalid token, and need a login after all.
+            let skips_login = self.sends_password(method) && !backoff.was_rejected();
+            let token = if skips_login { self.auth.cached().flatten() } else { self.token(deadline).await? };
             let result = self.call_with::<K, Req>(token.as_ref(), method, &request, deadline).await;
             let rejection = match &result {
                 Err(Error::Rejected { message, .. }) if self.auth.has_user() && is_token_error(message) => message,
@@ -318,7 +320,21 @@ impl Transport {
 
     /// Logs in if a user is configured and no token is cached.
     pub(crate) async fn log_in(&self) -> Result<(), Error> {
-        self.token(Instant::now() + self.options.timeout).await.map(drop)
+        let deadline = Instant::now() + self.options.timeout;
+        if !self.options.is_for_outages() || !self.has_user() {
+            return self.token(deadline).await.map(drop);
+        }
+        // A slow login continues until its deadline, because calls that need a leader still need its token.
+        let transport = self.with_endpoints(self.endpoints.clone());
+        let login = tokio::spawn(async move { transport.token(deadline).await });
+        match tokio::time::timeout(self.options.connect_timeout, login).await {
+            Ok(Ok(Err(error @ Error::Rejected { .. }))) => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    fn sends_password(&self, method: Method) -> bool {
+        !method.needs_leader && self.options.is_for_outages()
     }
 
     /// Returns the current token, logging in if necessary. `None` if the client has no user or authentication is
@@ -358,6 +374,11 @@ impl Transport {
         }
         if let Some(token) = token {
             metadata.insert("token", token.value());
+        }
+        if self.sends_password(method)
+            && let Some(basic) = self.auth.basic()
+        {
+            metadata.insert("authorization", basic);
         }
         if method.needs_leader && self.options.require_leader {
             metadata.insert("hasleader", MetadataValue::<Ascii>::from_static("true"));

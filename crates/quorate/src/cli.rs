@@ -39,10 +39,12 @@ use crate::commands::migrate::MigrateArgs;
 use crate::commands::move_leader::MoveLeaderArgs;
 use crate::commands::proxy::{GatewayCommand, GrpcProxyCommand};
 use crate::commands::put::PutArgs;
+use crate::commands::recover::RecoverArgs;
 use crate::commands::role::RoleCommand;
 use crate::commands::snapshot::SnapshotCommand;
 use crate::commands::status::StatusArgs;
 use crate::commands::top::TopArgs;
+use crate::commands::trash::TrashCommand;
 use crate::commands::txn::TxnArgs;
 use crate::commands::ui::UiArgs;
 use crate::commands::user::UserCommand;
@@ -92,7 +94,7 @@ enum Commands {
     },
 
     /// Validate or print a server configuration
-    // This alias, and those of `import`, `txn` and `user`, keep abbreviations that newer commands made ambiguous.
+    // This alias, and those of `import`, `role`, `txn` and `user`, keep abbreviations that became ambiguous.
     #[command(subcommand, alias = "con")]
     Config(ConfigCommand),
 
@@ -236,7 +238,7 @@ enum Commands {
     User(UserCommand),
 
     /// Manage roles and their permissions
-    #[command(subcommand)]
+    #[command(subcommand, alias = "r")]
     Role(RoleCommand),
 
     /// Hold a lock while a command runs, or until interrupted
@@ -259,6 +261,19 @@ enum Commands {
     /// Create, restore, inspect, change and delete keyspaces
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
+
+    /// Bring back keyspaces that have lost their quorum or have a split brain
+    #[command(
+        after_help = "Shows what each keyspace keeps and may lose, and asks for confirmation. Changes nothing in a \
+                            healthy cluster, and can be repeated. Exits with 1 if a keyspace cannot be \
+                            recovered.\n\nExamples:\n  quorate recover --dry-run\n  quorate recover\n  quorate recover \
+                            --keep 5f3a9c0e12b7d846"
+    )]
+    Recover(RecoverArgs),
+
+    /// List, restore and purge the data that a recovery has set aside
+    #[command(subcommand)]
+    Trash(TrashCommand),
 
     /// Manage cluster membership
     #[command(subcommand)]
@@ -624,6 +639,8 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
         Commands::Lock(args) => args.run(context).await,
         Commands::Elect(args) => args.run(context).await,
         Commands::Keyspace(command) => command.run(context).await,
+        Commands::Recover(args) => args.run(context).await,
+        Commands::Trash(command) => command.run(context).await,
         Commands::Member(command) => command.run(context).await,
         Commands::Endpoint(args) => args.run(context).await,
         Commands::Alarm(command) => command.run(context).await,
@@ -707,7 +724,8 @@ mod tests {
 
     #[test]
     fn abbreviations_from_before_newer_commands_still_work() {
-        for (line, expected) in [("con check", "config"), ("i file", "import"), ("u list", "user")] {
+        for (line, expected) in [("con check", "config"), ("i file", "import"), ("r list", "role"), ("u list", "user")]
+        {
             let matches = command().try_get_matches_from(format!("quorate {line}").split(' ')).unwrap();
             assert_eq!(matches.subcommand_name(), Some(expected));
         }

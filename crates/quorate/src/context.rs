@@ -40,6 +40,8 @@ pub struct Context {
     flags: Vec<String>,
     /// Cached so that the user is prompted once, however many clients authenticate.
     prompted_password: OnceLock<String>,
+    /// See [`for_outages`](Self::for_outages).
+    is_for_outages: bool,
 }
 
 /// Default timeout of commands that read or rewrite a member's whole database; effectively unlimited.
@@ -57,6 +59,7 @@ impl Context {
             endpoint_source: EndpointSource::Given,
             flags: Vec::new(),
             prompted_password: OnceLock::new(),
+            is_for_outages: false,
         }
     }
 
@@ -109,6 +112,11 @@ impl Context {
     /// The same context with no keyspace selected, for commands that manage keyspaces.
     pub fn without_keyspace(&self) -> Self {
         Context { options: GlobalOptions { keyspace: None, ..self.options.clone() }, ..self.clone() }
+    }
+
+    /// The same context, for commands that must work without a quorum. See [`ConnectOptions::for_outages`].
+    pub fn for_outages(&self) -> Self {
+        Context { is_for_outages: true, ..self.clone() }
     }
 
     /// The timeout for long-running commands.
@@ -178,6 +186,7 @@ impl Context {
             .timeout(options.command_timeout)
             .connect_timeout(dial_timeout)
             .ping(ping_interval, ping_timeout)
+            .for_outages(self.is_for_outages)
             .keyspace(options.keyspace.clone().unwrap_or_default())
             // As in etcdctl, requests go only to the given endpoints.
             .direct(false);

@@ -18,7 +18,7 @@ const TOPICS: &[(&str, &str)] = &[
     ("Keys", "put get del ls history diff du txn watch lease lock elect"),
     ("Observe", "status top ui check endpoint alarm"),
     ("Manage", "apply keyspace member user role auth"),
-    ("Maintain", "compaction defrag move-leader downgrade hashkv debug"),
+    ("Maintain", "compaction defrag recover trash move-leader downgrade hashkv debug"),
     ("Copy", "backup snapshot export import migrate make-mirror"),
     ("Proxy", "gateway grpc-proxy"),
 ];

@@ -26,7 +26,7 @@ pub fn for_error(message: &str, context: &Context) -> Option<String> {
         "check the address, and that no firewall blocks the member's client port"
     } else if has("connection attempt timed out") {
         "check the address and any firewall. A member that has just started accepts no clients until it has a quorum; \
-         its log says what it waits for"
+         run `quorate status`"
     } else if has("closed the connection during the TLS handshake") || has("does not speak TLS") {
         "the server may not use TLS. Try http:// without --cacert and --cert"
     } else if has("closed the connection during the HTTP/2 handshake") || has("Connection reset by peer") {

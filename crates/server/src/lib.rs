@@ -20,6 +20,7 @@ mod method;
 mod os;
 mod process;
 pub mod proxy;
+mod readiness;
 mod status;
 mod telemetry;
 mod transport;

@@ -133,6 +133,10 @@ methods! {
     MemberDrain Unary "/quorate.v1.Keyspaces/MemberDrain";
     KeyspaceRecover Unary "/quorate.v1.Fleet/KeyspaceRecover";
     ScaleDown Unary "/quorate.v1.Fleet/ScaleDown";
+    Recover Unary "/quorate.v1.Recovery/Recover";
+    TrashList Unary "/quorate.v1.Recovery/TrashList";
+    TrashRestore Unary "/quorate.v1.Recovery/TrashRestore";
+    TrashPurge Unary "/quorate.v1.Recovery/TrashPurge";
     Reflection Bidi "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
     ReflectionAlpha Bidi "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
 }
@@ -207,6 +211,9 @@ impl Method {
                     | Self::KeyspaceUpdate
                     | Self::KeyspaceDelete
                     | Self::KeyspaceRecover
+                    | Self::Recover
+                    | Self::TrashRestore
+                    | Self::TrashPurge
             )
     }
 
@@ -217,6 +224,23 @@ impl Method {
         self.is_unsafe_to_repeat()
             || matches!(self, Self::Lock | Self::Unlock | Self::Campaign | Self::Proclaim | Self::Resign)
             || matches!(self, Self::MemberDrain)
+    }
+
+    /// Whether the method helps to diagnose or end an outage. It then takes a password in place of a token, and a
+    /// member serves it before it is ready. It must not reveal keys or values.
+    pub const fn is_for_outages(self) -> bool {
+        matches!(
+            self,
+            Self::Status
+                | Self::MemberList
+                | Self::ClusterHealth
+                | Self::MemberReport
+                | Self::ClusterOverview
+                | Self::KeyspaceList
+                | Self::Recover
+                | Self::TrashList
+                | Self::TrashPurge
+        )
     }
 
     /// Whether the method needs the keyspace's keys or leases.

@@ -172,7 +172,7 @@ async fn works_over_mtls_with_auth_and_reports_certificates() {
     cluster.kill9(1);
     cluster.kill9(2);
     checker.wait_for(&with(&["--command-timeout=2s"]), CRITICAL, "no quorum: 1 of 3 voters up");
-    checker.wait_for(&with(&["--command-timeout=2s", "--user=app:plain"]), CRITICAL, "cannot log in");
+    checker.wait_for(&with(&["--command-timeout=2s", "--user=app:plain"]), CRITICAL, "no quorum: 1 of 3 voters up");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

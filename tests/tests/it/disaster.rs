@@ -137,7 +137,7 @@ async fn a_member_needed_for_quorum_is_neither_removed_nor_replaced() {
         ["--endpoints", &cluster.endpoint(leader), "member", "replace", &id, "new", "--peer-urls=http://127.0.0.1:1"];
     let (code, output) = quorate.run_failing(&args);
     assert!(code == Some(1) && output.contains("only 1 of 3 voters are responding"), "{output}");
-    assert!(output.contains("--force-new-cluster"), "{output}");
+    assert!(output.contains("`quorate recover`"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,111 +2,12 @@
 //! `tests/integration/test_init.py` runs those for separate hosts.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use quorate_tests::manual::recipe;
-use quorate_tests::quorate::Quorate;
-use quorate_tests::tools::{in_path, program, scratch_dir, skip};
-use rustix::process::{Pid, Signal, kill_process_group};
+use quorate_tests::tools::{in_path, skip};
 use serde_json::Value;
 
-const TIMEOUT: Duration = Duration::from_secs(90);
-
-/// A user's home directory, and what their shell has left running.
-struct Home {
-    /// Each leads a process group, which also holds its background jobs.
-    shells: Vec<Child>,
-    dir: tempfile::TempDir,
-    quorate: Quorate,
-    /// The loopback prefix that replaces `127.0.0.`.
-    network: String,
-}
-
-impl Home {
-    fn new() -> Option<Self> {
-        let quorate = Quorate::find()?;
-        let network = format!("127.{}.201.", 1 + std::process::id() % 250);
-        Some(Self { shells: Vec::new(), dir: scratch_dir().unwrap(), quorate, network })
-    }
-
-    fn path(&self, relative: &str) -> PathBuf {
-        self.dir.path().join(relative)
-    }
-
-    fn shell(&self, script: &str) -> Command {
-        let path = format!("{}:{}", self.quorate.binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
-        let mut shell = program(Path::new("sh"));
-        // A file instead of a pipe, which background jobs would hold open.
-        shell.args(["-ec", &format!("exec > output 2>&1\n{}", script.replace("127.0.0.", &self.network))]);
-        shell.current_dir(self.dir.path()).env("PATH", path).env("XDG_CONFIG_HOME", self.path("config"));
-        shell.env("QUORATE_COMMAND_TIMEOUT", "10s").env_remove("QUORATE_CONTEXT").stdin(Stdio::null());
-        shell
-    }
-
-    /// Returns whether the script succeeded, and its output.
-    fn try_run(&self, script: &str) -> (bool, String) {
-        let is_success = self.shell(script).status().unwrap().success();
-        (is_success, self.last_output())
-    }
-
-    /// Runs a script that starts members in the background. They are killed when the test ends.
-    #[track_caller]
-    fn start(&mut self, script: &str) -> String {
-        let shell = self.shell(script).process_group(0).spawn().unwrap();
-        self.shells.push(shell);
-        assert!(self.shells.last_mut().unwrap().wait().unwrap().success(), "{}", self.last_output());
-        self.last_output()
-    }
-
-    fn last_output(&self) -> String {
-        std::fs::read_to_string(self.path("output")).unwrap()
-    }
-
-    #[track_caller]
-    fn run(&self, script: &str) -> String {
-        let (is_success, output) = self.try_run(script);
-        assert!(is_success, "{script}: {output}");
-        output
-    }
-
-    #[track_caller]
-    fn fails(&self, script: &str, expected: &str) {
-        let (is_success, output) = self.try_run(script);
-        assert!(!is_success && output.contains(expected), "{script}: {output}");
-    }
-
-    /// Repeats a script until its output has every one of `expected`.
-    #[track_caller]
-    fn wait_for(&self, script: &str, expected: &[&str]) -> String {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let (_, output) = self.try_run(script);
-            if expected.iter().all(|text| output.contains(text)) {
-                return output;
-            }
-            assert!(Instant::now() < deadline, "{script}: expected {expected:?} in:\n{output}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
-    }
-
-    /// The path and contents of every file below a directory, without links.
-    fn files(&self, relative: &str) -> Vec<(PathBuf, Vec<u8>)> {
-        let listed = self.run(&format!("find {relative} -type f | sort"));
-        listed.lines().map(|file| (self.path(file), std::fs::read(self.path(file)).unwrap())).collect()
-    }
-}
-
-impl Drop for Home {
-    fn drop(&mut self) {
-        for shell in &self.shells {
-            // Its jobs may all have exited.
-            let _ = kill_process_group(Pid::from_child(shell), Signal::KILL);
-        }
-    }
-}
+use crate::home::Home;
 
 #[test]
 fn the_page_starts_a_cluster_with_everything_on() {
@@ -234,7 +135,6 @@ mod slow {
     #[test]
     fn the_page_adds_members() {
         let Some(mut home) = Home::new() else { return };
-        home.network = home.network.replace(".201.", ".202.");
         home.start(&recipe("secure-cluster"));
         home.start(&recipe("secure-cluster-add"));
         home.wait_for("quorate status", &["5 of 5 voters up", "authentication on"]);

@@ -59,10 +59,17 @@ pub enum Check {
     Report,
     /// A keyspace is unavailable or degraded.
     Keyspace,
+    /// A keyspace has rival timelines. This explains other findings, so it is listed before them.
+    SplitBrain,
+    /// The trash is not empty.
+    Trash,
 }
 
 impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::SplitBrain {
+            return f.write_str("split_brain");
+        }
         f.write_str(&format!("{self:?}").to_lowercase())
     }
 }
@@ -188,8 +195,12 @@ pub fn evaluate(observation: &Observation, thresholds: &Thresholds) -> Assessmen
     }
     evaluator.backup();
     evaluator.keyspaces();
+    evaluator.trash();
+    evaluator.split_brains();
     let Evaluator { mut findings, measurements, .. } = evaluator;
-    findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.check));
+    findings.sort_by_key(|finding| {
+        (std::cmp::Reverse(finding.severity), finding.check != Check::SplitBrain, finding.check)
+    });
     let severity = findings.first().map_or(Severity::Ok, |finding| finding.severity);
     let summary = match findings.iter().filter(|finding| finding.severity > Severity::Ok).count() {
         0 => {
@@ -208,7 +219,7 @@ pub fn evaluate(observation: &Observation, thresholds: &Thresholds) -> Assessmen
 pub(super) struct Evaluator<'a> {
     pub observation: &'a Observation,
     pub thresholds: &'a Thresholds,
-    findings: Vec<Finding>,
+    pub findings: Vec<Finding>,
     pub measurements: Measurements,
 }
 
@@ -258,7 +269,7 @@ impl Evaluator<'_> {
             (
                 format!("no quorum: {up} of {total} voters up, {} needed", total / 2 + 1),
                 "Start the stopped members or repair the network. \
-                 If a majority is permanently lost, start a surviving voter with --force-new-cluster",
+                 If a majority is permanently lost, run `quorate recover`",
             )
         };
         self.add(Severity::Critical, Check::Quorum, message, remedy);
@@ -307,8 +318,8 @@ impl Evaluator<'_> {
             Liveness::Unknown => {}
             Liveness::Down(_) if self.is_replaced(member) => {
                 let problem = format!("has rejoined with a new ID, and its old ID {:x} is still listed", member.id);
-                let remedy = "Leave it running. The old ID goes once no keyspace needs it, so run `quorate keyspace \
-                              recover` for any that is unavailable";
+                let remedy = "Leave it running. The old ID goes once no keyspace needs it, so run `quorate recover` \
+                              if any is unavailable";
                 self.flag(Severity::Warning, Check::Member, member.label(), problem, remedy);
             }
             Liveness::Down(reason) => {

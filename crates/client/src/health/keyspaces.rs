@@ -8,12 +8,12 @@ use super::evaluate::Evaluator;
 use super::{Check, Severity};
 
 /// The most keyspaces that one finding names.
-const NAMES_MAX: usize = 10;
+pub(super) const NAMES_MAX: usize = 10;
 
 const REMEDY: &str = "Run `quorate keyspace list` for all problems";
 const OUTAGE_REMEDY: &str = "Run `quorate keyspace list` for all problems. If the members are up, this may be an \
                              election, so check again. Otherwise start them, or if they are lost for good, run \
-                             `quorate keyspace recover`";
+                             `quorate recover`";
 
 impl Evaluator<'_> {
     pub(super) fn keyspaces(&mut self) {
@@ -31,6 +31,9 @@ impl Evaluator<'_> {
         // The other checks cover the default keyspace, except for a stall that only its leader sees.
         let is_default_explained = self.has_problem(&[Check::Quorum, Check::Alarm, Check::Member]);
         let is_explained = |keyspace: &KeyspaceStatus| {
+            if !keyspace.split_brain.is_empty() {
+                return true;
+            }
             if keyspace.name == "default" { is_default_explained } else { has_only_alarms(keyspace) }
         };
         for (state, severity, remedy) in

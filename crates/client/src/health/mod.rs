@@ -18,9 +18,10 @@ mod evaluate;
 mod keyspaces;
 mod observation;
 mod observe;
+mod recovery;
 #[cfg(test)]
 mod tests;
 
 pub use evaluate::{Assessment, Check, Finding, Levels, Measurements, Severity, Thresholds, evaluate};
 pub use observation::{Liveness, MemberObservation, Observation, Report};
-pub use observe::Scope;
+pub use observe::{NOT_READY, Scope};

@@ -14,6 +14,9 @@ use crate::{Client, Error};
 /// How the standard library reports a failed name lookup. It has no error kind for that.
 const LOOKUP_FAILED: &str = "failed to lookup address information";
 
+/// Among the errors in the status of a member that has started but serves no data yet.
+pub const NOT_READY: &str = "quorate: the member has not caught up with a leader since it started";
+
 /// Which members a health check contacts directly. Only those report their disks and certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -49,10 +52,15 @@ impl Probe {
         self.status.leader != 0 && self.status.leader == self.member_id()
     }
 
+    /// Whether ordinary clients cannot connect to it yet. A voter whose read succeeded has become ready since.
+    fn is_starting(&self) -> bool {
+        self.status.errors.iter().any(|error| error == NOT_READY)
+            && (self.status.is_learner || self.read_error.is_some())
+    }
+
     async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, Error> {
         let Report::Received(report) = &self.report else { return Ok(Vec::new()) };
-        // If the default keyspace is the only one and has no quorum, its status would add nothing.
-        if !report.has_named_keyspaces && (!report.is_default_keyspace || self.read_error.is_some()) {
+        if !report.has_named_keyspaces && !report.is_default_keyspace {
             return Ok(Vec::new());
         }
         match self.client.keyspace_list().await {
@@ -123,11 +131,17 @@ impl Client {
             members.push(observed);
         }
         members.sort_by(|a, b| a.name.cmp(&b.name));
+        let quorum_error = quorum_error(&probes);
+        let mut failed_endpoints: Vec<_> = failures.into_iter().map(|(url, error)| (url, error.to_string())).collect();
+        if quorum_error.is_none() {
+            let starting = probes.iter().filter(|probe| probe.is_starting());
+            failed_endpoints.extend(starting.map(|probe| (probe.url.clone(), NOT_READY.to_owned())));
+        }
         Ok(Observation {
             time: SystemTime::now(),
-            quorum_error: quorum_error(&probes),
+            quorum_error,
             members,
-            failed_endpoints: failures.into_iter().map(|(url, error)| (url, error.to_string())).collect(),
+            failed_endpoints,
             foreign_endpoints,
             alarms: best.status.errors.iter().filter_map(|error| parse_alarm(error)).collect(),
             keyspaces: best.keyspaces().await,

@@ -239,3 +239,24 @@ fn a_cluster_with_a_backup_reports_keyspaces_that_lack_one_or_are_behind() {
         ]
     );
 }
+
+#[test]
+fn a_split_brain_comes_first_and_silences_advice_that_would_destroy_a_side() {
+    let mut observation = healthy();
+    observation.members[0].committed_index = 1 << 41;
+    observation.alarms = vec![(2, "CORRUPT".into())];
+    stop(&mut observation, 2, down());
+    let mut keyspace = KeyspaceStatus::default();
+    keyspace.name = "default".into();
+    keyspace.split_brain = "split brain: a has timeline 1, and b has timeline 2.".into();
+    keyspace.trash_entries = 2;
+    observation.keyspaces = Ok(vec![keyspace]);
+    let Assessment { findings, .. } = evaluate(&observation, &Thresholds::default());
+    let checks: Vec<_> = findings.iter().map(|finding| format!("{} {}", finding.severity, finding.check)).collect();
+    assert_eq!(checks, ["CRITICAL split_brain", "CRITICAL alarm", "WARNING member", "WARNING trash"]);
+    assert_eq!(findings[0].message, "keyspace default has a split brain: a has timeline 1, and b has timeline 2");
+    assert!(findings[3].remedy.contains("`quorate trash list`"));
+    for advice in ["replace", "empty data directory", "restart"] {
+        assert!(findings.iter().all(|finding| !finding.remedy.contains(advice)), "{findings:?}");
+    }
+}

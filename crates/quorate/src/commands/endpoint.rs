@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb::*;
 use quorate_proto::quorate_v1::ClusterHealthRequest;
 use tokio::task::JoinSet;
 
+use super::member::list_members;
 use crate::context::Context;
 use crate::error::{CliError, Exit, describe};
 use crate::hints;
@@ -62,8 +63,7 @@ impl ScopeArgs {
         if !self.cluster {
             return context.endpoints().await;
         }
-        let request = MemberListRequest { linearizable: true };
-        let response = context.client().await?.cluster().member_list(request).await.map_err(|error| {
+        let response = list_members(&context.client().await?).await.map_err(|error| {
             let reason = describe(&error);
             CliError::failed(format!("failed to fetch endpoints from etcd cluster member list: {reason}"))
         })?;
@@ -79,6 +79,7 @@ impl ScopeArgs {
 impl EndpointArgs {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
+        let context = if matches!(self.command, EndpointCommand::Status) { &context.for_outages() } else { context };
         let endpoints = self.scope.endpoints(context).await?;
         match self.command {
             EndpointCommand::Health => health(endpoints, context).await,

@@ -1,6 +1,9 @@
 //! Reads standard input as bytes, up to a limit, so that a wrong file fails early instead of exhausting memory.
 
+mod confirmation;
 pub mod tokenizer;
+
+pub use confirmation::{confirm, require_confirmation};
 
 use std::io::{self, BufRead, IsTerminal as _, Read as _, Write as _};
 

@@ -1,6 +1,7 @@
 //! Authenticates clients by a token in the request headers, or else by their certificate. Authorization happens in
 //! [`quorate_core::auth`], when the request is executed.
 
+mod direct;
 mod jwt;
 mod passwords;
 mod signature;
@@ -8,6 +9,8 @@ mod tokens;
 
 use crate::connection::Connection;
 use crate::headers::TOKEN_HEADER;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+pub use direct::DirectCaller;
 use http::{HeaderMap, HeaderName, HeaderValue};
 pub use passwords::{Passwords, imported};
 use std::sync::Arc;
@@ -26,9 +29,28 @@ pub enum Credentials {
     Token(HeaderValue),
     /// The common name of a verified client certificate.
     CommonName(Arc<str>),
+    /// A password, which a member can check without the quorum that a login needs.
+    Password(Arc<Password>),
+}
+
+/// The credentials of HTTP's Basic scheme.
+pub struct Password {
+    pub user: String,
+    pub password: String,
+    /// A token that the client also sent, and that is cheaper to check.
+    pub token: Option<HeaderValue>,
 }
 
 impl Credentials {
+    /// Extracts a password from `authorization`.
+    pub fn password(headers: &HeaderMap) -> Option<Self> {
+        let encoded = headers.get(http::header::AUTHORIZATION)?.as_bytes().strip_prefix(b"Basic ")?;
+        let text = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+        let (user, password) = text.split_once(':')?;
+        let token = headers.get(TOKEN_HEADER).cloned();
+        Some(Self::Password(Arc::new(Password { user: user.into(), password: password.into(), token })))
+    }
+
     /// Extracts credentials in etcd's order: `token`, then `authorization`, then the certificate. The certificate is
     /// ignored for gateway requests, because it identifies the gateway and not the original caller.
     pub fn of(headers: &HeaderMap, connection: Option<&Connection>) -> Self {
@@ -66,6 +88,7 @@ mod tests {
         };
         match Credentials::of(&headers, Some(&connection)) {
             Credentials::None => "nothing".into(),
+            Credentials::Password(given) => format!("password of {}", given.user),
             Credentials::Token(token) => format!("token {}", token.to_str().unwrap()),
             Credentials::CommonName(name) => format!("name {name}"),
         }

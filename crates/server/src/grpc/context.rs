@@ -1,10 +1,11 @@
 //! The per-request context that handlers receive. Everything done through [`RequestContext::node`] runs with the
 //! client's permissions.
 
-use crate::auth::{Credentials, certificate_user};
+use crate::auth::{Credentials, DirectCaller, Password, certificate_user};
 use crate::grpc::routing::Selected;
 use crate::grpc::{Budget, Rule, SharedState};
 use crate::status::{rejected, status};
+use http::HeaderValue;
 use quorate_core::{Caller, Rejection};
 use quorate_node::{Error, Node};
 use std::ops::Deref;
@@ -34,6 +35,10 @@ pub struct RequestContext {
     pub budget: Arc<Budget>,
     /// See [`Selected::client_urls`].
     pub client_urls: Option<Arc<[String]>>,
+    /// Set for the Recovery service and before the member is ready, unless the call was relayed.
+    pub direct_caller: Option<DirectCaller>,
+    /// Whether the call is executed although the member is not ready.
+    pub is_early: bool,
 }
 
 impl RequestContext {
@@ -47,7 +52,17 @@ impl RequestContext {
         let (system, client_urls) =
             selected.map_or_else(|| (shared.system.clone(), None), |it| (it.system, it.client_urls));
         let node = system.on_behalf_of(Caller::Anonymous);
-        Self { shared, credentials, outlives_token: false, node, system, budget, client_urls }
+        Self {
+            shared,
+            credentials,
+            outlives_token: false,
+            node,
+            system,
+            budget,
+            client_urls,
+            direct_caller: None,
+            is_early: false,
+        }
     }
 
     /// Returns a copy for a call that waits after its credentials were accepted. The client cannot renew the token of a
@@ -79,12 +94,59 @@ impl RequestContext {
                 auth.check_user(self.node.caller()).map_err(rejected)?;
                 auth.authenticated_caller(name)
             }
-            None => authenticate(&self.shared, &self.system, &self.credentials).await?,
+            None => self.identify().await?,
         };
         if caller != *self.node.caller() {
             self.node = self.system.on_behalf_of(caller);
         }
         Ok(())
+    }
+
+    /// Identifies the caller. All callers are anonymous while authentication is disabled.
+    async fn identify(&self) -> Result<Caller, Status> {
+        let auth = self.system.auth();
+        if !auth.enabled() {
+            return Ok(Caller::Anonymous);
+        }
+        match &self.credentials {
+            Credentials::None => Ok(Caller::Anonymous),
+            Credentials::CommonName(name) => Ok(certificate_user(name, self.system.keyspace_name())
+                .map_or(Caller::Anonymous, |user| auth.authenticated_caller(user))),
+            Credentials::Token(token) => {
+                self.token_caller(token).await.inspect_err(|_| self.metrics.tokens_rejected.increment())
+            }
+            // Boxed so that it does not enlarge the future of every call.
+            Credentials::Password(given) => Box::pin(self.password_caller(given)).await,
+        }
+    }
+
+    async fn token_caller(&self, token: &HeaderValue) -> Result<Caller, Status> {
+        let token = token.to_str().map_err(|_| rejected(Rejection::InvalidAuthToken))?;
+        self.tokens.caller(&self.system, token.strip_prefix("Bearer ").unwrap_or(token)).await
+    }
+
+    /// Without a quorum, this member's own state decides, and that may be stale.
+    async fn password_caller(&self, given: &Password) -> Result<Caller, Status> {
+        if let Some(token) = given.token.as_ref().filter(|_| self.system.has_leader())
+            && let Ok(Ok(caller)) = tokio::time::timeout(CATCH_UP_TIMEOUT, self.token_caller(token)).await
+        {
+            return Ok(caller);
+        }
+        self.try_catch_up().await;
+        let auth = self.system.auth();
+        let hash = auth.users().get(&given.user).and_then(|user| user.password.clone());
+        if self.budget.passwords.verify(hash, given.password.clone()).await? {
+            return Ok(auth.authenticated_caller(&given.user));
+        }
+        self.metrics.logins_failed.increment();
+        Err(rejected(Rejection::AuthFailed))
+    }
+
+    /// Waits briefly for the latest auth state. If that times out, the local state decides.
+    async fn try_catch_up(&self) {
+        if self.system.has_leader() {
+            let _ = Box::pin(tokio::time::timeout(CATCH_UP_TIMEOUT, self.system.catch_up())).await;
+        }
     }
 
     /// Authenticates the client and checks it against a method's rule.
@@ -96,11 +158,8 @@ impl RequestContext {
         if rule.check(&self.system.auth(), self.node.caller()).is_ok() {
             return Ok(());
         }
-        // Another member may have just acknowledged a change that grants access. If catching up times out, the local
-        // state decides.
-        if self.system.has_leader() {
-            let _ = Box::pin(tokio::time::timeout(CATCH_UP_TIMEOUT, self.system.catch_up())).await;
-        }
+        // Another member may have just acknowledged a change that grants access.
+        self.try_catch_up().await;
         self.authenticate().await?;
         rule.check(&self.system.auth(), self.node.caller()).map_err(rejected)
     }
@@ -153,6 +212,11 @@ impl RequestContext {
         self.client_urls.is_some()
     }
 
+    /// Whether the call has a password instead of relying on a login.
+    pub fn has_password(&self) -> bool {
+        matches!(self.credentials, Credentials::Password(_))
+    }
+
     /// The state shared by all connections.
     pub fn shared(&self) -> &Arc<SharedState> {
         &self.shared
@@ -164,29 +228,5 @@ impl Deref for RequestContext {
 
     fn deref(&self) -> &SharedState {
         &self.shared
-    }
-}
-
-/// Identifies the caller. All callers are anonymous while authentication is disabled.
-///
-/// # Errors
-/// Fails if the token is invalid or expired, or if it is newer than the applied state and there is no leader.
-async fn authenticate(shared: &SharedState, system: &Node, credentials: &Credentials) -> Result<Caller, Status> {
-    let auth = system.auth();
-    if !auth.enabled() {
-        return Ok(Caller::Anonymous);
-    }
-    match credentials {
-        Credentials::None => Ok(Caller::Anonymous),
-        Credentials::CommonName(name) => Ok(certificate_user(name, system.keyspace_name())
-            .map_or(Caller::Anonymous, |user| auth.authenticated_caller(user))),
-        Credentials::Token(token) => {
-            let token = token.to_str().map_err(|_| rejected(Rejection::InvalidAuthToken))?;
-            let outcome = shared.tokens.caller(system, token.strip_prefix("Bearer ").unwrap_or(token)).await;
-            if outcome.is_err() {
-                shared.metrics.tokens_rejected.increment();
-            }
-            outcome
-        }
     }
 }

@@ -7,6 +7,7 @@ mod call;
 mod codec;
 mod context;
 pub mod convert;
+mod early;
 mod layer;
 mod member_urls;
 mod message;
@@ -26,6 +27,7 @@ mod txn_scan;
 
 use crate::headers::STATUS_HEADER;
 use crate::method::Kind;
+use crate::readiness::NotReady;
 use crate::transport::Body;
 pub use budget::Budget;
 use call::{Call, UnaryCall};
@@ -56,6 +58,14 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Serves one gRPC request.
 pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
+    if let Some(NotReady(readiness)) = request.extensions().get().cloned()
+        && !early::is_allowed(&shared, &readiness, &request)
+    {
+        let limit = timeout(request.headers());
+        if let Err(failure) = Box::pin(early::wait_until_ready(&shared, &readiness, limit)).await {
+            return routing::reject(request, &failure);
+        }
+    }
     if routing::has_selection(&request) || shared.system.is_catalog_only() {
         // Boxed so that it does not enlarge the future of calls to the default keyspace.
         return Box::pin(routing::serve(shared, request)).await;

@@ -52,6 +52,7 @@ impl Method {
             Self::KeyspaceCreate | Self::KeyspaceUpdate | Self::KeyspaceDelete => Rule::Root,
             Self::KeyspaceRestore | Self::KeyspaceList | Self::MemberDrain => Rule::Root,
             Self::KeyspaceRecover | Self::ScaleDown => Rule::Root,
+            Self::Recover | Self::TrashList | Self::TrashRestore | Self::TrashPurge => Rule::Root,
             Self::AuthEnable | Self::AuthDisable => Rule::Root,
             Self::UserAdd | Self::UserList | Self::UserDelete | Self::UserChangePassword => Rule::Root,
             Self::UserGrantRole | Self::UserRevokeRole => Rule::Root,

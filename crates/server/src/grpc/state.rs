@@ -71,6 +71,8 @@ pub struct SharedState {
     pub tunnels: Tunnels,
     /// `--keyspace-domain`.
     pub keyspace_domain: Option<String>,
+    /// `--peer-cert-allowed-cn`.
+    pub member_common_names: Vec<String>,
     slow_requests: AtomicU64,
     draining: AtomicBool,
 }
@@ -115,6 +117,10 @@ impl SharedState {
             keyspace_backups: parking_lot::Mutex::default(),
             tunnels: Tunnels::default(),
             keyspace_domain,
+            member_common_names: match &config.peer_tls.allowed {
+                quorate_tls::Allowed::CommonNames(names) => names.clone(),
+                quorate_tls::Allowed::Everybody | quorate_tls::Allowed::Hosts(_) => Vec::new(),
+            },
             slow_requests: AtomicU64::new(0),
             draining: AtomicBool::new(false),
         }

@@ -1,9 +1,11 @@
 //! Passes each request on a client connection to gRPC or to an axum router. gRPC requests never go through axum.
 
 use super::{StartupGate, debug, drain, gateway, response};
+use crate::auth::DirectCaller;
 use crate::connection::{Connection, Scope};
 use crate::grpc;
 use crate::limits::Limit;
+use crate::readiness::{NotReady, Readiness};
 use crate::transport::listener::Serves;
 use crate::transport::{Body, ConnectionPermit, Handler, RequestBody, TooManyStreams};
 use axum::Router;
@@ -23,6 +25,10 @@ pub struct Dispatcher {
     pub permit: Arc<ConnectionPermit>,
     /// `--keyspace-domain`, if the connection uses TLS.
     pub keyspace_domain: Option<Arc<str>>,
+    /// Set if the connection was opened before the member was ready, and its listener depends on that.
+    pub readiness: Option<Readiness>,
+    /// The listener's port, or `None` for a Unix socket.
+    pub port: Option<u16>,
 }
 
 impl Dispatcher {
@@ -58,6 +64,16 @@ impl Handler for Dispatcher {
             } else {
                 response::too_many_requests()
             };
+        }
+        let not_ready = self.readiness.as_ref().filter(|readiness| !readiness.is_ready()).cloned().map(NotReady);
+        // Other calls do not need it, and should not pay for it.
+        if (not_ready.is_some() || !is_grpc || request.uri().path().starts_with("/quorate.v1.Recovery/"))
+            && let Some(caller) = DirectCaller::of(&request, &self.peer, self.port)
+        {
+            request.extensions_mut().insert(caller);
+        }
+        if let Some(not_ready) = not_ready {
+            request.extensions_mut().insert(not_ready);
         }
         let routers = match self.peer.scope {
             Scope::Any => &running.cluster,

@@ -7,6 +7,7 @@ use super::middleware::{get_only, get_or_head};
 use super::response::{Failure, HEALTHY};
 use crate::connection::{Connection, Scope};
 use crate::grpc::{self, Probed, SharedState};
+use crate::readiness::NotReady;
 use crate::telemetry::health_checks::{CHECKS, Check, CheckKind};
 use axum::Router;
 use axum::extract::{FromRequestParts, State};
@@ -14,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
 use bytes::Bytes;
 use http::{StatusCode, Uri, header, request};
+use quorate_client::health::NOT_READY;
 use quorate_core::{AlarmKind, KeyRange, RangeRequest};
 use quorate_node::{DEFAULT_KEYSPACE, Error, Node};
 use std::collections::HashSet;
@@ -88,6 +90,8 @@ struct Probe {
     is_forwarded: bool,
     /// Whether the member that the prober would use is about to shut down.
     is_draining: bool,
+    /// Whether the listener that it came to serves no data yet.
+    is_early: bool,
 }
 
 impl FromRequestParts<Arc<SharedState>> for Probe {
@@ -99,7 +103,8 @@ impl FromRequestParts<Arc<SharedState>> for Probe {
         let keyspace = grpc::selected_keyspace(&head.headers, connection).ok_or_else(invalid)?;
         let is_forwarded = connection.is_some_and(|connection| connection.scope == Scope::Tunnel);
         let is_bound = connection.is_some_and(|connection| matches!(connection.scope, Scope::Keyspace(_)));
-        Ok(Self { keyspace, is_bound, is_forwarded, is_draining: !is_forwarded && shared.is_draining() })
+        let is_early = head.extensions.get::<NotReady>().is_some();
+        Ok(Self { keyspace, is_bound, is_forwarded, is_early, is_draining: !is_forwarded && shared.is_draining() })
     }
 }
 
@@ -114,6 +119,9 @@ impl Probe {
         if self.is_of_member() {
             return Ok(Probed::Here(shared.system.clone()));
         }
+        if self.is_early {
+            return Err(NOT_READY.to_owned());
+        }
         let probed = Box::pin(grpc::probe(shared, &self.keyspace, uri, self.is_forwarded)).await;
         probed.map_err(|failure| failure.message().to_owned())
     }
@@ -124,7 +132,7 @@ async fn leader(State(shared): State<Arc<SharedState>>, probe: Probe) -> Result<
     let leads = |node: Node| node.leads() && node.has_leader() && node.out_of_service().is_none();
     if probe.is_draining {
         Err(Failure::unavailable(DRAINING))
-    } else if shared.system.in_keyspace(&probe.keyspace).is_ok_and(leads) {
+    } else if !probe.is_early && shared.system.in_keyspace(&probe.keyspace).is_ok_and(leads) {
         Ok("leader\n")
     } else {
         Err(Failure::unavailable("not leader"))
@@ -146,6 +154,7 @@ async fn health(
         Ok(Probed::ReadSucceeded) => None,
         Err(reason) => Some(reason),
     };
+    let reason = reason.or_else(|| probe.is_early.then(|| NOT_READY.to_owned()));
     if probe.is_of_member() {
         if reason.is_some() { &shared.metrics.health_failures } else { &shared.metrics.health_success }.increment();
     }
@@ -272,6 +281,10 @@ async fn run_checks(
                 writeln!(report, "[-]{} failed: {reason}", check.name)
             }
         };
+    }
+    if probe.is_early && path.starts_with("readyz") {
+        failed = true;
+        let _ = writeln!(report, "[-]started failed: {NOT_READY}");
     }
     if failed {
         tracing::error!(keyspace = probe.keyspace, path, report, "health check failed");

@@ -8,6 +8,7 @@ use crate::config::{Limits, ServerConfig};
 use crate::connection::{Connection, Remote, Scope};
 use crate::http::{Dispatcher, StartupGate};
 use crate::limits::Limiter;
+use crate::readiness::Readiness;
 use crate::telemetry::close::CloseReason;
 use crate::transport::listener::{
     ACCEPT_BACKOFF, ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket,
@@ -28,6 +29,10 @@ const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16];
 /// Each member keeps one tunnel open. The rest is for those that are still closing.
 const TUNNELS_MAX: usize = 256;
 
+/// How long connections wait in the backlog for a member that is not ready. That covers an ordinary restart, even with
+/// an election, so that its clients and probes see a delay instead of an error.
+const READY_GRACE: Duration = Duration::from_secs(3);
+
 /// Accepts and serves connections.
 #[derive(Clone)]
 pub struct Acceptor {
@@ -39,6 +44,10 @@ pub struct Acceptor {
     /// `--client-cert-auth`: the common name in a client's certificate is its user name.
     client_cert_auth: bool,
     keyspace_domain: Option<Arc<str>>,
+    /// Set in the copy that serves a listener, if that depends on the member being ready.
+    readiness: Option<Readiness>,
+    /// Set in the copy that serves a TCP listener.
+    port: Option<u16>,
     tasks: TaskTracker,
     /// Cancelled to stop accepting and let in-flight requests finish.
     stop: CancellationToken,
@@ -63,6 +72,8 @@ impl Acceptor {
             connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
             probes: Arc::new(Semaphore::new(PROBE_CONNECTIONS_MAX)),
             tunnels: Arc::new(Semaphore::new(TUNNELS_MAX)),
+            readiness: None,
+            port: None,
             tasks: TaskTracker::new(),
             stop,
             force_close: CancellationToken::new(),
@@ -72,6 +83,11 @@ impl Acceptor {
     /// Starts accepting connections on `listener`.
     pub fn listen(&self, listener: Listener) {
         self.tasks.spawn(self.clone().accept(listener));
+    }
+
+    /// As [`listen`](Self::listen), for a listener that serves no data until the member is ready.
+    pub fn listen_with(&self, listener: Listener, readiness: Readiness) {
+        Self { readiness: Some(readiness), ..self.clone() }.listen(listener);
     }
 
     /// Waits for all connections to close, and force-closes them after `timeout`. Cancel the stop token first.
@@ -84,7 +100,15 @@ impl Acceptor {
         }
     }
 
-    async fn accept(self, mut listener: Listener) {
+    async fn accept(mut self, mut listener: Listener) {
+        self.port = listener.address().parse().ok().map(|address: SocketAddr| address.port());
+        if let Some(readiness) = &self.readiness {
+            tokio::select! {
+                () = self.stop.cancelled() => return,
+                () = readiness.wait() => {}
+                () = tokio::time::sleep(READY_GRACE) => {}
+            }
+        }
         let permits = match (listener.serves(), &listener.scope) {
             (Serves::Metrics, _) => &self.probes,
             (_, Scope::Tunnel) => &self.tunnels,
@@ -244,7 +268,15 @@ impl Acceptor {
             closes,
             progress: &progress,
         };
+        let readiness = self.readiness.clone().filter(|readiness| !readiness.is_ready());
+        let stream = match &readiness {
+            Some(readiness) => transport.hold(stream, readiness.wait(), self.stop.cancelled()).await,
+            None => Some(stream),
+        };
+        let Some(stream) = stream else { return };
         let dispatcher = Dispatcher {
+            readiness,
+            port: self.port,
             gate: Arc::clone(&self.gate),
             serves,
             peer: Arc::new(peer),

@@ -1,4 +1,4 @@
-//! `--enable-auth`: turns authentication on before the member accepts its first client.
+//! `--enable-auth`: turns authentication on before the member serves its first client.
 //!
 //! Every step may be repeated, so the members of a new cluster can race, and one can finish what another began.
 

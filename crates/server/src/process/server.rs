@@ -14,6 +14,7 @@ use crate::process::compactor::Compactor;
 use crate::process::keyspace_tasks::KeyspaceTasks;
 use crate::process::leader_watch::LeaderWatch;
 use crate::process::url_publisher::UrlPublisher;
+use crate::readiness::Readiness;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::log;
 use crate::telemetry::metrics::{Histogram, Metrics};
@@ -299,15 +300,16 @@ impl Server {
             KeyspaceTasks::new(Arc::clone(&shared), options.clone(), config.auto_compaction, keyspace_tasks.clone());
         keyspace_tasks.spawn(keyspaces.run(drained.clone()));
         acceptor.listen(tunnel_listener::open(&node));
+        let readiness = Readiness::new(options.enable_auth);
+        tasks.spawn(stopping.clone().run_until_cancelled_owned(become_ready(node.clone(), readiness.clone())));
         for listener in listeners {
             tracing::info!(address = listener.address(), serves = ?listener.serves(), "serving clients");
-            tasks.spawn(listen_when_ready(
-                node.clone(),
-                acceptor.clone(),
-                listener,
-                options.enable_auth,
-                stopping.clone(),
-            ));
+            // A named keyspace's replica decides for itself, even while the default keyspace has no quorum.
+            if matches!(&listener.scope, Scope::Keyspace(name) if **name != *quorate_node::DEFAULT_KEYSPACE) {
+                acceptor.listen(listener);
+            } else {
+                acceptor.listen_with(listener, readiness.clone());
+            }
         }
         cancel_on_failure.disarm();
         Ok(Self {
@@ -391,31 +393,12 @@ fn warn_if_not_private(data_dir: &std::path::Path) {
     }
 }
 
-/// As in etcd, clients are not accepted until the member has caught up to its state before the restart, so that reads
-/// from this member never go back in time. With `enables_auth`, they also wait until authentication is on.
-async fn listen_when_ready(
-    node: Node,
-    acceptor: Acceptor,
-    listener: Listener,
-    enables_auth: bool,
-    stopping: CancellationToken,
-) {
-    let prepared = async {
-        let is_ready = node.wait_ready().await.is_ok();
-        if is_ready && enables_auth {
+async fn become_ready(node: Node, readiness: Readiness) {
+    if node.wait_ready().await.is_ok() {
+        if readiness.enables_auth {
             enable_auth::wait_until_enabled(&node).await;
         }
-        is_ready
-    };
-    let is_named = matches!(&listener.scope, Scope::Keyspace(name) if **name != *quorate_node::DEFAULT_KEYSPACE);
-    let ready = tokio::select! {
-        // A named keyspace's replica decides for itself, even while the default keyspace has no quorum.
-        () = std::future::ready(()), if is_named => true,
-        is_ready = prepared => is_ready,
-        () = stopping.cancelled() => false,
-    };
-    if ready {
-        acceptor.listen(listener);
+        readiness.set_ready();
     }
 }
 

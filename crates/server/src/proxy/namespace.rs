@@ -87,7 +87,7 @@ impl Namespace {
             | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission | HealthCheck | HealthWatch
             | Reflection | ReflectionAlpha | ClusterHealth | MaintenanceProgress | MemberZone | MemberReport
             | ClusterOverview | KeyspaceCreate | KeyspaceRestore | KeyspaceUpdate | KeyspaceDelete | KeyspaceList
-            | MemberDrain | KeyspaceRecover | ScaleDown => {
+            | MemberDrain | KeyspaceRecover | ScaleDown | Recover | TrashList | TrashRestore | TrashPurge => {
                 return None;
             }
         })

@@ -8,6 +8,7 @@ mod coalescer;
 mod error;
 mod executor;
 mod frame;
+mod hold;
 mod http1;
 mod http2;
 mod huffman;

@@ -41,6 +41,16 @@ impl Socket {
         Ok(self.lookahead.starts_with(prefix))
     }
 
+    /// Waits until `is_enough` accepts the unread bytes, or the lookahead is full. Fails if the input ends first.
+    pub(super) async fn look_ahead_until(&mut self, is_enough: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+        while self.lookahead.len() < LOOKAHEAD_BYTES_MAX && !is_enough(&self.lookahead) {
+            if poll_fn(|context| self.poll_lookahead(context)).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
+    }
+
     /// Ready once the client has closed its side. Must be polled by the task that reads the socket.
     pub(super) fn poll_eof(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.lookahead.len() < LOOKAHEAD_BYTES_MAX {

@@ -16,6 +16,7 @@ const LAYERS: &[&str] = &[
     "status",
     "limits",
     "method",
+    "readiness",
     "connection",
     "headers",
     "error",

@@ -131,7 +131,7 @@ impl HealthArgs {
         let message = |error: CliError| error.message.unwrap_or_default();
         let endpoints = tokio::time::timeout(timeout, context.endpoints()).await;
         let endpoints = endpoints.map_err(|_| "the DNS lookup for --discovery-srv timed out")?.map_err(message)?;
-        let options = context.connect_options(&endpoints).map_err(message)?;
+        let options = context.connect_options(&endpoints).map_err(message)?.for_outages(true);
         let scope = if self.cluster { Scope::Cluster } else { Scope::Endpoints };
         let observed = async { Client::connect(&endpoints, options).await?.observe_health(scope).await };
         match observed.await {
@@ -144,7 +144,7 @@ impl HealthArgs {
                 };
                 Err(format!("the cluster rejected the check: {error}. {advice}"))
             }
-            // A login needs a quorum.
+            // A login to a named keyspace needs its quorum.
             Err(error) => Ok((Observation::unavailable(format!("cannot log in: {error}")), thresholds)),
         }
     }

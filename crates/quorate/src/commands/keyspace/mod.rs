@@ -6,7 +6,7 @@ mod restore;
 mod settings;
 mod source;
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -17,15 +17,11 @@ use super::browse::failure;
 use crate::context::Context;
 use crate::error::{CliError, describe};
 use crate::go_compat::os_error;
-use crate::input::{self, Input};
-use output::Output;
-pub use output::to_json;
+use crate::input::{self, confirm};
+pub use output::{Output, to_json};
 use recover::RecoverArgs;
 use restore::RestoreArgs;
 use settings::SettingArgs;
-
-/// Maximum length of a typed confirmation.
-const CONFIRMATION_BYTES_MAX: usize = 4096;
 
 /// Subcommands of `keyspace`.
 #[derive(Debug, Clone, Subcommand)]
@@ -51,8 +47,8 @@ pub enum KeyspaceCommand {
     /// Rebuild a keyspace that has lost its quorum for good from a surviving replica
     #[command(after_help = "Shows what may be lost and asks for confirmation, unless --yes is given. Writes that the \
                       survivor had not received are lost, so first try to bring the other members back. The default \
-                      keyspace must have a quorum.\n\nExamples:\n  quorate keyspace recover team-a\n  quorate keyspace \
-                      recover --all --yes")]
+                      keyspace must have a quorum, which `quorate recover` does not need.\n\nExamples:\n  quorate \
+                      keyspace recover team-a\n  quorate keyspace recover --all --yes")]
     Recover(RecoverArgs),
 
     /// List the keyspaces
@@ -97,7 +93,7 @@ pub enum KeyspaceCommand {
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
     /// 1 to 63 lowercase letters, digits and inner hyphens
-    name: String,
+    pub(super) name: String,
 
     #[command(flatten)]
     settings: SettingArgs,
@@ -117,9 +113,9 @@ impl KeyspaceCommand {
             Self::Create(args) => args.run(&context, output).await,
             Self::Restore(args) => args.run(&context, output).await,
             Self::Recover(args) => args.run(&context, output).await,
-            Self::List => output.list(&context.client().await?.keyspace_list().await.map_err(failure)?),
+            Self::List => output.list(&context.for_outages().client().await?.keyspace_list().await.map_err(failure)?),
             Self::Status { name } => {
-                output.status(&context.client().await?.keyspace_status(&name).await.map_err(failure)?)
+                output.status(&context.for_outages().client().await?.keyspace_status(&name).await.map_err(failure)?)
             }
             Self::Update { name, settings } => {
                 let options = settings.options();
@@ -148,7 +144,11 @@ impl KeyspaceCommand {
 }
 
 impl CreateArgs {
-    fn root_password(&self) -> Result<Option<String>, CliError> {
+    pub(super) fn options(&self) -> KeyspaceOptions {
+        self.settings.clone().options()
+    }
+
+    pub(super) fn root_password(&self) -> Result<Option<String>, CliError> {
         self.root_password_file.as_deref().map(read_password).transpose()
     }
 
@@ -185,14 +185,6 @@ fn confirm_deletion(name: &str, keys: u64) -> Result<(), CliError> {
     } else {
         Err(CliError::failed("the name does not match; nothing was deleted"))
     }
-}
-
-/// Returns whether the user types `expected`.
-fn confirm(prompt: &str, expected: &str) -> Result<bool, CliError> {
-    let failed = |error| CliError::failed(format!("cannot read the confirmation: {error}"));
-    write!(io::stderr(), "{prompt}").map_err(failed)?;
-    let line = Input::new(io::stdin().lock(), CONFIRMATION_BYTES_MAX).line().map_err(failed)?;
-    Ok(input::trim(&line) == expected.as_bytes())
 }
 
 #[cfg(test)]

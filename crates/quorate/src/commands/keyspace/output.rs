@@ -43,7 +43,7 @@ impl Output {
         self.new_keyspace(&keyspace, &event, &response.root_password)
     }
 
-    fn new_keyspace(self, keyspace: &KeyspaceStatus, event: &str, password: &str) -> Result<(), CliError> {
+    pub fn new_keyspace(self, keyspace: &KeyspaceStatus, event: &str, password: &str) -> Result<(), CliError> {
         let password = Some(password).filter(|password| !password.is_empty());
         if self == Self::Json {
             let mut json = to_json(keyspace);
@@ -122,7 +122,7 @@ impl Output {
         self.rows(titles, keyspace.replicas.iter().map(row).collect())
     }
 
-    fn rows<const N: usize>(self, titles: [&str; N], rows: Vec<[String; N]>) -> Result<(), CliError> {
+    pub fn rows<const N: usize>(self, titles: [&str; N], rows: Vec<[String; N]>) -> Result<(), CliError> {
         let mut rows: Vec<[String; N]> = rows.into_iter().map(|row| row.map(|cell| printable(&cell))).collect();
         if self == Self::Table {
             let mut out = Vec::new();
@@ -220,6 +220,7 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
         "cluster_id": format!("{:x}", keyspace.cluster_id),
         "state": keyspace.state,
         "problems": problems(keyspace).collect::<Value>(),
+        "split_brain": Some(&keyspace.split_brain).filter(|text| !text.is_empty()),
         "revision": keyspace.revision,
         "keys": keyspace.keys,
         "size_bytes": keyspace.size_bytes,

@@ -1,6 +1,5 @@
 //! `keyspace recover`: shows what a recovery may lose, and then has the cluster do it.
 
-use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use clap::Args;
@@ -9,10 +8,11 @@ use quorate_proto::quorate_v1::{KeyspaceRecoverRequest, KeyspaceRecoverResponse}
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use super::failure;
 use super::output::{Output, to_json};
-use super::{confirm, failure};
 use crate::context::Context;
 use crate::error::{CliError, describe};
+use crate::input::require_confirmation;
 use crate::output::{print_line, printable};
 
 /// Covers the server's wait for the keyspace to serve.
@@ -62,7 +62,9 @@ impl RecoverArgs {
         // Standard output has only the result.
         recoveries.iter().for_each(|recovery| eprintln!("{}", recovery.plan()));
         if !self.dry_run && !recoveries.is_empty() {
-            self.get_confirmation()?;
+            if !self.yes {
+                require_confirmation("This cannot be undone", self.name.as_deref().unwrap_or("all"), "recover")?;
+            }
             recoveries = send(&client, recoveries.into_iter().map(Recovery::confirmed), &mut failures).await;
         }
         for keyspace in recoveries.iter().filter_map(|recovery| recovery.response.keyspace.as_ref()) {
@@ -92,21 +94,6 @@ impl RecoverArgs {
         request.revision_bump = self.bump_revision;
         request
     }
-
-    fn get_confirmation(&self) -> Result<(), CliError> {
-        if self.yes {
-            return Ok(());
-        }
-        if !io::stdin().is_terminal() {
-            return Err(CliError::usage("cannot ask for confirmation without a terminal; add --yes to recover"));
-        }
-        let expected = self.name.as_deref().unwrap_or("all");
-        if confirm(&format!("This cannot be undone. Type {expected} to confirm: "), expected)? {
-            Ok(())
-        } else {
-            Err(CliError::failed("the answer does not match; nothing was recovered"))
-        }
-    }
 }
 
 /// Fails if the default keyspace is among them, because every recovery would then time out.
@@ -114,10 +101,7 @@ async fn unavailable_keyspaces(client: &Client) -> Result<Vec<String>, CliError>
     let mut keyspaces = client.keyspace_list().await.map_err(failure)?;
     keyspaces.retain(|keyspace| keyspace.state == "unavailable");
     if keyspaces.iter().any(|keyspace| keyspace.name == "default") {
-        return Err(CliError::failed(
-            "the default keyspace has no quorum; start its voters, or first recover it with `quorate server \
-             --force-new-cluster`",
-        ));
+        return Err(CliError::failed("the default keyspace has no quorum; start its voters, or run `quorate recover`"));
     }
     Ok(keyspaces.into_iter().map(|keyspace| keyspace.name).collect())
 }

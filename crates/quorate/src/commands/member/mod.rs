@@ -145,6 +145,18 @@ pub async fn find_member(name: &str, context: &Context) -> Result<Option<u64>, C
     Ok(ids.first().copied())
 }
 
+/// The current members or, with a warning, those that a member without a leader knows of.
+pub async fn list_members(client: &Client) -> Result<MemberListResponse, Error> {
+    match client.cluster().member_list(MemberListRequest { linearizable: true }).await {
+        Err(error) if error.is_no_leader() => {
+            let list = client.cluster().member_list(MemberListRequest { linearizable: false }).await?;
+            eprintln!("Warning: {error}, so the member list may be out of date");
+            Ok(list)
+        }
+        listed => listed,
+    }
+}
+
 /// Splits a comma-separated list of peer URLs.
 fn split_urls(urls: &str) -> Result<Vec<String>, CliError> {
     if urls.is_empty() {
@@ -169,8 +181,7 @@ impl MemberCommand {
         }
         match self {
             MemberCommand::List => {
-                let request = MemberListRequest { linearizable: true };
-                let response = context.client().await?.cluster().member_list(request).await?;
+                let response = list_members(&context.for_outages().client().await?).await?;
                 context.print(Reply::MemberList(&response))
             }
             MemberCommand::Add(args) => add(args, context).await,

@@ -92,8 +92,7 @@ fn plan(members: &[Member], responsive: &BTreeSet<u64>, failed: u64, urls: &[Str
     if responding <= votes / 2 {
         return Err(format!(
             "quorum lost: only {responding} of {votes} voters are responding, and a membership change needs {}. \
-             Restart another member. If that is impossible, use `quorate server --force-new-cluster` or restore a \
-             snapshot",
+             Restart another member. If that is impossible, run `quorate recover`",
             votes / 2 + 1
         ));
     }

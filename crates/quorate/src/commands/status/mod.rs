@@ -58,6 +58,7 @@ impl StatusArgs {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
         let is_json = context.wants_json()?;
+        let context = &context.for_outages();
         let started = Instant::now();
         let status = loop {
             let status = Status::gather(context).await?;
@@ -88,7 +89,7 @@ impl Status {
             Err(error @ (Error::InvalidArgument(_) | Error::Rejected { .. })) => {
                 return Err(CliError::connection(&error));
             }
-            // A login needs a quorum.
+            // A login to a named keyspace needs its quorum.
             Err(error) => Self::new(Observation::unavailable(format!("cannot log in: {error}"))),
         };
         status.keyspace = context.named_keyspace().map(str::to_owned);

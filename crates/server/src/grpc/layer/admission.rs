@@ -10,6 +10,7 @@ use crate::grpc::{Budget, Encoding, SharedState, Source, timeout};
 use crate::headers::REQUIRES_LEADER_HEADER;
 use crate::limits::{Limit, Limiter};
 use crate::method::{Method, unknown_method};
+use crate::readiness::NotReady;
 use crate::telemetry::audit::Requester;
 use crate::telemetry::metrics::client_api_minor;
 use crate::transport::Body;
@@ -59,9 +60,15 @@ fn parse(
     let selected: Option<Selected> = head.extensions.remove();
     let keyspace = selected.as_ref().map(|selected| selected.system.keyspace_name().to_owned());
     let connection: Option<Arc<Connection>> = head.extensions.get().cloned();
-    let credentials = Credentials::of(&head.headers, connection.as_deref());
+    let password = if method.is_for_outages() { Credentials::password(&head.headers) } else { None };
+    let credentials = password.unwrap_or_else(|| Credentials::of(&head.headers, connection.as_deref()));
+    let mut ctx = RequestContext::new(Arc::clone(shared), credentials, selected, budget);
+    if method.is_for_outages() {
+        ctx.direct_caller = head.extensions.remove();
+        ctx.is_early = head.extensions.get().is_some_and(|NotReady(readiness)| !readiness.is_ready());
+    }
     Box::new(Call {
-        ctx: RequestContext::new(Arc::clone(shared), credentials, selected, budget),
+        ctx,
         method,
         requires_leader: head.headers.get(REQUIRES_LEADER_HEADER).is_some_and(|value| value == "true"),
         is_old_client,

@@ -4,7 +4,7 @@ use super::Handler;
 use crate::grpc::call::Call;
 use crate::grpc::tracker::CallTracker;
 use crate::grpc::txn_scan::check_txn_ops;
-use crate::method::Kind;
+use crate::method::{Kind, Method};
 use crate::status::unknown;
 use crate::transport::Body;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ async fn reject(mut call: Box<Call>, failure: Status) -> Status {
     let failure = if method.is_concurrency_api() { unknown(failure) } else { failure };
     CallTracker::start(&*shared, &mut call).fail(&failure);
     let mut reader = call.reader();
-    if let Some(audit) = shared.audit_log(method) {
+    // A wrong password is recorded like a failed login, even if the call only reads.
+    if let Some(audit) = shared.audit_log(if call.ctx.has_password() { Method::Authenticate } else { method }) {
         let message = match method.kind() {
             Kind::Unary => tokio::time::timeout(REJECTED_READ_TIMEOUT, reader.only()).await.ok().and_then(Result::ok),
             Kind::ServerStream | Kind::Bidi => None,

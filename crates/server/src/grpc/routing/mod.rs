@@ -178,7 +178,8 @@ fn reject_unknown(request: Request<Source>) -> Response<Body> {
     reject(request, &failure)
 }
 
-fn reject(request: Request<Source>, failure: &Status) -> Response<Body> {
+/// Responds with an error, without reading the request.
+pub fn reject(request: Request<Source>, failure: &Status) -> Response<Body> {
     let (head, body) = request.into_parts();
     body.drain_in_background(head.extensions.get());
     error_response(failure)

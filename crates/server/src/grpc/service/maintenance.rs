@@ -25,6 +25,9 @@ impl Maintenance for RequestContext {
         if status.leader.is_none() {
             errors.push(Error::NoLeader.to_string());
         }
+        if self.is_early {
+            errors.push(quorate_client::health::NOT_READY.to_owned());
+        }
         // The trailing space is etcd's.
         errors.extend(
             status.alarms.iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm.kind.name())),

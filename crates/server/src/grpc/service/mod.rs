@@ -22,6 +22,7 @@ mod lock;
 mod maintenance;
 mod overview;
 mod range_stream;
+mod recovery;
 mod reflection;
 mod snapshot;
 mod watch;
@@ -80,6 +81,7 @@ pub async fn call(UnaryCall { ctx, method, message, .. }: UnaryCall) -> Result<R
         stubs::activity_server::SERVICE_NAME => call!(activity_server::ActivityServer),
         stubs::keyspaces_server::SERVICE_NAME => call!(keyspaces_server::KeyspacesServer),
         stubs::fleet_server::SERVICE_NAME => call!(fleet_server::FleetServer),
+        stubs::recovery_server::SERVICE_NAME => call!(recovery_server::RecoveryServer),
         _ => return Err(Status::unimplemented(unknown_method(method.path()))),
     };
     let Ok(response) = response.await;

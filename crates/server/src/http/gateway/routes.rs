@@ -85,6 +85,10 @@ const ROUTES: &[(&str, &str)] = &[
     ("/quorate/keyspace/recover", "/quorate.v1.Fleet/KeyspaceRecover"),
     ("/quorate/member/drain", "/quorate.v1.Keyspaces/MemberDrain"),
     ("/quorate/member/scaledown", "/quorate.v1.Fleet/ScaleDown"),
+    ("/quorate/recover", "/quorate.v1.Recovery/Recover"),
+    ("/quorate/trash/list", "/quorate.v1.Recovery/TrashList"),
+    ("/quorate/trash/restore", "/quorate.v1.Recovery/TrashRestore"),
+    ("/quorate/trash/purge", "/quorate.v1.Recovery/TrashPurge"),
 ];
 
 /// The gateway's path prefixes. Clients written for etcd 3.3 and 3.4 may still use the older ones.

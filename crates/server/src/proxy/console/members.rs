@@ -180,6 +180,8 @@ impl Call<'_> {
         let headers = request.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        // Tells the member that the request is a browser's, although this process may run on its machine.
+        headers.insert(header::VIA, HeaderValue::from_static("1.1 quorate-ui"));
         if self.needs_leader {
             headers.insert(REQUIRES_LEADER_HEADER, HeaderValue::from_static("true"));
         }

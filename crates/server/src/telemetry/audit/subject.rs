@@ -51,6 +51,7 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::History
         | Method::Diff
         | Method::Usage
+        | Method::TrashList
         | Method::KeyspaceList => true,
         Method::Put
         | Method::PutWithTtl
@@ -91,6 +92,9 @@ pub fn is_read_only(method: Method) -> bool {
         | Method::KeyspaceDelete
         | Method::KeyspaceRecover
         | Method::ScaleDown
+        | Method::Recover
+        | Method::TrashRestore
+        | Method::TrashPurge
         | Method::MemberDrain => false,
     }
 }
@@ -175,6 +179,17 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
             set(line, "target_keyspace", request.name);
             set(line, "dry_run", request.dry_run);
         }
+        Method::Recover => {
+            let request = quorate_v1::RecoverRequest::decode(message)?;
+            set(line, "dry_run", request.dry_run);
+            set(line, "keep", request.keep);
+        }
+        Method::TrashRestore => {
+            let request = quorate_v1::TrashRestoreRequest::decode(message)?;
+            set(line, "trash_entries", vec![request.id]);
+            set(line, "target_keyspace", request.name);
+        }
+        Method::TrashPurge => set(line, "trash_entries", quorate_v1::TrashPurgeRequest::decode(message)?.ids),
         Method::ScaleDown => {
             let ids = quorate_v1::ScaleDownRequest::decode(message)?.member_ids;
             set(line, "target_members", ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>());
@@ -259,6 +274,7 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
         | Method::MemberReport
         | Method::ClusterOverview
         | Method::Top
+        | Method::TrashList
         | Method::KeyspaceList => {}
     }
     Ok(())

@@ -1,0 +1,49 @@
+//! Findings about split brains and the trash.
+
+use super::evaluate::Evaluator;
+use super::keyspaces::NAMES_MAX;
+use super::{Check, Severity};
+
+const REMEDY: &str = "Run `quorate recover --dry-run` to compare the sides, then `quorate recover --keep TIMELINE`. \
+                      The other side goes to the trash";
+const SYMPTOM_REMEDY: &str = "End the split brain first. Until then, keep every member and its data directory";
+
+impl Evaluator<'_> {
+    pub(super) fn trash(&mut self) {
+        let entries = self.observation.keyspaces.iter().flatten().map(|keyspace| keyspace.trash_entries).max();
+        let entries = match entries {
+            None | Some(0) => return,
+            Some(1) => "1 entry".to_owned(),
+            Some(count) => format!("{count} entries"),
+        };
+        let message = format!("the trash has {entries}, which may hold the only copy of acknowledged writes");
+        let remedy = "Run `quorate trash list`, `quorate trash restore` to read an entry, and `quorate trash purge` \
+                      once it is not needed";
+        self.add(Severity::Warning, Check::Trash, message, remedy);
+    }
+
+    /// Must run last, because it corrects the other findings.
+    pub(super) fn split_brains(&mut self) {
+        let keyspaces = self.observation.keyspaces.iter().flatten();
+        let split: Vec<_> = keyspaces.filter(|keyspace| !keyspace.split_brain.is_empty()).collect();
+        if split.is_empty() {
+            return;
+        }
+        // Log indexes of different timelines cannot be compared.
+        self.findings.retain(|finding| finding.check != Check::Lag);
+        self.measurements.lag_entries = None;
+        // The usual remedies would replace or wipe a member that may have the only copy of one side.
+        for finding in &mut self.findings {
+            if matches!(finding.check, Check::Quorum | Check::Alarm | Check::Member | Check::Endpoint | Check::Keyspace)
+            {
+                finding.remedy = SYMPTOM_REMEDY;
+            }
+        }
+        let (described, others) = split.split_at(split.len().min(NAMES_MAX));
+        for keyspace in described {
+            let message = format!("keyspace {} has a {}", keyspace.name, keyspace.split_brain.trim_end_matches('.'));
+            self.add(Severity::Critical, Check::SplitBrain, message, REMEDY);
+        }
+        self.flag_keyspaces(Severity::Critical, Check::SplitBrain, others, "a split brain too", REMEDY);
+    }
+}

@@ -1,0 +1,163 @@
+//! The `trash` subcommands. They always connect to the default keyspace.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use clap::Subcommand;
+use quorate_client::{TrashEntry, TrashListResponse};
+use serde_json::{Value, json};
+
+use super::browse::failure;
+use super::keyspace::{CreateArgs, Output};
+use crate::context::Context;
+use crate::error::{CliError, describe};
+use crate::go_compat::{duration, human_bytes};
+use crate::input::require_confirmation;
+use crate::output::{print_line, printable};
+
+/// Subcommands of `trash`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum TrashCommand {
+    /// List the trash of all members
+    #[command(after_help = "Each entry is one member's copy of a keyspace.\n\nExample:\n  quorate trash list")]
+    List,
+
+    /// Create a keyspace from an entry, which stays in the trash
+    #[command(
+        after_help = "An entry with authentication enabled keeps its users. Any other needs --root-password-file \
+                            if the default keyspace has it enabled.\n\nExample:\n  quorate trash restore \
+                            9c41d07be2a6f358 orders-old"
+    )]
+    Restore {
+        /// ID of the entry
+        id: String,
+
+        #[command(flatten)]
+        new: Box<CreateArgs>,
+    },
+
+    /// Delete entries for good
+    #[command(after_help = "Asks for confirmation, unless --yes is given.\n\nExamples:\n  quorate trash purge \
+                            9c41d07be2a6f358\n  quorate trash purge --all --yes")]
+    Purge {
+        /// IDs of the entries
+        #[arg(value_name = "ID", required_unless_present = "all", conflicts_with = "all")]
+        ids: Vec<String>,
+
+        /// Delete the entries of all members that respond
+        #[arg(long)]
+        all: bool,
+
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+impl TrashCommand {
+    /// Runs the command.
+    pub async fn run(self, context: &Context) -> Result<(), CliError> {
+        let output = Output::new(context.options.write_out)?;
+        let context = context.without_keyspace();
+        match self {
+            Self::List => list(&context.for_outages().client().await?.trash_list().await.map_err(failure)?, output),
+            Self::Restore { id, new } => restore(&context, &id, &new, output).await,
+            Self::Purge { ids, all, yes } => purge(&context, (!all).then_some(ids), yes, output).await,
+        }
+    }
+}
+
+fn list(trash: &TrashListResponse, output: Output) -> Result<(), CliError> {
+    if output == Output::Json {
+        let entries: Value = trash.entries.iter().map(to_json).collect();
+        return print_line(json!({ "entries": entries, "unreachable_members": trash.unreachable_members }));
+    }
+    warn_of_unreachable(trash);
+    if trash.entries.is_empty() {
+        return print_line("The trash is empty");
+    }
+    let row = |entry: &TrashEntry| {
+        let age = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(entry.time_millis));
+        [
+            entry.id.clone(),
+            entry.keyspace.clone(),
+            entry.member_name.clone(),
+            entry.revision.to_string(),
+            entry.keys.to_string(),
+            human_bytes(entry.disk_bytes),
+            duration(Duration::from_secs(age.as_secs())),
+            entry.reason.clone(),
+        ]
+    };
+    let titles = ["id", "keyspace", "member", "revision", "keys", "size", "age", "reason"];
+    output.rows(titles, trash.entries.iter().map(row).collect())
+}
+
+async fn restore(context: &Context, id: &str, new: &CreateArgs, output: Output) -> Result<(), CliError> {
+    let password = new.root_password()?;
+    let client = context.client().await?;
+    // A cluster without a quorum fails here, within the normal timeout.
+    client.member_list().await?;
+    let client = client.with_timeout(context.long_timeout());
+    match client.trash_restore(id, &new.name, new.options(), password.as_deref()).await {
+        Ok(keyspace) => {
+            let event = format!("restored at revision {} (keys: {})", keyspace.revision, keyspace.keys);
+            output.new_keyspace(&keyspace, &event, "")
+        }
+        Err(error) if error.is_unknown_outcome() => Err(CliError::failed(format!(
+            "{}. The keyspace may exist: check with `quorate keyspace status {}`",
+            describe(&error),
+            new.name
+        ))),
+        Err(error) => Err(failure(error)),
+    }
+}
+
+/// Without `ids`, purges what the trash holds now. An entry that arrives during the confirmation stays.
+async fn purge(context: &Context, ids: Option<Vec<String>>, yes: bool, output: Output) -> Result<(), CliError> {
+    let client = context.for_outages().client().await?;
+    let trash = client.trash_list().await.map_err(failure)?;
+    warn_of_unreachable(&trash);
+    let ids = ids.unwrap_or_else(|| trash.entries.iter().map(|entry| entry.id.clone()).collect());
+    let mut purged = Vec::new();
+    if !ids.is_empty() {
+        if !yes {
+            let chosen = trash.entries.iter().filter(|entry| ids.contains(&entry.id));
+            chosen.for_each(|entry| eprintln!("{}", summary(entry)));
+            require_confirmation("This may delete the only copy of acknowledged writes", "purge", "purge")?;
+        }
+        let client = context.long_running_client(&client).await?;
+        purged = client.trash_purge(&ids).await.map_err(failure)?;
+    }
+    if output == Output::Json {
+        print_line(json!({ "purged": purged.iter().map(to_json).collect::<Value>() }))
+    } else if purged.is_empty() {
+        print_line("The trash is empty")
+    } else {
+        purged.iter().try_for_each(|entry| print_line(format_args!("Purged {}", summary(entry))))
+    }
+}
+
+fn warn_of_unreachable(trash: &TrashListResponse) {
+    if !trash.unreachable_members.is_empty() {
+        let members = printable(&trash.unreachable_members.join(", "));
+        eprintln!("Warning: this leaves out the members that do not respond: {members}");
+    }
+}
+
+fn summary(TrashEntry { id, keyspace, member_name, revision, keys, .. }: &TrashEntry) -> String {
+    printable(&format!("{id}: keyspace {keyspace} on {member_name}, at revision {revision} (keys: {keys})"))
+}
+
+fn to_json(entry: &TrashEntry) -> Value {
+    json!({
+        "id": entry.id,
+        "keyspace": entry.keyspace,
+        "member_name": entry.member_name,
+        "timeline": entry.timeline,
+        "reason": entry.reason,
+        "time_millis": entry.time_millis,
+        "revision": entry.revision,
+        "keys": entry.keys,
+        "disk_bytes": entry.disk_bytes,
+    })
+}

@@ -1,0 +1,92 @@
+//! Recognizes an administrator while authentication is off, so that an ordinary client cannot fork a cluster.
+
+use super::GATEWAY_HEADER;
+use crate::connection::{Connection, Remote, Scope};
+use http::header::{FORWARDED, HOST, ORIGIN, VIA};
+use http::uri::Authority;
+use http::{HeaderName, Request};
+use quorate_core::auth::ROOT_USER;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// A proxy or a browser adds one of these. Its address and its certificate say nothing about who made the request.
+static RELAY_HEADERS: [HeaderName; 5] =
+    [GATEWAY_HEADER, ORIGIN, VIA, FORWARDED, HeaderName::from_static("x-forwarded-for")];
+
+/// Request extension: the client at the other end of the connection made the request itself.
+#[derive(Clone)]
+pub struct DirectCaller {
+    common_name: Option<Arc<str>>,
+    /// Whether it runs on this machine.
+    pub is_local: bool,
+}
+
+impl DirectCaller {
+    /// `port` is the listener's, or `None` for a Unix socket.
+    pub fn of<B>(request: &Request<B>, connection: &Connection, port: Option<u16>) -> Option<Self> {
+        if connection.scope != Scope::Any || RELAY_HEADERS.iter().any(|name| request.headers().contains_key(name)) {
+            return None;
+        }
+        let is_loopback = match connection.remote {
+            Remote::Tcp(address) => address.ip().is_loopback(),
+            Remote::Unix => true,
+        };
+        // A TCP proxy on this machine adds no header, but its clients have dialed another address.
+        let host = || Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok();
+        let dialed = request.uri().authority().cloned().or_else(host);
+        let implied_port = port.map(|_| if connection.encrypted { 443 } else { 80 });
+        let has_dialed_listener =
+            dialed.is_some_and(|dialed| is_loopback_host(dialed.host()) && dialed.port_u16().or(implied_port) == port);
+        Some(Self { common_name: connection.common_name.clone(), is_local: is_loopback && has_dialed_listener })
+    }
+
+    /// Whether its certificate is root's, or has one of the common names that identify members.
+    pub fn has_admin_certificate(&self, member_names: &[String]) -> bool {
+        self.common_name
+            .as_deref()
+            .is_some_and(|name| name == ROOT_USER || member_names.iter().any(|member| member == name))
+    }
+}
+
+fn is_loopback_host(host: &str) -> bool {
+    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connection(from: &str, common_name: Option<&str>, scope: Scope) -> Connection {
+        let remote = from.parse().map_or(Remote::Unix, Remote::Tcp);
+        Connection { remote, encrypted: false, common_name: common_name.map(Into::into), scope }
+    }
+
+    #[test]
+    fn a_local_caller_has_dialed_the_listener_from_this_machine() {
+        for (from, dialed, port, expected) in [
+            ("127.0.0.1:9", "127.0.0.1:2379", Some(2379), true),
+            ("[::1]:9", "[::1]:2379", Some(2379), true),
+            ("unix", "localhost", None, true),
+            ("192.0.2.1:9", "127.0.0.1:2379", Some(2379), false),
+            ("127.0.0.1:9", "127.0.0.1:23790", Some(2379), false),
+            ("127.0.0.1:9", "gateway.test:2379", Some(2379), false),
+            ("unix", "localhost:23790", None, false),
+        ] {
+            let request = Request::post("/").header(HOST, dialed).body(()).unwrap();
+            let caller = DirectCaller::of(&request, &connection(from, None, Scope::Any), port).unwrap();
+            assert_eq!(caller.is_local, expected, "{from} to {dialed}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_counts_only_if_nothing_relayed_the_request() {
+        let is_admin = |name, scope, header: &str| {
+            let request = Request::post("/").header(header, "x").body(()).unwrap();
+            let caller = DirectCaller::of(&request, &connection("192.0.2.1:9", Some(name), scope), Some(2379));
+            caller.is_some_and(|caller| caller.has_admin_certificate(&["member".into()]))
+        };
+        assert_eq!(["root", "member", "app"].map(|name| is_admin(name, Scope::Any, "accept")), [true, true, false]);
+        assert!(!is_admin("root", Scope::Tunnel, "accept"));
+        assert!(RELAY_HEADERS.iter().all(|header| !is_admin("root", Scope::Any, header.as_str())));
+    }
+}

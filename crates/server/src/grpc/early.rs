@@ -1,0 +1,60 @@
+//! Handles the calls that arrive before the member is [ready](crate::readiness). None of them reaches any data.
+
+use super::{SharedState, Source, selected_keyspace};
+use crate::auth::DirectCaller;
+use crate::limits::{Limit, Limiter};
+use crate::method::Method;
+use crate::readiness::Readiness;
+use crate::status::status;
+use http::Request;
+use quorate_node::{DEFAULT_KEYSPACE, Error};
+use std::time::Duration;
+use tonic::Status;
+
+/// How long a call without a shorter deadline waits for a member that is catching up.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Whether the call may run now. Its method's [`Rule`](super::Rule) still applies.
+pub fn is_allowed(shared: &SharedState, readiness: &Readiness, request: &Request<Source>) -> bool {
+    let is_for_outages = Method::from_path(request.uri().path()).is_some_and(Method::is_for_outages);
+    let keyspace = selected_keyspace(request.headers(), request.extensions().get());
+    if !is_for_outages || keyspace.as_deref() != Some(DEFAULT_KEYSPACE) {
+        return false;
+    }
+    let node = &shared.system;
+    let caller: Option<&DirectCaller> = request.extensions().get();
+    if node.auth().enabled() || caller.is_some_and(|caller| caller.has_admin_certificate(&shared.member_common_names)) {
+        return true;
+    }
+    if readiness.enables_auth {
+        return false;
+    }
+    // A member that is empty or catching up may have yet to learn that authentication is on.
+    let is_auth_known = !node.has_leader() && node.status().applied_index.get() > 0;
+    is_auth_known || caller.is_some_and(|caller| caller.is_local)
+}
+
+/// Waits for a member that is catching up, for at most `limit`.
+///
+/// # Errors
+/// etcd's "no leader", after which clients know that they can send the call elsewhere. A member that has no leader
+/// fails at once.
+pub async fn wait_until_ready(
+    shared: &SharedState,
+    readiness: &Readiness,
+    limit: Option<Duration>,
+) -> Result<(), Status> {
+    if shared.system.has_leader() {
+        let budget = shared.budgets.of(DEFAULT_KEYSPACE);
+        let Some(_permit) = Limiter::try_reserve(&*budget.requests, 1) else {
+            shared.metrics.count_rejection(Limit::Requests);
+            return Err(Limit::Requests.rejection());
+        };
+        tokio::select! {
+            () = readiness.wait() => {}
+            () = shared.stopping.cancelled() => {}
+            () = tokio::time::sleep(limit.unwrap_or(WAIT_MAX).min(WAIT_MAX)) => {}
+        }
+    }
+    if readiness.is_ready() { Ok(()) } else { Err(status(Error::NoLeader)) }
+}
