@@ -54,9 +54,27 @@ impl Login {
 
 impl Connection {
     pub async fn open(cluster: &QuorateCluster, ca: &Authority, addresses: &[IpAddr]) -> Result<Self, Error> {
+        Self::open_with(cluster, ca, addresses, options()).await
+    }
+
+    /// Also reaches members that are not ready.
+    pub async fn open_for_outage(
+        cluster: &QuorateCluster,
+        ca: &Authority,
+        addresses: &[IpAddr],
+    ) -> Result<Self, Error> {
+        Self::open_with(cluster, ca, addresses, options().for_outages(true)).await
+    }
+
+    async fn open_with(
+        cluster: &QuorateCluster,
+        ca: &Authority,
+        addresses: &[IpAddr],
+        options: ConnectOptions,
+    ) -> Result<Self, Error> {
         let login = Login::new(cluster, ca, addresses, None)?;
         let tls = login.tls.clone().identity(login.certificate.certificate(), login.certificate.key());
-        Ok(Self { client: Client::connect(&login.urls, options().tls(tls)).await?, _login: login })
+        Ok(Self { client: Client::connect(&login.urls, options.tls(tls)).await?, _login: login })
     }
 }
 

@@ -20,6 +20,7 @@ pub struct ClusterSpec {
     pub encryption: Encryption,
     pub backup: Backup,
     pub restore: Option<ClusterRestore>,
+    pub recover: Option<RecoveryRequest>,
     pub deletion_policy: DeletionPolicy,
     pub keyspace_domain: Option<String>,
     pub cluster_domain: String,
@@ -75,6 +76,29 @@ pub struct ClusterRestore {
     pub skip_keyspaces: Vec<String>,
 }
 
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryRequest {
+    pub id: String,
+    pub dry_run: bool,
+    pub keep: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RecoveryStatus {
+    pub id: String,
+    pub phase: RecoveryPhase,
+    pub details: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecoveryPhase {
+    Planned,
+    Running,
+    Succeeded,
+    Failed,
+}
+
 /// The operator copies the untyped values into the pods without reading them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -99,6 +123,7 @@ pub struct ClusterStatus {
     pub image: Option<String>,
     pub ready_members: u32,
     pub scaling_down: bool,
+    pub recovery: Option<RecoveryStatus>,
 }
 
 impl Spec for ClusterSpec {

@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub use cluster::{ClusterRestore, ClusterSpec, Tls};
+pub use cluster::{ClusterRestore, ClusterSpec, RecoveryPhase, RecoveryRequest, RecoveryStatus, Tls};
 pub use keyspace::{KeyspaceRestore, KeyspaceSpec};
 
 pub type QuorateCluster = Object<ClusterSpec>;

@@ -3,6 +3,7 @@
 mod manifests;
 mod observe;
 mod plan;
+mod recover;
 mod restore;
 pub mod secrets;
 pub mod view;
@@ -41,6 +42,9 @@ impl Reconcile for ClusterSpec {
         problems.extend(objects.endangered_volumes());
         // Without the CA, the operator cannot ask the cluster.
         let ca = ca.inspect_err(|_| pass.report(Report::degraded(&problems)))?;
+        if let Some(progress) = recover::advance(pass, &objects, &ca).await? {
+            return Ok(progress);
+        }
         let (connection, view) = survey(pass, &objects, &ca, problems).await.unzip();
         // From here on, a later pass knows that the cluster has formed.
         pass.save_status().await?;
@@ -125,7 +129,7 @@ async fn survey(
         Err(error) => {
             pass.report(Report::new(READY, false, error.reason(), error.to_string()));
             if pass.status.cluster_id.is_some() {
-                problems.push(format!("{error}; if most volumes are lost, recover or restore the cluster"));
+                problems.push(format!("{error}; if most volumes are lost, set spec.recover or restore the cluster"));
             }
         }
     }

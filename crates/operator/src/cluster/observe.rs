@@ -40,8 +40,16 @@ impl Objects {
     }
 
     pub fn ready_addresses(&self) -> Vec<IpAddr> {
-        let ready = self.pods.values().filter(|pod| phase(pod) == PodPhase::Ready);
-        ready.filter_map(|pod| pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()).collect()
+        self.addresses(&[PodPhase::Ready])
+    }
+
+    pub fn running_addresses(&self) -> Vec<IpAddr> {
+        self.addresses(&[PodPhase::Ready, PodPhase::Unready])
+    }
+
+    fn addresses(&self, phases: &[PodPhase]) -> Vec<IpAddr> {
+        let pods = self.pods.values().filter(|pod| phases.contains(&phase(pod)));
+        pods.filter_map(|pod| pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()).collect()
     }
 
     /// The number of pods that the operator has chosen. Retained volumes all get a pod at first, because any of them

@@ -64,7 +64,9 @@ impl View {
 
     pub fn problems(&self) -> Vec<String> {
         let all = self.keyspaces.iter().flat_map(|it| problems(it).into_iter().map(move |problem| (it, problem)));
-        all.map(|(keyspace, problem)| format!("keyspace {}: {problem}", keyspace.name)).collect()
+        let has_trash = self.keyspaces.iter().any(|keyspace| keyspace.trash_entries > 0);
+        let trash = has_trash.then(|| "the trash is not empty; run `quorate trash list`".to_owned());
+        all.map(|(keyspace, problem)| format!("keyspace {}: {problem}", keyspace.name)).chain(trash).collect()
     }
 
     fn keyspaces_on(&self, name: &str) -> impl Iterator<Item = &KeyspaceStatus> {

@@ -165,6 +165,27 @@ spec:
                       type: string
                       pattern: '^[a-z0-9][a-z0-9.-]*$'
                       maxLength: 253
+                recover:
+                  description: Runs `quorate recover` once, which may lose writes. The result is in status.recovery.
+                  type: object
+                  required: [id]
+                  properties:
+                    id:
+                      description: Any text. Change it to recover again.
+                      type: string
+                      minLength: 1
+                      maxLength: 63
+                    dryRun:
+                      description: Only writes the plan to the status.
+                      type: boolean
+                      default: false
+                    keep:
+                      description: For each split brain, the timeline to keep. The other sides go to the trash.
+                      type: array
+                      default: []
+                      items:
+                        type: string
+                        pattern: '^[0-9a-f]+$'
                 restore:
                   description: An archive from which the new cluster starts. It has no effect afterwards.
                   type: object
@@ -286,6 +307,21 @@ spec:
                   type: string
                 readyMembers:
                   type: integer
+                recovery:
+                  description: The result of the latest spec.recover.
+                  type: object
+                  required: [id, phase, details]
+                  properties:
+                    id:
+                      type: string
+                    phase:
+                      type: string
+                      enum: [Planned, Running, Succeeded, Failed]
+                    details:
+                      description: What each keyspace keeps and may lose, or why the recovery failed.
+                      type: array
+                      items:
+                        type: string
                 scalingDown:
                   description: Whether the cluster has been asked to drain and remove members.
                   type: boolean

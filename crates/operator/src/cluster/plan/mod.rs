@@ -91,6 +91,11 @@ pub enum Step {
 
 /// `None` if the cluster matches its spec.
 pub fn next_step(facts: &Facts<'_>) -> Option<Step> {
+    // Any member may have the only copy of one side, even if the other side no longer counts it.
+    let mut keyspaces = facts.view.iter().flat_map(|view| &view.keyspaces);
+    if let Some(split) = keyspaces.find(|keyspace| !keyspace.split_brain.is_empty()) {
+        return Some(Step::Wait(format!("keyspace {} has a split brain; end it with spec.recover", split.name)));
+    }
     let steps = [repair_volume, restart_unready, cancel_removal, shrink, delete_leftover, grow, restart_ready, expand];
     // A step that has to wait holds up only what depends on it, and each function checks that for itself.
     let mut first_wait = None;

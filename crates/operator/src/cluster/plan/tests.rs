@@ -205,3 +205,10 @@ fn expanding_a_volume_holds_up_nothing_else() {
     check(3, "rrr", "Lff", small, "ExpandClaim(1)");
     check(3, "RRR", "Lff", small, "Restart(2)");
 }
+
+#[test]
+fn no_member_is_restarted_or_removed_during_a_split_brain() {
+    let split = |facts: &mut Facts<'_>| facts.view.as_mut().unwrap().keyspaces[1].split_brain = "split brain:".into();
+    check(3, "RRR", "Lff fLf", split, "keyspace team has a split brain");
+    check(1, "rrr", "Lff fLf", split, "keyspace team has a split brain");
+}
