@@ -47,7 +47,8 @@ fn only_root_recovers_a_secure_cluster_from_its_restarted_survivor() {
     home.run("quorate init --hosts 127.0.0.1,127.0.0.2,127.0.0.3 --backup-url file://$PWD/backup");
     start_secure(&mut home, "1 2 3");
     home.wait_for(&format!("{ADMIN} status --wait 1m"), &["3 of 3 voters up"]);
-    let survivor = format!("{ADMIN} --endpoints 127.0.0.1:2379");
+    let survivor = format!("{ADMIN} --endpoints 127.0.0.1:2379 --dial-timeout 5s");
+    home.wait_for(&format!("{survivor} endpoint health"), &["is healthy"]);
     home.run(&format!("echo secret | {survivor} user passwd root --interactive=false; {survivor} user add app:plain"));
     home.run(&format!("echo team > password; {survivor} keyspace create team --root-password-file password"));
     let team = format!("{survivor} --keyspace team --user root:team");
