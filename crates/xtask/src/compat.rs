@@ -18,6 +18,9 @@ const PREVIOUS_RELEASE: &str = "e691c067";
 /// The commits of all releases.
 const RELEASES: [&str; 3] = [FIRST_RELEASE, "3ad9611", PREVIOUS_RELEASE];
 
+/// The model checker turns this on in the current build, whose dependencies a baseline reuses.
+const SHARED_FEATURES: [&str; 2] = ["--features", "serde/rc"];
+
 /// rustdoc's JSON output is unstable. A wrapper enables it for rustdoc alone, so that dependencies are not rebuilt.
 const RUSTDOC_WRAPPER: &str = "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n";
 const RUSTDOC_FLAGS: &str =
@@ -144,7 +147,11 @@ impl Baseline {
         self.reuse_dependencies()?;
         // Selecting an example enables the features that dev-dependencies ask for, as in the current build.
         // Dependencies with other features could not be reused.
-        exec(self.cargo().args(["build", "--locked", "--workspace", "--bin", "quorate", "--example", "embedded"]))
+        exec(
+            self.cargo()
+                .args(["build", "--locked", "--workspace", "--bin", "quorate", "--example", "embedded"])
+                .args(SHARED_FEATURES),
+        )
     }
 
     /// Copies compiled dependencies from the current build, and from the other releases, whose features are closer.
