@@ -256,6 +256,7 @@ fn a_crash_while_a_replica_is_created_leaves_no_file_after_the_deletion() {
     // The marker of a replica that the catalog has since dropped, before it was renamed.
     fleet.cluster.machines[follower].disk.create(format!("/m{follower}/{KEYSPACES_DIR}/1.new").as_ref()).unwrap();
     fleet.boot(&[follower]);
+    fleet.cluster.wait_ready(follower);
     fleet.wait_healthy();
     assert!(!replica_files(&fleet.cluster.machines[follower]).contains("1.new"));
 }
