@@ -17,7 +17,7 @@ const PLANNING_WAIT: Duration = Duration::from_secs(60);
 pub struct RecoveryPlan {
     /// Pinned to the member that made the plan.
     coordinator: Client,
-    keep: Vec<String>,
+    request: RecoverRequest,
     details: RecoverResponse,
 }
 
@@ -27,9 +27,10 @@ impl RecoveryPlan {
         &self.details
     }
 
-    /// Whether a keyspace needs a recovery and has no obstacle.
+    /// Whether a keyspace needs a recovery and has no obstacle, or a restore has yet to be completed.
     pub fn has_work(&self) -> bool {
         self.details.keyspaces.iter().any(|keyspace| keyspace.obstacle.is_empty())
+            || !self.details.restored_timeline.is_empty()
     }
 
     /// Runs the recovery, and waits up to `timeout` for its result. Check each keyspace in the response: one whose
@@ -41,8 +42,8 @@ impl RecoveryPlan {
     pub async fn execute(self, timeout: Duration) -> Result<RecoverResponse, Error> {
         // A member that has stopped since the plan fails here, within the normal timeout.
         self.coordinator.maintenance().status(StatusRequest {}).await?;
-        let mut request = RecoverRequest::default();
-        request.keep = self.keep;
+        let mut request = self.request;
+        request.dry_run = false;
         request.plan_id = self.details.plan_id;
         self.coordinator.with_timeout(timeout).recovery().recover(request).await
     }
@@ -71,9 +72,22 @@ impl Client {
     /// # Errors
     /// If no endpoint makes a plan, a member's rejection, or else [`Error::Unavailable`].
     pub async fn plan_recovery(&self, keep: &[String]) -> Result<RecoveryPlan, Error> {
+        self.plan_recovery_from("", keep).await
+    }
+
+    /// As [`Client::plan_recovery`], but unless `backup_url` is empty, plans to restore an earlier cluster into this new
+    /// one. The URL must be the members' own. `keep` may name one of its timelines.
+    ///
+    /// # Errors
+    /// As [`Client::plan_recovery`].
+    pub async fn plan_recovery_from(&self, backup_url: &str, keep: &[String]) -> Result<RecoveryPlan, Error> {
+        let mut request = RecoverRequest::default();
+        request.dry_run = true;
+        request.keep = keep.to_vec();
+        backup_url.clone_into(&mut request.from_url);
         let has_response = watch::Sender::new(false);
         let urls = self.endpoints();
-        let outcomes = join_all(urls.iter().map(|url| self.plan_at(url, keep, &has_response))).await;
+        let outcomes = join_all(urls.iter().map(|url| self.plan_at(url, &request, &has_response))).await;
         let best = outcomes.into_iter().filter_map(Result::transpose).min_by_key(|outcome| match outcome {
             Ok(plan) => Ok(plan.details.unreachable_members.len()),
             Err(error) => Err(!matches!(error, Error::Rejected { .. })),
@@ -85,7 +99,7 @@ impl Client {
     async fn plan_at(
         &self,
         url: &str,
-        keep: &[String],
+        request: &RecoverRequest,
         has_response: &watch::Sender<bool>,
     ) -> Result<Option<RecoveryPlan>, Error> {
         let coordinator = self.at(url)?;
@@ -100,10 +114,8 @@ impl Client {
             () = is_overdue => return Ok(None),
         };
         has_response.send_replace(true);
-        let mut request = RecoverRequest::default();
-        request.dry_run = true;
-        request.keep = keep.to_vec();
-        let details = coordinator.with_timeout(self.timeout + PLANNING_WAIT).recovery().recover(request).await?;
-        Ok(Some(RecoveryPlan { coordinator, keep: keep.to_vec(), details }))
+        let details =
+            coordinator.with_timeout(self.timeout + PLANNING_WAIT).recovery().recover(request.clone()).await?;
+        Ok(Some(RecoveryPlan { coordinator, request: request.clone(), details }))
     }
 }

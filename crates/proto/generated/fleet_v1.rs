@@ -214,6 +214,9 @@ pub struct Fork {
     /// The rivals that an operator gave up for it.
     #[prost(message, repeated, tag = "11")]
     pub discards: ::prost::alloc::vec::Vec<Discard>,
+    /// After `quorate recover --from`, the timeline of the archive whose data replaced the parent's.
+    #[prost(string, tag = "12")]
+    pub restored_timeline: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAddress {
@@ -442,6 +445,12 @@ pub struct Recovery {
     pub start: ::core::option::Option<LogPosition>,
     #[prost(uint64, tag = "4")]
     pub revision_bump: u64,
+    /// Fetch.id of the archived data that replaces the survivor's, or 0.
+    #[prost(uint64, tag = "5")]
+    pub fetch_id: u64,
+    /// Whether that data is an earlier cluster's.
+    #[prost(bool, tag = "6")]
+    pub is_restore: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Restore {
@@ -876,7 +885,7 @@ impl GroupAction {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecoveryRequest {
-    #[prost(oneof = "recovery_request::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "recovery_request::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub step: ::core::option::Option<recovery_request::Step>,
 }
 /// Nested message and enum types in `RecoveryRequest`.
@@ -901,6 +910,8 @@ pub mod recovery_request {
         RestoreTrash(super::TrashRestore),
         #[prost(string, tag = "8")]
         PurgeTrash(::prost::alloc::string::String),
+        #[prost(message, tag = "9")]
+        Fetch(super::Fetch),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -911,6 +922,33 @@ pub struct RecoveryResponse {
     pub view: ::core::option::Option<MemberView>,
     #[prost(message, repeated, tag = "3")]
     pub trash: ::prost::alloc::vec::Vec<crate::quorate_v1::TrashEntry>,
+    /// In the order of Fetch.keyspaces.
+    #[prost(message, repeated, tag = "4")]
+    pub fetched: ::prost::alloc::vec::Vec<FetchOutcome>,
+}
+/// Has the receiver replay keyspaces from its own archive, and keep them ready for their new timelines.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fetch {
+    /// Random, and not 0.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The archive's timeline.
+    #[prost(string, tag = "2")]
+    pub timeline: ::prost::alloc::string::String,
+    /// Their IDs in that timeline.
+    #[prost(uint32, repeated, tag = "3")]
+    pub keyspaces: ::prost::alloc::vec::Vec<u32>,
+    /// Whether the timeline is an earlier cluster's.
+    #[prost(bool, tag = "4")]
+    pub is_restore: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchOutcome {
+    /// Why the archive cannot be the source.
+    #[prost(string, tag = "1")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ViewRequest {
@@ -993,13 +1031,16 @@ pub struct ForkOrder {
     /// The members that take part and had a vote. They get it back as soon as they have caught up.
     #[prost(uint64, repeated, tag = "7")]
     pub voter_ids: ::prost::alloc::vec::Vec<u64>,
+    /// As Recovery.fetch_id.
+    #[prost(uint64, tag = "8")]
+    pub fetch_id: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SurvivorChoices {
     #[prost(message, repeated, tag = "1")]
     pub choices: ::prost::alloc::vec::Vec<SurvivorChoice>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SurvivorChoice {
     #[prost(uint32, tag = "1")]
     pub keyspace_id: u32,
@@ -1012,6 +1053,17 @@ pub struct SurvivorChoice {
     pub last_log: ::core::option::Option<LogPosition>,
     #[prost(uint64, tag = "5")]
     pub revision_bump: u64,
+    /// As in Recovery.
+    #[prost(uint64, tag = "6")]
+    pub fetch_id: u64,
+    #[prost(bool, tag = "7")]
+    pub is_restore: bool,
+    /// If no replica survives, `replica_id` is 0, and this member gets a new one.
+    #[prost(uint64, tag = "8")]
+    pub member_id: u64,
+    /// The name and the settings, if the catalog does not have the keyspace yet.
+    #[prost(message, optional, tag = "9")]
+    pub new_keyspace: ::core::option::Option<KeyspaceRecord>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrashRestore {

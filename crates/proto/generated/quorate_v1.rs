@@ -3852,6 +3852,10 @@ pub struct RecoverRequest {
     /// From a dry run. If it is set and the plan is now another one, the call fails and changes nothing.
     #[prost(string, tag = "3")]
     pub plan_id: ::prost::alloc::string::String,
+    /// Restores an earlier cluster from this URL, which must be the members' backup URL. `keep` then names a timeline of
+    /// that backup.
+    #[prost(string, tag = "4")]
+    pub from_url: ::prost::alloc::string::String,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3867,6 +3871,9 @@ pub struct RecoverResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
     pub plan_id: ::prost::alloc::string::String,
+    /// With `from_url`, the timeline of the backup that is restored and then retired. Empty if that was done before.
+    #[prost(string, tag = "5")]
+    pub restored_timeline: ::prost::alloc::string::String,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3876,7 +3883,7 @@ pub struct KeyspaceRecovery {
     /// Why it cannot be recovered, and what to do. If this is set, only `name` and `sides` are too.
     #[prost(string, tag = "2")]
     pub obstacle: ::prost::alloc::string::String,
-    /// The name of the member whose data it keeps.
+    /// The name of the member whose data it keeps, or a description of the backup.
     #[prost(string, tag = "3")]
     pub source: ::prost::alloc::string::String,
     /// What the source has.
@@ -3893,6 +3900,9 @@ pub struct KeyspaceRecovery {
     /// The revision at which it serves again. 0 in a dry run, or if it does not serve yet.
     #[prost(int64, tag = "8")]
     pub new_revision: i64,
+    /// Whether the source is the continuous backup. A dry run does not know `keys` then.
+    #[prost(bool, tag = "9")]
+    pub is_from_backup: bool,
 }
 /// One side of a split brain.
 #[non_exhaustive]

@@ -452,6 +452,24 @@ impl Installer {
         self.finish_as(meta, &after)
     }
 
+    /// Like [`Installer::finish_as_new`], but takes only the keys, leases, users and roles from the snapshot. The store
+    /// keeps its members, alarms and versions, and its catalog gets `catalog_rows`, of which an empty one is deleted.
+    pub fn finish_as_data(
+        mut self,
+        meta: &SnapshotMeta,
+        new: NewCluster,
+        catalog_rows: Vec<(u32, Bytes)>,
+    ) -> Result<Applied> {
+        let mut after = meta.for_new_cluster(new)?;
+        let own = self.store.generation().system.read().tables.clone();
+        let versions = if own.versions.current.is_some() { own.versions } else { after.tables.versions };
+        after.tables = SystemTables { leases: after.tables.leases, auth: after.tables.auth, versions, ..own };
+        let catalog = Arc::make_mut(&mut after.tables.catalog);
+        catalog.extend(catalog_rows);
+        catalog.retain(|_, row| !row.is_empty());
+        self.finish_as(meta, &after)
+    }
+
     fn finish_as(&mut self, meta: &SnapshotMeta, after: &SnapshotMeta) -> Result<Applied> {
         let prepared = match self.prepared.take() {
             Some(prepared) => prepared,

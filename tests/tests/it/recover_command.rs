@@ -71,6 +71,25 @@ fn only_root_recovers_a_secure_cluster_from_its_restarted_survivor() {
 }
 
 #[test]
+fn a_secure_cluster_that_lost_all_volumes_returns_from_its_backup() {
+    const ADMIN: &str = "quorate --context ./cluster/admin";
+    let Some(mut home) = Home::new() else { return };
+    home.run("quorate init --hosts 127.0.0.1,127.0.0.2,127.0.0.3 --backup-url file://$PWD/backup");
+    start_secure(&mut home, "1 2 3");
+    home.wait_for(&format!("{ADMIN} status --wait 1m"), &["3 of 3 voters up"]);
+    home.run(&format!("echo secret | {ADMIN} user passwd root --interactive=false; {ADMIN} put k archived"));
+    home.wait_for("quorate backup list file://$PWD/backup -w json | tr -d ' '", &[r#""revision":2"#]);
+
+    kill(&home, "1 2 3");
+    home.run("for identity in $(find . -name IDENTITY); do rm -r $(dirname $identity); done");
+    start_secure(&mut home, "1 2 3");
+    home.wait_for(&format!("{ADMIN} status"), &["3 of 3 voters up", "quorate recover --from"]);
+    home.run(&format!("{ADMIN} recover --yes --from file://$PWD/backup"));
+    home.wait_for(&format!("{ADMIN} status"), &["3 of 3 voters up"]);
+    assert_eq!(home.run(&format!("{ADMIN} --user root:secret get k")), "k\narchived\n");
+}
+
+#[test]
 fn the_losing_side_of_a_split_brain_can_be_read_from_the_trash() {
     const FIRST: &str = "quorate --endpoints 127.0.0.1:2379";
     const ALL: &str = "quorate --endpoints 127.0.0.1:2379,127.0.0.2:2379,127.0.0.3:2379";

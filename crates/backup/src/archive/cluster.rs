@@ -166,7 +166,7 @@ impl Plan {
     }
 }
 
-fn not_covered(name: &str, settings: &[u8]) -> String {
+pub(super) fn not_covered(name: &str, settings: &[u8]) -> String {
     let settings = decode_settings(settings).unwrap_or_default();
     let zones = settings.zones.as_ref().map(|zones| zones.names.join(",")).unwrap_or_default();
     let reason = format!("it is limited to zones {zones}, so this archive does not hold it");

@@ -6,6 +6,7 @@ mod keyspaces;
 mod objects;
 mod one_keyspace;
 mod plan;
+mod recovery;
 mod replay;
 mod selection;
 mod snapshot;

@@ -13,7 +13,7 @@ use crate::times;
 use bytes::Bytes;
 use quorate_core::{Record, Revision, Term};
 use quorate_crypto::Keyring;
-use quorate_node::archive::{BaseInstall, Replay};
+use quorate_node::archive::{BaseInstall, EntryObserver, Replay};
 use std::ops::Range;
 
 pub(super) struct Replayer {
@@ -99,6 +99,31 @@ impl Replayer {
     /// bytes read so far.
     pub(super) async fn run(
         &self,
+        begin: impl FnMut(&[u8]) -> std::result::Result<BaseInstall, quorate_node::Error>,
+        keyring: Option<&Keyring>,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Replayed> {
+        self.run_observed(&mut |_, _, _| {}, begin, keyring, progress).await
+    }
+
+    /// The term and the index of the last entry. The term is not known without a segment.
+    pub(super) async fn end(
+        &self,
+        keyring: Option<&Keyring>,
+        progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<(Option<Term>, u64)> {
+        let index = self.span.end_index.saturating_sub(1);
+        let Some(last) = self.span.segments.last() else { return Ok((None, index)) };
+        let span = Span { bases: self.span.bases[..1].to_vec(), segments: vec![*last], ..self.span };
+        let mut objects = Objects::new(&self.location, self.objects(&span).split_off(1), keyring, progress);
+        let entries = self.read_segment(&mut objects, &last.0, &span.bases[0].0).await?;
+        Ok((entries.last().map(|(term, _)| *term), index))
+    }
+
+    /// As [`Self::run`], and shows each entry to `observe`.
+    pub(super) async fn run_observed(
+        &self,
+        observe: &mut EntryObserver<'_>,
         mut begin: impl FnMut(&[u8]) -> std::result::Result<BaseInstall, quorate_node::Error>,
         keyring: Option<&Keyring>,
         progress: &mut (dyn FnMut(u64) + Send),
@@ -112,7 +137,7 @@ impl Replayer {
             let mut objects = Objects::new(&self.location, self.objects(&span), keyring, &mut progress);
             match load_base(&mut objects, &self.home.path(&span.bases[0].0), &mut install, &mut begin).await {
                 Ok(replay) => {
-                    let (replay, stopped_ms) = self.apply_segments(&span, &mut objects, replay).await?;
+                    let (replay, stopped_ms) = self.apply_segments(&span, &mut objects, replay, observe).await?;
                     let damaged_bases = damage.iter().map(BackupError::to_string).collect();
                     return Ok(Replayed { replay, stopped_ms, damaged_bases });
                 }
@@ -130,17 +155,19 @@ impl Replayer {
         span: &Span,
         objects: &mut Objects<'_>,
         mut replay: Replay,
+        observe: &mut EntryObserver<'_>,
     ) -> Result<(Replay, Option<u64>)> {
         let start = &span.bases[0].0;
         let revision_max =
             if let Target::Revision(revision) = self.target { revision } else { Revision::new(i64::MAX) };
-        let mut later = span.bases[1..].iter().map(|(base, _)| base).peekable();
+        let mut later = span.bases[1..].iter().peekable();
         for (segment, _) in &span.segments {
             let entries = self.read_segment(objects, segment, start).await?;
             let is_last = span.segments.last().is_some_and(|(last, _)| last == segment);
             let first_late = if is_last { self.first_late_index(segment, &entries) } else { None };
-            for (index, (_, commands)) in (segment.first..).zip(entries) {
-                while let Some(base) = later.next_if(|base| base.next <= index) {
+            for (index, (term, commands)) in (segment.first..).zip(entries) {
+                observe(term, index, &commands);
+                while let Some((base, _)) = later.next_if(|(base, _)| base.next <= index) {
                     self.compare(objects, &replay, base).await?;
                 }
                 let time_ms = entry_time_ms(&commands);
@@ -149,7 +176,7 @@ impl Replayer {
                     return Ok((replay, time_ms));
                 }
             }
-            while let Some(base) = later.next_if(|base| base.next <= segment.next) {
+            while let Some((base, _)) = later.next_if(|(base, _)| base.next <= segment.next) {
                 self.compare(objects, &replay, base).await?;
             }
             if segment.revision != Revision::ZERO && segment.revision != replay.revision() {

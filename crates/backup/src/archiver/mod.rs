@@ -12,6 +12,7 @@ mod keyspaces;
 mod log;
 mod neighbours;
 mod origin;
+mod reader;
 mod resume;
 mod status;
 mod tip;
@@ -25,8 +26,10 @@ use keyspaces::KeyspaceArchiver;
 use keyspaces::catalog::CatalogWriter;
 use log::LogWriter;
 use quorate_node::Node;
+use quorate_node::archive::ArchiveReader;
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -100,7 +103,11 @@ impl Archiver {
     /// As [`Archiver::start`], with a store that is already open.
     #[doc(hidden)]
     pub fn start_at(node: &Node, location: Location, options: BackupOptions) -> Result<Self> {
-        let context = Context::new(node.archive_source()?, location, options);
+        let context = Arc::new(Context::new(node.archive_source()?, location, options));
+        if context.is_cluster() {
+            let reader: Arc<dyn ArchiveReader> = context.clone();
+            context.source.set_reader(&reader);
+        }
         let status = context.status.clone();
         let stop = CancellationToken::new();
         Ok(Self { task: tokio::spawn(run(context, stop.clone())), status, stop: stop.drop_guard() })
@@ -120,7 +127,7 @@ impl Archiver {
     }
 }
 
-async fn run(context: Context, stop: CancellationToken) {
+async fn run(context: Arc<Context>, stop: CancellationToken) {
     if !context.is_cluster() {
         return run_own(&context, stop).await;
     }

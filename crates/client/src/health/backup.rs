@@ -14,8 +14,8 @@ const RECENT_GAP: Duration = Duration::from_hours(1);
 const STORE_REMEDY: &str = "Check the object store, the member's credentials for it, and its log";
 const GAP_REMEDY: &str = "Check with `quorate backup list` that a new window has begun. The member's log gives the \
     cause, such as deleted objects. After an outage, raise --backup-buffer-bytes";
-const EARLIER_REMEDY: &str = "If the members have lost their volumes, mount those again or restore that timeline. If \
-    the new cluster is intended, run `quorate backup retire URL --timeline ID`";
+const EARLIER_REMEDY: &str = "If the members have lost their volumes, mount those again or run \
+    `quorate recover --from URL`. If the new cluster is intended, run `quorate backup retire URL --timeline ID`";
 const RIVAL_REMEDY: &str = "Stop any copy, and compare the timelines with `quorate backup list`. Restore what you need \
     from the other one, then run `quorate backup retire URL --timeline ID`";
 

@@ -15,9 +15,14 @@ use quorate_proto::quorate_v1::{BackupReport, KeyspaceSettings};
 use quorate_storage::{Exporter, SnapshotMeta};
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use crate::fleet::ClusterReplay;
+#[doc(hidden)]
+pub use crate::snapshot::archive_reader::{
+    ArchiveReader, ArchivedHistory, ArchivedKeyspace, ArchivedLog, BeginBase, EntryObserver,
+};
 pub use crate::snapshot::replay::{BaseComparison, BaseInstall, Replay};
 
 /// Read access to a node's log and state. Get one from [`Node::archive_source`].
@@ -131,6 +136,12 @@ impl ArchiveSource {
     /// The handle of the keyspace that this source reads.
     pub fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// Lets recoveries read the cluster's archive, until the caller drops `reader`.
+    #[doc(hidden)]
+    pub fn set_reader(&self, reader: &Arc<dyn ArchiveReader>) {
+        self.node.running().fleet.archive.set_reader(reader);
     }
 
     /// Whether this member has compression on, and every member runs a version that can read compressed objects.

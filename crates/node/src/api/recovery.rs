@@ -14,6 +14,9 @@ impl Node {
     /// Writes that only the unreachable members have are left out. If those members return with such writes, they stay
     /// out of service until a call with [`keep`](RecoverRequest::keep) moves one side to the [trash](Node::trash).
     ///
+    /// If an archiver of `quorate-backup` runs on the members, a keyspace comes from the archive where that has more.
+    /// [`from_url`](RecoverRequest::from_url) restores an earlier cluster from there.
+    ///
     /// A recovery that has begun continues if the future is dropped.
     ///
     /// ```

@@ -311,6 +311,7 @@ impl Fleet {
     pub async fn close(&self) {
         *self.is_closed.lock().await = true;
         self.uploads.clear();
+        self.archive.clear();
         join_all(self.named_replicas().iter().map(|replica| replica.stop())).await;
         *self.replicas.write() = ReplicaTable::default();
         self.changes.send_replace(());

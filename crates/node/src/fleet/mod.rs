@@ -55,7 +55,7 @@ use parking_lot::{Mutex, RwLock};
 use quorate_core::GroupId;
 use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, ReplicaState};
 use quorate_wal::Wal;
-use restore::Uploads;
+use restore::{ArchiveAccess, Uploads};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -91,6 +91,7 @@ pub(crate) struct Fleet {
     /// Wakes the reconciler.
     pub(crate) edited: Arc<Notify>,
     uploads: Uploads,
+    pub(crate) archive: ArchiveAccess,
     pub(crate) forwarded_calls: ForwardedCalls,
     /// When a replica last gave up its leadership because of the disk.
     slow_disk_at: Mutex<Option<Instant>>,
@@ -112,6 +113,7 @@ impl Fleet {
     ) -> Arc<Self> {
         Arc::new(Self {
             uploads: Uploads::new(&config, default.group.state.env.as_ref()),
+            archive: ArchiveAccess::default(),
             forwarded_calls: ForwardedCalls::new(default.group.state.member, config.waiting_max),
             start_checks: StartChecks::new(config.clone()),
             config,

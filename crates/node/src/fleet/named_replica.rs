@@ -98,7 +98,7 @@ async fn open(fleet: &Fleet, record: &KeyspaceRecord, config: &Config, log: &Gro
     }
     rebuild::align_log(log, store.applied(), || blocking(|| store.flush()).map(drop).map_err(Error::fatal)).await?;
     if let Some(recovery) = recovery::due_recovery(record, log.id(), &store) {
-        recovery::begin_timeline(fleet, recovery, log, &store).await?;
+        recovery::begin_timeline(fleet, &record.name, recovery, log, &store).await?;
     }
     Ok(store)
 }

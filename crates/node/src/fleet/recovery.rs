@@ -10,9 +10,10 @@ use super::status::describe_replica;
 use super::survey::{Condition, Survey};
 use super::{Fleet, KeyspaceError};
 use crate::Error;
+use crate::cluster::catalog::CatalogEdit;
 use crate::cluster::membership;
 use crate::env::Env;
-use crate::raft::{self, MemberNode, NewTimeline};
+use crate::raft::{self, MemberNode, NewTimeline, Stored};
 use crate::timeline::released;
 use quorate_core::{MemberId, Revision};
 use quorate_proto::fleet_v1::{
@@ -68,25 +69,48 @@ impl Fleet {
     pub async fn record_survivors(&self, choices: &[SurvivorChoice]) -> Result<u64, KeyspaceError> {
         let edited = self.edit(|edit| {
             for choice in choices {
-                let is_unchanged = |record: &&Arc<KeyspaceRecord>| {
-                    record.recovery.map_or(0, |recovery| recovery.id) == choice.previous_recovery_id
-                        && record.replicas.iter().any(|replica| replica.id == choice.replica_id)
-                };
-                let Some(record) = edit.base.get(choice.keyspace_id).filter(is_unchanged) else {
-                    return invalid("a keyspace has just changed; check its status, and review the recovery again");
-                };
-                let holder = record.replicas.iter().find(|replica| replica.id == choice.replica_id);
+                let (record, survivor) = with_survivor(edit, choice)?;
+                let holder = record.replicas.iter().find(|replica| replica.id == survivor);
                 let names = membership::published_attributes(&self.cluster().state.store);
                 let from = holder.and_then(|holder| Some(names.get(&MemberId::new(holder.member_id))?.name.clone()));
                 tracing::warn!(keyspace = record.name, from, "recovering a keyspace");
                 let id = edit.allocate()?;
                 let last_log = choice.last_log.unwrap_or_default();
-                edit.put(&recovered(record, id, choice.replica_id, last_log, choice.revision_bump));
+                let mut record = recovered(&record, id, survivor, last_log, choice.revision_bump);
+                if let Some(recovery) = &mut record.recovery {
+                    (recovery.fetch_id, recovery.is_restore) = (choice.fetch_id, choice.is_restore);
+                }
+                edit.put(&record);
             }
             Ok(())
         });
         edited.await.inspect(|_| self.edited.notify_one())
     }
+}
+
+/// The keyspace's record and the ID of its survivor. Adds either if it is to come from the archive.
+fn with_survivor(edit: &mut CatalogEdit, choice: &SurvivorChoice) -> Result<(KeyspaceRecord, u32), KeyspaceError> {
+    let needs_replica = choice.member_id != 0;
+    let is_unchanged = |record: &&Arc<KeyspaceRecord>| {
+        record.recovery.map_or(0, |recovery| recovery.id) == choice.previous_recovery_id
+            && (needs_replica || record.replicas.iter().any(|replica| replica.id == choice.replica_id))
+    };
+    let base = edit.base;
+    let mut record = match (&choice.new_keyspace, base.get(choice.keyspace_id).filter(is_unchanged)) {
+        (None, Some(record)) => KeyspaceRecord::clone(record),
+        (Some(new), _) if base.find(&new.name).is_none() => {
+            KeyspaceRecord { id: edit.allocate()?, is_ready: true, ..new.clone() }
+        }
+        _ => return invalid("a keyspace has just changed; check its status, and review the recovery again"),
+    };
+    if !needs_replica {
+        return Ok((record, choice.replica_id));
+    }
+    let id = edit.allocate()?;
+    // A member has at most one listed replica. It retires its failed one as it does any other that is released.
+    record.replicas.retain(|replica| replica.member_id != choice.member_id);
+    record.replicas.push(Replica { id, member_id: choice.member_id, ..Replica::default() });
+    Ok((record, id))
 }
 
 pub(crate) fn survivor_choice(
@@ -96,7 +120,14 @@ pub(crate) fn survivor_choice(
     revision_bump: u64,
 ) -> SurvivorChoice {
     let previous_recovery_id = record.recovery.map_or(0, |recovery| recovery.id);
-    SurvivorChoice { keyspace_id: record.id, previous_recovery_id, replica_id, last_log: Some(last_log), revision_bump }
+    SurvivorChoice {
+        keyspace_id: record.id,
+        previous_recovery_id,
+        replica_id,
+        last_log: Some(last_log),
+        revision_bump,
+        ..SurvivorChoice::default()
+    }
 }
 
 /// Why a keyspace is not recovered.
@@ -191,6 +222,7 @@ fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosit
         replica_id: survivor,
         start: Some(start),
         revision_bump: bump + missed.map_or(0, |previous| previous.revision_bump),
+        ..Recovery::default()
     });
     for replica in &mut record.replicas {
         replica.is_joining = false;
@@ -226,17 +258,27 @@ pub(crate) fn new_fork(env: &dyn Env, cause: ForkCause, start: LogPosition) -> F
 /// Makes the survivor, which is not running, the only voter.
 pub(super) async fn begin_timeline(
     fleet: &Fleet,
+    keyspace: &str,
     recovery: Recovery,
     log: &GroupLog,
     store: &Arc<Store>,
 ) -> Result<(), Error> {
     let me = MemberId::new(fleet.me());
+    let replica = Stored { store, log, ..fleet.cluster().raft.lineage.stored() };
+    let archived = fleet.take_fetched(recovery.fetch_id, keyspace, replica)?;
+    // The keyspace must not serve with less than the operator was promised.
+    if archived.is_none() && recovery.fetch_id != 0 {
+        return Err(Error::fatal(
+            "its recovery from the backup was interrupted; run that `quorate recover` command again",
+        ));
+    }
     let timeline = NewTimeline {
         fork: new_fork(fleet.env().as_ref(), ForkCause::Recovered, recovery.start.unwrap_or_default()),
         me,
         nodes: [(me, MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
         catalog: None,
         revision_bump: recovery.revision_bump,
+        archived,
     };
     timeline.begin_offline(log, store).await
 }

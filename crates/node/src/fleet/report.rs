@@ -58,10 +58,18 @@ impl Fleet {
         Some(self.cluster().state.store.last_engine_disk()?.spare_bytes())
     }
 
-    /// The end of the log of a replica that is intact, but [may not run](disqualification).
+    /// The end of the log of a replica that is intact, but [may not run](disqualification) or has lost what it
+    /// fetched from the backup.
     fn shelved_log_end(&self, catalog: &Catalog, id: u32) -> Option<LogPosition> {
         let record = catalog.keyspaces().find(|record| record.replicas.iter().any(|replica| replica.id == id))?;
-        disqualification(record, id, self.first_trusted_id)?;
+        let awaits_backup = record.recovery.is_some_and(|recovery| {
+            let has_begun =
+                || log_end(&self.wal.group(id)).unwrap_or_default().index >= recovery.start.unwrap_or_default().index;
+            recovery.replica_id == id && recovery.fetch_id != 0 && !has_begun()
+        });
+        if !awaits_backup {
+            disqualification(record, id, self.first_trusted_id)?;
+        }
         self.wal.groups().contains(&id).then(|| log_end(&self.wal.group(id)))?
     }
 

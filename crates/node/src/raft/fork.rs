@@ -7,7 +7,7 @@ use super::codec::{self, applied_of};
 use super::handle::RaftGroup;
 use super::offline::{apply_whole_log, raise_term, reset_log_after};
 use super::standing::{Stored, log_continues, writes};
-use super::state_machine::{ApplyHooks, SnapshotHandle};
+use super::state_machine::{ApplyHooks, SnapshotHandle, copy_records};
 use super::types::{LogId, MemberNode, SnapshotMeta, Vote};
 use crate::Error;
 use crate::env::blocking;
@@ -15,8 +15,8 @@ use crate::timeline::history;
 use bytes::Bytes;
 use openraft::Snapshot;
 use quorate_core::MemberId;
-use quorate_proto::fleet_v1::{Fork, LogPosition, MemberAddress};
-use quorate_storage::Store;
+use quorate_proto::fleet_v1::{Fork, History, LogPosition, MemberAddress};
+use quorate_storage::{NewCluster, Store, bump_amount};
 use quorate_wal::GroupLog;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +35,23 @@ pub(crate) struct NewTimeline {
     /// The lost replicas may have been ahead of this one. Clients that saw their revisions must not see the same
     /// numbers again with different content.
     pub revision_bump: u64,
+    /// Replaces the replica's keys, leases, users and roles.
+    pub archived: Option<ArchivedData>,
+}
+
+/// A keyspace that was replayed from the continuous backup.
+pub(crate) struct ArchivedData {
+    pub store: Arc<Store>,
+    pub provenance: Provenance,
+    /// Deletes the store's files when it is dropped, after the store.
+    pub _files: Box<dyn Send + Sync>,
+}
+
+pub(crate) enum Provenance {
+    /// The keyspace's own log up to `end`, on top of a base with this history.
+    OwnLog { history: History, end: LogPosition },
+    /// Another cluster's, in this timeline of the archive.
+    EarlierCluster { timeline: String },
 }
 
 /// The members of a stored membership, without their names.
@@ -92,7 +109,10 @@ impl NewTimeline {
     }
 
     /// Changes the store. Its last flush is the commit point. Blocks on the disk.
-    pub(super) fn write(self, log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
+    pub(super) fn write(mut self, log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
+        if let Some(archived) = self.archived.take() {
+            return self.write_archived(&archived, log, store);
+        }
         // Apply first, because a transaction's result depends on the revisions that it sees.
         leave_timeline(self.me, log, store)?;
         let membership = self.membership()?;
@@ -132,6 +152,54 @@ impl NewTimeline {
         writer.publish();
         drop(writer);
         Ok(store.flush().map(drop)?)
+    }
+
+    /// Installs the data, the bump and the fork in one atomic step.
+    fn write_archived(self, archived: &ArchivedData, log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
+        let (installer, meta) = copy_records(&archived.store, store)?;
+        // The archive's log has no changes to the catalog, so those come from the replica's.
+        if self.catalog.is_some() {
+            leave_timeline(self.me, log, store)?;
+        }
+        let own = Stored { cluster_id: 0, member: self.me, store, log }.brief_standing().map_err(Error::fatal)?;
+        let mut history = history::of(&own).clone();
+        if history::is_forking(&own) {
+            history.forks.pop();
+        }
+        let (membership, applied) = (self.membership()?, applied_of(self.start()));
+        let mut fork = Fork { parent_members: addresses_of(&store.membership())?, ..self.fork };
+        match &archived.provenance {
+            Provenance::OwnLog { history: of_base, end } => {
+                // After an interrupted fork, the replica may have applied terms that the archived log has overwritten.
+                let last_term =
+                    |history: &History| history::recency(history.terms.last().and_then(|mark| mark.position));
+                let knows_more = !history::is_forking(&own) && last_term(&history) > last_term(of_base);
+                if history::timeline_id(of_base) != 0 && !knows_more {
+                    history = of_base.clone();
+                }
+                fork.parent_end = Some(*end);
+                (fork.parent_revision, fork.parent_writes) = (meta.revision.get(), writes(meta.revision, meta.auth()));
+            }
+            Provenance::EarlierCluster { timeline } => {
+                if own.applied.is_none() {
+                    history.root = fork.id;
+                }
+                fork.restored_timeline.clone_from(timeline);
+                (fork.parent_revision, fork.parent_writes) = (own.revision, own.writes);
+            }
+        }
+        fork.start_revision =
+            meta.revision.get().saturating_add_unsigned(bump_amount(meta.revision, self.revision_bump));
+        tracing::warn!(
+            timeline = format!("{:x}", fork.id),
+            revision = fork.start_revision,
+            "beginning a new timeline from the backup"
+        );
+        history::push_fork(&mut history, fork);
+        let membership = history::attach(&membership, history).map_err(Error::fatal)?.into();
+        let catalog_rows = self.catalog.map(|update| update(store)).transpose()?.unwrap_or_default();
+        let new = NewCluster { applied, membership, revision_bump: self.revision_bump };
+        Ok(installer.finish_as_data(&meta, new, catalog_rows).map(drop)?)
     }
 
     /// Begins the timeline on a replica whose Raft is not running. After a crash past the commit point, the next start

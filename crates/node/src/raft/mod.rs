@@ -37,7 +37,9 @@ pub(crate) use codec::{
     RaftMember, applied_of, catalog_body, check_entry, commands_of, entry_body, first_membership, is_joint, last_of,
     members_of, membership_body, membership_index, stamp_body, vote_of,
 };
-pub(crate) use fork::{CatalogUpdate, NewTimeline, addresses_of, leave_timeline, rewrite_membership};
+pub(crate) use fork::{
+    ArchivedData, CatalogUpdate, NewTimeline, Provenance, addresses_of, leave_timeline, rewrite_membership,
+};
 pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions};
 pub(crate) use lineage::Hold;
 pub(crate) use offline::{apply_whole_log, apply_whole_log_in_memory, raise_term, reset_log_after};

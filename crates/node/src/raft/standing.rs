@@ -120,7 +120,7 @@ impl Stored<'_> {
     }
 
     /// `None` if Raft has just truncated or purged it.
-    fn entry(self, index: u64) -> io::Result<Option<(LogPosition, Bytes)>> {
+    pub fn entry(self, index: u64) -> io::Result<Option<(LogPosition, Bytes)>> {
         let read = || self.log.read(index..index + 1, u64::MAX);
         let entries = if self.log.uncached_bytes(index..index + 1, u64::MAX) > 0 { blocking(read) } else { read() };
         let entry = entries.map_err(io::Error::other)?.pop();

@@ -302,12 +302,21 @@ impl<H: ApplyHooks> StateMachine<H> {
 
 /// Replaces the state of `to` with that of `from`. Blocks on the disk.
 pub(crate) fn copy_store(from: &Store, to: &Arc<Store>) -> Result<Applied, StorageError> {
+    let (mut installer, meta) = copy_records(from, to)?;
+    installer.finish(&meta)
+}
+
+/// Returns an install into `to` that only has to be finished with that header.
+pub(super) fn copy_records(
+    from: &Store,
+    to: &Arc<Store>,
+) -> Result<(Installer, quorate_storage::SnapshotMeta), StorageError> {
     let mut export = from.export();
     let mut installer = to.begin_install()?;
     loop {
         let records = export.next(COPY_BYTES)?;
         if records.is_empty() {
-            return installer.finish(export.meta());
+            return Ok((installer, export.meta().clone()));
         }
         for record in records {
             installer.push(record)?;

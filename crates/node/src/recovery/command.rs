@@ -4,6 +4,7 @@
 //! can be interrupted and repeated.
 
 use super::Recovery;
+use super::archive_plan::ArchivePlan;
 use super::picture::{Picture, View};
 use super::plan::{Plan, first_revision, is_intact, plan};
 use super::rpc::BULK_TIMEOUT;
@@ -37,8 +38,19 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(5);
 impl Recovery {
     pub async fn recover(&self, request: RecoverRequest) -> Result<RecoverResponse, KeyspaceError> {
         let _coordinating = self.coordinating.lock().await;
-        let (picture, mut plan) = self.settled_plan(&request.keep).await?;
-        if request.dry_run || (plan.survivor.is_none() && plan.choices.is_empty()) {
+        let is_restore = !request.from_url.is_empty();
+        let (picture, mut plan) = self.settled_plan(if is_restore { &[] } else { &request.keep }).await?;
+        if is_restore {
+            plan = self.plan_from(&request, &picture, &plan).await?;
+        } else {
+            self.consult_archive(&picture, &mut plan).await;
+        }
+        plan.seal();
+        if request.dry_run {
+            return Ok(plan.response);
+        }
+        if plan.survivor.is_none() && plan.choices.is_empty() {
+            self.retire_restored(&mut plan.response).await;
             return Ok(plan.response);
         }
         if !request.plan_id.is_empty() && request.plan_id != plan.response.plan_id {
@@ -46,10 +58,15 @@ impl Recovery {
                 "the cluster has changed since that plan; run the command again".into(),
             ));
         }
+        let reads_archive = !plan.archive.takes.is_empty();
+        self.fetch(&picture, &mut plan).await?;
+        if reads_archive && !is_restore {
+            self.check_still_needed(&request.keep, &plan).await?;
+        }
         let is_relative = |view: &&View| relation(&picture.own().standing, &view.standing) != Relation::Unrelated;
         let relatives: Vec<&View> = picture.views.iter().filter(is_relative).collect();
         if let Some(survivor) = plan.survivor.map(|survivor| &picture.views[survivor])
-            && let Err(error) = self.recover_default(&relatives, survivor, plan.ends_split_brain).await
+            && let Err(error) = self.recover_default(&relatives, survivor, &plan).await
         {
             let answered = relatives.iter().filter(|view| view.has_answered);
             // A member that misses this resumes by itself.
@@ -67,7 +84,21 @@ impl Recovery {
             self.submit_choices(&members, SurvivorChoices { choices: plan.choices }).await?;
         }
         self.wait_until_served(&members, &mut plan.response.keyspaces).await;
+        self.retire_restored(&mut plan.response).await;
         Ok(plan.response)
+    }
+
+    /// A fetch can take long enough for lost members to return.
+    async fn check_still_needed(&self, keep: &[String], plan: &Plan) -> Result<(), KeyspaceError> {
+        let (_, now) = self.settled_plan(keep).await?;
+        let is_needed =
+            |id: u32| now.without_survivor.contains(&id) || now.choices.iter().any(|choice| choice.keyspace_id == id);
+        if now.response.unreachable_members == plan.response.unreachable_members
+            && plan.choices.iter().all(|choice| is_needed(choice.keyspace_id))
+        {
+            return Ok(());
+        }
+        Err(KeyspaceError::Placement("the cluster changed while the backup was read; run the command again".into()))
     }
 
     async fn settled_plan(&self, keep: &[String]) -> Result<(Picture, Plan), KeyspaceError> {
@@ -97,12 +128,8 @@ impl Recovery {
         Ok(view.map(|view| View::decode(view, Some(to.member.peer_urls.clone()))).transpose()?)
     }
 
-    async fn recover_default(
-        &self,
-        relatives: &[&View],
-        planned: &View,
-        ends_split_brain: bool,
-    ) -> Result<(), KeyspaceError> {
+    async fn recover_default(&self, relatives: &[&View], planned: &View, plan: &Plan) -> Result<(), KeyspaceError> {
+        let ends_split_brain = plan.ends_split_brain;
         let pauses = relatives.iter().filter(|view| view.has_answered).map(|view| {
             let pause = Pause {
                 survivor_id: planned.member.id,
@@ -114,7 +141,7 @@ impl Recovery {
         let paused = join_all(pauses).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         let remembered = relatives.iter().copied().filter(|view| !view.has_answered);
         let views: Vec<&View> = paused.iter().flatten().chain(remembered).collect();
-        let order = fork_order(&views, planned, ends_split_brain, self.fleet.env().wall_clock_ms());
+        let order = fork_order(&views, planned, ends_split_brain, &plan.archive, self.fleet.env().wall_clock_ms());
         let (survivor, order) = order
             .ok_or_else(|| KeyspaceError::Placement("the survivor has just failed; run the command again".into()))?;
         self.step(survivor, Step::Fork(Box::new(order)), BULK_TIMEOUT).await.map(drop)
@@ -189,6 +216,7 @@ fn fork_order<'a>(
     views: &[&'a View],
     planned: &View,
     ends_split_brain: bool,
+    archive: &ArchivePlan,
     now_ms: u64,
 ) -> Option<(&'a View, ForkOrder)> {
     let kept = || {
@@ -200,7 +228,8 @@ fn fork_order<'a>(
     let merit = |view: &&View| {
         (!view.standing.is_catalog_only, recency(view.standing.last_log), view.member.id == planned.member.id)
     };
-    let survivor = kept().filter(|view| is_intact(view)).max_by_key(merit)?;
+    let has_source = |view: &View| archive.default_fetch_id == 0 || view.member.id == planned.member.id;
+    let survivor = kept().filter(|view| is_intact(view) && has_source(view)).max_by_key(merit)?;
     let newest = kept().max_by_key(|view| recency(view.standing.applied))?;
     let mut discards = BTreeMap::new();
     for view in views.iter().filter(|_| ends_split_brain) {
@@ -213,7 +242,11 @@ fn fork_order<'a>(
     let order = ForkOrder {
         parent: fork_id(history::of(&survivor.standing)),
         highest: Some(highest(views.iter().map(|view| &view.standing))),
-        revision_bump: bump_to(first_revision(views.iter().map(|view| view.standing.revision).max()?, now_ms)),
+        revision_bump: bump_to(first_revision(
+            views.iter().map(|view| view.standing.revision).fold(archive.default_revision, i64::max),
+            now_ms,
+        )),
+        fetch_id: archive.default_fetch_id,
         discards: discards
             .into_iter()
             .map(|((cluster_id, fork_id), writes)| Discard { cluster_id, fork_id, writes })

@@ -162,7 +162,7 @@ impl Force {
             );
         }
         let fork = fork_of_default(env, ForkCause::Forced, highest, me, &nodes);
-        NewTimeline { fork, me, nodes, catalog, revision_bump: config.force_new_cluster_bump }
+        NewTimeline { fork, me, nodes, catalog, revision_bump: config.force_new_cluster_bump, archived: None }
             .begin_offline(log, store)
             .await
     }

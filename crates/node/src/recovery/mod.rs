@@ -5,11 +5,14 @@
 //! [`follow`]. The [`command`] turns it into a [`plan`] for an operator, and [`force`] checks a
 //! forced start against it. The decisions on timelines are in [`crate::timeline`].
 
+mod archive_calls;
+mod archive_plan;
 mod command;
 mod follow;
 pub(crate) mod force;
 mod picture;
 mod plan;
+mod restore_plan;
 mod rivals_file;
 pub(crate) mod rollback;
 mod rpc;

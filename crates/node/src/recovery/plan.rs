@@ -1,5 +1,6 @@
 //! Decides what `quorate recover` does to each keyspace. Pure.
 
+use super::archive_plan::ArchivePlan;
 use super::picture::{Kin, Picture, View};
 use super::sides::Side;
 use crate::cluster::Member;
@@ -29,6 +30,32 @@ pub(super) struct Plan {
     pub ends_split_brain: bool,
     /// Whether a keyspace may be about to lose or to elect its leader, so that a later picture would differ.
     pub is_unsettled: bool,
+    /// The named keyspaces that only lack a survivor.
+    pub without_survivor: Vec<u32>,
+    pub archive: ArchivePlan,
+}
+
+impl Plan {
+    /// Adds what depends on the final choice of sources.
+    pub fn seal(&mut self) {
+        let response = &mut self.response;
+        let silent = &response.unreachable_members;
+        if !silent.is_empty() && response.keyspaces.iter().any(|entry| entry.obstacle.is_empty()) {
+            response.warnings.push(format!(
+                "a member that is only cut off looks the same as one that is lost. If clients can still reach {}, this \
+                 causes a split brain",
+                silent.join(", ")
+            ));
+        }
+        let mut digest = Sha256::new();
+        for entry in response.keyspaces.iter().filter(|entry| entry.obstacle.is_empty()) {
+            // A side that serves may change its leader, and with that the source.
+            let mut sides: Vec<_> = entry.sides.iter().map(|side| (&side.timeline, side.is_kept)).collect();
+            sides.sort();
+            digest.update(format!("{} {sides:?} {}\n", entry.name, if sides.is_empty() { &entry.source } else { "" }));
+        }
+        response.plan_id = format!("{:.16x}", digest.finalize());
+    }
 }
 
 /// The revision at which a keyspace continues, if the highest that is known of it is `known`.
@@ -153,7 +180,14 @@ impl Planner<'_> {
                 self.plan.is_unsettled = true;
                 Need::Blocked(obstacle.describe(&record.name))
             }
-            Err(obstacle @ Obstacle::NoSurvivor) => Need::Blocked(obstacle.describe(&record.name)),
+            Err(obstacle @ Obstacle::NoSurvivor) => {
+                if record.replicas.iter().any(|replica| survey.condition(replica) == Condition::Starting) {
+                    self.plan.is_unsettled = true;
+                } else {
+                    self.plan.without_survivor.push(record.id);
+                }
+                Need::Blocked(obstacle.describe(&record.name))
+            }
         }
     }
 
@@ -286,21 +320,6 @@ impl Planner<'_> {
             )));
         }
         silent.sort();
-        if !silent.is_empty() && response.keyspaces.iter().any(|entry| entry.obstacle.is_empty()) {
-            response.warnings.push(format!(
-                "a member that is only cut off looks the same as one that is lost. If clients can still reach {}, this \
-                 causes a split brain",
-                silent.join(", ")
-            ));
-        }
-        let mut digest = Sha256::new();
-        for entry in response.keyspaces.iter().filter(|entry| entry.obstacle.is_empty()) {
-            // A side that serves may change its leader, and with that the source.
-            let mut sides: Vec<_> = entry.sides.iter().map(|side| (&side.timeline, side.is_kept)).collect();
-            sides.sort();
-            digest.update(format!("{} {sides:?} {}\n", entry.name, if sides.is_empty() { &entry.source } else { "" }));
-        }
-        response.plan_id = format!("{:.16x}", digest.finalize());
         response.unreachable_members = silent;
         Ok(self.plan)
     }

@@ -63,6 +63,7 @@ impl Recovery {
                 Step::Resume(survivor) => self.end_pause(survivor).await,
                 Step::Fork(order) => Box::pin(self.fork(*order)).await?,
                 Step::Survivors(survivors) => _ = Box::pin(self.fleet.record_survivors(&survivors.choices)).await?,
+                Step::Fetch(request) => response.fetched = Box::pin(self.fleet.fetch(&request)).await?,
                 Step::ListTrash(_) => response.trash = self.fleet.trash.entries(),
                 Step::RestoreTrash(request) => Box::pin(self.upload_entry(request)).await?,
                 Step::PurgeTrash(id) => blocking(|| self.fleet.trash.purge(&id))?,

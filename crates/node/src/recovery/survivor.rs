@@ -4,8 +4,8 @@ use super::Recovery;
 use crate::Error;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::env::Env;
-use crate::fleet::KeyspaceError;
 use crate::fleet::recovery::new_fork;
+use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError};
 use crate::raft::{self, CatalogUpdate, Hold, MemberNode, NewTimeline};
 use crate::timeline::history::recency;
 use crate::timeline::released;
@@ -118,12 +118,17 @@ impl Recovery {
         }
         let fork = fork_of_default(env, ForkCause::Recovered, order.highest.unwrap_or_default(), me, &nodes);
         let newer = newer.map(|newer| Catalog::from_rows(&newer.catalog)).transpose()?;
+        let archived = self.fleet.take_fetched(order.fetch_id, DEFAULT_KEYSPACE, raft.lineage.stored())?;
+        if archived.is_none() && order.fetch_id != 0 {
+            return Err(self.conflict("no longer has what it read from the backup"));
+        }
         let timeline = NewTimeline {
             fork: Fork { discards: order.discards, ..fork },
             me,
             nodes,
             catalog: Some(continue_catalog(newer, order.next_id, env.random_u64())),
             revision_bump: order.revision_bump,
+            archived,
         };
         raft.begin_timeline(timeline).await?;
         *self.chosen_at.lock() = Some(Instant::now());

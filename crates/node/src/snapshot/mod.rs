@@ -5,6 +5,7 @@
 //! format. `docs/reference/STORAGE-FORMAT.md` specifies both. Members do not use these files between themselves; they stream
 //! records.
 
+pub(crate) mod archive_reader;
 mod blocks;
 mod database;
 #[cfg_attr(not(feature = "encryption"), path = "without_encryption.rs")]

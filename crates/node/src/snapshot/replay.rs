@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_core::codec::decode_entry;
 use quorate_core::{ClusterId, Delta, MemberId, Record, Request, Revision, SystemChange, View};
 use quorate_crypto::Keyring;
-use quorate_storage::{CatalogRows, Exporter, Installer, NewCluster, Progress, SnapshotMeta};
+use quorate_storage::{CatalogRows, Exporter, Installer, NewCluster, Progress, SnapshotMeta, Store};
 use sha2::{Digest, Sha256};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -212,6 +212,16 @@ impl Replay {
             parent: Bytes::new(),
         };
         Ok(BaseInstall { replay, installer, meta, cluster })
+    }
+
+    pub(crate) fn into_store(self) -> Result<Arc<Store>, Error> {
+        self.write_back()?;
+        Ok(self.target.store)
+    }
+
+    /// The membership and history of the base.
+    pub(crate) fn parent(&self) -> &[u8] {
+        &self.parent
     }
 
     pub(crate) fn has_version(&self) -> bool {

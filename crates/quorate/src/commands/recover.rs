@@ -24,6 +24,10 @@ pub struct RecoverArgs {
     /// End a split brain by keeping this side; repeat for each keyspace
     #[arg(long, value_name = "TIMELINE", value_delimiter = ',')]
     keep: Vec<String>,
+
+    /// Restore a lost cluster from the members' --backup-url; --keep chooses its timeline
+    #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    from: Option<String>,
 }
 
 impl RecoverArgs {
@@ -34,7 +38,8 @@ impl RecoverArgs {
             return Err(CliError::usage("this command recovers all keyspaces; omit --keyspace"));
         }
         let client = context.without_keyspace().for_outages().client().await?;
-        let plan = client.plan_recovery(&self.keep).await.map_err(failure)?;
+        let plan =
+            client.plan_recovery_from(self.from.as_deref().unwrap_or_default(), &self.keep).await.map_err(failure)?;
         let executes = !self.dry_run && plan.has_work();
         let planned = plan.details().clone();
         if !is_json {
@@ -85,8 +90,12 @@ fn describe_plan(plan: &RecoverResponse) -> String {
     if plan.keyspaces.is_empty() {
         lines.push("There is nothing to recover: every keyspace has a quorum".to_owned());
     }
-    for KeyspaceRecovery { name, obstacle, source, revision, keys, warnings, sides, .. } in &plan.keyspaces {
-        lines.push(if obstacle.is_empty() {
+    for KeyspaceRecovery { name, obstacle, source, revision, keys, warnings, sides, is_from_backup, .. } in
+        &plan.keyspaces
+    {
+        lines.push(if *is_from_backup {
+            format!("Keyspace {name} gets the data of {source}, at revision {revision}")
+        } else if obstacle.is_empty() {
             format!("Keyspace {name} keeps the data of {source}, at revision {revision} (keys: {keys})")
         } else if sides.is_empty() {
             format!("Keyspace {name} cannot be recovered: {obstacle}")
@@ -150,6 +159,7 @@ fn to_json(response: &RecoverResponse, dry_run: bool) -> Value {
             "name": keyspace.name,
             "obstacle": Some(&keyspace.obstacle).filter(|obstacle| !obstacle.is_empty()),
             "source": keyspace.source,
+            "is_from_backup": keyspace.is_from_backup,
             "revision": keyspace.revision,
             "keys": keyspace.keys,
             "warnings": keyspace.warnings,

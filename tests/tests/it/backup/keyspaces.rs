@@ -7,7 +7,7 @@ use crate::keyspace_cli::Cli;
 use crate::old_data::{file, tar};
 
 impl Archive {
-    fn cli(&self, cluster: &Cluster) -> Cli {
+    pub(super) fn cli(&self, cluster: &Cluster) -> Cli {
         Cli { quorate: Quorate::find().unwrap(), endpoint: cluster.endpoint(cluster.running()[0]) }
     }
 
@@ -80,7 +80,7 @@ pub(super) async fn write(cluster: &Cluster, keyspace: &str, value: &str) -> i64
     wait("a write", async || client.put("k", value, None).await.ok()).await.revision
 }
 
-async fn read(cluster: &Cluster, keyspace: &str) -> String {
+pub(super) async fn read(cluster: &Cluster, keyspace: &str) -> String {
     let client = connect(cluster, keyspace).await;
     let found = wait("a read", async || client.get("k", None).await.ok()).await;
     String::from_utf8(found.kvs[0].value.to_vec()).unwrap()

@@ -4,6 +4,7 @@ mod audit;
 mod clock;
 mod faults;
 mod keyspaces;
+mod recover;
 mod restore;
 mod stores;
 mod timelines;

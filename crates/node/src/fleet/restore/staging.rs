@@ -32,6 +32,18 @@ pub(super) struct Files {
     env: Arc<dyn Env>,
 }
 
+impl Files {
+    /// Creates the directory `engine` in `dir`, and an empty snapshot.
+    pub fn create(env: &Arc<dyn Env>, dir: &Path, engine: PathBuf) -> std::io::Result<(Self, Arc<dyn DiskFile>)> {
+        let disk = env.disk();
+        let snapshot = engine.with_extension("snapshot");
+        let file = disk.create_dir_all(dir).and_then(|()| disk.create(&snapshot))?;
+        let files = Self { engine, snapshot, env: env.clone() };
+        disk.sync_dir(dir).and_then(|()| disk.create_dir_all(&files.engine))?;
+        Ok((files, file))
+    }
+}
+
 impl Drop for Files {
     fn drop(&mut self) {
         if let Err(error) =
@@ -96,16 +108,11 @@ impl Spool {
         if config.engine.path(&config.data_dir).is_none() {
             return invalid(format!("cannot restore into the {} engine; use redb or sled", config.engine.name()));
         }
-        let disk = fleet.env().disk();
         let cluster = fleet.cluster();
         let quota_bytes = request.settings.as_ref().and_then(|it| it.quota_bytes).or(cluster.options.quota_bytes);
         let limits = Limits { quota_bytes, neighbour: cluster.state.store.clone() };
         limits.check(0)?;
-        let engine = config.data_dir.clone();
-        let snapshot = config.data_dir.with_extension("snapshot");
-        let file = disk.create_dir_all(dir).and_then(|()| disk.create(&snapshot)).map_err(disk_error)?;
-        let files = Files { engine, snapshot, env: fleet.env().clone() };
-        disk.sync_dir(dir).and_then(|()| disk.create_dir_all(&files.engine)).map_err(disk_error)?;
+        let (files, file) = Files::create(fleet.env(), dir, config.data_dir.clone()).map_err(disk_error)?;
         let cipher = SpoolCipher::new(SNAPSHOT_CONTEXT).map_err(disk_error)?;
         let ciphers = fleet.ciphers.clone();
         Ok(Self { request, config, ciphers, limits, cipher, file, received_bytes: 0, stored_bytes: 0, files })

@@ -26,7 +26,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 type Table = Mutex<BTreeMap<u64, Arc<Upload>>>;
 
 pub(in crate::fleet) struct Uploads {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     table: Arc<Table>,
 }
 

@@ -183,6 +183,7 @@ fn try_describe(method: Method, message: Bytes, line: &mut Line) -> Result<(), p
             let request = quorate_v1::RecoverRequest::decode(message)?;
             set(line, "dry_run", request.dry_run);
             set(line, "keep", request.keep);
+            set(line, "from_backup", !request.from_url.is_empty());
         }
         Method::TrashRestore => {
             let request = quorate_v1::TrashRestoreRequest::decode(message)?;

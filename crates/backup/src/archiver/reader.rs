@@ -1,0 +1,69 @@
+//! Lets the node's recoveries read the archive that this member writes to, and no other.
+
+use super::context::Context;
+use super::resume::own_timeline;
+use crate::error::{BackupError, Result};
+use crate::{Archive, BackupUrl};
+use futures::future::BoxFuture;
+use quorate_node::archive::{ArchiveReader, ArchivedHistory};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long the store may take to answer a first request, and then to list a large archive.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(40);
+
+type Reply<'a, T> = BoxFuture<'a, std::result::Result<T, String>>;
+
+impl Context {
+    fn with_timeout<'a, T>(&'a self, work: impl Future<Output = Result<T>> + Send + 'a) -> Reply<'a, T> {
+        Box::pin(async move {
+            let silent = |_| format!("{} does not respond", self.location.url());
+            timeout(PROBE_TIMEOUT, self.location.directories())
+                .await
+                .map_err(silent)?
+                .map_err(|error| error.to_string())?;
+            timeout(LISTING_TIMEOUT, work).await.map_err(silent)?.map_err(|error| error.to_string())
+        })
+    }
+
+    async fn open_archive(&self) -> Result<Archive> {
+        Archive::open_at(self.location.clone(), None).await
+    }
+}
+
+impl ArchiveReader for Context {
+    fn check_url(&self, url: &str) -> std::result::Result<(), String> {
+        let own = self.location.url();
+        if url.parse::<BackupUrl>().map_err(|error| format!("--from: {error}"))? == *own {
+            return Ok(());
+        }
+        Err(format!(
+            "members read only from their own --backup-url, which is {own}; to restore another, use `quorate backup restore`"
+        ))
+    }
+
+    fn own_history(&self) -> Reply<'_, ArchivedHistory> {
+        self.with_timeout(async move {
+            let missing = || BackupError::Target(format!("{} has no backup of this cluster", self.location.url()));
+            let timeline = own_timeline(self).await?.ok_or_else(missing)?.timeline.to_string();
+            self.open_archive().await?.own_history(&timeline, self.source.keyring()).await
+        })
+    }
+
+    fn earlier_history<'a>(&'a self, prefix: &'a str) -> Reply<'a, ArchivedHistory> {
+        self.with_timeout(async move {
+            let mut archive = self.open_archive().await?;
+            let timeline = archive.choose_earlier(self.node.cluster_id(), &self.source.data_dir_ids(), prefix)?;
+            archive.history(&timeline, self.source.keyring()).await
+        })
+    }
+
+    fn history<'a>(&'a self, timeline: &'a str) -> Reply<'a, ArchivedHistory> {
+        self.with_timeout(async move { self.open_archive().await?.history(timeline, self.source.keyring()).await })
+    }
+
+    fn retire<'a>(&'a self, timeline: &'a str) -> Reply<'a, ()> {
+        self.with_timeout(async move { self.open_archive().await?.retire_with_predecessors(timeline).await })
+    }
+}

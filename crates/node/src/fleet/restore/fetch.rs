@@ -1,0 +1,149 @@
+//! Replays keyspaces from this member's archive into temporary engines, from which their new timelines begin.
+//!
+//! A recovery fetches before it changes anything, so a slow or damaged archive never leaves a replica half replaced.
+
+use super::continuation::Continuation;
+use super::staging::Files;
+use crate::env::blocking;
+use crate::fleet::{DEFAULT_KEYSPACE, Fleet};
+use crate::raft::{self, ArchivedData, Provenance, Stored};
+use crate::snapshot::archive_reader::{ArchiveReader, ArchivedKeyspace};
+use crate::snapshot::replay::BaseInstall;
+use crate::timeline::history;
+use crate::timeline::relation::is_empty;
+use crate::{Config, Error};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_core::{AuthState, Revision, Term};
+use quorate_proto::fleet_v1::{Fetch, FetchOutcome, LogPosition};
+use quorate_storage::SnapshotMeta;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// How long the engines of an abandoned recovery stay, unless the next one or a restart deletes them.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+/// This member's archive, and what it has fetched from there.
+#[derive(Default)]
+pub(crate) struct ArchiveAccess {
+    reader: Mutex<Option<Weak<dyn ArchiveReader>>>,
+    /// By the keyspace's name.
+    fetched: Arc<Mutex<BTreeMap<String, Fetched>>>,
+}
+
+struct Fetched {
+    id: u64,
+    data: ArchivedData,
+    /// The data has every write of the local replica, if that replica's log ends here.
+    covered_log: Option<LogPosition>,
+}
+
+impl ArchiveAccess {
+    pub fn set_reader(&self, reader: &Arc<dyn ArchiveReader>) {
+        *self.reader.lock() = Some(Arc::downgrade(reader));
+    }
+
+    /// `None` if no continuous backup of the cluster runs on this member.
+    pub fn reader(&self) -> Option<Arc<dyn ArchiveReader>> {
+        self.reader.lock().as_ref()?.upgrade()
+    }
+
+    pub fn clear(&self) {
+        let fetched = std::mem::take(&mut *self.fetched.lock());
+        if !fetched.is_empty() {
+            blocking(|| drop(fetched));
+        }
+    }
+}
+
+impl Fleet {
+    pub(crate) async fn fetch(&self, request: &Fetch) -> Result<Vec<FetchOutcome>, Error> {
+        let reader = self.archive.reader().ok_or_else(|| Error::fatal("it has no --backup-url"))?;
+        let history = reader.history(&request.timeline).await.map_err(Error::Fatal)?;
+        let mut outcomes = Vec::new();
+        for id in &request.keyspaces {
+            let outcome = match history.keyspaces.iter().find(|keyspace| keyspace.id.get() == *id) {
+                Some(keyspace) => self.fetch_keyspace(request, keyspace).await,
+                None => Err(Error::fatal("the backup no longer has this keyspace")),
+            };
+            outcomes.push(match outcome {
+                Ok(keys) => FetchOutcome { keys, error: String::new() },
+                Err(Error::Fatal(error)) => FetchOutcome { keys: 0, error },
+                Err(error) => return Err(error),
+            });
+        }
+        let (table, id) = (Arc::downgrade(&self.archive.fetched), request.id);
+        tokio::spawn(async move {
+            tokio::time::sleep(UNUSED_TIMEOUT).await;
+            if let Some(table) = table.upgrade() {
+                blocking(|| table.lock().retain(|_, fetched| fetched.id != id));
+            }
+        });
+        Ok(outcomes)
+    }
+
+    /// Returns the number of keys.
+    async fn fetch_keyspace(&self, request: &Fetch, keyspace: &ArchivedKeyspace) -> Result<u64, Error> {
+        tracing::info!(keyspace = keyspace.name, timeline = request.timeline, "replaying the backup for a recovery");
+        let (env, dir) = (self.env(), &self.uploads.dir);
+        let data_dir = dir.join(format!("{:016x}", env.random_u64()));
+        let (files, _) = blocking(|| Files::create(env, dir, data_dir.clone())).map_err(Error::fatal)?;
+        let config = Config { data_dir, engine: self.config.engine, ..Config::default() };
+        let replica = self.replica(keyspace.id).filter(|replica| !request.is_restore && replica.failure().is_none());
+        let continuation = replica.as_ref().map(|replica| Continuation::new(replica.group.raft.lineage.stored()));
+        let mut continuation = continuation.transpose().map_err(Error::fatal)?;
+        let (mut base_end, mut log_end) = (None, None);
+        let replay = {
+            let begin = |header: &[u8]| {
+                base_end = raft::last_of(SnapshotMeta::decode(header)?.applied).map(LogPosition::from);
+                BaseInstall::new(&config, self.config.options.encryption.as_ref(), env.clone(), header)
+            };
+            let observe = |term: Term, index: u64, commands: &Bytes| {
+                let position = LogPosition { term: term.get(), index };
+                log_end = Some(position);
+                if let Some(continuation) = &mut continuation {
+                    continuation.compare(position, commands);
+                }
+            };
+            let mut replay = keyspace.log.replay(Box::new(begin), Box::new(observe));
+            std::future::poll_fn(|task| blocking(|| replay.as_mut().poll(task))).await.map_err(Error::Fatal)?
+        };
+        // Its authentication may not be on yet.
+        if keyspace.name != DEFAULT_KEYSPACE && !replay.has_version() {
+            return Err(Error::fatal("the backup ends while the keyspace was being created"));
+        }
+        let end = log_end.or(base_end).unwrap_or_default();
+        let history = history::read(replay.parent()).map_err(Error::fatal)?;
+        let covered_log = continuation.map_or(Ok(None), |check| check.finish(&history, end)).map_err(Error::fatal)?;
+        let provenance = if request.is_restore {
+            Provenance::EarlierCluster { timeline: request.timeline.clone() }
+        } else {
+            Provenance::OwnLog { history, end }
+        };
+        let data = ArchivedData { store: blocking(|| replay.into_store())?, provenance, _files: Box::new(files) };
+        let keys = data.store.metrics().keys;
+        let fetched = Fetched { id: request.id, data, covered_log };
+        let _open = self.lock_open().await?;
+        blocking(|| drop(self.archive.fetched.lock().insert(keyspace.name.clone(), fetched)));
+        Ok(keys)
+    }
+
+    /// Returns the data that is to replace `replica`, after the trash has what only the replica may hold. `None` if
+    /// there was no such fetch since this member started.
+    pub(crate) fn take_fetched(&self, id: u64, keyspace: &str, replica: Stored) -> Result<Option<ArchivedData>, Error> {
+        let mut table = self.archive.fetched.lock();
+        let fetched =
+            if table.get(keyspace).is_some_and(|found| found.id == id) { table.remove(keyspace) } else { None };
+        drop(table);
+        let Some(Fetched { data, covered_log, .. }) = fetched else { return Ok(None) };
+        let own = replica.standing().map_err(Error::fatal)?;
+        let is_unused = own.revision <= Revision::INITIAL.get()
+            && own.unapplied_write.is_none()
+            && *replica.store.auth() == AuthState::default();
+        if !is_empty(&own) && !is_unused && covered_log != own.last_log {
+            blocking(|| self.trash.keep(keyspace, replica, "`quorate recover` replaced it with the backup"))?;
+        }
+        Ok(Some(data))
+    }
+}

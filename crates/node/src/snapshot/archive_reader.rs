@@ -1,0 +1,87 @@
+//! How a recovery reads the continuous backup. `quorate-backup` depends on this crate, and implements these traits.
+//!
+//! Errors are sentences for the operator. Every call fails by itself if the store does not respond.
+
+use super::replay::{BaseInstall, Replay};
+use crate::Error;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use quorate_core::{GroupId, Revision, Term};
+use std::collections::BTreeMap;
+
+/// The archive that a member was configured with.
+pub trait ArchiveReader: Send + Sync {
+    /// Fails unless `url` is this archive's.
+    fn check_url(&self, url: &str) -> Result<(), String>;
+
+    /// The history that this member's cluster has been writing.
+    fn own_history(&self) -> BoxFuture<'_, Result<ArchivedHistory, String>>;
+
+    /// The history of another cluster, whose timeline starts with `prefix`. Fails if several could be meant.
+    fn earlier_history<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<ArchivedHistory, String>>;
+
+    /// The history that ends with exactly this timeline.
+    fn history<'a>(&'a self, timeline: &'a str) -> BoxFuture<'a, Result<ArchivedHistory, String>>;
+
+    /// Sets aside a timeline that has been restored, and its predecessors.
+    fn retire<'a>(&'a self, timeline: &'a str) -> BoxFuture<'a, Result<(), String>>;
+}
+
+/// The latest state of one cluster in an archive.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct ArchivedHistory {
+    /// Its last timeline.
+    pub timeline: String,
+    /// Whether that has been set aside.
+    pub is_retired: bool,
+    /// The keyspaces that can be replayed, including the default one.
+    pub keyspaces: Vec<ArchivedKeyspace>,
+    /// Why a keyspace is missing or incomplete, by its name.
+    pub problems: BTreeMap<String, String>,
+    /// About the history as a whole.
+    pub warnings: Vec<String>,
+    /// The highest revision for each name, in any timeline that clients may have seen.
+    pub highest_revisions: BTreeMap<String, Revision>,
+}
+
+/// The latest state of one keyspace in an archive.
+#[non_exhaustive]
+pub struct ArchivedKeyspace {
+    /// Its ID in the cluster that wrote it.
+    pub id: GroupId,
+    /// Its name.
+    pub name: String,
+    /// As [`CatalogEntry::settings`](crate::archive::CatalogEntry::settings).
+    pub settings: Bytes,
+    /// The last revision.
+    pub revision: Revision,
+    /// Its objects.
+    pub log: Box<dyn ArchivedLog>,
+}
+
+impl ArchivedKeyspace {
+    /// Takes the fields.
+    pub fn new(id: GroupId, name: String, settings: Bytes, revision: Revision, log: Box<dyn ArchivedLog>) -> Self {
+        Self { id, name, settings, revision, log }
+    }
+}
+
+/// Creates the store for a base with this header.
+pub type BeginBase<'a> = dyn FnMut(&[u8]) -> Result<BaseInstall, Error> + Send + 'a;
+
+/// Receives the term, the index and the commands of each entry that a replay reads.
+pub type EntryObserver<'a> = dyn FnMut(Term, u64, &Bytes) + Send + 'a;
+
+/// A base and the entries after it.
+pub trait ArchivedLog: Send + Sync {
+    /// The term and the index of the last entry. The term is not known if there is only a base.
+    fn end(&self) -> BoxFuture<'_, Result<(Option<Term>, u64), String>>;
+
+    /// Replays all of it. Blocks on disk I/O.
+    fn replay<'a>(
+        &'a self,
+        begin: Box<BeginBase<'a>>,
+        observe: Box<EntryObserver<'a>>,
+    ) -> BoxFuture<'a, Result<Replay, String>>;
+}
