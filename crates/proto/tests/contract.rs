@@ -183,6 +183,10 @@ fn encode(contract: &Contract, name: &str, pick: usize, depth: usize) -> Vec<u8>
                 "int64" => wire::number(n, -i64::from(n) as u64, &mut out),
                 "uint64" => wire::number(n, u64::MAX - u64::from(n), &mut out),
                 "uint32" => wire::number(n, u64::from(u32::MAX - n), &mut out),
+                "fixed64" => {
+                    wire::varint(u64::from(n) << 3 | 1, &mut out);
+                    out.extend((u64::MAX - u64::from(n)).to_le_bytes());
+                }
                 "string" => wire::block(n, format!("text {n}").as_bytes(), &mut out),
                 // Invalid UTF-8, to detect a bytes field that is declared as a string.
                 "bytes" => wire::block(n, &[n as u8, 0xff, 0], &mut out),
@@ -299,6 +303,8 @@ fn generated_own() -> BTreeMap<String, RoundTrip> {
             KeyspaceStatus KeyspaceAlarm ReplicaStatus MemberDrainRequest MemberDrainResponse
             KeyspaceRestoreRequest KeyspaceRestoreStart KeyspaceRestoreResponse
             KeyspaceRecoverRequest KeyspaceRecoverResponse ScaleDownRequest ScaleDownResponse
+            RecoverRequest RecoverResponse KeyspaceRecovery TimelineSide TrashListRequest TrashListResponse TrashEntry
+            TrashRestoreRequest TrashRestoreResponse TrashPurgeRequest TrashPurgeResponse
         }
         "quorate.peer.v1" peer {
             DiskMark Compression TermCheck ReplicaTerm LeaderDurable LeaderDurableReply
