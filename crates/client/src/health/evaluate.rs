@@ -1,5 +1,6 @@
 //! Turns an [`Observation`] into findings. Does no I/O and reads no clock.
 
+use super::recovery::is_split_brain;
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -333,8 +334,11 @@ impl Evaluator<'_> {
                 self.flag(Severity::Warning, Check::Member, member.label(), format!("is down: {reason}"), remedy);
             }
             Liveness::Up => {
-                // Without a quorum every member reports the same error.
-                if !member.errors.is_empty() && self.observation.quorum_error.is_none() {
+                // Without a quorum every member reports the same error. A split brain has its own finding.
+                if !member.errors.is_empty()
+                    && !member.errors.iter().any(|error| is_split_brain(error))
+                    && self.observation.quorum_error.is_none()
+                {
                     let problem = format!("reports: {}", member.errors.join(", "));
                     let remedy = "Check its log and its connection to the leader";
                     self.flag(Severity::Warning, Check::Member, member.label(), problem, remedy);

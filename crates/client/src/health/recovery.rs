@@ -4,9 +4,13 @@ use super::evaluate::Evaluator;
 use super::keyspaces::NAMES_MAX;
 use super::{Check, Severity};
 
-const REMEDY: &str = "Run `quorate recover --dry-run` to compare the sides, then `quorate recover --keep TIMELINE`. \
-                      The other side goes to the trash";
+const REMEDY: &str = "`quorate recover --dry-run` compares the sides. The one that you do not keep goes to the trash";
 const SYMPTOM_REMEDY: &str = "End the split brain first. Until then, keep every member and its data directory";
+
+/// Whether this error of a member describes a split brain.
+pub(super) fn is_split_brain(error: &str) -> bool {
+    error.starts_with("split brain:")
+}
 
 impl Evaluator<'_> {
     pub(super) fn trash(&mut self) {
@@ -26,7 +30,10 @@ impl Evaluator<'_> {
     pub(super) fn split_brains(&mut self) {
         let keyspaces = self.observation.keyspaces.iter().flatten();
         let split: Vec<_> = keyspaces.filter(|keyspace| !keyspace.split_brain.is_empty()).collect();
-        if split.is_empty() {
+        // A tenant sees only what the members report.
+        let mut errors = self.observation.members.iter().flat_map(|member| &member.errors);
+        let reported = errors.find(|error| is_split_brain(error)).filter(|_| split.is_empty());
+        if split.is_empty() && reported.is_none() {
             return;
         }
         // Log indexes of different timelines cannot be compared.
@@ -38,6 +45,9 @@ impl Evaluator<'_> {
             {
                 finding.remedy = SYMPTOM_REMEDY;
             }
+        }
+        if let Some(description) = reported {
+            self.add(Severity::Critical, Check::SplitBrain, format!("the keyspace has a {description}"), REMEDY);
         }
         let (described, others) = split.split_at(split.len().min(NAMES_MAX));
         for keyspace in described {

@@ -260,3 +260,12 @@ fn a_split_brain_comes_first_and_silences_advice_that_would_destroy_a_side() {
         assert!(findings.iter().all(|finding| !finding.remedy.contains(advice)), "{findings:?}");
     }
 }
+
+#[test]
+fn a_split_brain_that_only_the_members_report_is_one_finding() {
+    let mut observation = healthy();
+    observation.members.iter_mut().for_each(|member| member.errors = vec!["split brain: two timelines".into()]);
+    let Assessment { findings, severity, .. } = evaluate(&observation, &Thresholds::default());
+    let messages: Vec<_> = findings.iter().map(|finding| finding.message.as_str()).collect();
+    assert_eq!((severity, messages), (Severity::Critical, vec!["the keyspace has a split brain: two timelines"]));
+}

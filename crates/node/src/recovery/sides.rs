@@ -67,6 +67,7 @@ impl Kin<'_> {
         let recorded = Some(timeline_id(history::of(own))).filter(|id| *id != 0);
         let id = first_term_of_its_own(own, &twins).filter(|_| has_diverged).or(recorded);
 
+        let has_unapplied_writes = own.unapplied_write.is_some() && !self.is_serving(side);
         let mut facts = Vec::new();
         if has_diverged {
             facts.push("parted from the other when a member's disk was restored from an old copy".to_owned());
@@ -76,10 +77,12 @@ impl Kin<'_> {
             let origin = if is_restored { &view.standing } else { own };
             facts.push(describe_origin(origin, now_ms));
             let count = rivals().filter_map(|other| revisions_of_its_own(own, self.standing(other))).min();
+            let count = count.filter(|count| *count > 0 || !has_unapplied_writes);
             facts.extend(count.map(|count| format!("revisions that only it has: {count}")));
         }
-        if own.unapplied_write.is_some() && !self.is_serving(side) {
-            facts.push("its log has further writes that may have been acknowledged".into());
+        if has_unapplied_writes {
+            let entries = own.last_log.unwrap_or_default().index.saturating_sub(own.applied.unwrap_or_default().index);
+            facts.push(format!("later entries in its log, with writes that may have been acknowledged: {entries}"));
         }
         if replica.keyspace_id == 0 {
             let others: Vec<_> = rivals().map(|other| self.holders[other].0).collect();

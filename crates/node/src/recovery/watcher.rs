@@ -9,6 +9,7 @@ use crate::raft::{self, Hold};
 use crate::replica::Replica;
 use crate::timeline::course::Course;
 use crate::timeline::history::{self, fork_id};
+use crate::timeline::relation::{Relation, relation};
 use quorate_core::GroupId;
 use quorate_proto::fleet_v1::{Activity, HeldReplica, History, Rivals, Stamp};
 use std::sync::Weak;
@@ -203,7 +204,10 @@ impl Round<'_> {
             let kin = picture.named_kin(default, 0, &view.keyspace, view.keyspace_id);
             let is_given_up =
                 |later: &View| later.standing.cluster_id != own.standing.cluster_id || later.has_given_up(view);
-            let course = if successor.is_some_and(is_given_up) {
+            // Without a leader of the default keyspace, this member's catalog may not learn of a recovery.
+            let has_later_catalog =
+                |other: &View| other.has_given_up(view) && relation(&own.standing, &other.standing) == Relation::Same;
+            let course = if successor.is_some_and(is_given_up) || kin.dissenters().any(has_later_catalog) {
                 Course::StayOut(Activity::Yielded)
             } else {
                 kin.family.course(0)

@@ -94,7 +94,7 @@ async fn retry_timeout_allows_for_timed_out_appends() {
     let mut network =
         factory.new_client(MemberId::new(2), &MemberNode { peer_urls: vec![url], ..MemberNode::default() }).await;
     // Takes 400 ms on the slowest supported link.
-    let body = bytes::Bytes::from(vec![codec::NORMAL; 50_000]);
+    let body = Bytes::from(vec![codec::NORMAL; 50_000]);
     let request = AppendEntriesRequest::<Types> {
         vote: Vote::new_committed(1, MemberId::new(1)),
         prev_log_id: None,
@@ -178,7 +178,7 @@ async fn forced_purge_stops_appends_to_a_lagging_follower() {
     purge_target.next(10, 0);
     purge_target.force();
     for (prev, entries, expected) in [(9, 1, true), (10, 1, false), (9, 0, false)] {
-        let entry = |index| codec::entry_from_body(1, index, bytes::Bytes::from_static(&[0])).unwrap();
+        let entry = |index| codec::entry_from_body(1, index, Bytes::from_static(&[0])).unwrap();
         let request = AppendEntriesRequest::<Types> {
             vote: Vote::new_committed(1, MemberId::new(1)),
             prev_log_id: Some(codec::log_id(1, prev)),

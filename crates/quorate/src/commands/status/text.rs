@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use quorate_client::KeyspaceStatus;
-use quorate_client::health::{Liveness, MemberObservation, Report, Severity};
+use quorate_client::health::{Check, Liveness, MemberObservation, Report, Severity};
 
 use super::{Backup, Status};
 use crate::go_compat::human_bytes;
@@ -94,11 +94,13 @@ fn age(seconds: u64) -> String {
 fn members(status: &Status) -> Vec<String> {
     let members = &status.observation.members;
     let Some(committed) = members.iter().map(|member| member.committed_index).max() else { return Vec::new() };
-    let rows = members.iter().map(|member| member_row(member, committed));
+    // Log indexes of different timelines cannot be compared.
+    let is_split = status.assessment.findings.iter().any(|finding| finding.check == Check::SplitBrain);
+    let rows = members.iter().map(|member| member_row(member, Some(committed).filter(|_| !is_split)));
     table(["MEMBER", "STATE", "ROLE", "ZONE", "LAG", "DISK", "CLIENT URL"], rows, REPORT_WIDTH)
 }
 
-fn member_row(member: &MemberObservation, committed: u64) -> [String; 7] {
+fn member_row(member: &MemberObservation, committed: Option<u64>) -> [String; 7] {
     let state = match member.liveness {
         Liveness::Up => "up",
         Liveness::Down(_) => "down",
@@ -112,7 +114,7 @@ fn member_row(member: &MemberObservation, committed: u64) -> [String; 7] {
     };
     let report = if let Report::Received(report) = &member.report { Some(report) } else { None };
     let zone = report.map(|report| report.zone.clone()).filter(|zone| !zone.is_empty());
-    let lag = is_up.then(|| committed.saturating_sub(member.applied_index).to_string());
+    let lag = committed.filter(|_| is_up).map(|committed| committed.saturating_sub(member.applied_index).to_string());
     let disks = report.into_iter().flat_map(|report| &report.disks);
     let used = disks.filter_map(|disk| {
         let total = disk.used_bytes.saturating_add(disk.free_bytes);
