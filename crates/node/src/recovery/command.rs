@@ -16,7 +16,9 @@ use crate::timeline::history::{self, fork_id, recency};
 use crate::timeline::relation::{Relation, relation};
 use futures::future::join_all;
 use quorate_proto::fleet_v1::recovery_request::Step;
-use quorate_proto::fleet_v1::{ClusterState, Discard, ForkOrder, Pause, Row, SurvivorChoices, ViewRequest};
+use quorate_proto::fleet_v1::{
+    ClusterState, Discard, ForkOrder, Pause, ReplicaState, Row, SurvivorChoices, ViewRequest,
+};
 use quorate_proto::quorate_v1::{KeyspaceRecovery, RecoverRequest, RecoverResponse};
 use quorate_storage::{REVISION_BUMP, bump_to};
 use std::collections::BTreeMap;
@@ -208,7 +210,10 @@ fn recovered_revision(view: &View, entry: &KeyspaceRecovery) -> Option<i64> {
 fn has_rejoined(view: &View) -> bool {
     let awaits_promotion = view.raft_members.iter().any(|member| member.node.promote && !member.voter);
     let is_split = view.report.iter().flat_map(|report| &report.replicas).any(|report| !report.split_brain.is_empty());
-    view.default.leader_id != 0 && !awaits_promotion && !is_split
+    // A lost member can be removed only once its replicas are no longer listed.
+    let mut replicas = view.catalog.keyspaces().flat_map(|record| &record.replicas);
+    let awaits_release = replicas.any(|replica| replica.state() == ReplicaState::Retired);
+    view.default.leader_id != 0 && !awaits_promotion && !awaits_release && !is_split
 }
 
 /// Chooses the survivor again on the `planned` one's timeline, now that no log grows, and says what it has to do.

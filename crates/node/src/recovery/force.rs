@@ -35,7 +35,7 @@ enum Refusal {
     WithoutKeys { dir: PathBuf },
     #[error(
         "--force-new-cluster: the cluster has a quorum, with member {leader:x} as its leader; start this member \
-         without the flag"
+         without the flag. If that leader was forced by mistake, `quorate recover` then lets you keep this member's data"
     )]
     HasQuorum { leader: u64 },
     #[error(

@@ -31,6 +31,7 @@ use crate::data_dir::identity::DataIdentity;
 use crate::fleet::Fleet;
 use crate::raft::Hold;
 use parking_lot::Mutex;
+use quorate_proto::fleet_v1::Rivals;
 use rivals_file::RivalsFile;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -61,7 +62,7 @@ impl Recovery {
         let lineage = &fleet.cluster().raft.lineage;
         lineage.set_hold(lineage.fork_id(), Some(Hold::Unchecked));
         let rivals = RivalsFile::open(&fleet.config.data_dir, fleet.env().disk())?;
-        fleet.is_contested.store(!rivals.get().held.is_empty(), Ordering::Release);
+        fleet.is_contested.store(*rivals.get() != Rivals::default(), Ordering::Release);
         Ok(Arc::new(Self {
             fleet,
             identity,

@@ -52,10 +52,11 @@ impl View {
 
     /// What is worth remembering of a rival. The catalog can have secrets, so it stays out of a plaintext file.
     pub fn to_remembered(&self) -> MemberView {
+        let yielded = |replica: &ReplicaView| ReplicaView { activity: Activity::Yielded.into(), ..replica.clone() };
         MemberView {
             member: Some(self.member.clone()),
-            default_replica: Some(self.default.clone()),
-            named_replicas: self.named.values().cloned().collect(),
+            default_replica: Some(yielded(&self.default)),
+            named_replicas: self.named.values().map(yielded).collect(),
             ..MemberView::default()
         }
     }

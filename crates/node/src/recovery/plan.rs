@@ -2,7 +2,7 @@
 
 use super::archive_plan::ArchivePlan;
 use super::picture::{Kin, Picture, View};
-use super::sides::Side;
+use super::sides::{Side, was_kept};
 use crate::cluster::Member;
 use crate::common::revision_clock::revision_at;
 use crate::data_dir::replicas::DEFAULT_KEYSPACE;
@@ -243,6 +243,16 @@ impl Planner<'_> {
         } else if sides.len() == 1 && !history::is_forking(&view.standing) {
             entry.warnings.extend(possible_loss(&record, &survey, entry.revision));
         }
+        let losers = sides.iter().filter(|other| *other != side).flatten().map(|position| &views[*position]);
+        let is_outside =
+            |loser: &&View| loser.standing.cluster_id != view.standing.cluster_id || !view.has_member(loser.member.id);
+        entry.warnings.extend(losers.filter(is_outside).map(|loser| {
+            format!(
+                "{} is not a member of the side that stays. Without --join it exits, and `quorate trash` sees its data \
+                 only after you add it again; keep `trash` in its data directory",
+                loser.member.name
+            )
+        }));
         self.plan.survivor = Some(survivor);
         self.plan.response.keyspaces.push(entry);
         Ok(Some(side))
@@ -312,9 +322,13 @@ impl Planner<'_> {
     fn finish(mut self, mut silent: Vec<String>) -> Result<Plan, KeyspaceError> {
         let response = &mut self.plan.response;
         let sides: Vec<_> = response.keyspaces.iter().flat_map(|entry| &entry.sides).collect();
-        let unknown = self.keep.iter().find(|kept| !sides.iter().any(|side| is_name_of(kept, side)));
-        // A command that is repeated after it has succeeded finds nothing to do.
-        if let Some(unknown) = unknown.filter(|_| !response.keyspaces.is_empty()) {
+        let answered = self.picture.views.iter().filter(|view| view.has_answered);
+        let replicas = answered.flat_map(|view| view.named.values().chain([&view.default]));
+        // A command may be repeated after it has succeeded.
+        let is_known = |kept: &str| {
+            sides.iter().any(|side| is_name_of(kept, side)) || replicas.clone().any(|replica| was_kept(kept, replica))
+        };
+        if let Some(unknown) = self.keep.iter().find(|kept| !is_known(kept)) {
             return Err(KeyspaceError::Invalid(format!(
                 "no side of a split brain has the timeline {unknown:?}; `quorate recover --dry-run` lists them"
             )));

@@ -1,6 +1,6 @@
-//! The `RIVALS` file, which exists while a replica stays out for another timeline.
+//! The `RIVALS` file, which exists while this member knows of a rival or stays out for another timeline.
 //!
-//! Without it, a restart while the other side is down would put that replica back into service.
+//! Without it, a restart while the other side is down would put a replica back into service, or hide the rivalry.
 
 use crate::Error;
 use crate::data_dir::text_file::{read_message, remove_file, write_message};
@@ -18,19 +18,14 @@ pub(super) struct RivalsFile {
     dir: PathBuf,
     disk: Arc<dyn Disk>,
     latest: Mutex<Arc<Rivals>>,
-    /// The holds that the file has.
-    stored: Mutex<Vec<HeldReplica>>,
+    stored: Mutex<Arc<Rivals>>,
 }
 
 impl RivalsFile {
     pub fn open(dir: &Path, disk: Arc<dyn Disk>) -> Result<Self, Error> {
         let rivals: Rivals = read_message(disk.as_ref(), &dir.join(FILE), FORMAT)?.unwrap_or_default();
-        Ok(Self {
-            dir: dir.to_owned(),
-            disk,
-            stored: Mutex::new(rivals.held.clone()),
-            latest: Mutex::new(Arc::new(rivals)),
-        })
+        let rivals = Arc::new(rivals);
+        Ok(Self { dir: dir.to_owned(), disk, stored: Mutex::new(rivals.clone()), latest: Mutex::new(rivals) })
     }
 
     pub fn get(&self) -> Arc<Rivals> {
@@ -42,20 +37,22 @@ impl RivalsFile {
         self.get().held.iter().find(|held| held.id == replica && held.fork_id == fork_id).map(HeldReplica::activity)
     }
 
-    /// Writes the file only if the holds have changed, because a rival that serves changes all the time.
+    /// Writes the file only if the holds or the members have changed, because a rival that serves keeps writing.
     pub fn set(&self, rivals: Rivals) -> Result<(), Error> {
         let rivals = Arc::new(rivals);
         *self.latest.lock() = rivals.clone();
-        if *self.stored.lock() == rivals.held {
+        let stored = self.stored.lock().clone();
+        let [before, now] = [&stored, &rivals].map(|version| version.members.iter().map(|view| &view.member));
+        if stored.held == rivals.held && before.eq(now) {
             return Ok(());
         }
         let path = self.dir.join(FILE);
-        if rivals.held.is_empty() {
+        if *rivals == Rivals::default() {
             blocking(|| remove_file(self.disk.as_ref(), &self.dir, &path))?;
         } else {
             blocking(|| write_message(self.disk.as_ref(), &self.dir, &path, FORMAT, &*rivals))?;
         }
-        self.stored.lock().clone_from(&rivals.held);
+        *self.stored.lock() = rivals;
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use super::picture::{Kin, View};
 use crate::timeline::history::{self, fork_id, recency, timeline_id, unshared_forks};
 use crate::timeline::relation::{Relation, is_empty, terms};
-use quorate_proto::fleet_v1::{Fork, ForkCause, Standing};
+use quorate_proto::fleet_v1::{Fork, ForkCause, ReplicaView, Standing};
 use quorate_proto::quorate_v1::TimelineSide;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -64,8 +64,7 @@ impl Kin<'_> {
         let has_same_forks = |other: &&Standing| fork_id(history::of(other)) == fork_id(history::of(own));
         let twins: Vec<_> = rivals().map(|other| self.standing(other)).filter(has_same_forks).collect();
         let has_diverged = twins.iter().any(|twin| twin.cluster_id == own.cluster_id);
-        let recorded = Some(timeline_id(history::of(own))).filter(|id| *id != 0);
-        let id = first_term_of_its_own(own, &twins).filter(|_| has_diverged).or(recorded);
+        let id = first_term_of_its_own(own, &twins).filter(|_| has_diverged).unwrap_or(timeline_id(history::of(own)));
 
         let has_unapplied_writes = own.unapplied_write.is_some() && !self.is_serving(side);
         let mut facts = Vec::new();
@@ -74,10 +73,12 @@ impl Kin<'_> {
         } else {
             // A restore records its fork in the default keyspace.
             let is_restored = rivals().any(|other| self.standing(other).cluster_id != own.cluster_id);
-            let origin = if is_restored { &view.standing } else { own };
+            let restore = history::of(&view.standing).forks.last().filter(|fork| fork.cause() == ForkCause::Restored);
+            let origin = if is_restored && restore.is_some() { &view.standing } else { own };
             facts.push(describe_origin(origin, now_ms));
             let count = rivals().filter_map(|other| revisions_of_its_own(own, self.standing(other))).min();
             let count = count.filter(|count| *count > 0 || !has_unapplied_writes);
+            let count = count.filter(|_| !is_restored || replica.keyspace_id == 0);
             facts.extend(count.map(|count| format!("revisions that only it has: {count}")));
         }
         if has_unapplied_writes {
@@ -92,7 +93,7 @@ impl Kin<'_> {
             facts.push("it does not respond, and may have changed since".into());
         }
         let mut described = TimelineSide::default();
-        described.timeline = format!("{:x}", id.unwrap_or(own.cluster_id ^ u64::from(replica.keyspace_id)));
+        described.timeline = name_of(id, own, replica);
         let names: BTreeSet<_> = side.iter().map(|replica| self.holders[*replica].0.member.name.clone()).collect();
         described.members = names.into_iter().collect();
         described.description = facts.join("; ");
@@ -118,6 +119,21 @@ impl Kin<'_> {
             sides.collect::<Vec<_>>().join(", and ")
         ))
     }
+}
+
+/// A timeline whose ID is not known is named after its keyspace.
+fn name_of(id: u64, standing: &Standing, replica: &ReplicaView) -> String {
+    format!("{:x}", if id == 0 { standing.cluster_id ^ u64::from(replica.keyspace_id) } else { id })
+}
+
+/// Whether `name` is the side from which the replica's timeline began, as after a `--keep` of that name.
+pub(super) fn was_kept(name: &str, replica: &ReplicaView) -> bool {
+    let Some(standing) = &replica.standing else { return false };
+    let history = history::of(standing);
+    let Some(fork) = history.forks.last() else { return false };
+    let parents = if fork.parent == 0 { vec![history.root, 0] } else { vec![fork.parent] };
+    let nonces = history.terms.iter().map(|mark| mark.nonce).filter(|nonce| *nonce != history.root);
+    nonces.chain(parents).any(|id| name.trim().eq_ignore_ascii_case(&name_of(id, standing, replica)))
 }
 
 /// Sides that diverged without a fork are named after the nonce of the first leader that only they had.

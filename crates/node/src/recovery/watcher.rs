@@ -186,13 +186,26 @@ impl Round<'_> {
         };
         lineage.set_hold(fork_id, hold);
         self.is_contested |= activity.is_some() || kin.dissenters().next().is_some();
-        if let Some(activity) = activity {
-            self.rivals.held.push(HeldReplica { id: replica.id, fork_id, activity: activity.into() });
-            for view in kin.dissenters() {
-                if self.rivals.members.iter().all(|known| known.member.as_ref() != Some(&view.member)) {
-                    self.rivals.members.push(view.to_remembered());
-                }
-            }
+        let held = activity.map(|activity| HeldReplica { id: replica.id, fork_id, activity: activity.into() });
+        self.rivals.held.extend(held);
+        // The side that serves remembers too, because stopping a rival does not end the rivalry.
+        if held.is_some() || lineage.split_brain().is_some() {
+            kin.dissenters().for_each(|view| self.remember(view, &replica.keyspace, held.is_some()));
+        }
+    }
+
+    /// A rival keeps its activity only in the keyspaces that stay out for it. In the others, it has had to yield.
+    fn remember(&mut self, rival: &View, keyspace: &str, stays_out: bool) {
+        let members = &mut self.rivals.members;
+        let position = members.iter().position(|known| known.member.as_ref() == Some(&rival.member));
+        let position = position.unwrap_or_else(|| {
+            members.push(rival.to_remembered());
+            members.len() - 1
+        });
+        let known = &mut members[position];
+        let mut replicas = known.default_replica.iter_mut().chain(&mut known.named_replicas);
+        if let Some(replica) = replicas.find(|replica| stays_out && replica.keyspace == keyspace) {
+            replica.activity = rival.named.get(keyspace).unwrap_or(&rival.default).activity;
         }
     }
 

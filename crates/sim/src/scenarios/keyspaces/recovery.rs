@@ -137,11 +137,19 @@ fn an_abandoned_recovery_stays_out_even_while_the_cluster_is_down() {
     restart(&mut fleet, &[0, 1]);
     assert_eq!(out_of_service(&fleet), [2]);
 
+    // Stopping the rival does not end the rivalry.
+    kill(&mut fleet, &[2]);
+    restart(&mut fleet, &[0, 1]);
+    assert_eq!(out_of_service(&fleet), [0; 0]);
+    assert!(status(&mut fleet, 0, DEFAULT_KEYSPACE).split_brain.contains("it does not respond"));
+    restart(&mut fleet, &[2]);
+
     assert!(recover(&mut fleet, 2, request(vec!["123".into()], false)).unwrap_err().to_string().contains("no side"));
     keep_side_of(&mut fleet, 2, "m0");
     fleet.wait_voters(&[0, 1, 2]);
     assert_value(&mut fleet, DEFAULT_KEYSPACE, "since");
     assert_in_trash(&mut fleet, DEFAULT_KEYSPACE, "abandoned");
+    assert!(recover(&mut fleet, 0, request(vec!["123".into()], false)).unwrap_err().to_string().contains("no side"));
 }
 
 #[test]
