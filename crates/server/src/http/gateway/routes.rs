@@ -131,8 +131,9 @@ mod tests {
     #[test]
     fn the_api_uses_only_supported_field_types() {
         use Kind::{Bool, Bytes, Enum, Int32, Int64, Message, String, Uint32, Uint64};
-        // The peer protocol is not served by the gateway and uses other field types.
-        for message in DESCRIPTORS.all_messages().filter(|message| !message.full_name().starts_with("quorate.peer.")) {
+        // What members say to each other is not served by the gateway and uses other field types.
+        let is_internal = |name: &str| name.starts_with("quorate.peer.") || name.starts_with("quorate.fleet.");
+        for message in DESCRIPTORS.all_messages().filter(|message| !is_internal(message.full_name())) {
             for field in message.fields() {
                 let kind = field.kind();
                 let is_supported =
