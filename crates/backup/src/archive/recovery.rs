@@ -101,7 +101,8 @@ impl Archive {
             history.problems.insert(DEFAULT_KEYSPACE.into(), problem.into());
         }
         if let Some((catalog, span)) = newest {
-            let (revision, log) = (span.end_revision, self.log(catalog, span, keyring));
+            let revision = span.end_revision;
+            let log = self.log(catalog, span, keyring);
             history.keyspaces.push(ArchivedKeyspace::new(
                 GroupId::DEFAULT,
                 DEFAULT_KEYSPACE.into(),
@@ -147,7 +148,8 @@ impl Archive {
             };
             let problem = match choice {
                 Choice::Restore { track, span, ends_early } => {
-                    let (revision, log) = (span.end_revision, self.log(track, span, keyring));
+                    let revision = span.end_revision;
+                    let log = self.log(track, span, keyring);
                     history.keyspaces.push(ArchivedKeyspace::new(
                         known.listed.id,
                         name.into(),

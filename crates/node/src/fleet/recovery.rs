@@ -78,7 +78,8 @@ impl Fleet {
                 let last_log = choice.last_log.unwrap_or_default();
                 let mut record = recovered(&record, id, survivor, last_log, choice.revision_bump);
                 if let Some(recovery) = &mut record.recovery {
-                    (recovery.fetch_id, recovery.is_restore) = (choice.fetch_id, choice.is_restore);
+                    recovery.fetch_id = choice.fetch_id;
+                    recovery.is_restore = choice.is_restore;
                 }
                 edit.put(&record);
             }

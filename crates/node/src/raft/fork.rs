@@ -166,7 +166,8 @@ impl NewTimeline {
         if history::is_forking(&own) {
             history.forks.pop();
         }
-        let (membership, applied) = (self.membership()?, applied_of(self.start()));
+        let membership = self.membership()?;
+        let applied = applied_of(self.start());
         let mut fork = Fork { parent_members: addresses_of(&store.membership())?, ..self.fork };
         match &archived.provenance {
             Provenance::OwnLog { history: of_base, end } => {
@@ -178,14 +179,16 @@ impl NewTimeline {
                     history = of_base.clone();
                 }
                 fork.parent_end = Some(*end);
-                (fork.parent_revision, fork.parent_writes) = (meta.revision.get(), writes(meta.revision, meta.auth()));
+                fork.parent_revision = meta.revision.get();
+                fork.parent_writes = writes(meta.revision, meta.auth());
             }
             Provenance::EarlierCluster { timeline } => {
                 if own.applied.is_none() {
                     history.root = fork.id;
                 }
                 fork.restored_timeline.clone_from(timeline);
-                (fork.parent_revision, fork.parent_writes) = (own.revision, own.writes);
+                fork.parent_revision = own.revision;
+                fork.parent_writes = own.writes;
             }
         }
         fork.start_revision =

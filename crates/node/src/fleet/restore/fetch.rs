@@ -73,7 +73,8 @@ impl Fleet {
                 Err(error) => return Err(error),
             });
         }
-        let (table, id) = (Arc::downgrade(&self.archive.fetched), request.id);
+        let table = Arc::downgrade(&self.archive.fetched);
+        let id = request.id;
         tokio::spawn(async move {
             tokio::time::sleep(UNUSED_TIMEOUT).await;
             if let Some(table) = table.upgrade() {
@@ -86,14 +87,16 @@ impl Fleet {
     /// Returns the number of keys.
     async fn fetch_keyspace(&self, request: &Fetch, keyspace: &ArchivedKeyspace) -> Result<u64, Error> {
         tracing::info!(keyspace = keyspace.name, timeline = request.timeline, "replaying the backup for a recovery");
-        let (env, dir) = (self.env(), &self.uploads.dir);
+        let env = self.env();
+        let dir = &self.uploads.dir;
         let data_dir = dir.join(format!("{:016x}", env.random_u64()));
         let (files, _) = blocking(|| Files::create(env, dir, data_dir.clone())).map_err(Error::fatal)?;
         let config = Config { data_dir, engine: self.config.engine, ..Config::default() };
         let replica = self.replica(keyspace.id).filter(|replica| !request.is_restore && replica.failure().is_none());
         let continuation = replica.as_ref().map(|replica| Continuation::new(replica.group.raft.lineage.stored()));
         let mut continuation = continuation.transpose().map_err(Error::fatal)?;
-        let (mut base_end, mut log_end) = (None, None);
+        let mut base_end = None;
+        let mut log_end = None;
         let replay = {
             let begin = |header: &[u8]| {
                 base_end = raft::last_of(SnapshotMeta::decode(header)?.applied).map(LogPosition::from);
