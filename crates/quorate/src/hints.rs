@@ -25,8 +25,8 @@ pub fn for_error(message: &str, context: &Context) -> Option<String> {
     } else if has("No route to host") || has("Network is unreachable") {
         "check the address, and that no firewall blocks the member's client port"
     } else if has("connection attempt timed out") {
-        "check the address and any firewall. A member that has just started accepts no clients until it has a quorum; \
-         run `quorate status`"
+        "check the address and any firewall. A member that has just started accepts no clients until it has a quorum, \
+         or while it is the rival in a split brain; run `quorate status`"
     } else if has("closed the connection during the TLS handshake") || has("does not speak TLS") {
         "the server may not use TLS. Try http:// without --cacert and --cert"
     } else if has("closed the connection during the HTTP/2 handshake") || has("Connection reset by peer") {

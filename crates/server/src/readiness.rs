@@ -4,6 +4,8 @@
 //! member never go back in time. With `--enable-auth`, they also wait until authentication is on. Unlike in etcd, a
 //! member that stays unready, as it does without a quorum, responds to the calls that diagnose and end an outage.
 
+use quorate_node::{StartProgress, StartStage};
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Becomes ready once, and stays so. Clones share the state.
@@ -35,3 +37,15 @@ impl Readiness {
 /// Request extension: the request arrived on a client listener before the member was ready.
 #[derive(Clone)]
 pub struct NotReady(pub Readiness);
+
+/// Resolves once a slow start is at a stage that lasts for as long as the other members have no quorum.
+pub async fn until_waiting_for_peers(progress: &StartProgress) {
+    const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        match progress.stage() {
+            StartStage::AskingOthers | StartStage::Rebuilding => return,
+            StartStage::Opening | StartStage::Comparing => {}
+        }
+    }
+}

@@ -133,6 +133,10 @@ async fn probes_report_a_rebuild_and_switch_over_without_a_gap() {
     // With the other members down, the rebuild waits indefinitely.
     wait_for(&metrics, "/health", "rebuilding from the others").await;
     assert_starting(&metrics, "rebuilding from the others").await;
+    assert_starting(&cluster.member(2).client.address, "rebuilding from the others").await;
+    let status = cluster.client(2).status().await.expect_err("it has no state to report");
+    assert!(status.message().contains("rebuilding from the others"), "{status}");
+    assert_eq!(cluster.client(2).put("a", "2").await.expect_err("no write").message(), "etcdserver: no leader");
     let mut persistent = PersistentConnection::open(&metrics).await;
     assert_eq!(persistent.get("/readyz").await, UNAVAILABLE);
     let mut silent = PersistentConnection::open(&metrics).await;

@@ -36,6 +36,7 @@ pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, Source, decode, encode, prefix, read_timeout_error, split_messages,
 };
 pub use response_memory::track_response;
+pub use routing::reject;
 pub use routing::{DialedAuthority, KEYSPACE_HEADER, Probed, probe, selected_keyspace};
 pub use rule::Rule;
 pub use session::LEADERLESS_TIMEOUTS_MAX;
@@ -63,7 +64,7 @@ pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Respon
     {
         let limit = timeout(request.headers());
         if let Err(failure) = Box::pin(early::wait_until_ready(&shared, &readiness, limit)).await {
-            return routing::reject(request, &failure);
+            return reject(request, &failure);
         }
     }
     if routing::has_selection(&request) || shared.system.is_catalog_only() {

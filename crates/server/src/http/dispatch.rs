@@ -46,8 +46,14 @@ impl Handler for Dispatcher {
         if request.version() == Version::HTTP_11 {
             request.extensions_mut().insert(Arc::clone(&self.permit));
         }
-        let Some(running) = self.gate.running.get() else { return call_router(&self.gate.starting, request).await };
         let is_grpc = request.version() == Version::HTTP_2 && grpc::is_grpc(request.headers());
+        let Some(running) = self.gate.running.get() else {
+            if is_grpc && self.serves != Serves::Metrics {
+                let failure = self.gate.rejection(request.uri().path());
+                return grpc::reject(request.map(grpc::Source::Client), &failure);
+            }
+            return call_router(&self.gate.starting, request).await;
+        };
         if self.is_misdirected(&request) {
             drain(request.into_body().into_data_stream()).await;
             let text = "quorate: the request's host and the TLS server name select different keyspaces";

@@ -1,4 +1,4 @@
-//! Serves the metrics listeners until the node has started, which can take as long as its peers are down.
+//! Responds to probes and clients until the node has started, which can take as long as its peers are down.
 //!
 //! Once the node is available it receives every request, including those on existing connections, so probes see no gap.
 
@@ -9,6 +9,8 @@ use super::response::{self, Failure};
 use super::routes::{self, Audience, Routers};
 use crate::config::Access;
 use crate::grpc::SharedState;
+use crate::method::Method;
+use crate::status::status;
 use crate::telemetry::metrics::Metrics;
 use crate::transport::tls::Security;
 use axum::Router;
@@ -17,13 +19,15 @@ use axum::middleware::{from_fn_with_state, map_request};
 use axum::response::Response;
 use axum::routing::any;
 use http::Uri;
-use quorate_node::StartProgress;
+use quorate_node::{Error, StartProgress, StartStage};
 use std::sync::{Arc, OnceLock};
+use tonic::Status;
 
 /// Holds the node's state and routers once it has started, and responds on its behalf until then.
 pub struct StartupGate {
     /// The metrics, which the running server later shares.
     pub metrics: Arc<Metrics>,
+    progress: StartProgress,
     pub(super) starting: Router,
     pub(super) running: OnceLock<Running>,
 }
@@ -47,11 +51,12 @@ impl StartupGate {
             .route("/readyz", get_only(check))
             .route("/leader", get_or_head(check).options(check))
             .route("/debug/{*path}", any(unavailable))
+            .route("/v3/{*path}", any(unavailable))
             .fallback(response::not_found)
             .layer(map_request(discard_body))
             .layer(from_fn_with_state(Arc::new(access), cors))
-            .with_state(Arc::new(Starting { progress, metrics: Arc::clone(&metrics), security }));
-        Self { metrics, starting, running: OnceLock::new() }
+            .with_state(Arc::new(Starting { progress: progress.clone(), metrics: Arc::clone(&metrics), security }));
+        Self { metrics, progress, starting, running: OnceLock::new() }
     }
 
     /// Routes all further requests to the node. With `console`, the client listeners also serve the web console.
@@ -66,6 +71,19 @@ impl StartupGate {
             shared,
         };
         assert!(self.running.set(running).is_ok(), "the startup gate is already open");
+    }
+
+    /// Why a gRPC call fails. Calls for data get etcd's error, after which clients know that they can go elsewhere.
+    pub(super) fn rejection(&self, path: &str) -> Status {
+        if !Method::from_path(path).is_some_and(Method::is_for_outages) {
+            return status(Error::NoLeader);
+        }
+        let stage = self.progress.stage();
+        let last_resort = match stage {
+            StartStage::Rebuilding => ". If no other has survived, restart this one with --force-new-cluster",
+            StartStage::Opening | StartStage::AskingOthers | StartStage::Comparing => "",
+        };
+        Status::unavailable(format!("quorate: this member is {}; use another one{last_resort}", stage.reason()))
     }
 
     /// Returns the server's state, or `None` while the node is starting.

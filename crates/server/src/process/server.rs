@@ -14,7 +14,7 @@ use crate::process::compactor::Compactor;
 use crate::process::keyspace_tasks::KeyspaceTasks;
 use crate::process::leader_watch::LeaderWatch;
 use crate::process::url_publisher::UrlPublisher;
-use crate::readiness::Readiness;
+use crate::readiness::{Readiness, until_waiting_for_peers};
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::log;
 use crate::telemetry::metrics::{Histogram, Metrics};
@@ -258,15 +258,26 @@ impl Server {
             Arc::clone(&security),
         ));
         let acceptor = Acceptor::new(Arc::clone(&gate), &config, options.keyspace_domain.as_deref(), stopping.clone());
-        let addresses = listeners.iter().map(|listener| (listener.serves(), listener.address().to_owned())).collect();
+        let addresses: Vec<_> =
+            listeners.iter().map(|listener| (listener.serves(), listener.address().to_owned())).collect();
         // Health and metrics are served while the node is still starting.
-        let (metrics_only, listeners): (Vec<_>, Vec<_>) =
+        let (metrics_only, mut listeners): (Vec<_>, Vec<_>) =
             listeners.into_iter().partition(|listener| listener.serves() == Serves::Metrics);
         for listener in metrics_only {
             tracing::info!(address = listener.address(), "serving metrics and health");
             acceptor.listen(listener);
         }
-        let node = Node::start_with(config.node.clone(), options.node.clone(), env).await?;
+        let readiness = Readiness::new(options.enable_auth);
+        let mut starting = std::pin::pin!(Node::start_with(config.node.clone(), options.node.clone(), env));
+        let node = tokio::select! {
+            biased;
+            node = &mut starting => node?,
+            () = until_waiting_for_peers(&config.node.start_progress) => {
+                let shared_ports = listeners.extract_if(.., |listener| listener.scope == Scope::Any);
+                shared_ports.for_each(|listener| acceptor.listen_with(listener, readiness.clone()));
+                starting.await?
+            }
+        };
         let (leader_watch, no_leader) = LeaderWatch::new(node.clone(), config.node.election_timeout);
         let shared = Arc::new(SharedState::new(
             node.clone(),
@@ -300,10 +311,11 @@ impl Server {
             KeyspaceTasks::new(Arc::clone(&shared), options.clone(), config.auto_compaction, keyspace_tasks.clone());
         keyspace_tasks.spawn(keyspaces.run(drained.clone()));
         acceptor.listen(tunnel_listener::open(&node));
-        let readiness = Readiness::new(options.enable_auth);
         tasks.spawn(stopping.clone().run_until_cancelled_owned(become_ready(node.clone(), readiness.clone())));
+        for (serves, address) in addresses.iter().filter(|(serves, _)| *serves != Serves::Metrics) {
+            tracing::info!(address, ?serves, "serving clients");
+        }
         for listener in listeners {
-            tracing::info!(address = listener.address(), serves = ?listener.serves(), "serving clients");
             // A named keyspace's replica decides for itself, even while the default keyspace has no quorum.
             if matches!(&listener.scope, Scope::Keyspace(name) if **name != *quorate_node::DEFAULT_KEYSPACE) {
                 acceptor.listen(listener);
