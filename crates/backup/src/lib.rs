@@ -26,7 +26,7 @@ mod archiver;
 mod catalog;
 mod error;
 mod format;
-mod history;
+mod released;
 mod shared;
 mod store;
 mod times;

@@ -885,7 +885,10 @@ impl GroupAction {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecoveryRequest {
-    #[prost(oneof = "recovery_request::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(
+        oneof = "recovery_request::Step",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11"
+    )]
     pub step: ::core::option::Option<recovery_request::Step>,
 }
 /// Nested message and enum types in `RecoveryRequest`.
@@ -912,6 +915,11 @@ pub mod recovery_request {
         PurgeTrash(::prost::alloc::string::String),
         #[prost(message, tag = "9")]
         Fetch(super::Fetch),
+        #[prost(message, tag = "10")]
+        OfferTrash(::prost::alloc::boxed::Box<super::TrashOffer>),
+        /// Asks for the next records of the offer with this ID.
+        #[prost(fixed64, tag = "11")]
+        ReadOffer(u64),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -925,6 +933,27 @@ pub struct RecoveryResponse {
     /// In the order of Fetch.keyspaces.
     #[prost(message, repeated, tag = "4")]
     pub fetched: ::prost::alloc::vec::Vec<FetchOutcome>,
+    /// As in SnapshotChunk. Empty at the end of an offer.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// Has the receiver copy an entry from the trash of a member that is leaving.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrashOffer {
+    /// Random.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub cluster_id: u64,
+    #[prost(message, optional, tag = "3")]
+    pub member: ::core::option::Option<MemberAddress>,
+    #[prost(message, optional, tag = "4")]
+    pub entry: ::core::option::Option<crate::quorate_v1::TrashEntry>,
+    /// The header of the entry's snapshot.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub meta: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "6")]
+    pub is_encrypted: bool,
 }
 /// Has the receiver replay keyspaces from its own archive, and keep them ready for their new timelines.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

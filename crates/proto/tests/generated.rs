@@ -154,6 +154,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
         .boxed(".quorate.fleet.v1.Request.kind.call")
         .boxed(".quorate.fleet.v1.Response.call")
         .boxed(".quorate.fleet.v1.RecoveryRequest.step.fork")
+        .boxed(".quorate.fleet.v1.RecoveryRequest.step.offer_trash")
         .compile_fds(descriptors)?;
     Ok(())
 }

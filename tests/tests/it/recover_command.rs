@@ -4,15 +4,22 @@ use serde_json::Value;
 
 use crate::home::Home;
 
+const FIRST: &str = "quorate --endpoints 127.0.0.1:2379";
+const ALL: &str = "quorate --endpoints 127.0.0.1:2379,127.0.0.2:2379,127.0.0.3:2379";
+
 /// Starts the members with these numbers, without TLS or authentication.
 fn start_plain(home: &mut Home, members: &str) {
+    start_with(home, members, "");
+}
+
+fn start_with(home: &mut Home, members: &str, flags: &str) {
     home.start(&format!(
         "for n in {members}; do
            client=http://127.0.0.$n:2379 peer=http://127.0.0.$n:2380
            quorate server --name n$n --listen-client-urls $client --advertise-client-urls $client \
              --listen-peer-urls $peer --initial-advertise-peer-urls $peer --audit-log-path audit$n \
              --initial-cluster n1=http://127.0.0.1:2380,n2=http://127.0.0.2:2380,n3=http://127.0.0.3:2380 \
-             >> log$n 2>&1 &
+             {flags} >> log$n 2>&1 &
            echo $! > pid$n
          done"
     ));
@@ -91,8 +98,6 @@ fn a_secure_cluster_that_lost_all_volumes_returns_from_its_backup() {
 
 #[test]
 fn the_losing_side_of_a_split_brain_can_be_read_from_the_trash() {
-    const FIRST: &str = "quorate --endpoints 127.0.0.1:2379";
-    const ALL: &str = "quorate --endpoints 127.0.0.1:2379,127.0.0.2:2379,127.0.0.3:2379";
     let Some(mut home) = Home::new() else { return };
     start_plain(&mut home, "1 2 3");
     home.wait_for(&format!("{ALL} status --wait 1m"), &["3 of 3 voters up"]);
@@ -136,4 +141,87 @@ fn the_losing_side_of_a_split_brain_can_be_read_from_the_trash() {
     home.fails(&format!("{ALL} trash purge --all"), "add --yes to purge");
     home.run(&format!("{ALL} trash purge --all --yes"));
     assert_eq!(home.run(&format!("{ALL} trash list")), "The trash is empty\n");
+}
+
+#[test]
+fn a_loser_that_is_no_member_hands_over_its_trash_unless_that_would_decrypt_it() {
+    let Some(mut home) = Home::new() else { return };
+    let start_majority = |home: &mut Home| {
+        start_plain(home, "2");
+        start_with(home, "3", "--encryption-key-file key");
+    };
+    home.run("umask 077; openssl rand -hex 32 > key");
+    start_plain(&mut home, "1");
+    start_majority(&mut home);
+    home.wait_for(&format!("{ALL} status --wait 1m"), &["3 of 3 voters up"]);
+    home.run(&format!("{FIRST} put k shared"));
+    kill(&home, "1");
+    home.wait_for(&format!("{ALL} put k majority"), &["OK"]);
+    kill(&home, "2 3");
+    start_with(&mut home, "1", "--force-new-cluster");
+    home.wait_for(&format!("{FIRST} put k forced"), &["OK"]);
+    start_majority(&mut home);
+    home.wait_for(&format!("{FIRST} recover --dry-run"), &["has a split brain", "on n2, n3"]);
+
+    let plan = json(&home, &format!("{FIRST} recover --dry-run"));
+    let forced = plan["keyspaces"][0]["sides"].as_array().unwrap().iter().find(|side| side["members"][0] == "n1");
+    home.run(&format!("{FIRST} recover --yes --keep {}", forced.unwrap()["timeline"]));
+    home.wait_for("cat log3", &["it has no encryption key", "no other member has taken it"]);
+    assert!(!home.wait_for("cat log2", &["no longer a member"]).contains("no other member has taken it"));
+    home.wait_for(&format!("{FIRST} check health"), &["WARNING", "`quorate trash list`"]);
+    let trash = json(&home, &format!("{FIRST} trash list"));
+    let [entry] = &trash["entries"].as_array().unwrap()[..] else { panic!("{trash}") };
+    home.run(&format!("{FIRST} trash restore {} lost --replicas 1", entry["id"]));
+    assert_eq!(home.run(&format!("{FIRST} --keyspace lost get k")), "k\nmajority\n");
+}
+
+#[test]
+fn health_asks_to_promote_the_members_that_return_after_a_recovery() {
+    let Some(mut home) = Home::new() else { return };
+    start_plain(&mut home, "1 2 3");
+    home.wait_for(&format!("{ALL} status --wait 1m"), &["3 of 3 voters up"]);
+    home.run(&format!("{FIRST} put k shared"));
+    kill(&home, "2 3");
+    home.wait_for(&format!("{FIRST} recover --dry-run"), &["Keyspace default keeps the data of n1"]);
+    home.run(&format!("{FIRST} recover --yes"));
+    start_plain(&mut home, "2 3");
+    let health = format!("{FIRST} check health");
+    home.wait_for(&health, &["WARNING", "n2 has returned", "n3 has returned"]);
+    let follow_advice = format!("{health} | grep -o 'member promote [0-9a-f]*' | sort -u | xargs -rL1 {FIRST}");
+    home.wait_for(&format!("{follow_advice} || true; {FIRST} status"), &["3 of 3 voters up"]);
+    assert!(!home.try_run(&health).1.contains("has returned"));
+}
+
+#[test]
+fn the_side_that_serves_reports_a_rival_that_it_has_removed() {
+    const SECOND: &str = "quorate --endpoints 127.0.0.2:2379";
+    let Some(mut home) = Home::new() else { return };
+    start_plain(&mut home, "1 2 3");
+    home.wait_for(&format!("{ALL} status --wait 1m"), &["3 of 3 voters up"]);
+    home.run(&format!("{FIRST} put k shared"));
+    kill(&home, "1 2 3");
+    start_with(&mut home, "1", "--force-new-cluster");
+    home.wait_for(&format!("{FIRST} put k forced"), &["OK"]);
+    kill(&home, "1");
+    start_plain(&mut home, "2 3");
+    home.wait_for(&format!("{SECOND} put k majority"), &["OK"]);
+    home.wait_for(
+        &format!("{SECOND} member remove $({SECOND} member list | grep 127.0.0.1: | cut -d, -f1)"),
+        &["removed"],
+    );
+    start_plain(&mut home, "1");
+    home.wait_for(&format!("{SECOND} check health"), &["CRITICAL", "has a split brain"]);
+}
+
+#[test]
+fn the_plan_warns_of_another_cluster_at_the_lost_members_addresses() {
+    let Some(mut home) = Home::new() else { return };
+    start_plain(&mut home, "1 2 3");
+    home.wait_for(&format!("{ALL} status --wait 1m"), &["3 of 3 voters up"]);
+    home.run(&format!("{FIRST} put k old"));
+    kill(&home, "1 2 3");
+    start_with(&mut home, "2 3", "--data-dir new$n");
+    home.wait_for(&format!("{ALL} put k new"), &["OK"]);
+    start_plain(&mut home, "1");
+    home.wait_for(&format!("{FIRST} recover --dry-run"), &["another cluster runs at the addresses of"]);
 }

@@ -124,6 +124,9 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
         clients.finish(&cluster).await;
     }
     assert_eq!(sorted_member_ids(&cluster).await, member_ids, "a member was replaced");
+    for log in (0..3).map(|member| cluster.log(member)) {
+        assert!(!log.contains("split brain") && !log.contains("into the trash"), "the upgrade made a rival: {log}");
+    }
 }
 
 async fn start_with_autopilot_and_keyspace(server: Server) -> Option<Cluster> {

@@ -7,7 +7,7 @@ use super::keyspaces::{Keyspaces, Known};
 use super::plan::last_point_before_wrong_clock;
 use super::summary::{Point, Window, rfc3339, system_time};
 use crate::catalog::{Catalog, Span};
-use crate::history::rank;
+use crate::released::rank;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -4,11 +4,12 @@
 
 use super::context::Context;
 use super::status::Task;
-use crate::Location;
 use crate::catalog::{branch, is_retired, members, newest_head, origin, timelines};
 use crate::error::Result;
 use crate::format::{Cause, TimelineId};
+use crate::shared::newest_catalog_version;
 use crate::times::SKEW_MS;
+use quorate_core::GroupId;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -19,8 +20,11 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Relation {
-    /// Written by a copy of this cluster, or by this cluster before its machines were reverted.
+    /// Written by a copy of this cluster, or by this cluster before its machines were reverted or a recovery left
+    /// writes out.
     Rival,
+    /// Lists this keyspace, which a recovery left out. The cluster lists it again if its replicas return.
+    WithKeyspace(GroupId),
     /// Written by another cluster, before this one started empty at `created_ms`.
     Earlier { created_ms: u64 },
 }
@@ -33,12 +37,16 @@ pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<Time
         let own = *runs.borrow_and_update();
         let update = async {
             if let Some(own) = own.filter(|own| searched != Some(*own)) {
-                found = search(&context.location, own).await?;
+                found = search(context, own).await?;
                 searched = Some(own);
             }
-            found = unresolved(&context.location, &found).await?;
-            let (rivals, earlier) = found.iter().partition(|(_, relation)| *relation == Relation::Rival);
-            let ids = |found: Vec<&(TimelineId, Relation)>| found.iter().map(|(id, _)| id.to_string()).collect();
+            found = unresolved(context, &found).await?;
+            let (earlier, rivals) =
+                found.iter().partition(|(_, relation)| matches!(relation, Relation::Earlier { .. }));
+            let ids = |mut found: Vec<&(TimelineId, Relation)>| {
+                found.dedup_by_key(|(id, _)| *id);
+                found.iter().map(|(id, _)| id.to_string()).collect()
+            };
             context.status.set_neighbours(ids(rivals), ids(earlier));
             Ok(())
         };
@@ -48,7 +56,9 @@ pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<Time
     }
 }
 
-async fn search(location: &Location, own: TimelineId) -> Result<Vec<(TimelineId, Relation)>> {
+async fn search(context: &Context, own: TimelineId) -> Result<Vec<(TimelineId, Relation)>> {
+    let location = &context.location;
+    let kept_revisions = context.source.ancestry()?.kept_revisions;
     let own_origin = origin(location, own).await?;
     let mut own_members = members(location, own).await?;
     let mut own_origins = Vec::from_iter(own_origin);
@@ -67,8 +77,17 @@ async fn search(location: &Location, own: TimelineId) -> Result<Vec<(TimelineId,
         own_members.extend(other_members);
         let other_origin = origin(location, other).await?;
         own_origins.extend(other_origin);
-        if branch(other_origin) != branch(own_origin) {
+        let recovery =
+            own_origins.iter().find(|origin| origin.cause == Cause::Recovered && origin.parent == other.stamp());
+        let recovery = recovery.zip(kept_revisions.get(&other_origin.map_or(0, |origin| origin.fork)));
+        let has_more = recovery.is_some_and(|(origin, kept)| origin.parent_revision > *kept);
+        if has_more || branch(other_origin) != branch(own_origin) {
             found.push((other, Relation::Rival));
+        } else if recovery.is_some()
+            && let Some((_, listed)) = newest_catalog_version(location, other).await?
+        {
+            let covered = listed.iter().filter(|keyspace| keyspace.is_covered);
+            found.extend(covered.map(|keyspace| (other, Relation::WithKeyspace(keyspace.id))));
         }
     }
     if let Some(first) = own_origins.iter().rfind(|origin| origin.cause == Cause::Created) {
@@ -78,9 +97,20 @@ async fn search(location: &Location, own: TimelineId) -> Result<Vec<(TimelineId,
 }
 
 /// Drops the timelines that are retired or deleted, and those of a cluster that runs beside this one.
-async fn unresolved(location: &Location, found: &[(TimelineId, Relation)]) -> Result<Vec<(TimelineId, Relation)>> {
-    let mut remaining = Vec::new();
+async fn unresolved(context: &Context, found: &[(TimelineId, Relation)]) -> Result<Vec<(TimelineId, Relation)>> {
+    let location = &context.location;
+    let mut remaining: Vec<(TimelineId, Relation)> = Vec::new();
     for &(timeline, relation) in found {
+        if let Relation::WithKeyspace(id) = relation
+            && !context.source.has_left_out(id)?
+        {
+            continue;
+        }
+        // Many keyspaces cost no more requests than one.
+        if remaining.last().is_some_and(|(checked, _)| *checked == timeline) {
+            remaining.push((timeline, relation));
+            continue;
+        }
         let Some(head) = newest_head(location, timeline).await? else { continue };
         let shares_url = matches!(relation, Relation::Earlier { created_ms } if head.time_ms > created_ms + SKEW_MS);
         if !shares_url && !is_retired(location, timeline, Some(head)).await? {

@@ -9,7 +9,7 @@ use super::origin::{self, Parent};
 use crate::catalog::{self, list, members, timelines};
 use crate::error::Result;
 use crate::format::{Cause, Head, Origin, Segment, TimelineId};
-use crate::history;
+use crate::released;
 use quorate_node::archive::ArchiveSource;
 use std::collections::BTreeSet;
 
@@ -130,7 +130,7 @@ fn has_forked_after(source: &ArchiveSource, segment: &Segment) -> bool {
 pub(super) fn was_recovered(source: &ArchiveSource, segment: &Segment) -> bool {
     // The revision is read first, so that the index accounts for all of it.
     let revision = *source.revisions().end();
-    has_forked_after(source, segment) || history::was_recovered(segment, source.next_index(), revision)
+    has_forked_after(source, segment) || released::was_recovered(segment, source.next_index(), revision)
 }
 
 /// Gives up on the tail if the entries after it have been purged.

@@ -36,7 +36,7 @@ pub struct BackupStatus {
     pub uploaded_bytes: u64,
     /// Requests to the store since the start, for all keyspaces together. Each deleted object counts as one.
     pub requests: u64,
-    /// Timelines of this cluster with entries that it lacks, because machines were copied or reverted. Leaves out those
+    /// Timelines of this cluster with entries that it lacks, after a recovery or with copied machines. Leaves out those
     /// that are [retired](crate::Archive::retire), as does the next field.
     pub rival_timelines: Vec<String>,
     /// If this cluster started empty, the timelines of the clusters that had used the archive until then.

@@ -87,7 +87,8 @@ impl Evaluator<'_> {
 
     fn other_timelines(&mut self, report: &BackupReport) {
         let earlier = "this cluster is new, and its backup URL holds an earlier cluster";
-        let rival = "machines were copied or reverted, and the backup holds another history of this cluster";
+        let rival = "a recovery left writes out, or machines were copied or reverted, and the backup holds another \
+                     history of this cluster";
         for (timelines, problem, remedy) in
             [(&report.earlier_timelines, earlier, EARLIER_REMEDY), (&report.rival_timelines, rival, RIVAL_REMEDY)]
         {

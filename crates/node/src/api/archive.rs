@@ -13,7 +13,7 @@ use quorate_crypto::Keyring;
 use quorate_proto::fleet_v1::{Fork, ForkCause, KeyspaceRecord};
 use quorate_proto::quorate_v1::{BackupReport, KeyspaceSettings};
 use quorate_storage::{Exporter, SnapshotMeta};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -83,6 +83,9 @@ pub struct Ancestry {
     pub fork_index: u64,
     /// The IDs of the recoveries and restores that led here, and of the rivals that an operator gave up on the way.
     pub forks: BTreeSet<u64>,
+    /// The last revision that a recovery kept of each timeline, by the ID of its fork or 0. Leaves out the timelines of
+    /// a split brain that an operator has ended.
+    pub kept_revisions: BTreeMap<u64, Revision>,
 }
 
 /// How a keyspace's data came into its cluster.
@@ -177,6 +180,15 @@ impl ArchiveSource {
             settings: record.settings.as_ref().map(Message::encode_to_vec).unwrap_or_default().into(),
         });
         Ok(entries.collect())
+    }
+
+    /// Whether a recovery continued from a catalog that had not heard of this keyspace, and it is still not listed.
+    ///
+    /// # Errors
+    /// [`Error::Fatal`] if the catalog cannot be decoded.
+    pub fn has_left_out(&self, keyspace: GroupId) -> Result<bool, Error> {
+        let catalog = self.node.running().fleet.catalog()?;
+        Ok(!catalog.has_allocated(keyspace.get()) && catalog.get(keyspace.get()).is_none())
     }
 
     /// A source for each local replica of a named keyspace that the cluster's backup covers, with the replica's unique
@@ -291,7 +303,9 @@ impl ArchiveSource {
             Beginning::Unknown
         };
         let discarded = history.forks.iter().flat_map(|fork| &fork.discards).map(|discard| discard.fork_id);
+        let unopposed = history.forks.iter().filter(|fork| !discarded.clone().any(|id| id == fork.parent));
         Ok(Ancestry {
+            kept_revisions: unopposed.map(|fork| (fork.parent, Revision::new(fork.parent_revision))).collect(),
             beginning,
             fork: history::fork_id(&history),
             fork_index: history.forks.last().and_then(|fork| fork.start).map_or(0, |start| start.index),

@@ -29,7 +29,7 @@ impl Node {
         request: KeyspaceRecoverRequest,
     ) -> Result<KeyspaceRecoverResponse, KeyspaceError> {
         self.check_manager()?;
-        let mut response = self.fleet().submit(Kind::Recover(request.clone())).await?.recovery.unwrap_or_default();
+        let mut response = self.running().recovery.recover_keyspace(&request).await?;
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while !request.dry_run && response.keyspace.is_none() {
             tokio::time::sleep(RECOVERY_POLL).await;

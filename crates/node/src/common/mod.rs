@@ -10,6 +10,7 @@ pub(crate) mod memory_budget;
 pub mod metrics;
 pub(crate) mod options;
 pub(crate) mod permits;
+pub(crate) mod rare_path;
 pub(crate) mod revision_clock;
 pub(crate) mod settings;
 pub mod stages;

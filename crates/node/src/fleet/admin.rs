@@ -185,7 +185,7 @@ pub(super) fn check_available(name: &str, catalog: &Catalog, survey: &Survey) ->
     check_supported(catalog, survey)
 }
 
-pub(super) fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, KeyspaceError> {
+pub(crate) fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, KeyspaceError> {
     settings::check_name(name)?;
     if name == DEFAULT_KEYSPACE {
         return invalid("the default keyspace follows the members' flags, and cannot be updated or deleted");

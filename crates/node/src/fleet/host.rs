@@ -4,7 +4,7 @@
 //! forgotten its vote. They are created only from a catalog that a quorum has just confirmed, and deleted only once a
 //! committed catalog has dropped them. The local catalog alone is not enough: a crash or a rebuild can set it back.
 
-use super::recovery::{disqualification, due_recovery};
+use super::recovered::{disqualification, due_recovery};
 use super::table::ReplicaTable;
 use super::{Fleet, alarms, named_replica, restore, settings};
 use crate::Error;

@@ -1,7 +1,7 @@
 //! This member's replicas, and the catalog of keyspaces. `docs/adr/2026-12-26-keyspaces.md` gives the design.
 //!
 //! The [catalog](crate::cluster::catalog) lists each keyspace's replicas. Every member runs those that are listed for
-//! it ([`host`]). The leader of the default keyspace changes the catalog for operators ([`admin`], [`recovery`]), and
+//! it ([`host`]). The leader of the default keyspace changes the catalog for operators ([`admin`]), and
 //! its [reconciler](crate::reconcile) moves replicas by having each keyspace's leader change its membership
 //! ([`group_change`]). A keyspace can also start from a backup ([`restore`]).
 
@@ -17,7 +17,7 @@ mod monitor;
 mod named_replica;
 pub(crate) mod placement;
 mod pulses;
-pub(crate) mod recovery;
+pub(crate) mod recovered;
 mod report;
 mod restore;
 pub(crate) mod retire;
@@ -31,6 +31,7 @@ mod stuck_logs;
 pub(crate) mod survey;
 mod table;
 
+pub(crate) use admin::named;
 pub use error::KeyspaceError;
 pub(crate) use host::Host;
 pub(crate) use monitor::Monitor;
@@ -40,7 +41,7 @@ pub use restore::ClusterReplay;
 pub(crate) use restore::Relay;
 pub(crate) use settings::is_in_cluster_backup;
 pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
-pub(crate) use status::{drain_progress, redact, statuses};
+pub(crate) use status::{describe_replica, drain_progress, redact, statuses};
 
 use crate::Error;
 use crate::cluster::catalog::Catalog;

@@ -11,6 +11,7 @@
 
 use super::{Fleet, Replica};
 use crate::cluster::membership;
+use crate::common::rare_path;
 use crate::keyspace::Group;
 use futures::future::join_all;
 use quorate_core::GroupId;
@@ -134,6 +135,7 @@ async fn hand_over(fleet: &Fleet, replica: &Replica, slowness: Slowness) {
             tracing::info!(keyspace, heir, "this replica is still applying its log; transferring leadership");
         }
     }
+    rare_path::reached("handover by a slow leader");
     membership::move_leader(&replica.group, transferee, membership::STEP_DOWN_TIMEOUT).await;
 }
 

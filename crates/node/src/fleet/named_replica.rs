@@ -1,6 +1,6 @@
 //! Starts and configures the [`Replica`] of a named keyspace according to its record in the catalog.
 
-use super::{Fleet, founding, is_in_cluster_backup, recovery};
+use super::{Fleet, founding, is_in_cluster_backup, recovered};
 use crate::common::error::Context;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::env::blocking;
@@ -97,8 +97,8 @@ async fn open(fleet: &Fleet, record: &KeyspaceRecord, config: &Config, log: &Gro
         return Err(Error::Fatal(gap));
     }
     rebuild::align_log(log, store.applied(), || blocking(|| store.flush()).map(drop).map_err(Error::fatal)).await?;
-    if let Some(recovery) = recovery::due_recovery(record, log.id(), &store) {
-        recovery::begin_timeline(fleet, &record.name, recovery, log, &store).await?;
+    if let Some(recovery) = recovered::due_recovery(record, log.id(), &store) {
+        recovered::begin_timeline(fleet, &record.name, recovery, log, &store).await?;
     }
     Ok(store)
 }

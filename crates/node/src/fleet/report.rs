@@ -1,6 +1,6 @@
 //! Describes this member's replicas to the member that surveys the cluster.
 
-use super::recovery::disqualification;
+use super::recovered::disqualification;
 use super::{Fleet, alarms};
 use crate::Error;
 use crate::cluster::catalog::Catalog;

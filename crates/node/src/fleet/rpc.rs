@@ -2,11 +2,8 @@
 
 use super::{Fleet, KeyspaceError};
 use crate::Error;
-use crate::common::error::Context;
 use crate::peer::fleet_call::{decode, encode};
-use bytes::Bytes;
 use pb::request::Kind;
-use prost::Message;
 use quorate_core::{GroupId, MemberId};
 use quorate_proto::fleet_v1 as pb;
 use std::time::Duration;
@@ -17,14 +14,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const LEADER_BACKOFF: Duration = Duration::from_millis(100);
 
 impl Fleet {
-    /// Serves an encoded request from a peer.
-    pub async fn serve(&self, request: Bytes) -> Result<Bytes, Error> {
-        let request = pb::Request::decode(request).context("cannot decode a fleet request")?;
-        Ok(self.execute(request.kind.ok_or(Error::NotCapable)?).await?.encode_to_vec().into())
-    }
-
-    async fn execute(&self, request: Kind) -> Result<pb::Response, Error> {
-        let mut recovery = None;
+    /// Serves any request but `Recover`, which is for [`crate::recovery`].
+    pub async fn execute(&self, request: Kind) -> Result<pb::Response, Error> {
         let edited = match request {
             Kind::Report(request) => {
                 return Ok(pb::Response { report: Some(self.report(request.keyspace_id)?), ..Default::default() });
@@ -49,10 +40,7 @@ impl Fleet {
             Kind::ClusterState(_) => {
                 return Ok(pb::Response { cluster_state: Some(self.cluster_state()), ..Default::default() });
             }
-            Kind::Recover(request) => self.recover(request).await.map(|(index, described)| {
-                recovery = Some(described);
-                index
-            }),
+            Kind::Recover(_) => return Err(Error::NotCapable),
             Kind::ScaleDown(request) => self.scale_down(request.member_ids).await,
             Kind::Create(create) => self.create(create).await,
             Kind::Update(update) => self.update(update).await,
@@ -61,7 +49,7 @@ impl Fleet {
         };
         self.edited.notify_one();
         match edited {
-            Ok(index) => Ok(pb::Response { index, recovery, ..Default::default() }),
+            Ok(index) => Ok(pb::Response { index, ..Default::default() }),
             Err(error) => Ok(pb::Response { rejection: Some(error.into_rejection()?), ..Default::default() }),
         }
     }
@@ -94,11 +82,19 @@ impl Fleet {
 
     /// Has the leader change the catalog, and waits until this member has applied the change.
     pub async fn submit(&self, request: Kind) -> Result<pb::Response, KeyspaceError> {
+        self.submit_with(|leader| self.call(leader, request.clone())).await
+    }
+
+    /// As [`submit`](Self::submit), where `send` gets the request to the member with that ID.
+    pub async fn submit_with<F>(&self, send: impl Fn(u64) -> F) -> Result<pb::Response, KeyspaceError>
+    where
+        F: Future<Output = Result<pb::Response, Error>>,
+    {
         let cluster = self.cluster();
         let submitted = async {
             let response = loop {
                 if let Some(leader) = cluster.role().leader {
-                    match self.call(leader.get(), request.clone()).await {
+                    match send(leader.get()).await {
                         Err(Error::NotLeader) => {}
                         response => break response?,
                     }

@@ -20,7 +20,7 @@ const QUOTA_BYTES_MIN: u64 = 1 << 20;
 const RETENTION_MAX: u64 = u32::MAX as u64;
 const URL_BYTES_MAX: usize = 2048;
 
-pub(super) fn invalid<T>(text: impl Into<String>) -> Result<T, KeyspaceError> {
+pub(crate) fn invalid<T>(text: impl Into<String>) -> Result<T, KeyspaceError> {
     Err(KeyspaceError::Invalid(text.into()))
 }
 

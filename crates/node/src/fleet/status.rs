@@ -4,8 +4,10 @@ use super::settings::{self, DEFAULT_KEYSPACE};
 use super::survey::{Condition, Survey};
 use super::{Fleet, KeyspaceError, alarms, cluster_id, placement};
 use crate::Error;
+use crate::cluster::Member;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
+use crate::timeline::history;
 use quorate_core::{ClusterId, Revision};
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, Replica, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceAlarm, KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
@@ -28,6 +30,7 @@ pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<Ke
     let default = only.is_none_or(|id| id == 0).then(|| default_record(fleet, &survey)).transpose()?;
     let default = default.map(|record| {
         let mut problems = voter_problems(fleet, &record);
+        problems.extend(unpromoted_members(fleet, &survey));
         problems.extend(blocked_replacement(fleet, &catalog, &survey));
         problems.extend(survey.members.values().flat_map(|member| member.strangers.clone()).collect::<BTreeSet<_>>());
         let mut status = describe(&record, fleet.default.cluster_id, &survey, problems);
@@ -82,6 +85,22 @@ fn voter_problems(fleet: &Fleet, default: &KeyspaceRecord) -> Vec<String> {
         return Vec::new();
     }
     vec![format!("only {members} of the {wanted} voters that --cluster-size asks for exist; start more, or lower it")]
+}
+
+/// A recovery makes the lost voters learners. Without autopilot, they stay so when they return.
+fn unpromoted_members(fleet: &Fleet, survey: &Survey) -> Vec<String> {
+    let tolerates_a_failure = survey.members.values().filter(|surveyed| !surveyed.member.is_learner).count() >= 3;
+    if fleet.config.options.autopilot.is_some() || tolerates_a_failure {
+        return Vec::new();
+    }
+    let fork =
+        history::read(&fleet.cluster().state.store.membership()).ok().and_then(|mut history| history.forks.pop());
+    let former = fork.iter().flat_map(|fork| &fork.parent_members).filter_map(|former| survey.members.get(&former.id));
+    let returned = former.filter(|surveyed| surveyed.member.is_learner && surveyed.is_up());
+    let advise = |Member { id, name, .. }: &Member| {
+        format!("{name} has returned after a recovery, but does not vote; run `quorate member promote {id:x}`")
+    };
+    returned.map(|surveyed| advise(&surveyed.member)).collect()
 }
 
 /// Explains why autopilot leaves a dead voter in place although the cluster has standbys: it promotes none that drains.
@@ -249,7 +268,7 @@ fn stall<'a>(replica: &Replica, leadership: Option<&Leadership>, survey: &'a Sur
     (is_stalled && !report.is_receiving_snapshot).then_some("it does not acknowledge its leader's entries")
 }
 
-pub(super) fn describe_replica(replica: &Replica, is_leader: bool, survey: &Survey) -> ReplicaStatus {
+pub(crate) fn describe_replica(replica: &Replica, is_leader: bool, survey: &Survey) -> ReplicaStatus {
     let member = survey.members.get(&replica.member_id);
     let report = survey.report(replica);
     let mut status = ReplicaStatus::default();

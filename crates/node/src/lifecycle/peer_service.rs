@@ -6,6 +6,7 @@ use crate::cluster::autopilot::{self, Agent};
 use crate::cluster::expulsion::{removed_message, wiped_message};
 use crate::cluster::health::{self, Reporter};
 use crate::cluster::membership::{self, ChangeOutcome};
+use crate::common::error::Context;
 use crate::common::error_code;
 use crate::common::settings::Settings;
 use crate::common::version::{API_VERSION, version_json};
@@ -21,10 +22,13 @@ use crate::raft::{Hold, ProposeError};
 use crate::recovery::Recovery;
 use crate::replica::Replica;
 use crate::snapshot::member_json;
+use bytes::Bytes;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
+use prost::Message;
 use quorate_core::{GroupId, MemberId, Revision, Term};
 use quorate_proto::autopilot_v1::Envelope;
+use quorate_proto::fleet_v1;
 use quorate_proto::peer as pb;
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -58,6 +62,15 @@ pub(crate) struct Service {
 }
 
 impl Service {
+    async fn serve_fleet(&self, request: Bytes) -> Result<Bytes, Error> {
+        let request = fleet_v1::Request::decode(request).context("cannot decode a fleet request")?;
+        let response = match request.kind.ok_or(Error::NotCapable)? {
+            fleet_v1::request::Kind::Recover(request) => self.recovery.serve_keyspace_recovery(request).await,
+            request => self.fleet.execute(request).await,
+        };
+        Ok(response?.encode_to_vec().into())
+    }
+
     fn group(&self, id: GroupId) -> Result<Arc<Group>, pb::Failure> {
         self.fleet.replica(id).map(|replica| replica.group.clone()).ok_or_else(|| no_replica(id))
     }
@@ -155,7 +168,7 @@ impl Service {
                 self.cluster_info(confirmed).map(PeerResponse::ClusterInfo)
             }
             PeerRequest::Hash(request) => Box::pin(Self::hash(replica, request)).await.map(PeerResponse::Hash),
-            PeerRequest::Fleet(request) => Box::pin(self.fleet.serve(request)).await.map(PeerResponse::Fleet),
+            PeerRequest::Fleet(request) => Box::pin(self.serve_fleet(request)).await.map(PeerResponse::Fleet),
             PeerRequest::Recovery(request) => Box::pin(self.recovery.serve(request)).await.map(PeerResponse::Recovery),
             // The report asks the file system for its size, which can block, and that must not stall Raft.
             PeerRequest::Status(request) => Ok(PeerResponse::Status(blocking(|| {

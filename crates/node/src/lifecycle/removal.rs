@@ -32,7 +32,7 @@ pub(super) async fn stop_when_removed(
     rpc: Option<Arc<Rpc>>,
     stopped: watch::Sender<Option<Error>>,
 ) {
-    let reason = loop {
+    let mut reason = loop {
         let reason = expulsion.wait().await;
         let Some(recovery) = recovery.upgrade() else { return };
         if recovery.accepts_removal().await {
@@ -45,6 +45,16 @@ pub(super) async fn stop_when_removed(
     let mut released = wait_for_release(&config, env.as_ref(), rpc.as_deref()).await;
     if let Some(recovery) = recovery.upgrade().filter(|_| released.is_ok() && rpc.is_some()) {
         released = recovery.secure_replicas().await;
+    }
+    let rejoins = rpc.is_some() && !blocking(|| has_retirement_notice(&config, env.as_ref()));
+    if let Some(recovery) = recovery.upgrade().filter(|_| !rejoins)
+        && recovery.hand_over_trash().await != Ok(true)
+    {
+        let trash = config.data_dir.join("trash");
+        reason += &format!(
+            ". Keep {}: no other member has taken it, and it may have the only copy of some writes",
+            trash.display()
+        );
     }
     stop(&stopped, released.err().unwrap_or(Error::Removed(reason)));
 }

@@ -4,6 +4,7 @@
 //! connection is dead, so resuming takes the transfer away from that one, whose late chunks then fail.
 
 use crate::Error;
+use crate::common::rare_path;
 use crate::env::blocking;
 use crate::keyspace::{Group, GroupState};
 use crate::peer::error::ProtocolError;
@@ -87,6 +88,7 @@ fn start(group: &Group, begin: pb::SnapshotBegin) -> Result<Transfer, Error> {
     group.raft.admit_snapshot(&meta)?;
     let installer = state.store.begin_install().map_err(|error| install_error(state, error))?;
     tracing::info!(parent: &state.span, index = meta.applied.index, "receiving a snapshot from the leader");
+    rare_path::reached("incoming snapshot");
     Ok(Transfer { begin, meta, installer, records: 0 })
 }
 

@@ -168,7 +168,14 @@ async fn start_once(
         group.raft.initialize(nodes).await?;
     }
     // After the listeners are open, so that of two members which start together, one sees the other.
-    if let Err(error) = recovery.compare().await {
+    let mut failure = group.state.watch_failure();
+    let compared = tokio::select! {
+        biased;
+        // Raft runs already, and the task that stops a failed member must not wait for unreachable peers.
+        _ = failure.wait_for(Option::is_some) => Ok(()),
+        compared = recovery.compare() => compared,
+    };
+    if let Err(error) = compared {
         tracing::warn!(%error, "cannot compare timelines with the peers yet");
     }
     recovery.warn_if_member_list_is_ignored()?;

@@ -14,6 +14,7 @@ use super::follower_matches::Replication;
 use super::handle::RaftGroup;
 use super::state_machine::ApplyHooks;
 use super::types::{LogId, Membership, Types, Vote};
+use crate::common::rare_path;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
@@ -154,6 +155,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let id = Some(codec::log_id(entry.term.get(), entry.index));
         let vote = Vote::new_committed(entry.term.get(), leader);
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: id, entries: Vec::new(), leader_commit: id };
+        rare_path::reached("early commit");
         // If Raft rejects it, a later term has begun, and its leader commits the entry.
         let _ = self.raft.append_entries(heartbeat).await;
     }

@@ -18,6 +18,7 @@ use super::tick_grid::TickGrid;
 use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, StoredMembership, Types};
 use super::{append_stream, codec};
 use crate::common::error::{Context, FatalError};
+use crate::common::rare_path;
 use crate::data_dir::storage::wal_completion;
 use crate::peer::Peers;
 use bytes::Bytes;
@@ -400,6 +401,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             return false;
         }
         self.contact.record_transfer(role.term);
+        rare_path::reached("leadership transfer");
         self.raft.trigger().transfer_leader(to).await.is_ok()
     }
 

@@ -10,6 +10,7 @@
 use super::handle::{RaftGroup, leader_lease};
 use super::state_machine::ApplyHooks;
 use super::types::LogId;
+use crate::common::rare_path;
 use crate::env::thread_random_u64;
 use openraft::ReadPolicy;
 use parking_lot::Mutex;
@@ -210,6 +211,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         // A write may have arrived meanwhile.
         if leading.idle_ticks == idle_ticks {
             *leading = Leading { idle_ticks, is_quiescent: true, needs_lease: true, term, index, followers };
+            rare_path::reached("quiescence");
         }
         leading.is_quiescent
     }

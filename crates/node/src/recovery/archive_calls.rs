@@ -6,6 +6,7 @@ use super::picture::Picture;
 use super::plan::Plan;
 use super::restore_plan::{blocked, plan_restore, restored_timeline};
 use super::rpc::BULK_TIMEOUT;
+use crate::common::rare_path;
 use crate::fleet::KeyspaceError;
 use futures::future::join_all;
 use quorate_proto::fleet_v1::recovery_request::Step;
@@ -132,6 +133,7 @@ impl Recovery {
 fn record_outcome(plan: &mut Plan, id: u64, take: Take, outcome: FetchOutcome) -> Result<(), KeyspaceError> {
     let entry = &mut plan.response.keyspaces[take.entry];
     if outcome.error.is_empty() {
+        rare_path::reached("recovery from the archive");
         entry.keys = outcome.keys;
         match take.choice {
             Some(choice) => plan.choices[choice].fetch_id = id,

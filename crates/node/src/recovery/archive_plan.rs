@@ -1,8 +1,8 @@
 //! Amends a [`Plan`] with what the cluster's own archive has. Pure.
 
+use super::named::survivor_choice;
 use super::picture::{Picture, View};
 use super::plan::{Plan, first_revision};
-use crate::fleet::recovery::survivor_choice;
 use crate::fleet::{DEFAULT_KEYSPACE, settings};
 use crate::snapshot::archive_reader::{ArchivedHistory, ArchivedKeyspace};
 use crate::timeline::history::recency;

@@ -12,7 +12,7 @@ use super::survivor::highest;
 use crate::Error;
 use crate::env::blocking;
 use crate::fleet::KeyspaceError;
-use crate::timeline::history::{self, fork_id, recency};
+use crate::timeline::history::recency;
 use crate::timeline::relation::{Relation, relation};
 use futures::future::join_all;
 use quorate_proto::fleet_v1::recovery_request::Step;
@@ -76,16 +76,15 @@ impl Recovery {
             return Err(error);
         }
         let newest = &picture.views[plan.newest];
-        let mut members = relatives;
-        members.retain(|view| {
-            view.has_answered
-                && view.standing.cluster_id == newest.standing.cluster_id
-                && newest.has_member(view.member.id)
-        });
+        let answered = relatives.into_iter().filter(|view| view.has_answered);
+        let (members, outsiders): (Vec<_>, Vec<_>) = answered.partition(|view| newest.includes(view));
         if !plan.choices.is_empty() {
             self.submit_choices(&members, SurvivorChoices { choices: plan.choices }).await?;
         }
         self.wait_until_served(&members, &mut plan.response.keyspaces).await;
+        if plan.ends_split_brain {
+            self.wait_until_gone(outsiders).await;
+        }
         self.retire_restored(&mut plan.response).await;
         Ok(plan.response)
     }
@@ -133,11 +132,7 @@ impl Recovery {
     async fn recover_default(&self, relatives: &[&View], planned: &View, plan: &Plan) -> Result<(), KeyspaceError> {
         let ends_split_brain = plan.ends_split_brain;
         let pauses = relatives.iter().filter(|view| view.has_answered).map(|view| {
-            let pause = Pause {
-                survivor_id: planned.member.id,
-                ends_split_brain,
-                fork_id: fork_id(history::of(&view.standing)),
-            };
+            let pause = Pause { survivor_id: planned.member.id, ends_split_brain, fork_id: view.fork_id() };
             self.step(view, Step::Pause(pause), STEP_TIMEOUT)
         });
         let paused = join_all(pauses).await.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -160,7 +155,7 @@ impl Recovery {
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
         while Instant::now() < deadline {
             let views = self.views_of(members, false).await;
-            if let Some(leader) = views.iter().find(|view| view.default.leader_id == view.member.id) {
+            if let Some(leader) = views.iter().find(|view| view.leads()) {
                 match self.step(leader, Step::Survivors(choices.clone()), STEP_TIMEOUT).await {
                     Err(KeyspaceError::Node(Error::NotLeader)) => {}
                     outcome => return outcome.map(drop),
@@ -169,6 +164,16 @@ impl Recovery {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(Error::NoLeader.into())
+    }
+
+    /// Gives the losers that are not members time to hand over their trash. This member leaves only afterwards.
+    async fn wait_until_gone(&self, mut losers: Vec<&View>) {
+        losers.retain(|loser| loser.member.peer_urls != self.fleet.config.initial_advertise_peer_urls);
+        let is_loser = |view: &View| losers.iter().any(|loser| loser.member.id == view.member.id);
+        let deadline = Instant::now() + FOLLOW_TIMEOUT;
+        while Instant::now() < deadline && self.views_of(&losers, false).await.iter().any(is_loser) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Fills in the new revisions.
@@ -209,11 +214,10 @@ fn recovered_revision(view: &View, entry: &KeyspaceRecovery) -> Option<i64> {
 
 fn has_rejoined(view: &View) -> bool {
     let awaits_promotion = view.raft_members.iter().any(|member| member.node.promote && !member.voter);
-    let is_split = view.report.iter().flat_map(|report| &report.replicas).any(|report| !report.split_brain.is_empty());
     // A lost member can be removed only once its replicas are no longer listed.
     let mut replicas = view.catalog.keyspaces().flat_map(|record| &record.replicas);
     let awaits_release = replicas.any(|replica| replica.state() == ReplicaState::Retired);
-    view.default.leader_id != 0 && !awaits_promotion && !awaits_release && !is_split
+    view.default.leader_id != 0 && !awaits_promotion && !awaits_release && !view.sees_split_brain()
 }
 
 /// Chooses the survivor again on the `planned` one's timeline, now that no log grows, and says what it has to do.
@@ -238,14 +242,14 @@ fn fork_order<'a>(
     let newest = kept().max_by_key(|view| recency(view.standing.applied))?;
     let mut discards = BTreeMap::new();
     for view in views.iter().filter(|_| ends_split_brain) {
-        let known = discards.entry((view.standing.cluster_id, fork_id(history::of(&view.standing)))).or_insert(0);
+        let known = discards.entry((view.standing.cluster_id, view.fork_id())).or_insert(0);
         *known = view.standing.writes.max(*known);
     }
     let votes =
         |view: &&&View| view.raft_members.iter().any(|member| member.voter && member.id.get() == view.member.id);
     let same_cluster = views.iter().filter(|view| view.standing.cluster_id == survivor.standing.cluster_id);
     let order = ForkOrder {
-        parent: fork_id(history::of(&survivor.standing)),
+        parent: survivor.fork_id(),
         highest: Some(highest(views.iter().map(|view| &view.standing))),
         revision_bump: bump_to(first_revision(
             views.iter().map(|view| view.standing.revision).fold(archive.default_revision, i64::max),

@@ -11,7 +11,7 @@ use crate::data_dir::replicas::{DEFAULT_KEYSPACE, StoredReplica, stored_replicas
 use crate::env::blocking;
 use crate::fleet::retire::Heirs;
 use crate::raft::Hold;
-use crate::timeline::history::{self, fork_id, timeline_id};
+use crate::timeline::history::{self, timeline_id};
 use crate::timeline::relation::{Relation, has_discarded};
 use std::collections::BTreeMap;
 
@@ -21,37 +21,35 @@ impl Recovery {
     /// Lets the held replica of the default keyspace take the snapshot of `later`, once that loses nothing.
     pub(super) async fn follow(&self, own: &View, later: &View, needs_trash: bool) -> Result<(), Error> {
         let lineage = &self.fleet.cluster().raft.lineage;
-        let own_fork = fork_id(history::of(&own.standing));
-        let admitting = Some(Hold::Following { fork_id: Some(fork_id(history::of(&later.standing))) });
+        let admitting = Some(Hold::Following { fork_id: Some(later.fork_id()) });
         let is_same_cluster = later.standing.cluster_id == own.standing.cluster_id;
-        if is_same_cluster && own.keyspaces_unknown_to(later).any(|record| later.can_adopt(record)) {
+        let awaits_adoption = is_same_cluster && own.keyspaces_unknown_to(later).any(|record| later.can_adopt(record));
+        if awaits_adoption || lineage.fork_id() != own.fork_id() {
             return Ok(());
         }
-        if lineage.hold() != admitting && lineage.fork_id() == own_fork {
-            if needs_trash {
-                blocking(|| self.fleet.trash.keep(DEFAULT_KEYSPACE, lineage.stored(), DISCARDED))?;
+        if needs_trash && lineage.hold() != admitting {
+            blocking(|| self.fleet.trash.keep(DEFAULT_KEYSPACE, lineage.stored(), DISCARDED))?;
+        }
+        let mut removal = None;
+        if !later.includes(own) {
+            // The operator's command may be running here.
+            let Ok(_idle) = self.coordinating.try_lock() else { return Ok(()) };
+            if has_discarded(&later.standing, &own.standing) {
+                for replica in self.stored_named_replicas()? {
+                    self.fleet.retire(&replica, &Heirs::None(DISCARDED)).await?;
+                }
             }
+            removal = Some(removed_message(self.identity.member_id));
+        }
+        // This comes last, because the member then accepts its removal from any peer.
+        if lineage.hold() != admitting {
             let timeline = format!("{:x}", timeline_id(history::of(&later.standing)));
             tracing::warn!(timeline, member = later.member.name, "following the timeline of a recovery");
-            lineage.set_hold(own_fork, admitting);
+            lineage.set_hold(own.fork_id(), admitting);
         }
-        if is_same_cluster && later.has_member(own.member.id) {
-            return Ok(());
+        if let Some(message) = removal {
+            self.expulsion.report(message);
         }
-        // The operator's command may be running here.
-        let Ok(_idle) = self.coordinating.try_lock() else { return Ok(()) };
-        if !has_discarded(&later.standing, &own.standing) {
-            self.expulsion.report(removed_message(self.identity.member_id));
-            return Ok(());
-        }
-        for replica in self.stored_named_replicas()? {
-            self.fleet.retire(&replica, &Heirs::None(DISCARDED)).await?;
-        }
-        self.expulsion.report(format!(
-            "the member has been permanently removed from the cluster, because {DISCARDED}. Its data is in {}. To join \
-             again, delete everything else in its data directory and add it as a new member (`quorate member add`)",
-            self.fleet.config.data_dir.join("trash").display()
-        ));
         Ok(())
     }
 
@@ -73,7 +71,7 @@ impl Recovery {
                 records.extend(adoptable.map(|record| (&record.name, record)));
             }
         }
-        if records.is_empty() || own.default.leader_id != own.member.id {
+        if records.is_empty() || !own.leads() {
             return Ok(());
         }
         let adopted = self.fleet.edit(|edit| {

@@ -10,6 +10,7 @@ mod archive_plan;
 mod command;
 mod follow;
 pub(crate) mod force;
+mod named;
 mod picture;
 mod plan;
 mod restore_plan;
@@ -20,6 +21,7 @@ mod sides;
 mod strangers;
 mod survivor;
 mod trash_calls;
+mod trash_transfer;
 mod views;
 mod watcher;
 
@@ -49,6 +51,7 @@ pub(crate) struct Recovery {
     coordinating: tokio::sync::Mutex<()>,
     /// When an operator made this member the survivor.
     chosen_at: Mutex<Option<Instant>>,
+    transfers: trash_transfer::Transfers,
 }
 
 impl Recovery {
@@ -71,6 +74,7 @@ impl Recovery {
             pause: tokio::sync::Mutex::default(),
             coordinating: tokio::sync::Mutex::default(),
             chosen_at: Mutex::new(is_forced.then(Instant::now)),
+            transfers: trash_transfer::Transfers::default(),
         }))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::Error;
 use crate::cluster::catalog::Catalog;
-use crate::fleet::recovery::disqualification;
+use crate::fleet::recovered::disqualification;
 use crate::raft::{RaftMember, members_of};
 use crate::timeline::course::{Family, Seen};
 use crate::timeline::history;
@@ -63,6 +63,26 @@ impl View {
 
     pub fn has_member(&self, id: u64) -> bool {
         self.members.iter().any(|member| member.id == id)
+    }
+
+    /// Whether `other` is a member of this one's cluster.
+    pub fn includes(&self, other: &View) -> bool {
+        self.standing.cluster_id == other.standing.cluster_id && self.has_member(other.member.id)
+    }
+
+    /// The ID of the default keyspace's latest fork.
+    pub fn fork_id(&self) -> u64 {
+        history::fork_id(history::of(&self.standing))
+    }
+
+    /// Whether any of this member's replicas reports a split brain.
+    pub fn sees_split_brain(&self) -> bool {
+        self.report.iter().flat_map(|report| &report.replicas).any(|report| !report.split_brain.is_empty())
+    }
+
+    /// Whether this member leads the default keyspace.
+    pub fn leads(&self) -> bool {
+        self.default.leader_id == self.member.id
     }
 
     /// Whether this member's catalog has recorded that its keyspace goes on without `replica`.

@@ -1,18 +1,18 @@
 //! Decides what `quorate recover` does to each keyspace. Pure.
 
 use super::archive_plan::ArchivePlan;
+use super::named::{Obstacle, choose_survivor, survivor_choice};
 use super::picture::{Kin, Picture, View};
 use super::sides::{Side, was_kept};
 use crate::cluster::Member;
 use crate::common::revision_clock::revision_at;
 use crate::data_dir::replicas::DEFAULT_KEYSPACE;
 use crate::fleet::KeyspaceError;
-use crate::fleet::recovery::{Obstacle, choose_survivor, survivor_choice};
 use crate::fleet::survey::{Condition, Survey, Surveyed};
 use crate::timeline::history::{self, recency};
-use crate::timeline::relation::{Relation, is_empty};
+use crate::timeline::relation::{Relation, is_empty, relation};
 use quorate_core::{MemberId, Revision};
-use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState, SurvivorChoice};
+use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState, ReplicaView, SurvivorChoice};
 use quorate_proto::quorate_v1::{KeyspaceRecovery, RecoverResponse, TimelineSide};
 use quorate_storage::{REVISION_BUMP, bump_amount, bump_to};
 use sha2::{Digest, Sha256};
@@ -79,6 +79,7 @@ pub(super) fn plan(picture: &Picture, keep: &[String], now_ms: u64) -> Result<Pl
     for record in records {
         planner.plan_named(record, &survey, kept.filter(|_| sides.len() > 1), kept.is_some())?;
     }
+    planner.warn_of_strangers(newest);
     let answers_at =
         |url: &String| picture.views.iter().any(|view| view.has_answered && view.member.peer_urls.contains(url));
     let silent = survey
@@ -244,12 +245,9 @@ impl Planner<'_> {
             entry.warnings.extend(possible_loss(&record, &survey, entry.revision));
         }
         let losers = sides.iter().filter(|other| *other != side).flatten().map(|position| &views[*position]);
-        let is_outside =
-            |loser: &&View| loser.standing.cluster_id != view.standing.cluster_id || !view.has_member(loser.member.id);
-        entry.warnings.extend(losers.filter(is_outside).map(|loser| {
+        entry.warnings.extend(losers.filter(|loser| !view.includes(loser)).map(|loser| {
             format!(
-                "{} is not a member of the side that stays. Without --join it exits, and `quorate trash` sees its data \
-                 only after you add it again; keep `trash` in its data directory",
+                "{} is not a member of the side that stays. Without --join, it hands its trash to that side and exits",
                 loser.member.name
             )
         }));
@@ -267,6 +265,7 @@ impl Planner<'_> {
         has_catalog: bool,
     ) -> Result<(), KeyspaceError> {
         let picture = self.picture;
+        let newest = &picture.views[self.plan.newest];
         let kin = picture.named_kin(self.default, self.plan.newest, &record.name, record.id);
         let sides = kin.sides();
         let mut entry = KeyspaceRecovery::default();
@@ -281,18 +280,26 @@ impl Planner<'_> {
             let implied: Vec<usize> = (0..sides.len()).filter(|side| sides[*side].iter().any(is_kept)).collect();
             let implied = implied.first().copied().filter(|_| implied.len() == 1);
             match self.choose_side(&kin, &sides, implied, &mut entry)? {
-                Some(side) => {
-                    best_listed(record, survey, &kin, side, picture.views[self.plan.newest].standing.cluster_id)
-                }
+                Some(side) => best_listed(record, survey, &kin, side, newest.standing.cluster_id),
                 None => Need::Blocked(CHOOSE.into()),
             }
         } else {
-            self.check_quorum(record, survey)
+            let stranded = sides.first().filter(|side| record.is_ready && has_left_catalog(&kin, side, newest));
+            match stranded.map(|side| best_listed(record, survey, &kin, side, newest.standing.cluster_id)) {
+                Some(recovery @ Need::Recovery(_)) => recovery,
+                Some(Need::Nothing | Need::Blocked(_)) | None => self.check_quorum(record, survey),
+            }
         };
         match need {
             Need::Nothing => {}
             Need::Blocked(_) | Need::Recovery(_) if !has_catalog => {
                 self.block(entry, "the default keyspace has to be recovered first".into());
+            }
+            Need::Blocked(obstacle) if kept_members.is_some() && self.plan.without_survivor.contains(&record.id) => {
+                self.block(
+                    entry,
+                    format!("{obstacle}. With a continuous backup, first run `quorate recover` once more"),
+                );
             }
             Need::Blocked(obstacle) => self.block(entry, obstacle),
             Need::Recovery(survivor) => {
@@ -317,6 +324,24 @@ impl Planner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// An old disk may have returned to a cluster that was rebuilt without it.
+    fn warn_of_strangers(&mut self, newest: &View) {
+        let is_stranger = |view: &&View| {
+            let mut urls = newest.members.iter().flat_map(|member| &member.peer_urls);
+            relation(&newest.standing, &view.standing) == Relation::Unrelated
+                && urls.any(|url| view.member.peer_urls.contains(url))
+        };
+        let names: Vec<_> =
+            self.picture.views.iter().filter(is_stranger).map(|view| view.member.name.as_str()).collect();
+        if !names.is_empty() && self.plan.survivor.is_some() {
+            self.plan.response.warnings.push(format!(
+                "another cluster runs at the addresses of {}, so two databases will serve side by side. If that one \
+                 has replaced this cluster, stop this member instead",
+                names.join(", ")
+            ));
+        }
     }
 
     fn finish(mut self, mut silent: Vec<String>) -> Result<Plan, KeyspaceError> {
@@ -353,6 +378,20 @@ pub(super) fn is_intact(view: &View) -> bool {
 
 fn voters(record: &KeyspaceRecord) -> impl Iterator<Item = &Replica> {
     record.replicas.iter().filter(|replica| !replica.is_joining && replica.state() != ReplicaState::Retired)
+}
+
+/// Whether the keyspace's only `side` went on under a catalog that the cluster of `newest` does not continue. Its quorum
+/// then depends on members that have to leave, or the listed replicas wait for a recovery that is no longer recorded.
+fn has_left_catalog(kin: &Kin, side: &Side, newest: &View) -> bool {
+    let leaving = side.iter().filter(|replica| {
+        let view = kin.holders[**replica].0;
+        view.has_answered && !newest.includes(view) && relation(&newest.standing, &view.standing) != Relation::Same
+    });
+    let is_left_behind = |(position, (view, replica)): (usize, &(&View, &ReplicaView))| {
+        let is_listed = view.has_answered && newest.includes(view) && !newest.has_given_up(replica);
+        is_listed && kin.family.relation(side[0], position) == Relation::Superseded
+    };
+    leaving.count() * 2 >= side.len() || kin.holders.iter().enumerate().any(is_left_behind)
 }
 
 /// The best replica of `side` that the catalog of `cluster_id` can make the survivor.

@@ -3,9 +3,9 @@
 //! The default keyspace's fork and the catalog record what has been restored, so a repeated command does only the rest.
 
 use super::archive_plan::{Take, entry_from, highest_revision};
+use super::named::survivor_choice;
 use super::picture::Picture;
 use super::plan::{Plan, first_revision, is_intact};
-use crate::fleet::recovery::survivor_choice;
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError, check_keyspace_name};
 use crate::snapshot::archive_reader::{ArchivedHistory, ArchivedKeyspace};
 use crate::timeline::history::{self, recency};

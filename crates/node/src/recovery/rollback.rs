@@ -7,6 +7,7 @@
 //! under new IDs. `docs/adr/2026-12-27-incidents.md` has the full argument.
 
 use crate::cluster::catalog::Catalog;
+use crate::common::rare_path;
 use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::data_dir::generation::Generation;
@@ -97,6 +98,7 @@ async fn ask_peers(
 }
 
 fn write_generation(config: &Config, env: &dyn Env, known: DiskMark) -> Result<(), Error> {
+    rare_path::reached("rollback");
     let number = Generation::number_after(known.generation, env);
     Generation { number, is_rolled_back: true, ..Generation::read(&config.data_dir, env)? }.write(&config.data_dir, env)
 }

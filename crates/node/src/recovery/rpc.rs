@@ -1,6 +1,7 @@
 //! Sends and serves the requests of `recovery_peer.proto`.
 
 use super::Recovery;
+use super::picture::View;
 use crate::Error;
 use crate::common::error::Context;
 use crate::env::{Env, blocking};
@@ -13,6 +14,7 @@ use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{MemberAddress, RecoveryRequest, RecoveryResponse};
 use quorate_proto::peer::request::Kind as PeerRequest;
 use quorate_proto::peer::response::Kind as PeerResponse;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a member may take to accept a connection. Some are expected to be lost.
@@ -40,6 +42,17 @@ pub(super) async fn call_at(
         .await
 }
 
+/// Makes a member compare timelines, as any handshake from another timeline does.
+pub(super) async fn alert(env: &dyn Env, member: &View, own_timeline: u64) {
+    let guest = Identity {
+        cluster_id: member.standing.cluster_id,
+        timeline: Arc::new(own_timeline.into()),
+        ..Identity::default()
+    };
+    // The next comparison tries again.
+    drop(Peers::connect_once(env, &guest, &member.member.peer_urls, CONNECT_TIMEOUT, CONNECT_TIMEOUT).await);
+}
+
 impl Recovery {
     /// Serves an encoded request from a peer.
     pub async fn serve(&self, request: Bytes) -> Result<Bytes, Error> {
@@ -62,11 +75,13 @@ impl Recovery {
                 }
                 Step::Resume(survivor) => self.end_pause(survivor).await,
                 Step::Fork(order) => Box::pin(self.fork(*order)).await?,
-                Step::Survivors(survivors) => _ = Box::pin(self.fleet.record_survivors(&survivors.choices)).await?,
+                Step::Survivors(survivors) => _ = Box::pin(self.record_survivors(&survivors.choices)).await?,
                 Step::Fetch(request) => response.fetched = Box::pin(self.fleet.fetch(&request)).await?,
                 Step::ListTrash(_) => response.trash = self.fleet.trash.entries(),
                 Step::RestoreTrash(request) => Box::pin(self.upload_entry(request)).await?,
                 Step::PurgeTrash(id) => blocking(|| self.fleet.trash.purge(&id))?,
+                Step::OfferTrash(offer) => Box::pin(self.accept_offer(*offer)).await?,
+                Step::ReadOffer(id) => response.records = blocking(|| self.read_offer(id))?,
             }
             Ok(())
         };
@@ -92,6 +107,16 @@ impl Recovery {
             let outcome = tokio::time::timeout(timeout, Box::pin(self.execute(step))).await;
             return outcome.unwrap_or(Err(Error::Timeout.into()));
         }
+        self.call_peer(cluster_id, member, step, timeout).await
+    }
+
+    pub(super) async fn call_peer(
+        &self,
+        cluster_id: u64,
+        member: &MemberAddress,
+        step: Step,
+        timeout: Duration,
+    ) -> Result<RecoveryResponse, KeyspaceError> {
         let response = call_at(self.fleet.env().as_ref(), cluster_id, &member.peer_urls, encode(step), timeout).await;
         if let Some(error) = response.as_ref().err().filter(|error| !matches!(error, PeerError::Failed(_))) {
             return Err(KeyspaceError::Placement(format!("member {}: {error}; run the command again", member.name)));

@@ -4,13 +4,14 @@ use super::Recovery;
 use super::picture::{Picture, View};
 use crate::Error;
 use crate::cluster::membership::published_attributes;
+use crate::common::rare_path;
 use crate::timeline::relation::{Relation, relation};
 use quorate_core::Revision;
 
 impl Recovery {
     /// Returns why this member must not serve, if a stranger is one of its founders. The founders of a new cluster wait
     /// for such a member too, but it may have been down then.
-    pub(super) fn report_strangers(&self, picture: &Picture, has_asked_outside: bool) -> Result<Option<String>, Error> {
+    pub(super) fn report_strangers(&self, picture: &Picture) -> Result<Option<String>, Error> {
         let config = &self.fleet.config;
         let store = &self.fleet.cluster().state.store;
         let members = self.members()?;
@@ -18,6 +19,7 @@ impl Recovery {
         let mut reports = Vec::new();
         let mut obstacle = None;
         for view in picture.views.iter().filter(is_stranger) {
+            rare_path::reached("relation Unrelated");
             let is_there = |url: &String| view.member.peer_urls.contains(url);
             let member = members.iter().find(|member| member.peer_urls.iter().any(is_there));
             let is_listed = config.initial_cluster.iter().any(|(name, url)| is_there(url) && *name == view.member.name);
@@ -38,10 +40,8 @@ impl Recovery {
             }
             reports.push(report);
         }
-        if has_asked_outside || members.len() > 1 {
-            let earlier = std::mem::replace(&mut *self.fleet.strangers.lock(), reports.clone());
-            reports.iter().filter(|report| !earlier.contains(report)).for_each(|report| tracing::warn!("{report}"));
-        }
+        let earlier = std::mem::replace(&mut *self.fleet.strangers.lock(), reports.clone());
+        reports.iter().filter(|report| !earlier.contains(report)).for_each(|report| tracing::warn!("{report}"));
         Ok(obstacle)
     }
 

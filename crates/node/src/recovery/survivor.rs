@@ -4,7 +4,7 @@ use super::Recovery;
 use crate::Error;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::env::Env;
-use crate::fleet::recovery::new_fork;
+use crate::fleet::recovered::new_fork;
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError};
 use crate::raft::{self, CatalogUpdate, Hold, MemberNode, NewTimeline};
 use crate::timeline::history::recency;

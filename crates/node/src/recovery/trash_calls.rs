@@ -11,7 +11,6 @@ use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{Empty, MemberAddress, TrashRestore};
 use quorate_proto::quorate_v1::{TrashEntry, TrashListResponse};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,11 +74,14 @@ impl Recovery {
 
     pub async fn purge_trash(&self, ids: &[String]) -> Result<Vec<TrashEntry>, KeyspaceError> {
         let listing = self.listing().await?;
-        let found = BTreeSet::from_iter(ids).into_iter().map(|id| listing.find(id)).collect::<Result<Vec<_>, _>>()?;
+        ids.iter().try_for_each(|id| listing.find(id).map(drop))?;
+        // A member that handed over its trash may have been added again with it.
+        let mut found = listing.entries;
+        found.retain(|(_, entry)| ids.iter().any(|id| entry.id.eq_ignore_ascii_case(id)));
         for (member, entry) in &found {
             self.call(self.identity.cluster_id.get(), member, Step::PurgeTrash(entry.id.clone()), BULK_TIMEOUT).await?;
         }
-        Ok(found.into_iter().map(|(_, entry)| entry.clone()).collect())
+        Ok(found.into_iter().map(|(_, entry)| entry).collect())
     }
 
     /// Restores an entry of this member's trash as it would a snapshot file.

@@ -7,6 +7,7 @@ use super::Recovery;
 use super::picture::{Picture, View};
 use super::rpc::{self, call_at};
 use crate::Error;
+use crate::cluster::autopilot::Rpc;
 use crate::cluster::membership;
 use crate::env::{Env, blocking};
 use crate::peer::{PeerError, Peers, fleet_call};
@@ -205,24 +206,47 @@ impl Recovery {
     }
 
     /// Where a relative may be that is not a member: at the addresses of earlier timelines and of the configuration.
-    fn outside_addresses(&self, own: &Standing, members: &[MemberAddress]) -> Vec<Vec<String>> {
+    async fn outside_addresses(&self, own: &Standing, members: &[MemberAddress], is_alerted: bool) -> Vec<Vec<String>> {
         let config = &self.fleet.config;
+        let cluster = self.fleet.cluster();
+        let is_outside = |url: &String| {
+            !config.initial_advertise_peer_urls.contains(url)
+                && !members.iter().any(|member| member.peer_urls.contains(url))
+        };
+        let mut urls = self.recorded_urls(own);
+        // A working group of several members knows better than the flags of its first start.
+        let is_in_doubt = is_alerted || members.len() <= 1 || !cluster.has_leader() || cluster.raft.lineage.is_held();
+        if is_in_doubt {
+            urls.extend(
+                config.initial_cluster.iter().filter(|(name, _)| *name != config.name).map(|(_, url)| url.clone()),
+            );
+        }
+        // Autopilot removes a member that is cut off, which may have been recovered meanwhile.
+        if let Some(rpc) = Rpc::new(config, self.fleet.env()).filter(|_| is_in_doubt || cluster.role().is_leader) {
+            let mut lookups = Vec::new();
+            for url in
+                config.options.autopilot.iter().flat_map(|autopilot| &autopilot.join).filter(|url| is_outside(url))
+            {
+                lookups.push(rpc.urls_behind(&self.identity, url, config.election_timeout / 2));
+            }
+            urls.extend(join_all(lookups).await.into_iter().flatten());
+        }
+        urls.into_iter().filter(is_outside).map(|url| vec![url]).collect()
+    }
+
+    /// Those of the members of earlier timelines, and of the rivals.
+    fn recorded_urls(&self, own: &Standing) -> BTreeSet<String> {
         let suitor = self.fleet.cluster().raft.lineage.suitor();
         let rivals = self.rivals.get();
         let forks = [own].into_iter().chain(&suitor).flat_map(|standing| {
             history::of(standing).forks.iter().rev().take_while(|fork| fork.cause() != ForkCause::Copied)
         });
         let remembered = rivals.members.iter().filter_map(|view| view.member.as_ref());
-        let recorded =
-            forks.flat_map(|fork| &fork.parent_members).chain(remembered).flat_map(|member| &member.peer_urls);
-        let listed = config.initial_cluster.iter().filter(|(name, _)| *name != config.name).map(|(_, url)| url);
-        let joined = config.options.autopilot.iter().flat_map(|autopilot| &autopilot.join);
-        // A working group of several members knows better than the flags of its first start.
-        let needs_flags = members.len() <= 1 || !self.fleet.cluster().has_leader();
-        let mut urls: BTreeSet<_> = recorded.chain(listed.chain(joined).filter(|_| needs_flags)).collect();
-        urls.retain(|url| !config.initial_advertise_peer_urls.contains(url));
-        urls.retain(|url| !members.iter().any(|member| member.peer_urls.contains(url)));
-        urls.into_iter().map(|url| vec![url.clone()]).collect()
+        forks
+            .flat_map(|fork| &fork.parent_members)
+            .chain(remembered)
+            .flat_map(|member| member.peer_urls.clone())
+            .collect()
     }
 
     fn own_standing(&self) -> Result<Standing, Error> {
@@ -233,7 +257,7 @@ impl Recovery {
     pub(super) async fn ask_everyone(&self) -> Result<Answers, Error> {
         let own = self.own_standing()?;
         let members = self.members()?;
-        let outside = self.outside_addresses(&own, &members);
+        let outside = self.outside_addresses(&own, &members, true).await;
         let me = self.fleet.me();
         let addresses = members.into_iter().filter(|member| member.id != me).map(|member| member.peer_urls);
         Ok(ask_in_detail(self.fleet.env().as_ref(), me, &own, addresses.chain(outside).collect()).await)
@@ -241,10 +265,10 @@ impl Recovery {
 
     /// Asks only about the default keyspace's timeline, over the members' links. Returns `None` if a relative is on
     /// another one.
-    pub(super) async fn ask_briefly(&self, includes_outside: bool) -> Result<Option<Vec<View>>, Error> {
+    pub(super) async fn ask_briefly(&self) -> Result<Option<Vec<View>>, Error> {
         let own = self.own_standing()?;
         let mut members = self.members()?;
-        let outside = if includes_outside { self.outside_addresses(&own, &members) } else { Vec::new() };
+        let outside = self.outside_addresses(&own, &members, false).await;
         members.retain(|member| member.id != self.fleet.me());
         members.extend(outside.into_iter().map(|peer_urls| MemberAddress { peer_urls, ..MemberAddress::default() }));
         let views = join_all(members.into_iter().map(|member| self.ask_one_briefly(member))).await;
@@ -277,13 +301,16 @@ impl Recovery {
             vec![View::decode(self.view(is_detailed)?, Some(self.fleet.config.initial_advertise_peer_urls.clone()))?];
         views.extend(others);
         let rivals = self.rivals.get();
-        let current = fork_id(history::of(&views[0].standing));
+        let current = views[0].fork_id();
         let has_moved_on = rivals.held.iter().any(|held| held.id == GroupId::DEFAULT.get() && held.fork_id != current);
         for remembered in rivals.members.iter().filter(|_| !has_moved_on) {
             let remembered = View::decode(remembered.clone(), None)?;
             let shares_url =
                 |view: &View| view.member.peer_urls.iter().any(|url| remembered.member.peer_urls.contains(url));
-            if !views[1..].iter().any(|view| view.member.id == remembered.member.id || shares_url(view)) {
+            // Another database at its address says nothing about the rival's data.
+            let mut relatives =
+                views[1..].iter().filter(|view| relation(&views[0].standing, &view.standing) != Relation::Unrelated);
+            if !relatives.any(|view| view.member.id == remembered.member.id || shares_url(view)) {
                 views.push(remembered);
             }
         }

@@ -1,15 +1,17 @@
 //! Compares this member's timelines with its peers', before it serves and from time to time afterwards, and puts each
 //! replica on the [`Course`] that follows.
 
-use super::Recovery;
 use super::picture::{Kin, Picture, View};
+use super::{Recovery, rpc};
 use crate::Error;
+use crate::common::rare_path;
 use crate::env::blocking;
 use crate::raft::{self, Hold};
 use crate::replica::Replica;
 use crate::timeline::course::Course;
 use crate::timeline::history::{self, fork_id};
 use crate::timeline::relation::{Relation, relation};
+use futures::future::join_all;
 use quorate_core::GroupId;
 use quorate_proto::fleet_v1::{Activity, HeldReplica, History, Rivals, Stamp};
 use std::sync::Weak;
@@ -18,17 +20,6 @@ use std::sync::atomic::Ordering;
 /// The interval between comparisons while all is well, in election timeouts. A message from another timeline starts
 /// one at once.
 const CALM_ELECTIONS: u32 = 5;
-
-/// Addresses outside the membership are dialled once in this many rounds. A member that runs there dials this one.
-const OUTSIDE_ROUNDS: u32 = 6;
-
-/// How much a comparison asks.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Depth {
-    Members,
-    AllAddresses,
-    Detailed,
-}
 
 impl Recovery {
     /// Runs until the recovery is dropped.
@@ -39,15 +30,11 @@ impl Recovery {
         let mut is_contested = fleet.is_contested.load(Ordering::Acquire);
         drop(fleet);
         let mut last_error = None;
-        for round in (0..OUTSIDE_ROUNDS).cycle() {
+        loop {
             let interval = if is_contested { election / 4 } else { election * CALM_ELECTIONS };
-            let depth = match tokio::time::timeout(interval, alert.notified()).await {
-                Ok(()) => Depth::Detailed,
-                Err(_elapsed) if round == 0 => Depth::AllAddresses,
-                Err(_elapsed) => Depth::Members,
-            };
+            let is_alerted = tokio::time::timeout(interval, alert.notified()).await.is_ok();
             let Some(recovery) = recovery.upgrade() else { return };
-            let error = recovery.compare_at(depth).await.err();
+            let error = recovery.compare_after(is_alerted).await.err();
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 tracing::warn!(%error, "cannot settle this member's timeline yet");
             }
@@ -62,16 +49,16 @@ impl Recovery {
 
     /// Asks at every recorded address, and sets the holds.
     pub async fn compare(&self) -> Result<(), Error> {
-        self.compare_at(Depth::AllAddresses).await
+        self.compare_after(false).await
     }
 
-    async fn compare_at(&self, depth: Depth) -> Result<(), Error> {
+    async fn compare_after(&self, is_alerted: bool) -> Result<(), Error> {
         let fleet = &self.fleet;
         let lineage = &fleet.cluster().raft.lineage;
         let before = (lineage.fork_id(), lineage.hold());
         let has_started_replicas = fleet.has_started_replicas.load(Ordering::Acquire);
-        let is_calm = depth != Depth::Detailed && !fleet.is_contested.load(Ordering::Acquire);
-        let brief = if is_calm { self.ask_briefly(depth == Depth::AllAddresses).await? } else { None };
+        let is_calm = !is_alerted && !fleet.is_contested.load(Ordering::Acquire);
+        let brief = if is_calm { self.ask_briefly().await? } else { None };
         let is_detailed = brief.is_none();
         let others = match brief {
             Some(views) => views,
@@ -84,7 +71,7 @@ impl Recovery {
         }
         pause.take_if(|pause| pause.has_ended() || lineage.hold() != Some(Hold::Paused));
         let picture = self.picture(others, is_detailed)?;
-        let obstacle = self.report_strangers(&picture, is_detailed || depth == Depth::AllAddresses)?;
+        let obstacle = self.report_strangers(&picture)?;
         let obstacle = obstacle.map(|reason| Hold::Out { reason });
         if !is_detailed && !history::is_forking(&picture.own().standing) {
             lineage.set_hold(before.0, obstacle);
@@ -110,6 +97,13 @@ impl Recovery {
         });
         round.finish(has_started_replicas)?;
         drop(pause);
+        if lineage.split_brain().is_some() {
+            // Sides that have removed each other exchange no other messages.
+            let unaware = default.dissenters().filter(|view| view.has_answered && !view.sees_split_brain());
+            let timeline = history::timeline_id(history::of(&picture.own().standing));
+            let alerts: Vec<_> = unaware.map(|view| rpc::alert(fleet.env().as_ref(), view, timeline)).collect();
+            join_all(alerts).await;
+        }
         // The standing is final only if the replica had left its group before it was read.
         let is_final = !matches!(before.1, None | Some(Hold::Unchecked)) && has_started_replicas;
         match course {
@@ -164,6 +158,7 @@ struct Round<'a> {
 impl Round<'_> {
     /// `replica` is the first of `kin`. It gets the hold `obstacle` if its course lets it serve.
     fn steer(&mut self, replica: &Replica, kin: &Kin, course: Course, obstacle: Option<Hold>) {
+        mark_decision(kin, course);
         let lineage = &replica.group.raft.lineage;
         let fork_id = fork_id(history::of(kin.family.replicas[0].standing));
         let is_split = matches!(course, Course::Prevail | Course::StayOut(_));
@@ -245,4 +240,18 @@ impl Round<'_> {
         self.recovery.fleet.is_contested.store(is_contested, Ordering::Release);
         self.recovery.rivals.set(self.rivals)
     }
+}
+
+fn mark_decision(kin: &Kin, course: Course) {
+    for other in 1..kin.holders.len() {
+        rare_path::reached(format_args!("relation {:?}", kin.family.relation(0, other)));
+    }
+    rare_path::reached(match course {
+        Course::Serve => "course Serve",
+        Course::Prevail => "course Prevail",
+        Course::StayOut(Activity::Yielded) => "course StayOut",
+        Course::StayOut(Activity::Waiting | Activity::Serving | Activity::Writing) => "course StayOut, as an equal",
+        Course::Follow { needs_trash: false, .. } => "course Follow",
+        Course::Follow { needs_trash: true, .. } => "course Follow, with the trash",
+    });
 }

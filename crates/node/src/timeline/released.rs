@@ -1,4 +1,5 @@
-//! The rules for members and data from before timelines. No other code decides by rank or by the distance of indexes.
+//! The rules for members and data from before timelines. Only they, and `released.rs` of the backup, decide by rank
+//! or by the distance of indexes.
 //!
 //! Those versions tell a recovered group from the lost one only by a jump in its log. They reject messages from far
 //! behind, and take a snapshot from far ahead. A new timeline therefore still starts with that jump.

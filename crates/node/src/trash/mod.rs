@@ -150,60 +150,45 @@ impl Trash {
         let mut entry = TrashEntry::default();
         entry.id = entry_id(origin.map(u64::to_be_bytes).as_flattened());
         entry.keyspace = keyspace.to_owned();
-        entry.member_name.clone_from(&self.config.name);
         entry.timeline = format!("{:x}", timeline_id(history));
         entry.reason = reason.to_owned();
         entry.time_millis = self.env.wall_clock_ms();
         self.write(entry, replica.store, Some(replica.log))
     }
 
-    fn write(&self, mut entry: TrashEntry, source: &Store, log: Option<&GroupLog>) -> Result<(), Error> {
+    fn write(&self, entry: TrashEntry, source: &Store, log: Option<&GroupLog>) -> Result<(), Error> {
         let _changing = self.changing.lock();
-        let id = entry.id.clone();
-        if self.has(&id) {
+        if self.has(&entry.id) {
             return Ok(());
         }
-        let needed_bytes = source.engine_usage()?.file_bytes;
-        if source.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < needed_bytes) {
-            return Err(Error::Fatal(format!("the trash needs {needed_bytes} bytes of free disk space for a copy")));
-        }
-        let disk = self.env.disk();
-        let partial = self.path(&id, PARTIAL);
-        disk.create_dir_all(&self.dir)
-            .and_then(|()| disk.sync_dir(&self.config.data_dir))
-            .context(self.dir.display())?;
-        write_text(disk.as_ref(), &self.dir, &partial, "")?;
-        if let Err(error) = self.copy(&mut entry, source, log) {
-            return self.remove_partial(&id).and(Err(error));
-        }
-        write_message(disk.as_ref(), &self.dir, &partial, FORMAT, &entry)?;
-        self.rename(&id, PARTIAL, ENTRY)?;
-        tracing::warn!(
-            keyspace = entry.keyspace,
-            entry = id,
-            revision = entry.revision,
-            reason = entry.reason,
-            "put a replica into the trash; see `quorate trash list`"
-        );
-        self.entries.lock().insert(id, entry);
-        Ok(())
-    }
-
-    fn copy(&self, entry: &mut TrashEntry, source: &Store, log: Option<&GroupLog>) -> Result<(), Error> {
-        let config = self.engine_config(&entry.id);
-        let dir = &config.data_dir;
-        self.env.remove_engine_dir(dir).and_then(|()| self.env.disk().create_dir_all(dir)).context(dir.display())?;
-        let copy = open_store(&config, self.env.as_ref(), self.ciphers.as_ref())?;
-        copy.set_compression(true)?;
+        let partial = self.begin(entry, source.engine_usage()?.file_bytes, source)?;
+        let copy = partial.create_store()?;
         let applied = raft::copy_store(source, &copy)?;
         if let Some(log) = log.filter(|log| raft::log_continues(log, raft::last_of(applied))) {
             raft::apply_whole_log(log, &copy)?;
         }
-        entry.revision = copy.revision().get();
-        entry.keys = copy.metrics().keys;
-        entry.disk_bytes = copy.engine_usage()?.file_bytes;
-        // This also syncs the directory entry of the engine.
-        store_identity(&config, self.env.as_ref(), &self.identity)
+        partial.finish(copy)
+    }
+
+    /// Begins an entry that the trash does not have. `neighbour` is any store on the same disk.
+    pub fn begin(&self, mut entry: TrashEntry, needed_bytes: u64, neighbour: &Store) -> Result<Partial<'_>, Error> {
+        // The ID becomes a file name, and may come from a peer.
+        if entry.id.is_empty() || !entry.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(Error::Fatal(format!("{:?} is not the ID of an entry of the trash", entry.id)));
+        }
+        if self.config.engine.path(&self.dir).is_none() {
+            return Err(Error::fatal("the memory engine has no trash"));
+        }
+        if neighbour.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < needed_bytes) {
+            return Err(Error::Fatal(format!("the trash needs {needed_bytes} bytes of free disk space for a copy")));
+        }
+        let disk = self.env.disk();
+        disk.create_dir_all(&self.dir)
+            .and_then(|()| disk.sync_dir(&self.config.data_dir))
+            .context(self.dir.display())?;
+        write_text(disk.as_ref(), &self.dir, &self.path(&entry.id, PARTIAL), "")?;
+        entry.member_name.clone_from(&self.config.name);
+        Ok(Partial { trash: self, entry, is_complete: false })
     }
 
     fn unlock(&self, id: &str) -> Result<(Config, DataIdentity, Option<Ciphers>), Error> {
@@ -246,6 +231,60 @@ impl Trash {
         let dir = self.dir.join(id);
         self.env.remove_engine_dir(&dir).context(dir.display())?;
         remove_file(self.env.disk().as_ref(), &self.dir, &self.path(id, PARTIAL))
+    }
+}
+
+/// An entry that is being written. Dropping it deletes its files.
+pub(crate) struct Partial<'a> {
+    trash: &'a Trash,
+    entry: TrashEntry,
+    is_complete: bool,
+}
+
+impl Partial<'_> {
+    pub fn create_store(&self) -> Result<Arc<Store>, Error> {
+        let env = self.trash.env.as_ref();
+        let config = self.trash.engine_config(&self.entry.id);
+        let dir = &config.data_dir;
+        env.remove_engine_dir(dir).and_then(|()| env.disk().create_dir_all(dir)).context(dir.display())?;
+        let store = open_store(&config, env, self.trash.ciphers.as_ref())?;
+        store.set_compression(true)?;
+        Ok(store)
+    }
+
+    /// Closes the store, whose content must be durable, and lists the entry.
+    pub fn finish(mut self, store: Arc<Store>) -> Result<(), Error> {
+        let trash = self.trash;
+        let mut entry = self.entry.clone();
+        entry.revision = store.revision().get();
+        entry.keys = store.metrics().keys;
+        entry.disk_bytes = store.engine_usage()?.file_bytes;
+        drop(store);
+        // This also syncs the directory entry of the engine.
+        store_identity(&trash.engine_config(&entry.id), trash.env.as_ref(), &trash.identity)?;
+        write_message(trash.env.disk().as_ref(), &trash.dir, &trash.path(&entry.id, PARTIAL), FORMAT, &entry)?;
+        // A rename that fails may still have happened.
+        self.is_complete = true;
+        trash.rename(&entry.id, PARTIAL, ENTRY)?;
+        tracing::warn!(
+            keyspace = entry.keyspace,
+            entry = entry.id,
+            revision = entry.revision,
+            reason = entry.reason,
+            "put a replica into the trash; see `quorate trash list`"
+        );
+        trash.entries.lock().insert(entry.id.clone(), entry);
+        Ok(())
+    }
+}
+
+impl Drop for Partial<'_> {
+    fn drop(&mut self) {
+        if !self.is_complete
+            && let Err(error) = self.trash.remove_partial(&self.entry.id)
+        {
+            tracing::warn!(%error, "cannot delete an incomplete entry of the trash until the next start");
+        }
     }
 }
 

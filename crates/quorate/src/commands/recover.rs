@@ -88,7 +88,9 @@ fn describe_plan(plan: &RecoverResponse) -> String {
         lines.push(format!("Members that do not respond: {}", plan.unreachable_members.join(", ")));
     }
     if plan.keyspaces.is_empty() {
-        lines.push("There is nothing to recover: every keyspace has a quorum".to_owned());
+        lines.push(
+            "There is nothing to recover: every keyspace has a quorum. If all volumes were lost, use --from".to_owned(),
+        );
     }
     for KeyspaceRecovery { name, obstacle, source, revision, keys, warnings, sides, is_from_backup, .. } in
         &plan.keyspaces

@@ -9,7 +9,7 @@ use super::super::status::Task;
 use crate::catalog::list;
 use crate::error::Result;
 use crate::format::{Base, CatalogVersion, Listed, Mark, Name, Part, SharedBase, TimelineId, Track};
-use crate::history::rank;
+use crate::released::rank;
 use crate::shared::{self, Packs};
 use crate::times;
 use quorate_core::GroupId;

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout_at};
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -181,6 +182,18 @@ impl Rpc {
         request.replica_ids.extend(replicas);
         let responses = join_all(addresses.map(async |address| self.call(&address, &request).await)).await;
         responses.into_iter().flatten().flat_map(|response| response.released_replica_ids).collect()
+    }
+
+    /// The peer URLs of the processes behind a join URL that respond within `timeout`.
+    pub async fn urls_behind(&self, me: &DataIdentity, url: &str, timeout: Duration) -> Vec<String> {
+        let deadline = Instant::now() + timeout;
+        let Ok(Ok(addresses)) = timeout_at(deadline, self.resolve(url)).await else { return Vec::new() };
+        let request = self.request(pb::Action::Describe, Some(me.cluster_id), me.member_id.get());
+        let urls = addresses.into_iter().map(async |address| match address.socket {
+            None => Some(vec![address.url]),
+            Some(_) => Some(timeout_at(deadline, self.call(&address, &request)).await.ok()?.ok()?.peer_urls),
+        });
+        join_all(urls).await.into_iter().flatten().flat_map(|urls| urls.into_iter().take(URLS_MAX)).collect()
     }
 
     /// Authenticates a request, runs `handler` on it and signs the response.

@@ -1,35 +1,53 @@
-//! The catalog's record of a named keyspace's recovery, and what members do when they see it.
+//! Chooses the survivor of a named keyspace, and records it in the catalog.
 //!
-//! The leader of the default keyspace records the survivor. Its member then restarts it as the only voter of a
-//! [new timeline](NewTimeline), and the other members stop their replicas. Those are [retired](super::retire) once the
-//! new group has confirmed its membership, and the reconciler adds new ones as usual.
+//! Its member then [restarts it](crate::fleet::recovered) as the only voter of a new timeline, and the other members
+//! stop their replicas. Those are [retired](crate::fleet::retire) once the new group has confirmed its membership, and
+//! the reconciler adds new ones as usual.
 
-use super::admin::named;
-use super::settings::{DEFAULT_KEYSPACE, invalid};
-use super::status::describe_replica;
-use super::survey::{Condition, Survey};
-use super::{Fleet, KeyspaceError};
+use super::Recovery;
 use crate::Error;
 use crate::cluster::catalog::CatalogEdit;
 use crate::cluster::membership;
-use crate::env::Env;
-use crate::raft::{self, MemberNode, NewTimeline, Stored};
+use crate::fleet::settings::{DEFAULT_KEYSPACE, invalid};
+use crate::fleet::survey::{Condition, Survey};
+use crate::fleet::{KeyspaceError, describe_replica, is_in_cluster_backup, named};
 use crate::timeline::released;
 use quorate_core::{MemberId, Revision};
-use quorate_proto::fleet_v1::{
-    Fork, ForkCause, KeyspaceRecord, LogPosition, Recovery, Replica, ReplicaState, SurvivorChoice,
-};
+use quorate_proto::fleet_v1::request::Kind;
+use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, LogPosition, Replica, ReplicaState, SurvivorChoice};
 use quorate_proto::quorate_v1::{KeyspaceRecoverRequest, KeyspaceRecoverResponse};
-use quorate_storage::{REVISION_BUMP, Store, bump_amount};
-use quorate_wal::GroupLog;
+use quorate_storage::{REVISION_BUMP, bump_amount};
 use std::sync::Arc;
 
 /// Leaves room for thousands of recoveries, and for the writes between them.
 const REVISION_BUMP_MAX: u64 = 1_000_000_000_000_000;
 
-impl Fleet {
+impl Recovery {
+    /// Has the leader of the default keyspace run `quorate keyspace recover`.
+    pub async fn recover_keyspace(
+        &self,
+        request: &KeyspaceRecoverRequest,
+    ) -> Result<KeyspaceRecoverResponse, KeyspaceError> {
+        let send = |leader| async move {
+            if leader == self.fleet.me() {
+                self.serve_keyspace_recovery(request.clone()).await
+            } else {
+                self.fleet.call(leader, Kind::Recover(request.clone())).await
+            }
+        };
+        Ok(self.fleet.submit_with(send).await?.recovery.unwrap_or_default())
+    }
+
+    /// Released versions send this request in the fleet's protocol.
+    pub async fn serve_keyspace_recovery(&self, request: KeyspaceRecoverRequest) -> Result<pb::Response, Error> {
+        Ok(match self.choose_and_record(request).await {
+            Ok((index, description)) => pb::Response { index, recovery: Some(description), ..Default::default() },
+            Err(error) => pb::Response { rejection: Some(error.into_rejection()?), ..Default::default() },
+        })
+    }
+
     /// Returns the log index of the change and its description. Leader of the default keyspace only.
-    pub(super) async fn recover(
+    async fn choose_and_record(
         &self,
         request: KeyspaceRecoverRequest,
     ) -> Result<(u64, KeyspaceRecoverResponse), KeyspaceError> {
@@ -40,8 +58,8 @@ impl Fleet {
         if revision_bump > REVISION_BUMP_MAX {
             return invalid(format!("the revision bump must be at most {REVISION_BUMP_MAX}"));
         }
-        let surveyed = named(&*self.catalog()?, &request.name)?.clone();
-        let survey = self.survey(Some(surveyed.id)).await?;
+        let surveyed = named(&*self.fleet.catalog()?, &request.name)?.clone();
+        let survey = self.fleet.survey(Some(surveyed.id)).await?;
         let (survivor, last_log) = choose_survivor(&surveyed, &survey)
             .map_err(|obstacle| KeyspaceError::Invalid(obstacle.describe(&request.name)))?;
         let mut reports = surveyed.replicas.iter().filter_map(|replica| survey.report(replica));
@@ -54,7 +72,7 @@ impl Fleet {
         }
         let mut description = describe(&surveyed, survivor, &survey);
         let has_own_backup = surveyed.settings.as_ref().is_some_and(|settings| settings.backup_url.is_some());
-        if has_own_backup || self.config.options.archive_log_bytes > 0 && super::is_in_cluster_backup(&surveyed) {
+        if has_own_backup || self.fleet.config.options.archive_log_bytes > 0 && is_in_cluster_backup(&surveyed) {
             let warning = "the continuous backup may have later writes; compare the revision in `quorate backup list`";
             description.warnings.push(warning.into());
         }
@@ -66,12 +84,12 @@ impl Fleet {
     }
 
     /// Returns the log index of the change. Leader of the default keyspace only.
-    pub async fn record_survivors(&self, choices: &[SurvivorChoice]) -> Result<u64, KeyspaceError> {
-        let edited = self.edit(|edit| {
+    pub(super) async fn record_survivors(&self, choices: &[SurvivorChoice]) -> Result<u64, KeyspaceError> {
+        let edited = self.fleet.edit(|edit| {
             for choice in choices {
                 let (record, survivor) = with_survivor(edit, choice)?;
                 let holder = record.replicas.iter().find(|replica| replica.id == survivor);
-                let names = membership::published_attributes(&self.cluster().state.store);
+                let names = membership::published_attributes(&self.fleet.cluster().state.store);
                 let from = holder.and_then(|holder| Some(names.get(&MemberId::new(holder.member_id))?.name.clone()));
                 tracing::warn!(keyspace = record.name, from, "recovering a keyspace");
                 let id = edit.allocate()?;
@@ -85,7 +103,7 @@ impl Fleet {
             }
             Ok(())
         });
-        edited.await.inspect(|_| self.edited.notify_one())
+        edited.await.inspect(|_| self.fleet.edited.notify_one())
     }
 }
 
@@ -114,7 +132,7 @@ fn with_survivor(edit: &mut CatalogEdit, choice: &SurvivorChoice) -> Result<(Key
     Ok((record, id))
 }
 
-pub(crate) fn survivor_choice(
+pub(super) fn survivor_choice(
     record: &KeyspaceRecord,
     replica_id: u32,
     last_log: LogPosition,
@@ -133,7 +151,7 @@ pub(crate) fn survivor_choice(
 
 /// Why a keyspace is not recovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub(super) enum Obstacle {
     NeverServed,
     HasQuorum,
     FollowsLeader,
@@ -162,7 +180,7 @@ impl Obstacle {
 }
 
 /// The replica with the most recent log, as in an election, and the end of that log.
-pub(crate) fn choose_survivor<'a>(
+pub(super) fn choose_survivor<'a>(
     record: &'a KeyspaceRecord,
     survey: &Survey,
 ) -> Result<(&'a Replica, LogPosition), Obstacle> {
@@ -218,12 +236,12 @@ fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosit
     // A bump to a revision, unlike one by an amount, already allows for earlier recoveries.
     let missed = missed.filter(|_| bump_amount(Revision::ZERO, bump) == bump);
     let mut record = record.clone();
-    record.recovery = Some(Recovery {
+    record.recovery = Some(pb::Recovery {
         id,
         replica_id: survivor,
         start: Some(start),
         revision_bump: bump + missed.map_or(0, |previous| previous.revision_bump),
-        ..Recovery::default()
+        ..pb::Recovery::default()
     });
     for replica in &mut record.replicas {
         replica.is_joining = false;
@@ -232,61 +250,10 @@ fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosit
     record
 }
 
-/// Why a listed replica must not run, although its files may be intact. A recovery can still choose it.
-pub(crate) fn disqualification(record: &KeyspaceRecord, id: u32, first_trusted_id: u32) -> Option<&'static str> {
-    let trusted_since = match record.recovery {
-        Some(recovery) if recovery.replica_id == id => recovery.id,
-        Some(recovery) if id < recovery.id => return Some("the keyspace was recovered from another replica"),
-        Some(_) | None => id,
-    };
-    (trusted_since < first_trusted_id).then_some("its member's disk was restored from an old copy")
-}
-
-/// The recovery for which replica `id` has been chosen, if it has not started the new group yet.
-pub(super) fn due_recovery(record: &KeyspaceRecord, id: u32, store: &Store) -> Option<Recovery> {
-    let applied = raft::last_of(store.applied()).unwrap_or_default();
-    record
-        .recovery
-        .filter(|recovery| recovery.replica_id == id && applied.index < recovery.start.unwrap_or_default().index)
-}
-
-/// A fork that begins now, with a new ID.
-pub(crate) fn new_fork(env: &dyn Env, cause: ForkCause, start: LogPosition) -> Fork {
-    let id = env.random_u64().max(1);
-    Fork { id, cause: cause.into(), time_millis: env.wall_clock_ms(), start: Some(start), ..Fork::default() }
-}
-
-/// Makes the survivor, which is not running, the only voter.
-pub(super) async fn begin_timeline(
-    fleet: &Fleet,
-    keyspace: &str,
-    recovery: Recovery,
-    log: &GroupLog,
-    store: &Arc<Store>,
-) -> Result<(), Error> {
-    let me = MemberId::new(fleet.me());
-    let replica = Stored { store, log, ..fleet.cluster().raft.lineage.stored() };
-    let archived = fleet.take_fetched(recovery.fetch_id, keyspace, replica)?;
-    // The keyspace must not serve with less than the operator was promised.
-    if archived.is_none() && recovery.fetch_id != 0 {
-        return Err(Error::fatal(
-            "its recovery from the backup was interrupted; run that `quorate recover` command again",
-        ));
-    }
-    let timeline = NewTimeline {
-        fork: new_fork(fleet.env().as_ref(), ForkCause::Recovered, recovery.start.unwrap_or_default()),
-        me,
-        nodes: [(me, MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
-        catalog: None,
-        revision_bump: recovery.revision_bump,
-        archived,
-    };
-    timeline.begin_offline(log, store).await
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fleet::recovered::disqualification;
 
     fn record() -> KeyspaceRecord {
         let replicas = [2, 3, 4].map(|id| Replica { id, ..Replica::default() }).into();
