@@ -48,6 +48,11 @@ pub fn sample_production() -> Result<()> {
     run_built(CI_PRODUCTION_ARGS.split(' '))
 }
 
+/// One episode with a careless operator.
+pub fn sample_careless() -> Result<()> {
+    run_built(["--careless", "--minutes", "0"])
+}
+
 fn run_built<'a>(args: impl IntoIterator<Item = &'a str>) -> Result<()> {
     let bin = target_dir().join("debug");
     let mut command = Command::new(bin.join("quorate-chaos"));

@@ -59,6 +59,7 @@ pub fn run(args: &[String]) -> Result<()> {
             });
             steps.run("chaos", chaos::sample);
             steps.run("chaos with the production profile", chaos::sample_production);
+            steps.run("chaos with a careless operator", chaos::sample_careless);
         }
         [slow, quick] if slow == "--slow" && quick == "--quick" => {
             tools::fetch_for_slow_tests();

@@ -38,6 +38,11 @@ struct Args {
     /// set.
     #[arg(long, conflicts_with_all = ["members", "count_kills", "count_power_cuts"])]
     production: bool,
+    /// With the features of --production, have an operator force and recover at the wrong moments, while old machines
+    /// and clones return.
+    #[arg(long, conflicts_with_all = ["members", "keyspaces", "faults", "engine", "memory_limit", "unsafe_no_fsync"])]
+    #[arg(conflicts_with_all = ["count_kills", "count_power_cuts"])]
+    careless: bool,
     /// Limit each member to this much memory, and add the fault `oversized`.
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(256..=512))]
     #[arg(conflicts_with_all = ["count_kills", "count_power_cuts"])]
@@ -86,6 +91,9 @@ async fn run(args: Args) -> anyhow::Result<()> {
     }
     let faults = if args.faults.is_empty() { Fault::all().collect() } else { args.faults };
     let length = Duration::try_from_secs_f64(args.hours.map_or(args.minutes * 60.0, |hours| hours * 3600.0))?;
+    if args.careless {
+        return chaos::careless::run(args.seed, length).await;
+    }
     let keyspaces = args.keyspaces.map_or(if args.production { 2 } else { 0 }, usize::from);
     let Args { seed, engine: engines, production, memory_limit: memory_mib, .. } = args;
     chaos::run(&Options { seed, length, faults, members, engines, keyspaces, production, memory_mib, flags }).await

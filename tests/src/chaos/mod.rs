@@ -13,9 +13,10 @@
 //!
 //! The `production` profile turns on every feature, and adds checks of its own.
 //!
-//! [`count`] is a separate durability test that repeats kills or power cuts.
+//! [`count`] is a separate durability test that repeats kills or power cuts, and [`careless`] one of recoveries.
 
 mod bursts;
+pub mod careless;
 pub mod count;
 pub mod fault;
 pub mod injector;

@@ -6,6 +6,7 @@
 //! write.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -85,12 +86,18 @@ pub(super) async fn check(cluster: &Cluster, archived: &[Target], timeline: &Tim
     Ok(())
 }
 
-fn check_health(quorate: &Quorate, cluster: &Cluster) -> Result<()> {
+/// The command line, with root's certificate and one member as its endpoint.
+pub(super) fn as_root(quorate: &Quorate, cluster: &Cluster, member: usize) -> Command {
     let mut command = quorate.command();
     command.envs(
         ["QUORATE_CACERT", "QUORATE_CERT", "QUORATE_KEY"].into_iter().zip(pki::client_files(cluster.dir(), None)),
     );
-    let output = command.args(["check", "health", "--endpoints", &cluster.endpoint(0)]).output()?;
+    command.args(["--endpoints", &cluster.endpoint(member)]);
+    command
+}
+
+pub(super) fn check_health(quorate: &Quorate, cluster: &Cluster) -> Result<()> {
+    let output = as_root(quorate, cluster, 0).args(["check", "health"]).output()?;
     // Status 1 is a warning, which the keyspaces without a backup cause.
     ensure!(matches!(output.status.code(), Some(0 | 1)), "{}", String::from_utf8_lossy(&output.stdout));
     Ok(())
