@@ -9,9 +9,13 @@
 #![deny(unsafe_code)]
 
 mod bucket;
+pub mod careless;
 mod client;
 mod clock;
+mod cluster;
+pub mod coverage;
 pub mod determinism;
+mod engine;
 mod gateway;
 mod grpc;
 pub mod history;

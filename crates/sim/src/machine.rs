@@ -4,6 +4,7 @@
 
 use crate::clock::MachineClock;
 use crate::determinism::{self, WALL_START_SECONDS};
+use crate::engine::{EngineFile, SimEngine};
 use crate::grpc::CLIENT_PORT;
 use crate::network::Network;
 use crate::plan::PageCheck;
@@ -20,7 +21,7 @@ use quorate_storage::engine::RedbEngine;
 use quorate_storage::testing::alter_values;
 use quorate_storage::{Engine, EngineConfig, EngineError, EngineKind, Store, StoreConfig};
 use quorate_wal::fault::FaultDisk;
-use quorate_wal::{Disk, DiskFile, SyncTime};
+use quorate_wal::{Disk, SyncTime};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -129,6 +130,8 @@ pub struct Machine {
     pub toggles_compression: bool,
     /// The continuous backup that the process runs.
     pub backup: Option<(Location, BackupOptions)>,
+    /// Makes the next write to an engine end in a failed fsync.
+    pub fails_next_write: Arc<AtomicBool>,
     sync_times: Arc<SyncTimes>,
     network: Network,
     handles: MachineHandles,
@@ -166,6 +169,7 @@ impl Machine {
             options: NodeOptions::default(),
             toggles_compression: false,
             backup: None,
+            fails_next_write: Arc::default(),
             sync_times,
             network,
             handles,
@@ -238,6 +242,7 @@ impl Machine {
             machine: self.index,
             disk: self.disk.clone(),
             pages: self.pages,
+            fails_next_write: self.fails_next_write.clone(),
             network: self.network.clone(),
             clock,
             handles: self.handles.clone(),
@@ -331,6 +336,7 @@ impl Machine {
     }
 
     fn turn_off(&mut self) {
+        self.fails_next_write.store(false, Ordering::SeqCst);
         let handle = self.handle();
         let mut inner = handle.inner.lock();
         let state = std::mem::take(&mut *inner);
@@ -525,6 +531,7 @@ struct SimEnv {
     machine: usize,
     disk: FaultDisk,
     pages: PageCheck,
+    fails_next_write: Arc<AtomicBool>,
     network: Network,
     clock: Arc<MachineClock>,
     handles: MachineHandles,
@@ -565,7 +572,14 @@ impl Env for SimEnv {
                     PageCheck::Checked => config,
                     PageCheck::Trusted => EngineConfig::with_cache(config.cache_bytes),
                 };
-                let open = |file| RedbEngine::with_backend("engine.redb", EngineFile(file), config);
+                let open = |file| {
+                    let redb = RedbEngine::with_backend("engine.redb", EngineFile(file), config);
+                    redb.map(|redb| SimEngine {
+                        redb,
+                        disk: self.disk.clone(),
+                        fails_next_write: self.fails_next_write.clone(),
+                    })
+                };
                 match self.disk.open(&path) {
                     Ok(file) => return Ok(Arc::new(open(file)?)),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -674,37 +688,6 @@ struct SimListener(mpsc::UnboundedReceiver<Accepted>);
 impl Listener for SimListener {
     fn accept(&mut self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>> {
         Box::pin(async move { self.0.recv().await.ok_or_else(|| io::ErrorKind::NotConnected.into()) })
-    }
-}
-
-/// redb's file on the simulated disk.
-struct EngineFile(Arc<dyn DiskFile>);
-
-impl std::fmt::Debug for EngineFile {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("EngineFile")
-    }
-}
-
-impl redb::StorageBackend for EngineFile {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if self.0.read_at(offset, out)? == out.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_at(offset, data)
     }
 }
 

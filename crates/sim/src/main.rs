@@ -1,13 +1,15 @@
 //! `quorate-sim`: runs simulation seeds. See `quorate-sim --help`.
 
 mod sabotage;
+mod seeds;
 mod shrink;
 
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 use clap::Parser;
-use quorate_sim::{Mode, Plan, Reduction, Report, World, determinism, timeline};
-use std::process::{Command, ExitCode};
-use std::time::Instant;
+use quorate_sim::{Mode, Plan, Reduction, Report, World, careless, coverage, determinism, timeline};
+use std::process::ExitCode;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
 
 /// How clients reach the members.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -19,6 +21,18 @@ enum ModeName {
 }
 
 impl Arguments {
+    /// With `--mix`, selects the seed's simulation.
+    fn for_seed(&self, seed: u64) -> Self {
+        let mut arguments = self.clone();
+        match self.mix.then_some(seed % 6) {
+            None | Some(0) => {}
+            Some(2) => arguments.mode = Some(ModeName::Full),
+            Some(4) => arguments.keyspaces = true,
+            Some(_) => arguments.careless = true,
+        }
+        arguments
+    }
+
     fn reduction(&self) -> Reduction {
         Reduction {
             without: self.without.clone(),
@@ -47,7 +61,7 @@ impl Arguments {
 }
 
 /// Run simulated clusters under seeded faults and check the client histories.
-#[derive(Parser)]
+#[derive(Clone, Parser)]
 struct Arguments {
     /// How clients reach the members. Defaults to `fast`, or to `full` if --bug requires it.
     #[arg(long, value_enum)]
@@ -56,6 +70,15 @@ struct Arguments {
     /// autopilot, encryption, a continuous backup and incidents.
     #[arg(long)]
     keyspaces: bool,
+    /// Have an operator force, recover and restore at the wrong moments, while old machines and clones return.
+    #[arg(long, conflicts_with_all = ["mode", "keyspaces", "without", "clients_max", "members", "length_ms"])]
+    careless: bool,
+    /// Alternate between all the simulations, and fail if no seed reaches one of the rare paths.
+    #[arg(long, conflicts_with_all = ["mode", "keyspaces", "careless"])]
+    mix: bool,
+    /// After --seeds, keep starting seeds until the run has taken this long.
+    #[arg(long, default_value_t = 0)]
+    minutes: u32,
     /// First seed to run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -103,14 +126,6 @@ struct Arguments {
     story: bool,
 }
 
-/// Maximum number of failing seeds to shrink per run. When many fail, a few examples are enough.
-const SHRINKS_MAX: usize = 3;
-
-/// Simulated files are allocated and freed constantly. Retaining that memory in huge pages saves about 10% of the run
-/// time.
-const MALLOC_TUNABLES: &str = "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432:\
-                               glibc.malloc.top_pad=16777216:glibc.malloc.tcache_count=1000:glibc.malloc.hugetlb=1";
-
 /// A long timeline is cut to this many lines from its start and from its end.
 const TIMELINE_HEAD: usize = 60;
 const TIMELINE_TAIL: usize = 140;
@@ -122,9 +137,9 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if arguments.here || arguments.verbose || arguments.calls || arguments.story {
-        return run_in_process(&arguments);
+        return run_in_process(&arguments.for_seed(arguments.seed));
     }
-    run_seeds(&arguments)
+    Ok(seeds::run(&arguments))
 }
 
 fn run_in_process(arguments: &Arguments) -> Result<ExitCode> {
@@ -134,26 +149,19 @@ fn run_in_process(arguments: &Arguments) -> Result<ExitCode> {
         report_panic(panic);
         std::process::abort();
     }));
-    if arguments.verbose && std::env::var_os("RUST_LOG").is_some() {
-        // Optional node logs, such as RUST_LOG=quorate_node=debug. The subscriber consumes random numbers, so set it up
-        // on another thread before seeding. Otherwise logging would change the history.
-        let logging = std::thread::spawn(|| {
-            let filter = tracing_subscriber::EnvFilter::from_default_env();
-            tracing_subscriber::fmt().with_env_filter(filter).without_time().with_writer(std::io::stdout).init();
-        });
-        logging.join().map_err(|_| anyhow::anyhow!("failed to initialize logging"))?;
-    }
+    // Optional node logs, such as RUST_LOG=quorate_node=debug. The subscriber consumes random numbers, so set it up
+    // on another thread before seeding. Otherwise logging would change the history.
+    let prints_logs = arguments.verbose && std::env::var_os("RUST_LOG").is_some();
+    let logging = std::thread::spawn(move || {
+        let filter = if prints_logs { EnvFilter::from_default_env() } else { EnvFilter::new("off") };
+        let logs = tracing_subscriber::fmt::layer().without_time().with_filter(filter);
+        tracing_subscriber::registry().with(coverage::layer()).with(logs).init();
+    });
+    logging.join().map_err(|_| anyhow::anyhow!("failed to initialize logging"))?;
     sabotage::arm(arguments.seed, arguments.bug.as_deref())?;
     determinism::seed_process(arguments.seed);
-    let plan = arguments.plan(arguments.seed);
-    let reduction = arguments.reduction();
-    if arguments.verbose || arguments.calls || arguments.story {
-        print_plan(&plan, &reduction);
-    }
-    let plan = plan.reduced(&reduction);
-    let mut world = if arguments.has_keyspaces() { World::with_keyspaces(plan) } else { World::new(plan) };
-    world.verbose = arguments.verbose;
-    let report = world.run();
+    let report =
+        if arguments.careless { careless::run(arguments.seed, arguments.verbose) } else { run_world(arguments) };
     if arguments.calls {
         timeline::merged(&report.timeline, &report.call_lines).iter().for_each(|line| println!("{line}"));
     } else if arguments.story {
@@ -164,6 +172,18 @@ fn run_in_process(arguments: &Arguments) -> Result<ExitCode> {
     }
     print_report(arguments.seed, &report);
     Ok(if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn run_world(arguments: &Arguments) -> Report {
+    let plan = arguments.plan(arguments.seed);
+    let reduction = arguments.reduction();
+    if arguments.verbose || arguments.calls || arguments.story {
+        print_plan(&plan, &reduction);
+    }
+    let plan = plan.reduced(&reduction);
+    let mut world = if arguments.has_keyspaces() { World::with_keyspaces(plan) } else { World::new(plan) };
+    world.verbose = arguments.verbose;
+    world.run()
 }
 
 fn print_plan(plan: &Plan, reduction: &Reduction) {
@@ -196,6 +216,7 @@ fn print_report(seed: u64, report: &Report) {
     for violation in report.violations.iter().take(20) {
         println!("violation: {}", truncated(violation, 2000));
     }
+    println!("reached: {}", coverage::reached().join("; "));
     let (calls, answered) = report.calls;
     println!(
         "seed {seed} hash {:016x} calls {calls} answered {answered} holds {} revision {} \
@@ -206,129 +227,4 @@ fn print_report(seed: u64, report: &Report) {
         report.simulated.as_secs_f64(),
         report.violations.len()
     );
-}
-
-/// Runs each seed in its own process.
-fn run_seeds(arguments: &Arguments) -> Result<ExitCode> {
-    let begin = Instant::now();
-    let next = std::sync::atomic::AtomicU64::new(arguments.seed);
-    let end = arguments.seed + arguments.seeds;
-    let failed = std::sync::Mutex::new(Vec::new());
-    let simulated = std::sync::Mutex::new(0.0);
-    std::thread::scope(|scope| {
-        for _ in 0..arguments.jobs.max(1) {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-                    if seed >= end {
-                        return;
-                    }
-                    match run_seed(seed, arguments) {
-                        Ok(seconds) => *simulated.lock().unwrap_or_else(|e| e.into_inner()) += seconds,
-                        Err(error) => {
-                            let failures = {
-                                let mut failed = failed.lock().unwrap_or_else(|e| e.into_inner());
-                                failed.push(seed);
-                                failed.len()
-                            };
-                            let may_shrink = !arguments.no_shrink && failures <= SHRINKS_MAX;
-                            println!("{}", describe_failure(seed, arguments, &error, may_shrink));
-                        }
-                    }
-                }
-            });
-        }
-    });
-    let failed = failed.into_inner().unwrap_or_else(|e| e.into_inner());
-    let simulated = simulated.into_inner().unwrap_or_else(|e| e.into_inner());
-    let took = begin.elapsed().as_secs_f64();
-    println!(
-        "{} seeds from {}: {} failed {failed:?}; {simulated:.0} s simulated in {took:.0} s, {:.0} times real time",
-        arguments.seeds,
-        arguments.seed,
-        failed.len(),
-        simulated / took
-    );
-    Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Runs a seed in a child process. Returns the simulated time in seconds.
-fn run_seed(seed: u64, arguments: &Arguments) -> Result<f64> {
-    let fixed: Vec<String> = fixed_args(arguments).into_iter().chain(arguments.reduction().to_args()).collect();
-    let first = run_process(seed, &fixed)?;
-    if arguments.twice {
-        let second = run_process(seed, &fixed)?;
-        if field(&first, "hash") != field(&second, "hash") {
-            bail!("two runs differ:\n{first}\n{second}");
-        }
-    }
-    field(&first, "simulated").and_then(|text| text.parse().ok()).context("the run printed no report")
-}
-
-/// Formats a failure with the command to replay it, and shrinks it if `may_shrink` is set.
-fn describe_failure(seed: u64, arguments: &Arguments, error: &anyhow::Error, may_shrink: bool) -> String {
-    let fixed = fixed_args(arguments);
-    let requested = arguments.reduction().to_args();
-    let command = |reduction: &[String]| {
-        let args: String = fixed.iter().chain(reduction).map(|arg| format!(" {arg}")).collect();
-        format!("cargo xtask sim{} --seed {seed}{args}", sabotage::BUILD)
-    };
-    let mut text = format!("seed {seed}: {error:#}\nreplay: {} --verbose\n", command(&requested));
-    let rule = violated_rule(&format!("{error:#}"));
-    if !may_shrink || rule.is_none() {
-        return text;
-    }
-    let args = |reduction: &Reduction| fixed.iter().cloned().chain(reduction.to_args()).collect::<Vec<_>>();
-    let fails = |reduction: &Reduction| {
-        run_process(seed, &args(reduction)).is_err_and(|error| violated_rule(&error.to_string()) == rule)
-    };
-    let plan = arguments.plan(seed);
-    let reduction = shrink::shrink(&plan, fails);
-    let mut timeline_args = args(&reduction);
-    timeline_args.push("--story".to_owned());
-    // This run is expected to fail. Its error contains the timeline.
-    if let Err(error) = run_process(seed, &timeline_args) {
-        text.push_str(&format!("seed {seed} shrunk, violating the same rule: {error:#}\n"));
-    }
-    text.push_str(&format!("replay shrunk: {} --verbose\n", command(&reduction.to_args())));
-    text.push_str("use --calls instead of --verbose to print every call\n");
-    text
-}
-
-/// The rule of the first violation, `assertion` if the process aborted, or `None` for a determinism failure.
-fn violated_rule(text: &str) -> Option<String> {
-    let first = text.lines().find_map(|line| line.strip_prefix("violation: "));
-    match first {
-        Some(line) => line.split_once(':').map(|(rule, _)| rule.to_owned()),
-        None => (!text.starts_with("two runs differ")).then(|| "assertion".to_owned()),
-    }
-}
-
-/// The arguments that shrinking does not change.
-fn fixed_args(arguments: &Arguments) -> Vec<String> {
-    let mode = match arguments.mode() {
-        Mode::Fast => None,
-        Mode::Full => Some(["--mode".to_owned(), "full".to_owned()]),
-    };
-    let bug = arguments.bug.iter().map(|bug| ["--bug".to_owned(), bug.clone()]);
-    mode.into_iter().chain(bug).flatten().chain(arguments.keyspaces.then(|| "--keyspaces".to_owned())).collect()
-}
-
-fn run_process(seed: u64, arguments: &[String]) -> Result<String> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.env("GLIBC_TUNABLES", MALLOC_TUNABLES).args(["--here", "--seed", &seed.to_string()]);
-    let output = command.args(arguments).output()?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if !output.status.success() {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        let tail: Vec<&str> = errors.lines().rev().take(20).collect();
-        bail!("{}\n{text}{}", output.status, tail.into_iter().rev().collect::<Vec<_>>().join("\n"));
-    }
-    text.lines().last().map(str::to_owned).context("the run printed nothing")
-}
-
-fn field<'a>(report: &'a str, name: &str) -> Option<&'a str> {
-    let mut words = report.split_whitespace();
-    words.find(|word| *word == name)?;
-    words.next()
 }

@@ -97,7 +97,6 @@ impl Network {
     }
 
     /// Sets the addresses that `machine` gets for any name.
-    #[cfg(test)]
     pub fn set_dns(&self, machine: usize, addresses: Vec<SocketAddr>) {
         self.inner.lock().dns[machine] = addresses;
     }

@@ -86,6 +86,11 @@ pub enum Fault {
         /// Local seconds per world second.
         rate: f64,
     },
+    /// Kills a machine for long enough to fall behind, and fails an fsync of its engine while it receives a snapshot.
+    FailSyncInSnapshot {
+        /// Machine index.
+        machine: usize,
+    },
     /// Fails a machine's next fsync. Its process must exit immediately.
     FailSync {
         /// Machine index.
@@ -545,6 +550,7 @@ impl Plan {
         faults.extend(draw_compaction_crashes(&mut root.fork("ends in compaction"), machines, length));
         let pages = *root.fork("pages").pick(&[PageCheck::Checked, PageCheck::Trusted]);
         faults.extend(draw_engine_faults(&mut root.fork("engine faults"), members, pages, length));
+        faults.extend(draw_snapshot_faults(&mut root.fork("snapshot faults"), members, length));
         let mut load = load;
         add_leader_isolation(&mut root.fork("leader alone"), members, length, &mut faults, &mut load);
         if !load.deletes_all && root.fork("search").chance(200) {
@@ -771,6 +777,13 @@ fn add_long_leader_pause(
 fn draw_compaction_crashes(random: &mut Random, machines: usize, length: Duration) -> Vec<(Duration, Fault)> {
     let family = FaultFamily { kinds: 1, chance: 500, max: 3 };
     draw_family(random, family, machines, length, |_, _, machine| Some(Fault::CrashInCompaction { machine }))
+}
+
+fn draw_snapshot_faults(random: &mut Random, members: usize, length: Duration) -> Vec<(Duration, Fault)> {
+    let family = FaultFamily { kinds: 1, chance: 400, max: 3 };
+    draw_family(random, family, members, length, |_, _, machine| {
+        (members > 1).then_some(Fault::FailSyncInSnapshot { machine })
+    })
 }
 
 /// More of the disk faults that stop one keyspace's replica instead of the process.

@@ -101,6 +101,7 @@ impl Fault {
             | Fault::Pause { machine, .. }
             | Fault::Drift { machine, .. }
             | Fault::FailSync { machine }
+            | Fault::FailSyncInSnapshot { machine }
             | Fault::Replace { machine }
             | Fault::Defragment { machine }
             | Fault::Restart { machine }

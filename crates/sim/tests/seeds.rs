@@ -39,6 +39,11 @@ fn keyspace_simulation_passes_and_is_deterministic() {
 mod slow {
     const RESTORE: &str = "restoring the latest write";
 
+    #[test]
+    fn careless_simulation_passes_and_is_deterministic() {
+        super::simulate(&["--careless", "--twice"]);
+    }
+
     /// Runs a seed with few clients, and checks that it still draws the features that it was chosen for.
     fn run_incidents(seed: &str, features: &[&str]) {
         let text =

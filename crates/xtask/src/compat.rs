@@ -170,7 +170,7 @@ impl Baseline {
         let mut command = cargo();
         command.current_dir(&self.source).env("CARGO_TARGET_DIR", self.target());
         // The current build's copies of these can be reused only with the same settings.
-        for package in ["libmimalloc-sys", "zstd-sys"] {
+        for package in ["bytes", "libmimalloc-sys", "tokio", "zstd-sys"] {
             command.arg("--config").arg(format!("profile.dev.package.{package}.opt-level=1"));
         }
         command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");

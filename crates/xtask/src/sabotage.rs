@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::cargo::{cargo, target_dir, workspace_root};
 use crate::mutation_table::Table;
 use crate::mutations;
-use crate::step::{self, exec};
+use crate::sim::{self, Variant};
+use crate::step;
 
 const USAGE: &str = "\
 usage: cargo xtask sabotage [--bug NAME] [--seeds N] [--seed FIRST] [--sample K] [--day D]
@@ -69,7 +69,7 @@ pub fn run(args: &[String]) -> Result<()> {
     let options = parse(args)?;
     let program = match &options.program {
         Some(program) => program.clone(),
-        None => build(&mutations::scratch_tree()?, options.dev, "mutated")?,
+        None => sim::build(&mutations::scratch_tree()?, options.dev, Variant::Mutated)?,
     };
     let all = list(&program)?;
     let previous = Table::read()?;
@@ -120,31 +120,6 @@ fn parse(args: &[String]) -> Result<Options> {
         }
     }
     Ok(options)
-}
-
-/// Builds the simulation with its failpoints enabled, from the real source tree.
-pub fn build_with_failpoints() -> Result<PathBuf> {
-    build(workspace_root(), false, "rare")
-}
-
-/// Builds the simulation in `tree` and copies it to a path that other builds do not overwrite.
-fn build(tree: &Path, dev: bool, suffix: &str) -> Result<PathBuf> {
-    let mut command = cargo();
-    command.current_dir(tree).env("CARGO_TARGET_DIR", target_dir());
-    command.args(["build", "--bin", "quorate-sim", "--features", "quorate-sim/sabotage"]);
-    // The patched tree has its own version, so its lock file must change.
-    command.args((tree == workspace_root()).then_some("--locked"));
-    // A test among the targets selects the dependency features that the test suite has already built.
-    command.args(if dev { ["--workspace", "--test", "seeds"] } else { ["--release", "--package", "quorate-sim"] });
-    exec(&mut command)?;
-    let built = target_dir().join(if dev { "debug" } else { "release" }).join("quorate-sim");
-    let directory = target_dir().join("sabotage");
-    std::fs::create_dir_all(&directory)?;
-    let program = directory.join(format!("quorate-sim-{suffix}{}", if dev { "-dev" } else { "" }));
-    // A running program cannot be overwritten.
-    let _ = std::fs::remove_file(&program);
-    std::fs::copy(&built, &program).with_context(|| format!("cannot copy {}", built.display()))?;
-    Ok(program)
 }
 
 fn list(program: &Path) -> Result<Vec<Bug>> {

@@ -1,6 +1,7 @@
 //! Autopilot under partitions, crashes, lost disks and stale DNS.
 
-use super::fleet::{DEAD_MEMBER_TIMEOUT, Fleet, LONG, address};
+use super::fleet::{DEAD_MEMBER_TIMEOUT, Fleet, LONG};
+use crate::cluster::address;
 use crate::random::Random;
 use futures::FutureExt;
 use std::collections::BTreeSet;
@@ -8,11 +9,11 @@ use std::collections::BTreeSet;
 #[test]
 fn a_partition_of_six_candidates_delays_the_one_cluster() {
     let mut fleet = Fleet::new("aabbcc", 3, 1);
-    fleet.partition(&[0, 2, 4]);
+    fleet.cluster.partition(&[0, 2, 4]);
     fleet.boot(&[0, 1, 2, 3, 4, 5]);
     fleet.run_for(LONG);
     assert_eq!(fleet.cluster_id, None);
-    fleet.partition(&[]);
+    fleet.cluster.partition(&[]);
     fleet.wait_converged(3);
     let zones: BTreeSet<_> = fleet.membership().unwrap()[0].iter().flatten().map(|machine| machine / 2).collect();
     assert_eq!(zones.len(), 3);
@@ -101,7 +102,7 @@ fn a_member_keeps_its_identity_at_a_new_address() {
     let mut fleet = Fleet::formed("abc");
     let id = fleet.nodes()[2].1.member_id();
     fleet.cluster.machines[2].kill();
-    fleet.set_address(2, address(9));
+    fleet.cluster.set_address(2, address(9));
     fleet.boot(&[2]);
     fleet.cluster.wait_ready(2);
     assert_eq!(fleet.nodes()[2].1.member_id(), id);
@@ -116,7 +117,7 @@ fn a_move_during_an_outage_is_recorded_although_the_new_leader_reaches_the_membe
     // Machine 2 misses this write, so it cannot win the election and record its own move.
     fleet.write();
     [0, 1].into_iter().for_each(|machine| fleet.cluster.machines[machine].kill());
-    fleet.set_address(2, address(9));
+    fleet.cluster.set_address(2, address(9));
     fleet.boot(&[0, 2]);
     fleet.run_for(LONG);
     let members = fleet.leader().unwrap().1.members(false).now_or_never().unwrap().unwrap().body;
@@ -164,8 +165,8 @@ mod slow {
         let machine = random.below(count as u64) as usize;
         let subset: Vec<_> = (0..count).filter(|_| random.chance(500)).collect();
         match random.below(8) {
-            0 => fleet.partition(&subset),
-            1 => fleet.partition(&[]),
+            0 => fleet.cluster.partition(&subset),
+            1 => fleet.cluster.partition(&[]),
             // Stale DNS. No protocol can connect views that have nothing in common, so machine 0 is in all of them.
             2 => (0..count).for_each(|viewer| {
                 fleet.set_dns(
@@ -183,7 +184,7 @@ mod slow {
 
     fn heal(fleet: &mut Fleet, size: usize) {
         let all: Vec<_> = (0..fleet.cluster.machines.len()).collect();
-        fleet.partition(&[]);
+        fleet.cluster.partition(&[]);
         fleet.set_dns(&all, &all);
         fleet.boot_stopped(&all);
         fleet.wait_converged(size);

@@ -1,8 +1,8 @@
 //! The continuous backup, against a store that fails.
 
-use super::cluster::Cluster;
 use super::{SETTLE, config, incompressible};
 use crate::bucket::Bucket;
+use crate::cluster::Cluster;
 use crate::machine::paused_runtime;
 use crate::plan::StoreOutage;
 use crate::random::Random;

@@ -1,7 +1,7 @@
 //! Requests between distant members. Time is simulated, so their latency counts round trips exactly.
 
-use super::cluster::Cluster;
 use super::{SETTLE, config};
+use crate::cluster::Cluster;
 use futures::future::join_all;
 use quorate_node::{Config, Node};
 use std::time::Duration;

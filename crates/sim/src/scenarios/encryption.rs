@@ -1,7 +1,7 @@
 //! Encryption at rest under power cuts, a full disk, snapshot transfers and corruption.
 
-use super::cluster::Cluster;
 use super::{SETTLE, config};
+use crate::cluster::Cluster;
 use quorate_node::{Config, Keyring, KeyspaceSettings, MasterKey};
 use quorate_wal::fault::FaultDisk;
 use std::ops::Range;

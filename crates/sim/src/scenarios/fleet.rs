@@ -1,21 +1,15 @@
 //! Simulated machines that run autopilot.
 
-use super::cluster::Cluster;
+use crate::cluster::{Cluster, address};
 use futures::FutureExt;
 use quorate_core::{ClusterId, KeyRange, Put, RangeRequest};
-use quorate_node::{Autopilot, InitialClusterState, Node};
-use quorate_wal::Disk;
-use std::net::SocketAddr;
+use quorate_node::{Autopilot, Node};
 use std::time::Duration;
 
 pub const DEAD_MEMBER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Several times what forming a cluster or replacing a member takes.
 pub const LONG: Duration = Duration::from_secs(15);
 const STEP: Duration = Duration::from_millis(100);
-
-pub fn address(machine: usize) -> SocketAddr {
-    ([10, 0, 0, machine as u8 + 1], 2380).into()
-}
 
 /// Machines with identical options, under a supervisor that handles a removal as `quorate server` does.
 pub struct Fleet {
@@ -39,7 +33,7 @@ impl Fleet {
         }
         let mut fleet = Self { cluster, cluster_id: None, acknowledged: Vec::new() };
         let all: Vec<_> = (0..zones.len()).collect();
-        all.iter().for_each(|machine| fleet.set_address(*machine, address(*machine)));
+        all.iter().for_each(|machine| fleet.cluster.set_address(*machine, address(*machine)));
         fleet.set_dns(&all, &all);
         fleet
     }
@@ -52,12 +46,6 @@ impl Fleet {
         fleet.wait_voters(&[0, 1, 2]);
         fleet.write();
         fleet
-    }
-
-    pub fn set_address(&mut self, machine: usize, address: SocketAddr) {
-        let config = self.cluster.machines[machine].config_mut();
-        config.listen_peer_urls = vec![format!("http://{address}")];
-        config.initial_advertise_peer_urls = config.listen_peer_urls.clone();
     }
 
     pub fn set_dns(&self, machines: &[usize], listed: &[usize]) {
@@ -73,14 +61,6 @@ impl Fleet {
     pub fn boot_stopped(&mut self, machines: &[usize]) {
         let stopped: Vec<_> = machines.iter().copied().filter(|it| !self.cluster.machines[*it].is_up()).collect();
         self.boot(&stopped);
-    }
-
-    /// Cuts the links between `side` and the rest. An empty side heals the network.
-    pub fn partition(&self, side: &[usize]) {
-        let machines = 0..self.cluster.machines.len();
-        for (from, to) in machines.clone().flat_map(|from| machines.clone().map(move |to| (from, to))) {
-            self.cluster.network.set_link(from, to, |link| link.blocked = side.contains(&from) != side.contains(&to));
-        }
     }
 
     pub fn nodes(&self) -> Vec<(usize, Node)> {
@@ -105,22 +85,11 @@ impl Fleet {
         for (index, node) in self.nodes() {
             assert_eq!(*self.cluster_id.get_or_insert(node.cluster_id()), node.cluster_id(), "a second cluster formed");
             if node.should_rejoin() {
-                self.rejoin(index);
+                self.cluster.reset(index);
+                self.cluster.boot(index);
             }
         }
         assert!(self.cluster.failures().iter().all(Option::is_none), "{:?}", self.cluster.failures());
-    }
-
-    /// Restarts a member with nothing but its trash.
-    pub fn rejoin(&mut self, index: usize) {
-        let machine = &mut self.cluster.machines[index];
-        machine.kill();
-        let trash = machine.data_dir().join("trash");
-        for file in machine.disk.files().iter().filter(|file| !file.starts_with(&trash)) {
-            machine.disk.remove(file).and_then(|()| machine.disk.sync_dir(file.parent().unwrap())).unwrap();
-        }
-        machine.config_mut().initial_cluster_state = InitialClusterState::Existing;
-        self.cluster.boot(index);
     }
 
     pub fn leader(&self) -> Option<(usize, Node)> {

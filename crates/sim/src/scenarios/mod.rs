@@ -4,18 +4,19 @@
 
 mod autopilot;
 mod backup;
-mod cluster;
 mod distance;
 mod encryption;
 mod fleet;
 mod keyspaces;
 mod snapshots;
+mod steps;
 
-use self::cluster::Cluster;
+use crate::cluster::Cluster;
 use crate::random::Random;
 use quorate_core::{AuthCommand, LeaseId};
 use quorate_node::Config;
 use quorate_wal::Disk;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Long enough for background flushes and checkpoints to finish.
@@ -202,5 +203,32 @@ fn an_engine_failure_interrupts_leadership_transfer_at_shutdown() {
     cluster.run_for(Duration::from_millis(100));
     assert!(!shutdown.is_empty(), "the failed leader is still waiting for the transfer");
     let failure = cluster.handles[leader].failure().unwrap();
+    assert!(failure.contains("engine.redb"), "{failure}");
+}
+
+#[test]
+fn an_engine_failure_stops_a_member_that_is_still_comparing_timelines() {
+    let mut cluster = Cluster::start(3, Config { flush_interval: Duration::from_millis(100), ..config() });
+    let leader = cluster.leader();
+    let [starting, silent] = [1, 2].map(|offset| (leader + offset) % 3);
+    cluster.machines[starting].kill();
+    cluster.fill(leader, 4, 1);
+    cluster.network.set_link(starting, silent, |link| link.blocked = true);
+    cluster.boot(starting);
+    // It has opened its engine by then, and waits for the silent member.
+    cluster.run_for(Duration::from_millis(200));
+    cluster.machines[starting].fails_next_write.store(true, Ordering::SeqCst);
+    let mut was_starting = false;
+    cluster.run_until("the failed sync", |cluster| {
+        let has_failed = cluster.machines[starting].disk.failed_syncs() == 1;
+        if !has_failed {
+            was_starting = cluster.handles[starting].node().is_none();
+        }
+        has_failed
+    });
+    assert!(was_starting, "the engine should have failed during the start");
+
+    cluster.run_for(Duration::from_millis(50));
+    let failure = cluster.handles[starting].failure().expect("the member is still running");
     assert!(failure.contains("engine.redb"), "{failure}");
 }

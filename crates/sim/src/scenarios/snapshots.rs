@@ -1,7 +1,7 @@
 //! Snapshot transfers that are interrupted.
 
-use super::cluster::Cluster;
 use super::{SETTLE, config};
+use crate::cluster::Cluster;
 use quorate_core::Revision;
 use quorate_node::Config;
 use std::time::Duration;

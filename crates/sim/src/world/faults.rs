@@ -56,6 +56,10 @@ impl World {
                 disk.fail_sync_at(disk.syncs());
                 self.states[machine].expected_exits += 1;
             }
+            Fault::FailSyncInSnapshot { machine } => {
+                self.kill(machine, Duration::from_secs(3));
+                self.states[machine].fails_sync_in_snapshot = true;
+            }
             Fault::MoveLeader => self.move_leader(),
             // An operator would not replace a member while another one is corrupt.
             Fault::Replace { machine }
@@ -203,6 +207,7 @@ impl World {
             self.states[index].is_full = false;
             self.states[index].cut_at_term = None;
             self.states[index].crash_at = None;
+            self.states[index].fails_sync_in_snapshot = false;
             if self.states[index].expected_exits > 0 && self.machines[index].disk.is_off() {
                 self.machines[index].power_cut(1);
             }

@@ -24,6 +24,7 @@ use self::tenant::{DEFAULT, Tenant};
 use crate::bucket::Bucket;
 use crate::client::Rpc;
 use crate::clock::MachineClock;
+use crate::coverage::{self, INCOMING_SNAPSHOT};
 use crate::determinism;
 use crate::grpc::GrpcClient;
 use crate::history::{Op, Outcome, Span};
@@ -42,6 +43,7 @@ use quorate_node::{Config, DEFAULT_KEYSPACE, InitialClusterState, Node};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -148,6 +150,8 @@ struct MachineState {
     cut_at_term: Option<(Duration, u64)>,
     /// Kill the process when it reaches this compaction step.
     crash_at: Option<CompactionStep>,
+    /// Fail the next fsync once a snapshot begins to arrive.
+    fails_sync_in_snapshot: bool,
     terms: Terms,
     /// Number of failed fsyncs accounted for, and when a further one was first observed.
     failed_syncs: u64,
@@ -371,7 +375,13 @@ impl World {
         let mut order: Vec<usize> = (0..self.machines.len()).collect();
         self.random.shuffle(&mut order);
         for index in order {
+            let snapshots = self.states[index].fails_sync_in_snapshot.then(|| coverage::count(INCOMING_SNAPSHOT));
             self.tick_machine(index);
+            if snapshots.is_some_and(|before| coverage::count(INCOMING_SNAPSHOT) > before) {
+                self.states[index].fails_sync_in_snapshot = false;
+                self.states[index].expected_exits += 1;
+                self.machines[index].fails_next_write.store(true, Ordering::SeqCst);
+            }
         }
         self.clients.block_on(async {
             let end = self.client_clock.begin_tick(self.now, self.plan.tick, Duration::ZERO);

@@ -2,7 +2,7 @@
 
 use super::scripted::{assert_value, put, replica_id, start};
 use super::{new_fleet, settings};
-use crate::scenarios::cluster::Cluster;
+use crate::cluster::Cluster;
 use crate::scenarios::fleet::Fleet;
 use crate::scenarios::incompressible;
 use futures::FutureExt;

@@ -67,7 +67,7 @@ fn a_mirror_catches_up_after_a_partition_during_which_the_history_was_compacted(
     let (mut fleet, handle) = start_with_outsider();
     put(&mut fleet, NAME, "old");
     let mirror = fleet.cluster.call(OUTSIDER, |_| async move { handle.mirror("").await.unwrap() });
-    fleet.partition(&[OUTSIDER]);
+    fleet.cluster.partition(&[OUTSIDER]);
     fleet.run_for(Duration::from_secs(2));
     fleet.cluster.call(holders(&fleet, NAME)[0], |node| async move {
         let db = node.open_keyspace(NAME).await.unwrap();
@@ -75,7 +75,7 @@ fn a_mirror_catches_up_after_a_partition_during_which_the_history_was_compacted(
         db.compact(db.put("new", "v").await.unwrap().revision, true).await.unwrap();
     });
     assert_eq!(mirror.get("k").unwrap().value, "old");
-    fleet.partition(&[]);
+    fleet.cluster.partition(&[]);
     fleet.cluster.run_until("the mirror to catch up", |_| mirror.get("new").is_some());
     assert_eq!((mirror.len(), mirror.failure()), (1, None));
 }

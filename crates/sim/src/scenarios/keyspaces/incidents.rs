@@ -3,7 +3,8 @@
 use super::recovery::{assert_in_trash, keep_side_of, out_of_service};
 use super::scripted::{assert_value, holders, put, start, wait_for_leader_of};
 use super::{replica_files, settings};
-use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet, address};
+use crate::cluster::address;
+use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet};
 use quorate_core::{Alarm, AlarmKind, MemberId};
 use quorate_node::{
     DEFAULT_KEYSPACE, Keyring, KeyspaceError, KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceStatus,
@@ -88,12 +89,12 @@ fn two_sides_that_both_took_writes_stop_until_one_is_kept() {
     force_new_cluster(&mut fleet, 0);
     fleet.wait_leader();
     put(&mut fleet, DEFAULT_KEYSPACE, "new cluster");
-    fleet.partition(&[0]);
+    fleet.cluster.partition(&[0]);
     fleet.boot(&[1, 2]);
     fleet.run_for(Duration::from_secs(5));
     put(&mut fleet, DEFAULT_KEYSPACE, "old cluster");
 
-    fleet.partition(&[]);
+    fleet.cluster.partition(&[]);
     fleet.eventually(|fleet| (out_of_service(fleet) == [0, 1, 2]).then_some(()).ok_or("a side serves".into()));
     assert_value(&mut fleet, "t", "kept");
     keep_side_of(&mut fleet, 1, "m0");
@@ -135,7 +136,7 @@ fn members_that_swap_their_addresses_keep_their_identities() {
     kill(&mut fleet, &[3, 4, 5]);
     for (machine, other) in [(3, 4), (4, 5), (5, 3)] {
         fleet.run_for(Duration::from_secs(4));
-        fleet.set_address(machine, address(other));
+        fleet.cluster.set_address(machine, address(other));
         fleet.boot(&[machine]);
     }
     fleet.wait_healthy();
@@ -148,7 +149,7 @@ fn all_members_can_move_at_once() {
     let mut fleet = three_members();
     put(&mut fleet, "t", "kept");
     kill(&mut fleet, &[0, 1, 2]);
-    (0..3).for_each(|machine| fleet.set_address(machine, address(machine + 1)));
+    (0..3).for_each(|machine| fleet.cluster.set_address(machine, address(machine + 1)));
     fleet.set_dns(&[0, 1, 2], &[1, 2, 3]);
     fleet.boot(&[0, 1, 2]);
     fleet.wait_healthy();
@@ -404,7 +405,7 @@ fn a_replica_that_responds_but_makes_no_progress_is_reported() {
         (status.state.as_str(), status.problems),
         ("degraded", vec![format!("the replica on m{follower} has stalled: it has no leader")])
     );
-    fleet.partition(&[]);
+    fleet.cluster.partition(&[]);
     fleet.wait_healthy();
 }
 

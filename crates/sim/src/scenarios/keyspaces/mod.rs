@@ -1,8 +1,7 @@
 //! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, [`incidents`],
-//! [`recovery`], a [`careless`] operator, [`forwarding`], [`quiescence`] and replicas with a [`backlog`].
+//! [`recovery`], [`forwarding`], [`quiescence`] and replicas with a [`backlog`].
 
 mod backlog;
-mod careless;
 mod catalog_only;
 mod convergence;
 mod failures;

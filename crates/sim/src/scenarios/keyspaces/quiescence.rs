@@ -2,7 +2,7 @@
 
 use super::scripted::{assert_value, holders, put, start};
 use super::settings;
-use crate::scenarios::cluster::LINK_DELAY_MS;
+use crate::cluster::LINK_DELAY_MS;
 use crate::scenarios::fleet::Fleet;
 use quorate_node::Node;
 use std::time::Duration;
@@ -86,7 +86,7 @@ fn a_quiescent_keyspace_stays_healthy_and_serves_at_once_under_the_same_leader()
 #[test]
 fn a_quiescent_leader_serves_no_read_without_its_quorum() {
     let mut idle = Idle::start();
-    idle.fleet.partition(&[idle.leader]);
+    idle.fleet.cluster.partition(&[idle.leader]);
     let keyspace = idle.replica(idle.leader).keyspace();
     assert!(idle.fleet.cluster.call(idle.leader, |_| async move { keyspace.get("k").await }).is_err());
 }

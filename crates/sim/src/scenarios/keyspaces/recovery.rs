@@ -3,7 +3,8 @@
 use super::incidents::{force_new_cluster, kill, status, three_members};
 use super::scripted::{assert_value, put, start, wait_for_leader_of};
 use super::settings;
-use crate::scenarios::fleet::{Fleet, address};
+use crate::cluster::address;
+use crate::scenarios::fleet::Fleet;
 use quorate_node::{
     DEFAULT_KEYSPACE, Keyring, KeyspaceError, KeyspaceRestore, MasterKey, RecoverRequest, RecoverResponse, TrashEntry,
 };
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 const SETTLE: Duration = Duration::from_secs(4);
 
-pub(super) fn request(keep: Vec<String>, dry_run: bool) -> RecoverRequest {
+fn request(keep: Vec<String>, dry_run: bool) -> RecoverRequest {
     let mut request = RecoverRequest::default();
     request.keep = keep;
     request.dry_run = dry_run;
@@ -49,7 +50,7 @@ pub(super) fn trash(fleet: &mut Fleet) -> Vec<TrashEntry> {
 
 /// Returns the name of the new keyspace.
 #[track_caller]
-pub(super) fn restore(fleet: &mut Fleet, entry: &TrashEntry) -> String {
+fn restore(fleet: &mut Fleet, entry: &TrashEntry) -> String {
     let leader = fleet.wait_leader();
     let id = entry.id.clone();
     let mut restore = KeyspaceRestore::default();
@@ -272,7 +273,7 @@ fn copies_that_ran_at_other_addresses_do_not_condemn_the_originals() {
         let disk = original.disk.copy();
         *fleet.cluster.machines[copy].config_mut() = original.config_mut().clone();
         fleet.cluster.machines[copy].disk = disk;
-        fleet.set_address(copy, address(copy));
+        fleet.cluster.set_address(copy, address(copy));
     }
     put_via(&mut fleet, 0, "kept");
     fleet.run_for(Duration::from_secs(6));
@@ -327,4 +328,38 @@ fn an_unused_forced_member_does_not_expel_an_idle_cluster_and_rejoins_it() {
     assert_eq!(out_of_service(&fleet), [0; 0]);
     fleet.wait_voters(&[0, 1, 2]);
     assert_value(&mut fleet, DEFAULT_KEYSPACE, "kept");
+}
+
+#[test]
+fn a_cluster_notices_the_recovery_of_a_member_that_it_has_removed() {
+    let mut fleet = start("abcd", 4, |_| {});
+    let lost = fleet.wait_leader();
+    fleet.cluster.partition(&[lost]);
+    fleet.wait("the removal", |voters, learners| !voters.contains(&Some(lost)) && learners.is_empty());
+    force_new_cluster(&mut fleet, lost);
+    put_via(&mut fleet, lost, "alone");
+    let other = (lost + 1) % 4;
+    put_via(&mut fleet, other, "together");
+    fleet.cluster.partition(&[]);
+    fleet.run_for(SETTLE * 3);
+    assert_eq!(out_of_service(&fleet), [0, 1, 2, 3]);
+    keep_side_of(&mut fleet, lost, &format!("m{lost}"));
+    fleet.wait_converged(3);
+    assert_value(&mut fleet, DEFAULT_KEYSPACE, "alone");
+    assert_in_trash(&mut fleet, DEFAULT_KEYSPACE, "together");
+}
+
+#[test]
+fn a_keyspace_that_only_the_losing_side_has_recovered_becomes_healthy() {
+    let mut fleet = three_members();
+    kill(&mut fleet, &[1, 2]);
+    recover_all(&mut fleet, 0, Vec::new());
+    put(&mut fleet, "t", "recovered");
+    kill(&mut fleet, &[0]);
+    force_new_cluster(&mut fleet, 1);
+    put_via(&mut fleet, 1, "forced");
+    restart(&mut fleet, &[0, 2]);
+    keep_side_of(&mut fleet, 1, "m1");
+    fleet.wait_healthy();
+    assert_value(&mut fleet, "t", "recovered");
 }

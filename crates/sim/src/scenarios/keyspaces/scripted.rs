@@ -1,7 +1,7 @@
 //! Scripted scenarios for named keyspaces.
 
 use super::{new_fleet, replica_files, settings};
-use crate::scenarios::cluster::Cluster;
+use crate::cluster::Cluster;
 use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet};
 use crate::scenarios::incompressible;
 use quorate_core::{KeyRange, Put, RangeRequest};
@@ -219,7 +219,7 @@ fn replicas_that_are_still_joining_do_not_let_autopilot_remove_the_only_copy() {
     fleet.run_for(DEAD_MEMBER_TIMEOUT * 2);
     assert_eq!(fleet.membership().unwrap()[1], [None], "the member was removed");
 
-    fleet.partition(&[]);
+    fleet.cluster.partition(&[]);
     fleet.boot(&[holder]);
     fleet.wait_healthy();
     assert_value(&mut fleet, "growing", "only copy");

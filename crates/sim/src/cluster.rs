@@ -1,10 +1,11 @@
-//! Simulated machines under the control of a test script.
+//! Simulated machines under the control of a script.
 
 use crate::machine::{Machine, MachineHandles, ProcessKind};
 use crate::network::{Link, Network};
 use crate::random::Random;
-use quorate_core::Put;
-use quorate_node::{Config, Node};
+use quorate_node::{Config, InitialClusterState, Node};
+use quorate_wal::Disk;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -23,17 +24,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `size` voters and waits until they are ready.
-    pub fn start(size: usize, base: Config) -> Self {
-        let mut cluster = Self::new(size, base, 1);
-        (0..size).for_each(|member| cluster.boot(member));
-        (0..size).for_each(|member| cluster.wait_ready(member));
-        cluster
-    }
-
     /// Machines that are still off. With `RUST_LOG`, their logs are part of the test's output.
     pub fn new(size: usize, base: Config, seed: u64) -> Self {
-        if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
+        if cfg!(test)
+            && let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env()
+        {
             // Fails only if an earlier cluster of this process has done it.
             let _ = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_test_writer().try_init();
         }
@@ -57,7 +52,7 @@ impl Cluster {
                 handles.clone(),
                 config,
                 ProcessKind::Node,
-                (seed - 1) * 100 + index as u64,
+                seed.wrapping_sub(1).wrapping_mul(100).wrapping_add(index as u64),
             )
         });
         Self { machines: machines.collect(), handles, now: Duration::ZERO, network }
@@ -65,10 +60,6 @@ impl Cluster {
 
     pub fn boot(&mut self, member: usize) {
         self.machines[member].start(self.now);
-    }
-
-    pub fn wait_ready(&mut self, member: usize) {
-        self.call(member, |node| async move { node.wait_ready().await }).unwrap();
     }
 
     #[track_caller]
@@ -106,39 +97,33 @@ impl Cluster {
         receiver
     }
 
-    /// Like [`spawn`](Self::spawn), and runs the cluster until the job returns.
-    #[track_caller]
-    pub fn call<F>(&mut self, member: usize, job: impl FnOnce(Node) -> F + Send + 'static) -> F::Output
-    where
-        F: Future<Output: Send> + Send + 'static,
-    {
-        let mut output = self.spawn(member, job);
-        self.run_until("a response", |_| !output.is_empty());
-        output.try_recv().unwrap()
-    }
-
-    /// Writes `count` keys, one log entry each.
-    pub fn fill(&mut self, member: usize, count: usize, value_bytes: usize) {
-        for key in 0..count {
-            let put = Put { key: key.to_string().into(), value: vec![7; value_bytes].into(), ..Put::default() };
-            self.call(member, |node| async move { node.put(put).await }).unwrap();
+    /// Cuts the links between `side` and the rest. An empty side heals the network.
+    pub fn partition(&self, side: &[usize]) {
+        let machines = 0..self.machines.len();
+        for (from, to) in machines.clone().flat_map(|from| machines.clone().map(move |to| (from, to))) {
+            self.network.set_link(from, to, |link| link.blocked = side.contains(&from) != side.contains(&to));
         }
     }
 
-    pub fn revision(&self, member: usize) -> i64 {
-        self.handles[member].node().map_or(0, |node| node.header().revision.get())
+    /// Applies from the machine's next start.
+    pub fn set_address(&mut self, machine: usize, address: SocketAddr) {
+        let config = self.machines[machine].config_mut();
+        config.listen_peer_urls = vec![format!("http://{address}")];
+        config.initial_advertise_peer_urls = config.listen_peer_urls.clone();
     }
 
-    pub fn leader(&mut self) -> usize {
-        (0..self.machines.len()).find(|member| self.call(*member, |node| async move { node.leads() })).unwrap()
-    }
-
-    /// Blocks or unblocks a member's links. Messages in flight are lost.
-    pub fn set_isolated(&self, member: usize, isolated: bool) {
-        for other in 0..self.machines.len() {
-            self.network.reset(member, other);
-            self.network.set_link(member, other, |link| link.blocked = isolated);
-            self.network.set_link(other, member, |link| link.blocked = isolated);
+    /// Leaves a member off, with nothing but its trash, and ready to join.
+    pub fn reset(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        machine.kill();
+        let trash = machine.data_dir().join("trash");
+        for file in machine.disk.files().iter().filter(|file| !file.starts_with(&trash)) {
+            machine.disk.remove(file).and_then(|()| machine.disk.sync_dir(file.parent().unwrap())).unwrap();
         }
+        machine.config_mut().initial_cluster_state = InitialClusterState::Existing;
     }
+}
+
+pub fn address(machine: usize) -> SocketAddr {
+    ([10, 0, 0, machine as u8 + 1], 2380).into()
 }
