@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
+/// `--mix` runs up to this many seeds to reach every rare path, so that a slow machine gives the same verdict.
+const SEARCH_SEEDS_MAX: u64 = 200;
+
 /// Maximum number of failing seeds to shrink per run. When many fail, a few examples are enough.
 const SHRINKS_MAX: usize = 3;
 
@@ -25,13 +28,21 @@ struct Totals {
     paths: BTreeMap<String, u64>,
 }
 
+impl Totals {
+    fn missed_paths(&self) -> Vec<&'static str> {
+        coverage::REQUIRED.iter().copied().filter(|path| !self.paths.contains_key(*path)).collect()
+    }
+}
+
 pub fn run(arguments: &Arguments) -> ExitCode {
     let begin = Instant::now();
     let totals = Mutex::new(Totals::default());
     let next_seed = || {
-        let started = &mut totals.lock().started;
+        let mut totals = totals.lock();
         let has_time = begin.elapsed() < Duration::from_secs(60) * arguments.minutes;
-        (*started < arguments.seeds || has_time).then_some(arguments.seed + *started).inspect(|_| *started += 1)
+        let is_searching = arguments.mix && totals.started < SEARCH_SEEDS_MAX && !totals.missed_paths().is_empty();
+        let continues = totals.started < arguments.seeds || has_time || is_searching;
+        continues.then_some(arguments.seed + totals.started).inspect(|_| totals.started += 1)
     };
     std::thread::scope(|scope| {
         for _ in 0..arguments.jobs.max(1) {
@@ -40,11 +51,10 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             });
         }
     });
+    let missed = if arguments.mix { totals.lock().missed_paths() } else { Vec::new() };
     let Totals { started, failed, simulated_seconds, paths } = totals.into_inner();
     let took = begin.elapsed().as_secs_f64();
     println!("seeds that reached each rare path: {paths:?}");
-    let missed: Vec<_> =
-        coverage::REQUIRED.iter().filter(|path| arguments.mix && !paths.contains_key(**path)).collect();
     if !missed.is_empty() {
         println!("error: no seed reached {missed:?}");
     }

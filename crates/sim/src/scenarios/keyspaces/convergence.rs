@@ -46,6 +46,10 @@ impl Fleet {
             let status = fleet.cluster.call(leader, |node| async move { node.keyspace_status(DEFAULT_KEYSPACE).await });
             require(status.as_ref().is_ok_and(|status| status.state == "healthy"), || format!("{status:?}"))
         });
+        // A member responds to its peers before its start has returned.
+        self.cluster.run_until("every start", |cluster| {
+            cluster.handles.iter().filter(|handle| handle.node().is_some()).count() == machines
+        });
     }
 
     /// The machines that serve a keyspace, each with a handle to it.
