@@ -3,13 +3,15 @@
 use crate::machine::{Machine, MachineHandles, ProcessKind};
 use crate::network::{Link, Network};
 use crate::random::Random;
-use quorate_node::{Config, InitialClusterState, Node};
+use quorate_node::{Autopilot, Config, InitialClusterState, KEYSPACES_DIR, KeyspaceStatus, Node};
 use quorate_wal::Disk;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+pub const DEAD_MEMBER_TIMEOUT: Duration = Duration::from_secs(6);
 const TICK: Duration = Duration::from_millis(5);
 /// Several ticks, so that a script can act while a message is in flight.
 pub const LINK_DELAY_MS: u64 = 15;
@@ -126,4 +128,38 @@ impl Cluster {
 
 pub fn address(machine: usize) -> SocketAddr {
     ([10, 0, 0, machine as u8 + 1], 2380).into()
+}
+
+pub fn autopilot(cluster_size: usize) -> Autopilot {
+    let mut autopilot = Autopilot::new(["http://peers:2380"]);
+    autopilot.cluster_size = cluster_size;
+    autopilot.join_token = Some("token".into());
+    autopilot.dead_member_timeout = DEAD_MEMBER_TIMEOUT;
+    autopilot
+}
+
+/// The files of a machine's replicas, relative to their directory.
+pub fn replica_files(machine: &Machine) -> BTreeSet<String> {
+    let dir = format!("/m{}/{KEYSPACES_DIR}/", machine.index);
+    machine.disk.files().iter().filter_map(|file| Some(file.to_str()?.strip_prefix(&dir)?.to_owned())).collect()
+}
+
+/// Checks that a member runs exactly its replicas of these named keyspaces, and has the files of no others.
+pub fn check_local_replicas(machine: &Machine, node: &Node, statuses: &[KeyspaceStatus]) -> Result<(), String> {
+    let replicas = node.local_replicas();
+    let mut running: Vec<_> = replicas.iter().map(|(_, replica)| replica.keyspace_name()).collect();
+    running.sort_unstable();
+    let is_here =
+        |status: &&KeyspaceStatus| status.replicas.iter().any(|replica| replica.member_id == node.member_id().get());
+    let listed: Vec<_> = statuses.iter().filter(is_here).map(|status| status.name.as_str()).collect();
+    if running != listed {
+        return Err(format!("m{} runs {running:?} instead of {listed:?}", machine.index));
+    }
+    let expected: BTreeSet<_> =
+        replicas.iter().flat_map(|(id, _)| [format!("{id}.replica"), format!("{id}/engine.redb")]).collect();
+    let files = replica_files(machine);
+    if files != expected {
+        return Err(format!("m{} has the files {files:?} instead of {expected:?}", machine.index));
+    }
+    Ok(())
 }

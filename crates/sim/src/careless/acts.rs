@@ -15,7 +15,7 @@ pub(super) struct Past {
 }
 
 impl Run {
-    fn any_machine(&mut self) -> usize {
+    pub(super) fn any_machine(&mut self) -> usize {
         self.random.below(self.machines as u64) as usize
     }
 

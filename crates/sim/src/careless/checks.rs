@@ -2,6 +2,7 @@
 
 use super::{Run, Write};
 use crate::machine::paused_runtime;
+use crate::world::backup::listing;
 use prost::Message;
 use quorate_backup::{Archive, Target};
 use quorate_core::{KeyRange, RangeRequest, Revision};
@@ -85,10 +86,8 @@ impl Run {
         self.purged.extend(missing.clone());
         let entries = self.wait("the trash", |run| run.call_leader(async |node| node.trash().await)).entries;
         for entry in &entries {
-            if missing.iter().any(|(keyspace, _)| *keyspace == entry.keyspace) {
-                let keys = self.keys_in_trash(entry);
-                missing.retain(|(keyspace, key)| *keyspace != entry.keyspace || !keys.contains(key));
-            }
+            let keys = self.keys_in_trash(entry);
+            missing.retain(|(keyspace, key)| *keyspace != entry.keyspace || !keys.contains(key));
         }
         assert!(missing.is_empty(), "acknowledged writes are neither served nor in the trash: {missing:?}");
         let ids: Vec<_> = entries.iter().map(|entry| entry.id.clone()).collect();
@@ -132,13 +131,8 @@ impl Run {
             let mut current = archive.timelines();
             for status in &statuses {
                 current.retain(|timeline| {
-                    let named = timeline
-                        .keyspaces
-                        .iter()
-                        .filter(|listed| listed.name == status.name)
-                        .flat_map(|listed| &listed.windows);
-                    let mut windows = timeline.windows.iter().filter(|_| status.name == DEFAULT_KEYSPACE).chain(named);
-                    windows.any(|window| window.end.revision.get() == status.revision)
+                    let (windows, _) = listing(timeline, &status.name);
+                    windows.iter().any(|window| window.end.revision.get() == status.revision)
                 });
                 if current.is_empty() {
                     return Err(format!(

@@ -8,14 +8,14 @@ mod repair;
 
 use crate::Report;
 use crate::bucket::Bucket;
-use crate::cluster::{Cluster, address};
+use crate::cluster::{Cluster, address, autopilot};
 use crate::determinism::TraceHash;
 use crate::random::Random;
 use crate::timeline::{self, Line};
 use parking_lot::Mutex;
 use quorate_backup::BackupOptions;
 use quorate_core::Put;
-use quorate_node::{Autopilot, Config, DEFAULT_KEYSPACE, Keyring, KeyspaceSettings, MasterKey, Node};
+use quorate_node::{Config, DEFAULT_KEYSPACE, Keyring, KeyspaceSettings, MasterKey, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +87,7 @@ impl Run {
                 (0..machines).map(|index| (format!("m{index}"), format!("http://{}", address(index)))).collect();
             machine.options.zone = Some(format!("z{index}"));
             machine.options.encryption.clone_from(&keyring);
-            machine.options.autopilot = has_autopilot.then(autopilot);
+            machine.options.autopilot = has_autopilot.then(|| autopilot(VOTERS));
             if let Some(location) = bucket.as_ref().map(|bucket| bucket.connect(index)) {
                 machine.options.archive_log_bytes = 64 << 20;
                 machine.backup = Some((location.clone(), BackupOptions::new(location.url().clone())));
@@ -248,12 +248,4 @@ impl Run {
         let leader = self.running().into_iter().find(leads).ok_or("the default keyspace has no leader")?;
         self.call(leader, job)
     }
-}
-
-fn autopilot() -> Autopilot {
-    let mut autopilot = Autopilot::new(["http://peers:2380"]);
-    autopilot.cluster_size = VOTERS;
-    autopilot.join_token = Some("token".into());
-    autopilot.dead_member_timeout = Duration::from_secs(6);
-    autopilot
 }

@@ -1,9 +1,10 @@
 //! What a service manager does, and an operator who follows the manual.
 
 use super::{Run, VOTERS};
-use crate::cluster::address;
+use crate::cluster::{address, check_local_replicas};
 use quorate_core::MemberId;
 use quorate_node::RecoverRequest;
+use std::convert::Infallible;
 
 /// Why a member with `member add` pending can fail to join.
 const JOIN_FAILURES: [&str; 3] =
@@ -40,7 +41,8 @@ impl Run {
     pub(super) fn plan(&mut self, machine: usize) -> Result<Option<RecoverRequest>, String> {
         let mut dry_run = RecoverRequest::default();
         dry_run.dry_run = true;
-        let plan = self.call(machine, async |node| node.recover(dry_run).await)?;
+        let plan = self.call(machine, async |node| Ok::<_, Infallible>(node.recover(dry_run).await))?;
+        let plan = plan.expect("a running member makes a plan");
         let split = plan.keyspaces.iter().filter(|entry| !entry.sides.is_empty());
         let mut request = RecoverRequest::default();
         request.keep = split.map(|entry| self.random.pick(&entry.sides).timeline.clone()).collect();
@@ -52,7 +54,7 @@ impl Run {
     pub(super) fn repair(&mut self) -> usize {
         let mut recoveries = 0;
         self.wait("the repair", |run| {
-            let machine = run.random.below(run.machines as u64) as usize;
+            let machine = run.any_machine();
             if let Some(request) = run.plan(machine)? {
                 recoveries += 1;
                 run.recover(machine, request)?;
@@ -121,6 +123,10 @@ impl Run {
             return Err(format!("the members are {members:?}, and {running:?} run"));
         }
         let statuses = self.call_leader(async |node| node.keyspaces().await)?;
+        for machine in &self.cluster.machines[..self.machines] {
+            let node = self.cluster.handles[machine.index].node().ok_or("a member has stopped")?;
+            check_local_replicas(machine, &node, &statuses[1..])?;
+        }
         let unhealthy = statuses.iter().find(|status| status.state != "healthy");
         unhealthy.map_or(Ok(()), |status| Err(format!("{} is {}: {:?}", status.name, status.state, status.problems)))
     }

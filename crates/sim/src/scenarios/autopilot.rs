@@ -1,7 +1,7 @@
 //! Autopilot under partitions, crashes, lost disks and stale DNS.
 
-use super::fleet::{DEAD_MEMBER_TIMEOUT, Fleet, LONG};
-use crate::cluster::address;
+use super::fleet::{Fleet, LONG};
+use crate::cluster::{DEAD_MEMBER_TIMEOUT, address};
 use crate::random::Random;
 use futures::FutureExt;
 use std::collections::BTreeSet;

@@ -1,12 +1,11 @@
 //! Simulated machines that run autopilot.
 
-use crate::cluster::{Cluster, address};
+use crate::cluster::{Cluster, address, autopilot};
 use futures::FutureExt;
 use quorate_core::{ClusterId, KeyRange, Put, RangeRequest};
-use quorate_node::{Autopilot, Node};
+use quorate_node::Node;
 use std::time::Duration;
 
-pub const DEAD_MEMBER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Several times what forming a cluster or replacing a member takes.
 pub const LONG: Duration = Duration::from_secs(15);
 const STEP: Duration = Duration::from_millis(100);
@@ -24,11 +23,7 @@ impl Fleet {
     pub fn new(zones: &str, size: usize, seed: u64) -> Self {
         let mut cluster = Cluster::new(zones.len(), super::config(), seed);
         for (machine, zone) in cluster.machines.iter_mut().zip(zones.chars()) {
-            let mut autopilot = Autopilot::new(["http://peers:2380"]);
-            autopilot.cluster_size = size;
-            autopilot.join_token = Some("token".into());
-            autopilot.dead_member_timeout = DEAD_MEMBER_TIMEOUT;
-            machine.options.autopilot = Some(autopilot);
+            machine.options.autopilot = Some(autopilot(size));
             machine.options.zone = Some(zone.into());
         }
         let mut fleet = Self { cluster, cluster_id: None, acknowledged: Vec::new() };

@@ -180,7 +180,7 @@ impl World {
 }
 
 /// The windows and the problems of one keyspace.
-fn listing<'a>(timeline: &'a Timeline, keyspace: &str) -> (&'a [Window], &'a [String]) {
+pub(crate) fn listing<'a>(timeline: &'a Timeline, keyspace: &str) -> (&'a [Window], &'a [String]) {
     if keyspace == DEFAULT_KEYSPACE {
         return (&timeline.windows, &timeline.problems);
     }

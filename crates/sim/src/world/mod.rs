@@ -1,7 +1,7 @@
 //! Runs one seed from start to finish: machines, clients, faults and final verification.
 
 mod autopilot;
-mod backup;
+pub(crate) mod backup;
 mod compaction;
 mod corruption;
 mod divergence;

@@ -1,10 +1,10 @@
 //! Waits until every named keyspace is healthy, identical on its replicas, and stored nowhere else.
 
-use super::{is_allowed, replica_files};
+use super::is_allowed;
+use crate::cluster::check_local_replicas;
 use crate::scenarios::fleet::Fleet;
 use quorate_core::Revision;
 use quorate_node::{DEFAULT_KEYSPACE, KeyspaceStatus, Node};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// In simulated time.
@@ -67,16 +67,7 @@ impl Fleet {
         let statuses = self.statuses()?;
         statuses.iter().try_for_each(|status| self.check_replicas(status))?;
         for (machine, node) in self.nodes() {
-            let replicas = node.local_replicas();
-            let mut running: Vec<_> = replicas.iter().map(|(_, replica)| replica.keyspace_name()).collect();
-            running.sort_unstable();
-            let is_here = |it: &&KeyspaceStatus| it.replicas.iter().any(|it| it.member_id == node.member_id().get());
-            let listed: Vec<_> = statuses.iter().filter(is_here).map(|status| status.name.as_str()).collect();
-            require(running == listed, || format!("m{machine} runs {running:?} instead of {listed:?}"))?;
-            let expected = replicas.iter().flat_map(|(id, _)| [format!("{id}.replica"), format!("{id}/engine.redb")]);
-            let expected = expected.collect::<BTreeSet<_>>();
-            let files = replica_files(&self.cluster.machines[machine]);
-            require(files == expected, || format!("m{machine} has the files {files:?} instead of {expected:?}"))?;
+            check_local_replicas(&self.cluster.machines[machine], &node, &statuses)?;
         }
         Ok(statuses)
     }

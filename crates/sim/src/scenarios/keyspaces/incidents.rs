@@ -3,8 +3,8 @@
 use super::recovery::{assert_in_trash, keep_side_of, out_of_service};
 use super::scripted::{assert_value, holders, put, start, wait_for_leader_of};
 use super::{replica_files, settings};
-use crate::cluster::address;
-use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet};
+use crate::cluster::{DEAD_MEMBER_TIMEOUT, address};
+use crate::scenarios::fleet::Fleet;
 use quorate_core::{Alarm, AlarmKind, MemberId};
 use quorate_node::{
     DEFAULT_KEYSPACE, Keyring, KeyspaceError, KeyspaceRecoverRequest, KeyspaceRecoverResponse, KeyspaceStatus,

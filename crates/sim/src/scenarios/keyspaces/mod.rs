@@ -12,10 +12,10 @@ mod recovery;
 mod scripted;
 
 use super::fleet::Fleet;
+use crate::cluster::replica_files;
 use crate::machine::Machine;
 use quorate_core::MemberId;
-use quorate_node::{KEYSPACES_DIR, KeyspaceSettings, ZoneList};
-use std::collections::BTreeSet;
+use quorate_node::{KeyspaceSettings, ZoneList};
 
 /// As [`Fleet::new`], with fewer heartbeats, because they take most of a debug build's time.
 fn new_fleet(zones: &str, size: usize, seed: u64) -> Fleet {
@@ -34,12 +34,6 @@ fn settings(replicas: usize, zones: &str) -> KeyspaceSettings {
     settings.replicas = Some(replicas as u32);
     settings.zones = Some(list);
     settings
-}
-
-/// The files of a machine's replicas, relative to their directory.
-fn replica_files(machine: &Machine) -> BTreeSet<String> {
-    let dir = format!("/m{}/{KEYSPACES_DIR}/", machine.index);
-    machine.disk.files().iter().filter_map(|file| Some(file.to_str()?.strip_prefix(&dir)?.to_owned())).collect()
 }
 
 fn is_allowed(settings: &KeyspaceSettings, machine: &Machine) -> bool {

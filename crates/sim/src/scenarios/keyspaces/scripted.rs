@@ -1,8 +1,8 @@
 //! Scripted scenarios for named keyspaces.
 
 use super::{new_fleet, replica_files, settings};
-use crate::cluster::Cluster;
-use crate::scenarios::fleet::{DEAD_MEMBER_TIMEOUT, Fleet};
+use crate::cluster::{Cluster, DEAD_MEMBER_TIMEOUT};
+use crate::scenarios::fleet::Fleet;
 use crate::scenarios::incompressible;
 use quorate_core::{KeyRange, Put, RangeRequest};
 use quorate_node::{Config, DEFAULT_KEYSPACE, Error, KEYSPACES_DIR, KeyspaceError, Node};
