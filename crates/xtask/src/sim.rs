@@ -21,7 +21,7 @@ const OPTIMIZED: [&str; 7] = [
     "quorate-wal",
 ];
 
-/// With more code generation units, the build takes several times the CPU time.
+/// One code generation unit compiles generic code once, which saves CPU time.
 const SETTINGS: [&str; 3] = ["opt-level=1", "codegen-units=1", "incremental=false"];
 
 /// What a build adds to the product's code.
