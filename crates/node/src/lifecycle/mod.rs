@@ -1,6 +1,7 @@
 //! Starts and stops a node: bootstrap, opening the data, background tasks and the dispatch of peer requests.
 
 mod bootstrap;
+mod directory;
 mod encryption;
 pub(crate) mod error;
 mod lost_files;

@@ -1,6 +1,7 @@
 //! Starts a node: recovers its data, then starts Raft, the peer listeners and the background tasks.
 
-use super::open::{Recovered, check_data, recover};
+use super::directory::Directory;
+use super::open::{check_data, recover};
 use super::removal::wait_for_release;
 use super::running::Running;
 use super::tasks::start_maintenance;
@@ -79,12 +80,13 @@ async fn start_once(
     let rpc = Rpc::new(&config, &env);
     // Encrypting the WAL advances its position, which must not hide a rollback.
     let mut position_before_conversion = None;
-    let Recovered { identity, wal, log_ended, log_retries, store, ciphers, trash, rebuilds, forced, lock } = loop {
+    let (Directory { identity, markers, wal, log_ended, log_retries, ciphers, trash, lock }, store) = loop {
         if let Some(recovered) = recover(&config, &env, rpc.as_deref(), log).await? {
             break recovered;
         }
         position_before_conversion = log.as_ref().map(|(wal, _)| wal.durable_end().position());
     };
+    let forced = markers.is_forced();
     let log = wal.group(GroupId::DEFAULT.get());
     let has_run = log.state() != LogState::default();
     let stopped = watch::Sender::new(None);
@@ -197,7 +199,7 @@ async fn start_once(
         tasks: Mutex::new(listening),
         _lock: lock,
     };
-    running.start_tasks(rebuilds, expulsion, witness);
+    running.start_tasks(markers.rebuilds(), expulsion, witness);
     Ok(Arc::new(running))
 }
 

@@ -1,16 +1,20 @@
 //! Opens and closes the node's write-ahead log.
 
-use super::open::durable_positions;
 use super::running::SHUTDOWN_TIMEOUT;
 use crate::common::DISK_FULL_BACKOFF;
 use crate::data_dir::encryption::Ciphers;
-use crate::data_dir::identity::DataIdentity;
+use crate::data_dir::identity::{self, DataIdentity};
+use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::data_dir::storage::wal_options;
 use crate::env::Env;
+use crate::integrity::rebuild::RebuildMarker;
 use crate::lifecycle::error::StartError;
+use crate::raft::{LogId, last_of};
+use crate::replica::open_engine;
 use crate::{Config, Error};
 use quorate_core::GroupId;
 use quorate_wal::{FatalHook, LogState, Preparer, Wal, WalError, WalOptions};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -89,4 +93,47 @@ pub(super) fn reject_stale_wal(wal: &Wal, wal_dir: &Path) -> Result<(), Error> {
         return Ok(());
     }
     Err(StartError::WalOfAnotherMember { dir: wal_dir.into() }.into())
+}
+
+/// The term and index of the last durable entry in each engine, by group. Omits the engines that cannot be read.
+async fn durable_positions(
+    config: &Config,
+    env: &dyn Env,
+    ciphers: Option<&Ciphers>,
+    others: &[String],
+) -> Result<BTreeMap<u32, (u64, u64)>, Error> {
+    let mut positions = BTreeMap::new();
+    // Opening an engine creates its files. Without an identity, the next start would mistake them for an interrupted
+    // restore.
+    if identity::is_unclaimed(&config.data_dir, env) {
+        return Ok(positions);
+    }
+    for replica in stored_replicas(&config.data_dir, env)? {
+        match durable_position(config, env, &replica, ciphers, others).await {
+            Ok(last) => positions.extend(last.map(|last| (replica.group.get(), (last.term.get(), last.index)))),
+            Err(error) => tracing::warn!(
+                keyspace = replica.keyspace,
+                %error,
+                "cannot read the storage engine, so none of this keyspace's log entries can be discarded"
+            ),
+        }
+    }
+    Ok(positions)
+}
+
+/// `None` if the engine has applied nothing, or is about to be replaced.
+async fn durable_position(
+    member: &Config,
+    env: &dyn Env,
+    replica: &StoredReplica,
+    ciphers: Option<&Ciphers>,
+    others: &[String],
+) -> Result<Option<LogId>, Error> {
+    let is_rebuild_due = RebuildMarker::read(&replica.engine_dir, env)?.is_some_and(|marker| marker.due.is_some());
+    if is_rebuild_due || !replica.has_engine_dir(env) {
+        return Ok(None);
+    }
+    let ciphers = replica.engine_ciphers(ciphers, env)?;
+    let store = open_engine(&replica.config(member), env, ciphers, !others.is_empty()).await?;
+    Ok(last_of(store.flush()?))
 }

@@ -54,33 +54,15 @@ pub(crate) async fn greet_peers(peers: &Peers, store: &Store, me: MemberId) -> R
     Ok(())
 }
 
-/// Asks the peers at `urls` before the WAL is encrypted. That advances its position, so after a crash that follows, no
-/// peer could tell that the disk was rolled back.
-pub(crate) async fn check_before_conversion(
-    config: &Config,
-    env: &dyn Env,
-    identity: &DataIdentity,
-    wal: &Wal,
-    urls: &[String],
-) -> Result<(), Error> {
-    ask_peers(config, env, identity, wal, urls).await?.map_or(Ok(()), |known| Err(record(config, env, known)))
-}
-
-/// Asks the peers at `urls` before a forced start, whose new generation would hide a rollback from the named keyspaces.
-pub(crate) async fn check_before_force(
-    config: &Config,
-    env: &dyn Env,
-    identity: &DataIdentity,
-    wal: &Wal,
-    urls: &[String],
-) -> Result<(), Error> {
-    let Some(known) = ask_peers(config, env, identity, wal, urls).await? else { return Ok(()) };
+/// Lets a forced start go on despite a rollback, if there is one. Only the default keyspace is trusted then.
+pub(crate) fn accept(config: &Config, env: &dyn Env, rollback: Option<DiskMark>) -> Result<(), Error> {
+    let Some(known) = rollback else { return Ok(()) };
     tracing::warn!("this member's replicas of named keyspaces will not run again: {REASON}");
     write_generation(config, env, known)
 }
 
 /// Returns the mark that shows a rollback, if a peer has one.
-async fn ask_peers(
+pub(crate) async fn ask_peers(
     config: &Config,
     env: &dyn Env,
     identity: &DataIdentity,
