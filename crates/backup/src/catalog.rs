@@ -7,7 +7,7 @@
 use crate::Location;
 use crate::error::Result;
 use crate::format::{Base, Fork, Head, Home, Member, Name, Origin, Pack, Retired, Segment, TimelineId, unseal};
-use crate::times;
+use crate::{released, times};
 use quorate_core::Revision;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,6 +94,14 @@ pub(crate) async fn origin(location: &Location, timeline: TimelineId) -> Result<
 /// The [branch](Origin::branch) of a timeline whose origin may be unknown.
 pub(crate) fn branch(origin: Option<Origin>) -> u64 {
     origin.map_or(0, |origin| origin.branch)
+}
+
+/// Orders the points of one keyspace across the tracks of a timeline, without a clock.
+///
+/// A timeline with an origin holds one history of each keyspace, so this is the order of the log: a recovery continues
+/// above every earlier index, and a leader whose log contradicts the archive moves to a new timeline.
+pub(crate) fn point_order(origin: Option<Origin>, next_index: u64, revision: Revision) -> (u64, Revision) {
+    if origin.is_some() { (next_index, revision) } else { released::rank(next_index, revision) }
 }
 
 pub(crate) async fn newest_head(location: &Location, timeline: TimelineId) -> Result<Option<Head>> {

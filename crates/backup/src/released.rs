@@ -20,7 +20,7 @@ pub(crate) fn was_recovered(segment: &Segment, next_index: u64, revision: Revisi
     entries >= INDEX_JUMP || segment.revision != Revision::ZERO && revision.get() > explained
 }
 
-/// Orders the points of one keyspace, across recoveries and without a clock.
+/// Orders the points of one keyspace in a timeline without an origin, whose tracks may use the same indexes.
 pub(crate) fn rank(next_index: u64, revision: Revision) -> (u64, Revision) {
     (next_index / INDEX_JUMP, revision)
 }

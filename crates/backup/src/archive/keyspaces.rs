@@ -5,7 +5,9 @@ use super::summary::{KeyspaceBackup, Point, Timeline, Window, system_time};
 use crate::Location;
 use crate::catalog::{Catalog, Span, list};
 use crate::error::{BackupError, Result};
-use crate::format::{CatalogVersion, Home, IncludesKeyspaces, Listed, Name, SharedBase, TimelineId, Track, unseal};
+use crate::format::{
+    CatalogVersion, Home, IncludesKeyspaces, Listed, Name, Origin, SharedBase, TimelineId, Track, unseal,
+};
 use crate::shared::{self, Packs};
 use bytes::Bytes;
 use quorate_core::{GroupId, Revision};
@@ -38,6 +40,8 @@ pub(super) struct Known {
     pub last_version: usize,
     /// Oldest first. Only the newest may lack a base.
     pub tracks: Vec<Catalog>,
+    /// That of the timeline which holds the tracks.
+    pub origin: Option<Origin>,
 }
 
 impl Keyspaces {
@@ -53,7 +57,7 @@ impl Keyspaces {
             let directory = CatalogVersion::directory(timeline);
             problems.push(format!("{directory}: the cluster had named keyspaces, but their catalog is missing"));
         }
-        let (known, unlisted) = assign_tracks(&versions.found, tracks);
+        let (known, unlisted) = assign_tracks(default.origin, &versions.found, tracks);
         problems.extend(unlisted.into_iter().map(|keyspace| {
             let directory = CatalogVersion::directory(timeline);
             format!("{directory}: the version that lists the keyspace with ID {} is missing", keyspace.get())
@@ -146,6 +150,7 @@ fn end_time_ms(default: &Catalog, named: &BTreeMap<GroupId, Known>) -> u64 {
 
 /// Sorts the tracks into the keyspaces that `versions` list. Also returns the keyspaces that have a base but no listing.
 fn assign_tracks(
+    origin: Option<Origin>,
     versions: &[(CatalogVersion, Vec<Listed>)],
     tracks: BTreeMap<Track, Catalog>,
 ) -> (BTreeMap<GroupId, Known>, Vec<GroupId>) {
@@ -153,7 +158,8 @@ fn assign_tracks(
     for (position, (_, table)) in versions.iter().enumerate() {
         for listed in table {
             let first_version = known.get(&listed.id).map_or(position, |known| known.first_version);
-            let entry = Known { listed: listed.clone(), first_version, last_version: position, tracks: Vec::new() };
+            let entry =
+                Known { listed: listed.clone(), first_version, last_version: position, tracks: Vec::new(), origin };
             known.insert(listed.id, entry);
         }
     }
@@ -238,7 +244,7 @@ async fn load_tracks(location: &Location, timeline: TimelineId) -> Result<(BTree
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::archive::selection::{Choice, select};
+    use crate::archive::selection::{Choice, choose_span, select};
     use crate::catalog::tests::catalog;
     use quorate_core::ClusterId;
 
@@ -267,9 +273,22 @@ mod tests {
         ] {
             let mut newer = catalog(newer);
             newer.segments[0].0.revision = Revision::new(revision);
-            let (known, _) = assign_tracks(&versions()[..1], [(track(1), catalog(older)), (track(2), newer)].into());
+            let (known, _) =
+                assign_tracks(None, &versions()[..1], [(track(1), catalog(older)), (track(2), newer)].into());
             assert_eq!(known[&ID].tracks.len() == 1, is_abandoned, "{older}, revision {revision}");
         }
+    }
+
+    #[test]
+    fn a_recovery_without_a_bump_is_the_latest_point_however_close_its_indexes_are() {
+        let zero = "0000000000000000";
+        let origin = Origin::parse(&format!("created-1-{zero}-{zero}-0-{zero}-0-{zero}"));
+        let mut recovered = catalog("b10");
+        recovered.bases[0].0.revision = Revision::new(4);
+        let tracks = [(track(1), catalog("b0 !0-9")), (track(2), recovered)];
+        let (known, _) = assign_tracks(origin, &versions()[..1], tracks.into());
+        let Choice::Restore { span, .. } = choose_span(&known[&ID], Target::Latest) else { panic!("no span") };
+        assert_eq!(span.end_index, 10);
     }
 
     #[test]
@@ -278,7 +297,7 @@ mod tests {
         for (versions, is_missing) in [(&versions[..1], true), (&versions[..], false)] {
             let mut remains = catalog("b0 !0-3");
             remains.announced_base = remains.bases.pop().map(|(base, _)| base);
-            let (known, unlisted) = assign_tracks(versions, [(track(1), remains)].into());
+            let (known, unlisted) = assign_tracks(None, versions, [(track(1), remains)].into());
             assert_eq!(Keyspaces::check_objects(&known[&ID]).is_err(), is_missing);
             assert!(unlisted.is_empty());
         }
@@ -287,7 +306,7 @@ mod tests {
     #[test]
     fn a_base_needs_a_listing_unless_its_keyspace_was_gone_by_the_oldest_version() {
         for (created_ms, is_unlisted) in [(1, false), (3, true)] {
-            let (_, unlisted) = assign_tracks(&versions()[1..], [(track(created_ms), catalog("b5"))].into());
+            let (_, unlisted) = assign_tracks(None, &versions()[1..], [(track(created_ms), catalog("b5"))].into());
             assert_eq!(unlisted == [ID], is_unlisted);
         }
     }
@@ -302,7 +321,7 @@ mod tests {
         ] {
             let default = catalog(default);
             let versions = Vec::from_iter(versions().into_iter().take(1));
-            let (known, _) = assign_tracks(&versions, [(track(1), catalog(named))].into());
+            let (known, _) = assign_tracks(None, &versions, [(track(1), catalog(named))].into());
             let keyspaces = Keyspaces {
                 timeline: default.home.timeline(),
                 end_time_ms: end_time_ms(&default, &known),

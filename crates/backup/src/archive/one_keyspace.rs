@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn a_backup_that_stopped_long_before_its_keyspace_was_deleted_ends_early() {
         let listed = Listed { id: GroupId::new(7), name: "gone".into(), is_covered: true };
-        let known = Known { listed, first_version: 0, last_version: 0, tracks: vec![catalog("b0 !0-3")] };
+        let known = Known { listed, first_version: 0, last_version: 0, tracks: vec![catalog("b0 !0-3")], origin: None };
         for (deleted_ms, expected) in [(None, false), (Some(5_000), false), (Some(25_000), true)] {
             let Choice::Restore { ends_early, .. } = choose_latest(&known, deleted_ms) else { panic!("no span") };
             assert_eq!(ends_early.is_some(), expected, "{deleted_ms:?}");

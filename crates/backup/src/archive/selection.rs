@@ -6,8 +6,7 @@ use super::Target;
 use super::keyspaces::{Keyspaces, Known};
 use super::plan::last_point_before_wrong_clock;
 use super::summary::{Point, Window, rfc3339, system_time};
-use crate::catalog::{Catalog, Span};
-use crate::released::rank;
+use crate::catalog::{Catalog, Span, point_order};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -98,7 +97,7 @@ pub(super) fn choose_span(known: &Known, target: Target) -> Choice<'_> {
     let spans = known.tracks.iter().flat_map(|track| track.spans().into_iter().map(move |span| (track, span)));
     let begun = spans.filter(|(_, span)| !target.precedes(span.start_time_ms, span.bases[0].0.revision));
     let best = begun.max_by_key(|(_, span)| {
-        (target.is_in(Window::new(span)), rank(span.end_index, span.end_revision), span.end_index)
+        (target.is_in(Window::new(span)), point_order(known.origin, span.end_index, span.end_revision), span.end_index)
     });
     let is_complete = best.as_ref().is_some_and(|(track, span)| match target {
         Target::Latest => {

@@ -6,10 +6,9 @@
 use super::super::bases::{Backoff, check_interval};
 use super::super::context::{Context, now_ms};
 use super::super::status::Task;
-use crate::catalog::list;
+use crate::catalog::{list, origin, point_order};
 use crate::error::Result;
-use crate::format::{Base, CatalogVersion, Listed, Mark, Name, Part, SharedBase, TimelineId, Track};
-use crate::released::rank;
+use crate::format::{Base, CatalogVersion, Listed, Mark, Name, Origin, Part, SharedBase, TimelineId, Track};
 use crate::shared::{self, Packs};
 use crate::times;
 use quorate_core::GroupId;
@@ -61,7 +60,9 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
     let marks: Vec<_> = heads.iter().flat_map(|(_, marks)| marks).collect();
     let covered: BTreeSet<_> = listed.chain(current).collect();
     let needed = with_resumable(&covered, &catalog.iter().map(|entry| entry.id).collect(), &marks);
-    let policy = Policy::new(needed, &bases, &marks, cutoff_ms, now_ms()).expiring(expired_versions, kept_versions);
+    let origin = origin(location, timeline).await?;
+    let policy =
+        Policy::new(origin, needed, &bases, &marks, cutoff_ms, now_ms()).expiring(expired_versions, kept_versions);
 
     // Bases go first, so that an interruption never leaves one without its segments or its name.
     location.delete(bases.iter().filter(|it| !policy.needs_base(it)).map(|it| it.path(timeline)).collect()).await?;
@@ -113,12 +114,14 @@ struct Policy<'a> {
 impl<'a> Policy<'a> {
     /// `bases` are sorted.
     fn new(
+        origin: Option<Origin>,
         keyspaces: BTreeSet<GroupId>,
         bases: &'a [SharedBase],
         marks: &[&Mark],
         cutoff_ms: u64,
         now_ms: u64,
     ) -> Self {
+        let order = |SharedBase(_, base): &SharedBase| point_order(origin, base.next, base.revision);
         let mut first_kept = BTreeMap::new();
         let mut replaced = BTreeSet::new();
         let recent: BTreeSet<_> =
@@ -130,10 +133,9 @@ impl<'a> Policy<'a> {
                     .map(|position| &bases[position])
             };
             first_kept.extend(tracks().filter_map(last_old).map(|SharedBase(track, base)| (*track, base)));
-            let reached = tracks().filter_map(last_old).map(|it| rank(it.1.next, it.1.revision)).max();
+            let reached = tracks().filter_map(last_old).map(order).max();
             let newest = tracks().filter_map(<[_]>::last);
-            let behind =
-                newest.filter(|it| Some(rank(it.1.next, it.1.revision)) < reached && it.1.time_ms <= cutoff_ms);
+            let behind = newest.filter(|it| Some(order(it)) < reached && it.1.time_ms <= cutoff_ms);
             replaced.extend(behind.map(|it| it.0).filter(|track| !recent.contains(track)));
         }
         let in_use = bases.iter().map(|base| base.0).chain(recent).collect();
@@ -209,7 +211,7 @@ mod tests {
             (base(recovered, 6, 20, 1000), true),
         ];
         let names: Vec<_> = bases.iter().map(|(base, _)| base.clone()).collect();
-        let policy = Policy::new([1, 2, 4, 5].map(GroupId::new).into(), &names, &[], 100, 300);
+        let policy = Policy::new(None, [1, 2, 4, 5].map(GroupId::new).into(), &names, &[], 100, 300);
         for (base, is_needed) in &bases {
             assert_eq!(policy.needs_base(base), *is_needed, "{base}");
         }
@@ -242,7 +244,8 @@ mod tests {
             // It was created and deleted after the versions were read.
             (false, false, false, true),
         ] {
-            let policy = Policy::new(exists.then_some(track.keyspace).into_iter().collect(), &bases, &[], 100, 300);
+            let policy =
+                Policy::new(None, exists.then_some(track.keyspace).into_iter().collect(), &bases, &[], 100, 300);
             let policy = policy.expiring(&version(in_expired), &version(in_kept));
             assert_eq!(policy.needs_base(&bases[0]), is_needed, "{in_expired} {in_kept} {exists}");
         }
@@ -257,7 +260,7 @@ mod tests {
         for (exists, marks, is_needed) in [(true, &[&mark][..], true), (true, &[], false), (false, &[&mark], false)] {
             let keyspaces =
                 with_resumable(&BTreeSet::new(), &exists.then_some(track.keyspace).into_iter().collect(), marks);
-            assert_eq!(Policy::new(keyspaces, &bases, marks, 100, 300).needs_base(&bases[0]), is_needed);
+            assert_eq!(Policy::new(None, keyspaces, &bases, marks, 100, 300).needs_base(&bases[0]), is_needed);
         }
     }
 }
