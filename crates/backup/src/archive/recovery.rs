@@ -104,6 +104,7 @@ impl Archive {
             let revision = span.end_revision;
             let log = self.log(catalog, span, keyring);
             history.keyspaces.push(ArchivedKeyspace::new(
+                catalog.home.timeline().to_string(),
                 GroupId::DEFAULT,
                 DEFAULT_KEYSPACE.into(),
                 Bytes::new(),
@@ -151,13 +152,14 @@ impl Archive {
                     let revision = span.end_revision;
                     let log = self.log(track, span, keyring);
                     history.keyspaces.push(ArchivedKeyspace::new(
+                        track.home.timeline().to_string(),
                         known.listed.id,
                         name.into(),
                         settings,
                         revision,
                         log,
                     ));
-                    ends_early.map(|end| format!("its backup ends early, at {}", end.rfc3339()))
+                    ends_early.map(|end| format!("it was last backed up at {}", end.rfc3339()))
                 }
                 Choice::Absent(_) => None,
                 Choice::Damaged(missing) => Some(format!("its backup is damaged: {missing}")),

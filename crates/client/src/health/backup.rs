@@ -15,7 +15,8 @@ const STORE_REMEDY: &str = "Check the object store, the member's credentials for
 const GAP_REMEDY: &str = "Check with `quorate backup list` that a new window has begun. The member's log gives the \
     cause, such as deleted objects. After an outage, raise --backup-buffer-bytes";
 const EARLIER_REMEDY: &str = "If the members have lost their volumes, mount those again or run \
-    `quorate recover --from URL`. If the new cluster is intended, run `quorate backup retire URL --timeline ID`";
+    `quorate recover --from URL`, which also finishes an interrupted restore. If the new cluster is intended, run \
+    `quorate backup retire URL --timeline ID`";
 const RIVAL_REMEDY: &str = "Stop any copy, and compare the timelines with `quorate backup list`. Restore what you need \
     from the other one, then run `quorate backup retire URL --timeline ID`";
 
@@ -87,8 +88,8 @@ impl Evaluator<'_> {
 
     fn other_timelines(&mut self, report: &BackupReport) {
         let earlier = "this cluster is new, and its backup URL holds an earlier cluster";
-        let rival = "a recovery left writes out, or machines were copied or reverted, and the backup holds another \
-                     history of this cluster";
+        let rival = "a recovery left writes out (or a whole keyspace), or machines were copied or reverted, and the \
+                     backup holds another history of this cluster";
         for (timelines, problem, remedy) in
             [(&report.earlier_timelines, earlier, EARLIER_REMEDY), (&report.rival_timelines, rival, RIVAL_REMEDY)]
         {

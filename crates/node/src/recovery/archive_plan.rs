@@ -43,7 +43,7 @@ pub(super) type End = (Option<Term>, u64);
 pub(super) fn entry_from(history: &ArchivedHistory, keyspace: &ArchivedKeyspace) -> KeyspaceRecovery {
     let mut entry = KeyspaceRecovery::default();
     entry.name.clone_from(&keyspace.name);
-    entry.source = format!("the backup (timeline {})", history.timeline);
+    entry.source = format!("the backup (timeline {})", keyspace.timeline);
     entry.is_from_backup = true;
     entry.revision = keyspace.revision.get();
     entry
@@ -76,9 +76,10 @@ impl Plan {
                     entry.name
                 ));
             }
-            self.response
-                .warnings
-                .extend(history.problems.get(&entry.name).map(|problem| format!("keyspace {}: {problem}", entry.name)));
+            let is_restorable = history.keyspaces.iter().any(|keyspace| keyspace.name == entry.name);
+            let may_have_more = !is_restorable || highest > entry.revision;
+            let problem = history.problems.get(&entry.name).filter(|_| may_have_more);
+            self.response.warnings.extend(problem.map(|problem| format!("keyspace {}: {problem}", entry.name)));
         }
         for keyspace in &history.keyspaces {
             if keyspace.name != DEFAULT_KEYSPACE && !catalog.has_allocated(keyspace.id.get()) {
@@ -171,8 +172,5 @@ impl Plan {
 }
 
 fn is_member(newest: &View, view: &View) -> bool {
-    view.has_answered
-        && view.standing.cluster_id == newest.standing.cluster_id
-        && newest.has_member(view.member.id)
-        && relation(&newest.standing, &view.standing) != Relation::Unrelated
+    view.has_answered && newest.includes(view) && relation(&newest.standing, &view.standing) != Relation::Unrelated
 }

@@ -354,8 +354,13 @@ impl Planner<'_> {
             sides.iter().any(|side| is_name_of(kept, side)) || replicas.clone().any(|replica| was_kept(kept, replica))
         };
         if let Some(unknown) = self.keep.iter().find(|kept| !is_known(kept)) {
+            let advice = if sides.is_empty() {
+                "there is no split brain now. If another command has ended it, `quorate trash list` shows what that gave up"
+            } else {
+                "`quorate recover --dry-run` lists them"
+            };
             return Err(KeyspaceError::Invalid(format!(
-                "no side of a split brain has the timeline {unknown:?}; `quorate recover --dry-run` lists them"
+                "no side of a split brain has the timeline {unknown:?}; {advice}"
             )));
         }
         silent.sort();

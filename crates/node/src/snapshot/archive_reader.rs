@@ -48,6 +48,8 @@ pub struct ArchivedHistory {
 /// The latest state of one keyspace in an archive.
 #[non_exhaustive]
 pub struct ArchivedKeyspace {
+    /// The timeline that has its objects. That is an earlier one if it has had no leader since the latest began.
+    pub timeline: String,
     /// Its ID in the cluster that wrote it.
     pub id: GroupId,
     /// Its name.
@@ -62,8 +64,15 @@ pub struct ArchivedKeyspace {
 
 impl ArchivedKeyspace {
     /// Takes the fields.
-    pub fn new(id: GroupId, name: String, settings: Bytes, revision: Revision, log: Box<dyn ArchivedLog>) -> Self {
-        Self { id, name, settings, revision, log }
+    pub fn new(
+        timeline: String,
+        id: GroupId,
+        name: String,
+        settings: Bytes,
+        revision: Revision,
+        log: Box<dyn ArchivedLog>,
+    ) -> Self {
+        Self { timeline, id, name, settings, revision, log }
     }
 }
 

@@ -52,6 +52,7 @@ impl RecoverArgs {
             require_confirmation("Writes that the kept data lacks will no longer be served", "recover", "recover")?;
         }
         let result = if executes {
+            eprintln!("Recovering, and waiting until the keyspaces serve. If you interrupt this, run it again.");
             plan.execute(context.long_timeout()).await.map_err(execution_failure)?
         } else {
             planned.clone()
