@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorate_endpoint::Patience;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -18,6 +19,7 @@ use crate::connector::{Connector, Established};
 pub(crate) enum Connection {
     Managed {
         connector: Arc<Connector>,
+        patience: Patience,
         runtime: Handle,
         attempt: Mutex<Option<Attempt>>,
     },
@@ -39,7 +41,12 @@ pub(crate) struct Attempt {
 
 impl Connection {
     pub(crate) fn new(connector: Connector) -> Self {
-        Self::Managed { connector: Arc::new(connector), runtime: Handle::current(), attempt: Mutex::default() }
+        Self::Managed {
+            connector: Arc::new(connector),
+            patience: Patience::default(),
+            runtime: Handle::current(),
+            attempt: Mutex::default(),
+        }
     }
 
     /// Whether a request can be sent without connecting first.
@@ -54,8 +61,8 @@ impl Connection {
 
     /// Starts connecting if necessary. `on_failure` runs if an attempt started by this call fails.
     pub(crate) fn open(&self, on_failure: impl FnOnce() + Send + 'static) -> State {
-        let (connector, runtime, mut current) = match self {
-            Self::Managed { connector, runtime, attempt } => (connector, runtime, attempt.lock()),
+        let (connector, patience, runtime, mut current) = match self {
+            Self::Managed { connector, patience, runtime, attempt } => (connector, patience, runtime, attempt.lock()),
             Self::External(channel) => return State::Ready(channel.clone()),
         };
         if let Some(attempt) = &*current {
@@ -67,11 +74,12 @@ impl Connection {
         }
         let (sender, result) = watch::channel(None);
         let connector = connector.clone();
+        let patience = patience.clone();
         runtime.spawn(async move {
             tokio::select! {
                 biased;
                 () = sender.closed() => {}
-                result = connector.connect() => {
+                result = connector.connect(&patience) => {
                     let result = result.inspect_err(|_| on_failure());
                     sender.send_replace(Some(result.map_err(not_connected)));
                 }

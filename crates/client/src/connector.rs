@@ -10,7 +10,7 @@ use std::{fmt, io};
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use quorate_endpoint::{Endpoint, Stream, TlsClient};
+use quorate_endpoint::{Endpoint, Patience, Stream, TlsClient};
 use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::health::health_client::HealthClient;
 use tokio::sync::oneshot;
@@ -78,13 +78,15 @@ impl Connector {
         })
     }
 
-    pub(crate) async fn connect(&self) -> io::Result<Established> {
+    pub(crate) async fn connect(self: Arc<Self>, patience: &Patience) -> io::Result<Established> {
         let started = Instant::now();
         let timed_out = |message: &str| io::Error::new(io::ErrorKind::TimedOut, message);
-        let negotiated = timeout(self.timeout, self.negotiate()).await;
-        let established = negotiated.map_err(|_| timed_out("connection attempt timed out"))??;
+        let connector = self.clone();
+        let negotiation = async move { connector.negotiate().await };
+        let established = patience.attempt(&self.endpoint.address(), self.timeout, negotiation).await?;
         if let Some(keyspace) = &self.named_keyspace {
-            let left = self.timeout.saturating_sub(started.elapsed());
+            // A slow address may have been granted more than the timeout.
+            let left = self.timeout.saturating_sub(started.elapsed()).max(self.timeout / 2);
             let confirmed = timeout(left, keyspace.confirm(established.channel.clone())).await;
             confirmed.map_err(|_| timed_out("connected, but no replica of the keyspace responded in time"))??;
         }
@@ -111,13 +113,19 @@ impl Connector {
         let closed = Arc::new(AtomicBool::new(false));
         let stream = Some(ObservedStream::new(stream, sender, closed.clone()));
         let channel = self.settings.connect_with_connector(SingleUse { stream, closed: closed.clone() }).await;
-        let handshake = match channel.as_ref().ok().filter(|_| self.is_for_outages) {
-            Some(channel) => tokio::select! {
-                handshake = handshake => handshake,
-                never = request_settings(channel.clone()) => match never {},
-            },
-            None => handshake.await,
+        let handshake = async {
+            match channel.as_ref().ok().filter(|_| self.is_for_outages) {
+                Some(channel) => tokio::select! {
+                    handshake = handshake => handshake,
+                    never = request_settings(channel.clone()) => match never {},
+                },
+                None => handshake.await,
+            }
         };
+        // This wait does not grow: a server that withholds its SETTINGS is not ready, rather than far away.
+        let silent = "connection attempt timed out while waiting for the server's first response";
+        let handshake =
+            timeout(self.timeout, handshake).await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, silent))?;
         // The handshake's error comes first because it is more specific than tonic's.
         match handshake {
             Ok(Ok(())) => Ok(Established { channel: channel.map_err(io::Error::other)?, closed }),

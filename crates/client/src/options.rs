@@ -88,6 +88,8 @@ impl ConnectOptions {
     }
 
     /// Sets the timeout for opening a connection, including the TLS and HTTP/2 handshakes. Default 2 s.
+    ///
+    /// It grows, up to 20 seconds, for an endpoint whose name lookup, TCP connection or TLS handshake is slower.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self

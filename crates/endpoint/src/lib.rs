@@ -12,10 +12,13 @@
 mod compare;
 mod net;
 mod parse;
+mod patience;
+mod race;
 
 pub use compare::same_endpoints;
 pub use net::{Stream, TlsClient, socket_path};
 pub use parse::{ParseError, normalize_advertised};
+pub use patience::Patience;
 
 use std::fmt;
 use std::net::IpAddr;

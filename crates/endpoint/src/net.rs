@@ -1,4 +1,4 @@
-//! Resolves and dials endpoints. This is the only module that uses the operating system.
+//! Resolves and dials endpoints.
 
 use std::ffi::OsString;
 use std::io;
@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 
-use crate::{Endpoint, without_zone};
+use crate::patience::Step;
+use crate::{Endpoint, race, without_zone};
 
 /// What secures a dialed connection.
 #[cfg(feature = "tls")]
@@ -45,7 +46,7 @@ impl Endpoint {
     }
 
     /// Opens a connection, with TLS if `tls` is given. `configure` sets TCP socket options. The caller sets the
-    /// timeout.
+    /// timeout, usually with [`Patience`](crate::Patience). The addresses of a name are tried in parallel.
     ///
     /// The certificate behind a Unix socket must be for `localhost` or, as in etcd, for the file name without any
     /// `:port`.
@@ -58,7 +59,10 @@ impl Endpoint {
         configure: fn(&TcpStream) -> io::Result<()>,
     ) -> io::Result<Box<dyn Stream>> {
         match self {
-            Self::Tcp { host, port, .. } => dial_tcp((host.as_str(), *port), without_zone(host), tls, configure).await,
+            Self::Tcp { host, .. } => {
+                Step::Resolve.begin();
+                dial_tcp(self.resolve().await?, without_zone(host), tls, configure).await
+            }
             Self::Unix { path, .. } => {
                 let connect = || UnixStream::connect(socket_path(path));
                 let file = path.file_name().unwrap_or_default().to_string_lossy();
@@ -81,31 +85,35 @@ impl Endpoint {
         tls: Option<&TlsClient>,
         configure: fn(&TcpStream) -> io::Result<()>,
     ) -> io::Result<Box<dyn Stream>> {
-        dial_tcp(address, self.host().unwrap_or("localhost"), tls, configure).await
+        dial_tcp(vec![address], self.host().unwrap_or("localhost"), tls, configure).await
     }
 }
 
-/// Connects to `target`. With TLS, the server's certificate must be valid for `name`.
+/// Connects to one of `addresses`. With TLS, the server's certificate must be valid for `name`.
 async fn dial_tcp(
-    target: impl tokio::net::ToSocketAddrs,
+    addresses: Vec<SocketAddr>,
     name: &str,
     tls: Option<&TlsClient>,
     configure: fn(&TcpStream) -> io::Result<()>,
 ) -> io::Result<Box<dyn Stream>> {
-    let stream = TcpStream::connect(target).await?;
+    Step::Connect.begin();
+    let stream = race::connect(addresses).await?;
     configure(&stream)?;
     secure(stream, tls, name).await
 }
 
 #[cfg_attr(not(feature = "tls"), expect(unused_variables))]
 async fn secure(stream: impl Stream + 'static, tls: Option<&TlsClient>, name: &str) -> io::Result<Box<dyn Stream>> {
-    Ok(match tls {
+    Step::Tls.begin();
+    let stream: Box<dyn Stream> = match tls {
         None => Box::new(stream),
         #[cfg(feature = "tls")]
         Some(tls) => Box::new(tls.connect(stream, name).await?),
         #[cfg(not(feature = "tls"))]
         Some(tls) => match *tls {},
-    })
+    };
+    Step::Handshake.begin();
+    Ok(stream)
 }
 
 /// The path to pass to tokio for a Unix endpoint: an abstract socket's leading `@` becomes a NUL byte.

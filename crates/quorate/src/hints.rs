@@ -22,6 +22,8 @@ pub fn for_error(message: &str, context: &Context) -> Option<String> {
         }
     } else if has("failed to lookup address information") {
         "the host name does not resolve on this machine. Check its spelling and DNS, or use an IP address"
+    } else if has("timed out while looking up the host name") {
+        "DNS is slow or silent. Check the name servers in /etc/resolv.conf, or raise --command-timeout"
     } else if has("No route to host") || has("Network is unreachable") {
         "check the address, and that no firewall blocks the member's client port"
     } else if has("connection attempt timed out") {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_backup::{Archiver, BackupOptions, Location, RestoredCluster};
 use quorate_core::{GroupId, KeyRange, View};
+use quorate_endpoint::Patience;
 use quorate_node::env::{Accepted, BoxFuture, ByteStream, Env, Listener};
 use quorate_node::urls::{self, Address};
 use quorate_node::{Config, Node, NodeOptions, Restore, Restored};
@@ -239,6 +240,7 @@ impl Machine {
 
     fn env(&self, clock: Arc<MachineClock>) -> Arc<SimEnv> {
         Arc::new(SimEnv {
+            patience: Patience::default(),
             machine: self.index,
             disk: self.disk.clone(),
             pages: self.pages,
@@ -528,6 +530,7 @@ async fn run_process(
 
 /// The environment of a simulated node.
 struct SimEnv {
+    patience: Patience,
     machine: usize,
     disk: FaultDisk,
     pages: PageCheck,
@@ -630,6 +633,10 @@ impl Env for SimEnv {
         self.disk.rename(&from.join("engine.redb"), &to.join("engine.redb"))?;
         self.disk.sync_dir(to)?;
         self.disk.sync_dir(from)
+    }
+
+    fn patience(&self) -> Patience {
+        self.patience.clone()
     }
 
     fn connect(&self, url: String) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {

@@ -37,6 +37,8 @@ pub struct Link {
     pub delay_ms: (u64, u64),
     /// Packet loss, per mille.
     pub loss: u64,
+    /// Added to each new connection, as by a slow name server. Established ones are not affected.
+    pub set_up: Duration,
 }
 
 /// The network shared by all machines.
@@ -187,7 +189,8 @@ impl Network {
     ) -> io::Result<Box<dyn ByteStream>> {
         let owner = self.inner.lock().listeners.get(&address).map(|(owner, _)| *owner);
         let remote = owner.unwrap_or(machine);
-        let delay = self.delay(machine, remote) + self.delay(remote, machine);
+        let set_up = self.inner.lock().links[machine][remote].set_up;
+        let delay = set_up + self.delay(machine, remote) + self.delay(remote, machine);
         tokio::time::sleep(clock.local(delay)).await;
         if self.is_blocked(machine, remote) || self.is_blocked(remote, machine) {
             tokio::time::sleep(CONNECT_TIMEOUT).await;

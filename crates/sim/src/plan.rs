@@ -504,6 +504,7 @@ impl Plan {
             blocked: false,
             delay_ms: *random.pick(&[(1, 2), (1, 5), (1, 20), (5, 50)]),
             loss: *random.pick(&[0, 0, 0, 5, 30]),
+            set_up: Duration::ZERO,
         };
         let mut extra = root.fork("more load");
         let mut some = |max: u64| if extra.chance(400) { extra.between(1, max) as usize } else { 0 };

@@ -18,7 +18,7 @@ pub use os::{OsEnv, bind, bind_path, make_new_files_private};
 #[cfg(feature = "tls")]
 pub use peer_tls::PeerTls;
 
-use quorate_endpoint::Endpoint;
+use quorate_endpoint::{Endpoint, Patience};
 use quorate_storage::{Engine, EngineConfig, EngineError, EngineKind, open_engine};
 use quorate_wal::Disk;
 use std::cell::Cell;
@@ -122,6 +122,11 @@ pub trait Env: Send + Sync + 'static {
     /// dials the address as if it were the host.
     fn connect_to(&self, url: String, address: SocketAddr) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
         self.connect(format!("http{}://{address}", if crate::common::urls::is_tls(&url) { "s" } else { "" }))
+    }
+
+    /// The memory of how long connections take. The default remembers nothing, so no timeout grows.
+    fn patience(&self) -> Patience {
+        Patience::default()
     }
 
     /// Whether TLS listeners accept only peers with a trusted certificate.

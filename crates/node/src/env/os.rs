@@ -7,7 +7,7 @@ use super::{Accepted, BoxFuture, ByteStream, Env, Listener};
 use crate::common::urls;
 use fs4::fs_std::FileExt;
 use parking_lot::Mutex;
-use quorate_endpoint::{Endpoint, socket_path};
+use quorate_endpoint::{Endpoint, Patience, socket_path};
 use quorate_wal::{Disk, OsDisk};
 use rustix::fs::Mode;
 use rustix::net::sockopt;
@@ -30,6 +30,7 @@ pub struct OsEnv {
     peer_tls: Option<PeerTls>,
     reuse_port: bool,
     print_fatal: fn(&str),
+    patience: Patience,
     runtime: NodeRuntime,
 }
 
@@ -42,6 +43,7 @@ impl OsEnv {
             peer_tls: None,
             reuse_port: false,
             print_fatal: |line| eprintln!("{line}"),
+            patience: Patience::default(),
             runtime: NodeRuntime::default(),
         }
     }
@@ -175,6 +177,10 @@ impl Env for OsEnv {
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(dir.join("LOCK"))?;
         if file.try_lock_exclusive()? { Ok(Box::new(file)) } else { Err(io::ErrorKind::WouldBlock.into()) }
+    }
+
+    fn patience(&self) -> Patience {
+        self.patience.clone()
     }
 
     fn connect(&self, url: String) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {

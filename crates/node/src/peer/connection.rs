@@ -91,7 +91,7 @@ pub(super) struct Dial<'a> {
     /// The data directory id that the peer must have, if the cluster knows it. A wiped member has forgotten its vote
     /// and could vote twice.
     pub(super) directory: Option<u64>,
-    /// Timeout for connecting to each URL.
+    /// Timeout for connecting to each URL, unless that has [proved to be slower](quorate_endpoint::Patience).
     pub(super) connect_timeout: Duration,
     /// How long the peer may stay silent while requests are pending.
     pub(super) timeout: Duration,
@@ -139,12 +139,9 @@ async fn handshake_any<'a>(
 ) -> Result<(&'a str, Opened), (PeerError, pb::Refusal)> {
     let mut last = (PeerError::NotConnected("no URL is known".into()), pb::Refusal::None);
     for url in urls {
-        match tokio::time::timeout(dial.connect_timeout, handshake(env, dial, url, &hello)).await {
-            Ok(Ok(opened)) => return Ok((url, opened)),
-            Ok(Err(error)) => last = error,
-            Err(_elapsed) => {
-                last = (PeerError::NotConnected(format!("{url}: connection timed out")), pb::Refusal::None);
-            }
+        match handshake(env, dial, url, &hello).await {
+            Ok(opened) => return Ok((url, opened)),
+            Err(error) => last = error,
         }
     }
     Err(last)
@@ -162,14 +159,19 @@ async fn handshake(
         let cause = if is_closed { CLOSED_IN_HANDSHAKE.to_owned() } else { error.to_string() };
         (PeerError::NotConnected(format!("{url}: {cause}")), pb::Refusal::None)
     };
-    let stream = env.connect(url.to_owned()).await.map_err(not_connected)?;
-    let (read, mut write) = tokio::io::split(stream);
+    let connecting = env.connect(url.to_owned());
     let mut out = BytesMut::from(&frame::PREFACE[..]);
     frame::encode(hello, &mut out);
-    frame::send(&mut write, &out).await.map_err(not_connected)?;
-    let mut reader = FrameReader::new(read);
-    reader.preface().await.map_err(not_connected)?;
-    let reply: pb::HelloReply = reader.next().await.map_err(not_connected)?;
+    let exchange = async move {
+        let (read, mut write) = tokio::io::split(connecting.await?);
+        frame::send(&mut write, &out).await?;
+        let mut reader = FrameReader::new(read);
+        reader.preface().await?;
+        let reply: pb::HelloReply = reader.next().await?;
+        Ok((reader, write, reply))
+    };
+    let (mut reader, write, reply) =
+        env.patience().attempt(url, dial.connect_timeout, exchange).await.map_err(not_connected)?;
     let witness = dial.identity.witness.as_deref();
     let rolled_back = |text: String| (PeerError::NotConnected(text), pb::Refusal::None);
     witness.map_or(Ok(()), |witness| witness.check_own(reply.known_mark)).map_err(rolled_back)?;

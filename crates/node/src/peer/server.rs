@@ -30,7 +30,7 @@ pub(super) const CONNECTIONS_MAX: usize = 256;
 const REQUESTS_MAX: usize = 1024 + super::bulk::WINDOW;
 
 /// Timeout for receiving the first frame, including the TLS handshake.
-pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HELLO_TIMEOUT: Duration = quorate_endpoint::Patience::MAX;
 
 /// The node's handlers for peer requests.
 pub(crate) trait PeerService: Send + Sync + 'static {

@@ -8,7 +8,7 @@ use crate::os::systemd;
 use crate::telemetry::log;
 use crate::transport::listener::configure_socket;
 use parking_lot::Mutex;
-use quorate_endpoint::{Endpoint, ParseError, Stream};
+use quorate_endpoint::{Endpoint, ParseError, Patience, Stream};
 use quorate_tls::{ClientOptions, Trust};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,9 +20,6 @@ use tokio::time::{Instant, timeout};
 
 /// Timeout for connecting to a member. It is short because the client's own dial timeout is already running.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// Timeout for the TLS handshake that verifies a discovered member.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Options for a TCP gateway. Start it with [`run`](Self::run).
 #[derive(Clone, Debug, clap::Args)]
@@ -110,7 +107,7 @@ async fn verified(
         .map_err(|error| StartError::config(format!("--trusted-ca-file: {error}")))?;
     let mut trusted = Vec::new();
     for address in addresses {
-        let handshake = async { timeout(VERIFY_TIMEOUT, address.dial(Some(&tls), configure_socket)).await? };
+        let handshake = async { timeout(Patience::MAX, address.dial(Some(&tls), configure_socket)).await? };
         match handshake.await {
             Ok(_) => trusted.push(address),
             Err(error) => {
@@ -127,12 +124,9 @@ async fn verified(
     Ok(trusted)
 }
 
-async fn dial(endpoint: &Endpoint) -> io::Result<Box<dyn Stream>> {
-    timeout(DIAL_TIMEOUT, endpoint.dial(None, configure_socket)).await?
-}
-
 /// The members that connections are balanced across.
 struct Members {
+    patience: Patience,
     list: Vec<Member>,
     next_index: AtomicUsize,
     retry_delay: Duration,
@@ -147,7 +141,7 @@ struct Member {
 impl Members {
     fn new(endpoints: Vec<Endpoint>, retry_delay: Duration) -> Self {
         let list = endpoints.into_iter().map(|endpoint| Member { endpoint, failed: Mutex::default() }).collect();
-        Self { list, next_index: AtomicUsize::new(0), retry_delay }
+        Self { list, next_index: AtomicUsize::new(0), retry_delay, patience: Patience::default() }
     }
 
     /// All members, in the order in which the next connection tries them. Recently failed ones come last.
@@ -159,11 +153,17 @@ impl Members {
         [healthy, failed].concat()
     }
 
+    async fn dial(&self, endpoint: Endpoint) -> io::Result<Box<dyn Stream>> {
+        self.patience
+            .attempt(&endpoint.address(), DIAL_TIMEOUT, async move { endpoint.dial(None, configure_socket).await })
+            .await
+    }
+
     /// Forwards one connection to the first reachable member.
     async fn forward(self: Arc<Self>, mut client: Accepted) {
         for Member { endpoint, failed } in self.dial_order() {
             let address = endpoint.address();
-            let dialled = dial(endpoint).await;
+            let dialled = self.dial(endpoint.clone()).await;
             let had_failed = std::mem::replace(&mut *failed.lock(), dialled.is_err().then(Instant::now)).is_some();
             match dialled {
                 Ok(mut member) => {

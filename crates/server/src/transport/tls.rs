@@ -3,15 +3,13 @@
 
 use crate::config::{CertificateSource, ServerConfig, TlsConfig};
 use crate::error::StartError;
+use quorate_endpoint::Patience;
 use quorate_node::env::{Env, OsEnv, PeerTls};
 use quorate_tls::{
     Client, ClientCertificates, ClientOptions, Expiry, KeyPair, Server, ServerOptions, Trust, self_signed,
 };
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The timeout of a TLS handshake between members.
-const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member's TLS state and its insecure listeners.
 pub struct Security {
@@ -147,7 +145,7 @@ fn for_peers(config: &TlsConfig, server_name: Option<String>) -> Result<Option<P
                 clients: client_certificates(config),
                 policy: config.policy.clone(),
                 protocols: &[],
-                timeout: PEER_HANDSHAKE_TIMEOUT,
+                timeout: Patience::MAX,
             };
             Server::new(options)
         });

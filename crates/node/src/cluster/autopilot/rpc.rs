@@ -11,6 +11,7 @@ use futures::future::join_all;
 use hmac::{Hmac, Mac};
 use prost::Message;
 use quorate_core::ClusterId;
+use quorate_endpoint::Patience;
 use quorate_proto::autopilot_v1 as pb;
 use sha2::Sha256;
 use std::collections::BTreeSet;
@@ -21,7 +22,6 @@ use std::{fmt, io};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A join waits for up to two membership changes.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +100,7 @@ impl Rpc {
         if endpoint.is_local() || endpoint.ip().is_some() {
             return Ok(vec![Address::of(url)]);
         }
-        let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, self.env.resolve(endpoint)).await;
+        let resolved = tokio::time::timeout(Patience::MAX, self.env.resolve(endpoint)).await;
         let mut sockets = resolved.map_err(|_| rejected("DNS lookup timed out"))??;
         if sockets.iter().any(SocketAddr::is_ipv4) {
             sockets.retain(SocketAddr::is_ipv4);
@@ -142,15 +142,16 @@ impl Rpc {
 
     pub(super) async fn call(&self, address: &Address, request: &pb::Request) -> Result<pb::Response, RpcError> {
         let envelope = self.seal(b"request", request);
-        let exchange = async {
-            let stream = match address.socket {
-                Some(socket) => self.env.connect_to(address.url.clone(), socket).await?,
-                None => self.env.connect(address.url.clone()).await?,
-            };
-            peer::call_autopilot(stream, &envelope).await
+        let connecting = match address.socket {
+            Some(socket) => self.env.connect_to(address.url.clone(), socket),
+            None => self.env.connect(address.url.clone()),
         };
+        let sent = envelope.clone();
+        let exchange = async move { peer::call_autopilot(connecting.await?, &sent).await };
         let timeout = if request.action() == pb::Action::Join { JOIN_TIMEOUT } else { CALL_TIMEOUT };
-        let reply = tokio::time::timeout(timeout, exchange).await??;
+        // The time includes the action's, so each action has its own patience.
+        let call = format!("{address} {:?}", request.action());
+        let reply = self.env.patience().attempt(&call, timeout, exchange).await?;
         if !reply.error.is_empty() {
             return Err(rejected(reply.error));
         }

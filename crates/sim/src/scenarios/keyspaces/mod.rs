@@ -10,6 +10,7 @@ mod incidents;
 mod quiescence;
 mod recovery;
 mod scripted;
+mod unkind_network;
 
 use super::fleet::Fleet;
 use crate::cluster::replica_files;

@@ -1,0 +1,23 @@
+//! Networks on which connections are slow to open, or open in only one direction.
+
+use super::scripted::{assert_value, put};
+use super::{new_fleet, settings};
+use std::time::Duration;
+
+#[test]
+fn a_cluster_forms_and_heals_although_connections_take_several_election_timeouts() {
+    let mut fleet = new_fleet("abc", 3, 1);
+    for from in 0..3 {
+        (0..3).for_each(|to| fleet.cluster.network.set_link(from, to, |link| link.set_up = Duration::from_secs(3)));
+    }
+    fleet.boot(&[0, 1, 2]);
+    fleet.wait_voters(&[0, 1, 2]);
+    fleet.run_for(Duration::from_secs(10));
+    fleet.create_keyspace("orders", settings(3, ""));
+    fleet.wait_healthy();
+    put(&mut fleet, "orders", "kept");
+    fleet.cluster.machines[0].kill();
+    fleet.boot(&[0]);
+    fleet.wait_healthy();
+    assert_value(&mut fleet, "orders", "kept");
+}
