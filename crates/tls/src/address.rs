@@ -6,7 +6,8 @@
 //! from the signature.
 
 use crate::certificate::Certificate;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
+use tokio::task::JoinSet;
 
 /// Checks that the certificate is valid for `remote`. May query DNS.
 pub(crate) async fn check(certificate: &Certificate, remote: IpAddr) -> Result<(), String> {
@@ -37,16 +38,36 @@ fn list(addresses: &[IpAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Whether any of the names resolves to `address`.
+/// Whether any of the names resolves to `address`. Each lookup may take seconds, so several run at once.
 async fn matches_forward_lookup(names: &[String], address: IpAddr) -> bool {
-    for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        if let Ok(mut found) = tokio::net::lookup_host((name.as_str(), 0)).await
-            && found.any(|found| found.ip().to_canonical() == address)
-        {
-            return true;
+    const LOOKUPS_MAX: usize = 8;
+    for names in names.chunks(LOOKUPS_MAX) {
+        let exact = names.iter().filter(|name| !name.starts_with("*."));
+        let mut lookups: JoinSet<_> = exact.map(|name| resolves_to(name.clone(), address)).collect();
+        while let Some(outcome) = lookups.join_next().await {
+            if matches!(outcome, Ok(true)) {
+                return true;
+            }
         }
     }
     false
+}
+
+/// Many systems map their own host name to a loopback address. That name then stands for all of the host's addresses.
+async fn resolves_to(name: String, address: IpAddr) -> bool {
+    let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await else { return false };
+    let is_host_name = name != "localhost" && name.parse::<IpAddr>().is_err();
+    found
+        .map(|found| found.ip().to_canonical())
+        .any(|found| found == address || (found.is_loopback() && is_host_name && is_own(address)))
+}
+
+/// Whether this host has the address. Connecting a UDP socket sends nothing.
+fn is_own(address: IpAddr) -> bool {
+    let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let source =
+        UdpSocket::bind(any).and_then(|socket| socket.connect((address, 9)).and_then(|()| socket.local_addr()));
+    source.is_ok_and(|source| source.ip() == address)
 }
 
 /// Whether a reverse lookup of `address` matches any of the names, including wildcards.

@@ -108,6 +108,8 @@ impl Rpc {
         match sockets.len() {
             // This `Env` does not resolve names.
             0 => Ok(vec![Address::of(url)]),
+            // Debian maps a host's own name to 127.0.1.1. That address would lead other candidates to themselves.
+            1 if sockets[0].ip().is_loopback() => Ok(vec![Address::of(url)]),
             1..=ADDRESSES_MAX => {
                 Ok(sockets.into_iter().map(|socket| Address { url: url.to_owned(), socket: Some(socket) }).collect())
             }
