@@ -144,6 +144,9 @@ pub struct Response {
     /// As in Request.
     #[prost(uint64, tag = "20")]
     pub wal_position: u64,
+    /// The latest attempt of the responder to connect to the caller has failed.
+    #[prost(bool, tag = "24")]
+    pub cannot_dial_back: bool,
     #[prost(
         oneof = "response::Kind",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23"

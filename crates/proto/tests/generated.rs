@@ -104,6 +104,7 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("Append", "standing"),
     ("AppendReply", "refused"),
     ("VoteRequest", "standing"),
+    ("Response", "cannot_dial_back"),
 ];
 
 /// Messages that only those fields use.

@@ -1,4 +1,4 @@
-//! Samples the progress of all of this member's replicas, and gives up leaderships that it is too slow for.
+//! Samples the progress of all of this member's replicas, and gives up leaderships that it is unfit for.
 //!
 //! Raft does not detect a slow disk, because heartbeats need no disk and followers form a quorum without the leader.
 //! Once the leader's queues fill up, the whole keyspace writes at the speed of its disk.
@@ -8,13 +8,16 @@
 //!
 //! Raft also elects a replica that has the log, but has [not applied it](crate::keyspace::Group::has_backlog). That one
 //! passes the leadership on too. Keeping it from campaigning would not do, because it may have the longest log.
+//!
+//! So does a leader behind a firewall that lets connections only out. Its heartbeats arrive, but the followers cannot
+//! forward their clients' requests.
 
 use super::{Fleet, Replica};
 use crate::cluster::membership;
 use crate::common::rare_path;
 use crate::keyspace::Group;
 use futures::future::join_all;
-use quorate_core::GroupId;
+use quorate_core::{GroupId, MemberId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -47,29 +50,41 @@ struct Lag {
     committed: u64,
     late_checks: u32,
     backlogged_checks: u32,
+    undialable_checks: u32,
 }
 
-/// Why a leader slows its keyspace down.
+/// Why a leader holds its keyspace back.
 #[derive(Clone, Copy)]
-enum Slowness {
+enum Handicap {
     Disk,
     Backlog,
+    Undialable,
 }
 
 impl Lag {
-    fn after_check(self, group: &Group) -> Self {
+    /// `locked_out` are the members that cannot dial this one. Unless they are a majority, the fault may be theirs, and
+    /// would follow the leadership from member to member.
+    fn after_check(self, group: &Group, locked_out: &BTreeSet<MemberId>) -> Self {
+        let is_undialable = !locked_out.is_empty() && {
+            let voters = group.raft.voters_in_log();
+            voters.intersection(locked_out).count() > voters.len() / 2
+        };
         Self {
             committed: group.state.applied().index,
             late_checks: if group.is_syncing(self.committed) { self.late_checks + 1 } else { 0 },
             backlogged_checks: if group.has_backlog() { self.backlogged_checks + 1 } else { 0 },
+            undialable_checks: if is_undialable { self.undialable_checks + 1 } else { 0 },
         }
     }
 
-    fn slowness(self) -> Option<Slowness> {
+    fn handicap(self) -> Option<Handicap> {
         if self.late_checks >= LATE_MAX {
-            return Some(Slowness::Disk);
+            return Some(Handicap::Disk);
         }
-        (self.backlogged_checks >= BACKLOGGED_MAX).then_some(Slowness::Backlog)
+        if self.undialable_checks >= LATE_MAX {
+            return Some(Handicap::Undialable);
+        }
+        (self.backlogged_checks >= BACKLOGGED_MAX).then_some(Handicap::Backlog)
     }
 }
 
@@ -89,8 +104,13 @@ impl Monitor {
             if check == 0 {
                 self.observe_progress(&fleet, &replicas, election);
             }
-            let slow = self.find_slow_leaders(replicas);
-            join_all(slow.iter().map(|(replica, slowness)| hand_over(&fleet, replica, *slowness))).await;
+            let locked_out = fleet.cluster().peers().unable_to_dial_back();
+            if !locked_out.is_empty() {
+                // No request can wake a quiescent leader then.
+                replicas = fleet.all_replicas();
+            }
+            let unfit = self.find_unfit_leaders(replicas, &locked_out);
+            join_all(unfit.iter().map(|(replica, handicap)| hand_over(&fleet, replica, *handicap))).await;
         }
     }
 
@@ -106,32 +126,39 @@ impl Monitor {
         });
     }
 
-    fn find_slow_leaders(&mut self, replicas: Vec<Arc<Replica>>) -> Vec<(Arc<Replica>, Slowness)> {
+    fn find_unfit_leaders(
+        &mut self,
+        replicas: Vec<Arc<Replica>>,
+        locked_out: &BTreeSet<MemberId>,
+    ) -> Vec<(Arc<Replica>, Handicap)> {
         let previous = std::mem::take(&mut self.leaders);
-        let mut slow = Vec::new();
+        let mut unfit = Vec::new();
         for replica in replicas.into_iter().filter(|replica| replica.group.role().is_leader) {
-            let lag = previous.get(&replica.id).copied().unwrap_or_default().after_check(&replica.group);
-            if let Some(slowness) = lag.slowness() {
+            let lag = previous.get(&replica.id).copied().unwrap_or_default().after_check(&replica.group, locked_out);
+            if let Some(handicap) = lag.handicap() {
                 // If the transfer fails, the count starts again.
-                slow.push((replica, slowness));
+                unfit.push((replica, handicap));
             } else {
                 self.leaders.insert(replica.id, lag);
             }
         }
-        slow
+        unfit
     }
 }
 
-async fn hand_over(fleet: &Fleet, replica: &Replica, slowness: Slowness) {
+async fn hand_over(fleet: &Fleet, replica: &Replica, handicap: Handicap) {
     let Some(transferee) = membership::transferee(&replica.group, &fleet.config) else { return };
     let keyspace = &replica.keyspace;
     let heir = format!("{transferee:x}");
-    match slowness {
-        Slowness::Disk => {
+    match handicap {
+        Handicap::Disk => {
             tracing::warn!(keyspace, heir, "the WAL disk is much slower than the others'; transferring leadership");
             *fleet.slow_disk_at.lock() = Some(Instant::now());
         }
-        Slowness::Backlog => {
+        Handicap::Undialable => {
+            tracing::warn!(keyspace, heir, "most voters cannot connect to this member; transferring leadership");
+        }
+        Handicap::Backlog => {
             tracing::info!(keyspace, heir, "this replica is still applying its log; transferring leadership");
         }
     }

@@ -19,6 +19,7 @@ use quorate_proto::peer as pb;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -336,6 +337,7 @@ async fn read_responses(
         last_activity = Instant::now();
         timeout = idle_timeout;
         from.positions.record(response.wal_position);
+        traffic.cannot_dial_back.store(response.cannot_dial_back, Relaxed);
         let Some(request) = pending.lock().remove(&response.id) else { continue };
         traffic.response_received(request.sent_at, last_activity);
         let result = match response.kind {
@@ -405,7 +407,9 @@ impl Link {
                 self.traffic.set_connected(false);
             }
             if connection.is_none() {
-                match self.dial().await {
+                let dialled = self.dial().await;
+                self.traffic.cannot_be_dialled.store(dialled.is_err(), Relaxed);
+                match dialled {
                     Ok(new) => {
                         self.log_throttle.lock().clear();
                         if self.traffic.set_connected(true) {
@@ -415,6 +419,8 @@ impl Link {
                     }
                     Err((error, reason)) => {
                         self.report(&error, reason);
+                        // The peer hears of this failure, so it must not outlast its cause for long.
+                        probes.reset_after(self.idle_timeout.min(PROBE_INTERVAL));
                         self.reject(outgoing, &error);
                         // Requests queued during the backoff are for the same unreachable member, so fail them too.
                         tokio::time::sleep(REDIAL_BACKOFF).await;

@@ -277,6 +277,14 @@ impl Peers {
         self.members.lock().keys().copied().collect()
     }
 
+    /// The members that this one can dial, and that cannot dial it.
+    pub(crate) fn unable_to_dial_back(&self) -> BTreeSet<MemberId> {
+        let is_one_way = |traffic: &Traffic| {
+            traffic.cannot_dial_back.load(Ordering::Relaxed) && !traffic.cannot_be_dialled.load(Ordering::Relaxed)
+        };
+        self.traffic.lock().iter().filter(|(_, traffic)| is_one_way(traffic)).map(|(member, _)| *member).collect()
+    }
+
     /// The traffic counters for a member.
     pub(crate) fn traffic(&self, member: MemberId) -> Arc<Traffic> {
         let mut traffic = self.traffic.lock();

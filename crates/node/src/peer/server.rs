@@ -448,7 +448,7 @@ pub(crate) fn no_replica(group: GroupId) -> pb::Failure {
 }
 
 fn response(id: u64, kind: PeerResponse) -> pb::Response {
-    pb::Response { id, kind: Some(kind), wal_position: 0 }
+    pb::Response { id, kind: Some(kind), ..pb::Response::default() }
 }
 
 fn failure(text: &str) -> PeerResponse {
@@ -466,7 +466,8 @@ async fn write_responses(
     let mut out = BytesMut::new();
     while responses.recv_many(&mut batch, 64).await > 0 {
         batch[0].wal_position = positions.own();
-        for response in batch.drain(..) {
+        for mut response in batch.drain(..) {
+            response.cannot_dial_back = traffic.cannot_be_dialled.load(Relaxed);
             let may_compress = compressed.includes(matches!(response.kind, Some(PeerResponse::PullChunk(_))));
             frame::encode_compressed(&response, may_compress, &mut out);
         }

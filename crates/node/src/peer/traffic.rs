@@ -20,6 +20,10 @@ pub(crate) struct Traffic {
     send_failures: AtomicU64,
     receive_failures: AtomicU64,
     connected: AtomicBool,
+    /// Whether the latest attempt to connect to the peer has failed.
+    pub(crate) cannot_be_dialled: AtomicBool,
+    /// Whether the peer's latest response said the same of this member.
+    pub(crate) cannot_dial_back: AtomicBool,
     disconnections: AtomicU64,
     round_trips: Histogram,
     network_round_trip: Mutex<RoundTrip>,
@@ -35,6 +39,8 @@ impl Default for Traffic {
             send_failures: AtomicU64::new(0),
             receive_failures: AtomicU64::new(0),
             connected: AtomicBool::new(false),
+            cannot_be_dialled: AtomicBool::new(false),
+            cannot_dial_back: AtomicBool::new(false),
             disconnections: AtomicU64::new(0),
             round_trips: Histogram::doubling(0.000_1, 16),
             network_round_trip: Mutex::default(),
