@@ -3,7 +3,7 @@
 use crate::clock::MachineClock;
 use crate::grpc::GrpcClient;
 use crate::history::{
-    Condition, Entry, Event, Field, KeyState, Op, Outcome, Renewal, SharedHistory, Span, Step, StepResponse,
+    Condition, Entry, Event, Field, KeyState, Op, Outcome, Refusal, Renewal, SharedHistory, Span, Step, StepResponse,
     Transaction,
 };
 use crate::machine::MachineHandles;
@@ -158,15 +158,26 @@ impl Rpc {
         let renewed = match &self.grpc {
             Some(grpc) => grpc.renew(member, lease, self.deadline).await,
             None => {
-                let id = LeaseId::new(lease);
-                let renew = self.call(member, move |node| async move { node.lease_keep_alive(id).await });
-                renew.await.and_then(Result::ok).map(|response| response.body)
+                let rpc = self.clone();
+                self.call(member, move |node| rpc.renew_on(node, lease)).await.flatten()
             }
         };
         if renewed != Some(0) {
             self.record_renewal(lease, renewed.unwrap_or(ttl_seconds), start, renewed.is_some());
         }
         renewed.map(|ttl_seconds| ttl_seconds > 0)
+    }
+
+    /// Runs on the member, so it sees the outcome even if the client has given up.
+    async fn renew_on(self, node: Node, lease: i64) -> Option<i64> {
+        let arrival = self.clock.world_now();
+        let leadership = || node.leads().then(|| node.header().raft_term);
+        let before = leadership();
+        let ttl_seconds = node.lease_keep_alive(LeaseId::new(lease)).await.ok()?.body;
+        if ttl_seconds == 0 && before.is_some() && before == leadership() {
+            self.history.lock().refusals.push(Refusal { lease, arrival, wait_max: node.config().election_timeout });
+        }
+        Some(ttl_seconds)
     }
 
     fn record_renewal(&self, lease: i64, ttl_seconds: i64, start: Duration, acknowledged: bool) {

@@ -361,6 +361,17 @@ pub struct Renewal {
     pub acknowledged: bool,
 }
 
+/// A renewal that found its lease gone.
+#[derive(Clone, Debug)]
+pub struct Refusal {
+    /// The lease.
+    pub lease: i64,
+    /// When the renewal reached the leader.
+    pub arrival: Duration,
+    /// How long the lease may go on ageing after that: an election timeout.
+    pub wait_max: Duration,
+}
+
 /// A period in which a client held a lock or led an election.
 #[derive(Clone, Debug)]
 pub struct Hold {
@@ -383,6 +394,8 @@ pub struct History {
     pub entries: Vec<Entry>,
     /// Grants and renewals.
     pub renewals: Vec<Renewal>,
+    /// The renewals that a leader refused in the term in which they reached it.
+    pub refusals: Vec<Refusal>,
     /// Locks and leaderships that were held.
     pub holds: Vec<Hold>,
     /// One log per watcher.

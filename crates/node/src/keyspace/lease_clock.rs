@@ -7,7 +7,8 @@
 //! the renewal or the start of the leadership. Reported seconds are rounded down and checkpointed seconds are rounded
 //! up. A lease past its deadline cannot be renewed, because its revocation may be in flight.
 //!
-//! `now` is measured from an arbitrary origin and must not decrease during a leadership. [`AwakeTime`] provides it.
+//! `now` is measured from an arbitrary origin and must not decrease during a leadership.
+//! [`LeaseTime`](super::lease_time::LeaseTime) provides it.
 
 use quorate_core::{Lease, LeaseId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,33 +43,6 @@ struct Entry {
     checkpoint: i64,
     /// The latest checkpoint issued for proposal and not yet applied, in seconds.
     checkpoint_proposed: Option<i64>,
-}
-
-/// A clock that excludes time during which the process was suspended, because clients cannot renew leases then.
-#[derive(Debug)]
-pub struct AwakeTime {
-    gap_max: Duration,
-    /// The latest time passed to `at`.
-    last_read: Duration,
-    /// The total time excluded so far.
-    suspended: Duration,
-}
-
-impl AwakeTime {
-    /// Creates a clock that must be read at least every `gap_max`. A longer gap is treated as a suspension.
-    pub fn new(gap_max: Duration) -> Self {
-        Self { gap_max, last_read: Duration::ZERO, suspended: Duration::ZERO }
-    }
-
-    /// Converts the monotonic time `now` to awake time. The result never decreases.
-    pub fn at(&mut self, now: Duration) -> Duration {
-        let gap = now.saturating_sub(self.last_read);
-        if gap > self.gap_max {
-            self.suspended += gap;
-        }
-        self.last_read = self.last_read.max(now);
-        self.last_read.saturating_sub(self.suspended)
-    }
 }
 
 /// The result of renewing a lease.

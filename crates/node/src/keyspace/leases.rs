@@ -3,11 +3,12 @@
 //! INVARIANT(lease-early): a lease never expires early. The leader renews only after a quorum confirms its leadership,
 //! and proposes a revocation only for its own term. A new leader restarts every deadline. So does a leader that lacked
 //! a quorum for longer than an election timeout, because clients could not renew in that time. Leases do not age while
-//! the process is suspended.
+//! the process is suspended, or while renewals are stuck at the leader.
 
 use super::{Group, GroupState};
 use crate::Error;
-use crate::keyspace::lease_clock::{AwakeTime, LeaseClock};
+use crate::keyspace::lease_clock::LeaseClock;
+use crate::keyspace::lease_time::LeaseTime;
 use crate::raft::Role;
 use parking_lot::MutexGuard;
 use pb::request::Kind as PeerRequest;
@@ -31,8 +32,10 @@ const CHECKPOINTS_MAX: usize = 1000;
 const CHECKPOINT_BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// Creates the lease clock's time source. Every wait in the driver is shorter than the gap allowed here.
-pub(super) fn time(election: Duration) -> AwakeTime {
-    AwakeTime::new(election * 2 + REVOKE_BATCH_DELAY)
+///
+/// The shortest lease has an election timeout left when it is renewed, so the time stops sooner than that.
+pub(super) fn time(election: Duration) -> LeaseTime {
+    LeaseTime::new(election * 2 + REVOKE_BATCH_DELAY, election * 3 / 4)
 }
 
 impl Group {
@@ -52,7 +55,7 @@ impl Group {
     /// Renews `ids` after one quorum round. The TTLs stop before the first lease that has expired but is not yet
     /// revoked. As in etcd, that lease exists until its keys are deleted, and the next leader may still renew it.
     async fn renew_as_leader(&self, ids: &[LeaseId]) -> Option<Vec<i64>> {
-        let term = self.confirm_leadership().await?;
+        let term = self.confirm_for_renewal().await?;
         let mut ttls = Vec::with_capacity(ids.len());
         let mut cleared = Vec::new();
         {
@@ -96,6 +99,14 @@ impl Group {
             return Err(Error::LeaderChanged);
         };
         Ok(reply.ids.into_iter().map(LeaseId::new).collect())
+    }
+
+    /// As [`Self::confirm_leadership`]. Leases stop ageing if this takes long.
+    async fn confirm_for_renewal(&self) -> Option<Term> {
+        let wait = self.state.lease_time.lock().begin_wait(self.state.now());
+        let term = self.confirm_leadership().await?;
+        self.state.lease_time.lock().end_wait(self.state.now(), wait);
+        Some(term)
     }
 
     /// Returns this member's term if a quorum confirms its leadership.
@@ -237,6 +248,7 @@ impl Driver {
             }
             self.sync_with_role(&role).await;
             if let Some(term) = self.running {
+                self.resume_time().await;
                 self.revoke_expired(term).await;
                 if self.state.lease_now() >= next_checkpoint {
                     let delay = if self.checkpoint(term).await { CHECKPOINT_BATCH_DELAY } else { CHECKPOINT_INTERVAL };
@@ -268,6 +280,15 @@ impl Driver {
         } else if !leads && self.running.is_some() {
             self.state.leases.lock().resign();
             self.running = None;
+        }
+    }
+
+    /// Finds out whether renewals work again, in case no client is left to try.
+    async fn resume_time(&self) {
+        let is_stopped = self.state.lease_time.lock().is_stopped(self.state.now());
+        if is_stopped && let Some(group) = self.group.upgrade() {
+            // The next round tries again.
+            let _ = Box::pin(tokio::time::timeout(self.tick, group.confirm_for_renewal())).await;
         }
     }
 

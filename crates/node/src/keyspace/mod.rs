@@ -6,6 +6,7 @@ pub(crate) mod browse;
 mod cluster_version;
 pub mod lease_clock;
 mod lease_forwarder;
+mod lease_time;
 mod leases;
 pub(crate) mod long_read;
 mod maintenance;

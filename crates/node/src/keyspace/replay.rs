@@ -59,7 +59,7 @@ mod tests {
     use super::*;
     use crate::env::OsEnv;
     use crate::keyspace::StoreHistory;
-    use crate::keyspace::lease_clock::AwakeTime;
+    use crate::keyspace::lease_time::LeaseTime;
     use crate::keyspace::tokens::Tokens;
     use crate::keyspace::watch::{WatchHub, WatchOptions};
     use crate::raft::ApplyHooks;
@@ -143,7 +143,7 @@ mod tests {
             LogId::default(),
             mpsc::unbounded_channel().0,
             Duration::from_secs(1),
-            AwakeTime::new(Duration::from_secs(1)),
+            LeaseTime::new(Duration::from_secs(1), Duration::from_secs(1)),
             crate::common::fair_share::Share::new(1),
         );
         let (_running, dropped) = oneshot::channel();

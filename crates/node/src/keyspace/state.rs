@@ -10,7 +10,8 @@ use crate::Error;
 use crate::common::fair_share::{Share, cost_bytes};
 use crate::common::metrics::Histogram;
 use crate::env::Env;
-use crate::keyspace::lease_clock::{AwakeTime, LeaseClock};
+use crate::keyspace::lease_clock::LeaseClock;
+use crate::keyspace::lease_time::LeaseTime;
 use crate::keyspace::watch::WatchHub;
 use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, LogId, is_catalog_only};
 use parking_lot::Mutex;
@@ -43,7 +44,7 @@ pub(crate) struct GroupState {
     pub(super) waiters: Waiters,
     pub(super) leader_space: LeaderSpace,
     pub(super) leases: Mutex<LeaseClock>,
-    lease_time: Mutex<AwakeTime>,
+    pub(super) lease_time: Mutex<LeaseTime>,
     /// Wakes the lease driver when deadlines may have changed.
     pub(super) leases_changed: Notify,
     /// Set while clients cannot reach a restored keyspace to renew its leases.
@@ -134,7 +135,7 @@ impl GroupState {
         applied: LogId,
         retries: mpsc::UnboundedSender<Ready>,
         slow_apply: Duration,
-        lease_time: AwakeTime,
+        lease_time: LeaseTime,
         share: Arc<Share>,
     ) -> Arc<Self> {
         let state = Arc::new(Self {

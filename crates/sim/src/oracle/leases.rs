@@ -2,7 +2,7 @@
 
 use super::calls::wrote;
 use super::{LeaseTimes, Oracle, RECIPES};
-use crate::history::{Entry, Event, History, Hold, Op, Outcome};
+use crate::history::{Entry, Event, History, Hold, Op, Outcome, Refusal};
 use crate::model;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,6 +29,16 @@ impl Oracle<'_> {
                 known.last_renewal.max(times.settled) + known.ttl.mul_f64(times.ttl_factor_max) + EXPIRY_DELAY_MAX;
             if let Some(last_seen) = times.last_seen.get(lease).filter(|last_seen| due < **last_seen) {
                 self.violation(format!("lease {lease:x} was due to expire by {due:?} but existed at {last_seen:?}"));
+            }
+        }
+        for Refusal { lease, arrival, wait_max } in &history.refusals {
+            let latest = *arrival + wait_max.mul_f64(times.ttl_factor_max);
+            let was_in_time =
+                |known: &LeaseInfo| known.promised.iter().any(|(start, end)| start < arrival && latest < *end);
+            if known.get(lease).is_some_and(|known| !known.revoked && was_in_time(known)) {
+                self.violation(format!(
+                    "lease {lease:x} expired while its renewal of {arrival:?} waited at the leader"
+                ));
             }
         }
         let deleted = Deleted::of(&history.entries);

@@ -1,7 +1,7 @@
 //! Tests the oracle with valid histories and with one invalid history per kind of violation.
 
 use super::*;
-use crate::history::{Condition, Field, Outcome, Renewal, Step, StepResponse, Transaction, WatchLog};
+use crate::history::{Condition, Field, Outcome, Refusal, Renewal, Step, StepResponse, Transaction, WatchLog};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -260,6 +260,17 @@ fn detects_early_lease_expiry() {
 
 fn renewal(lease: i64, start: u64) -> Renewal {
     Renewal { lease, ttl_seconds: 2, start: at(start), end: at(start + 10), acknowledged: true }
+}
+
+#[test]
+fn detects_a_lease_that_expires_while_its_renewal_waits() {
+    let mut history = history();
+    history.renewals.push(renewal(9, 100));
+    let refusal = |arrival| Refusal { lease: 9, arrival: at(arrival), wait_max: at(1000) };
+    history.refusals.push(refusal(1900));
+    assert_eq!(first(&ledger(), &history), "nothing");
+    history.refusals.push(refusal(700));
+    expect("lease 9 expired while its renewal", &ledger(), &history);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::{SETTLE, config};
 use crate::cluster::Cluster;
 use futures::future::join_all;
+use quorate_core::LeaseId;
 use quorate_node::{Config, Node};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -139,4 +140,24 @@ fn a_read_does_not_wait_for_announced_entries_that_were_lost_with_their_leader()
     cluster.set_isolated(leader, false);
     cluster.run_until("the read to end", |_| !value.is_empty());
     value.try_recv().unwrap().unwrap();
+}
+
+#[test]
+fn a_lease_does_not_age_while_a_stalled_follower_blocks_its_renewals() {
+    let mut cluster = distant_cluster(3);
+    let leader = cluster.leader();
+    let [slow, down] = [1, 2].map(|offset| (leader + offset) % 3);
+    cluster.machines[down].kill();
+    let lease = LeaseId::new(7);
+    cluster.call(leader, move |node| async move { node.lease_grant(lease, 6).await }).unwrap();
+    cluster.machines[slow].set_sync_ms((9000, 9000));
+    let _write = cluster.spawn(slow, |node| async move { node.keyspace().put("k", "v").await });
+    cluster.run_for(Duration::from_secs(1));
+    cluster.machines[slow].set_sync_ms((1, 1));
+    let renew = move |node: Node| async move { node.lease_keep_alive(lease).await.unwrap().body };
+    let began = cluster.now;
+    assert_eq!(cluster.call(leader, renew), 6);
+    assert!(cluster.now - began > Duration::from_secs(6), "the renewal was not blocked");
+    cluster.run_for(Duration::from_secs(8));
+    assert_eq!(cluster.call(leader, renew), 0);
 }
