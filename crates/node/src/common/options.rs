@@ -11,7 +11,8 @@ const ZONE_BYTES_MAX: usize = 128;
 /// The most URLs in a list that autopilot accepts.
 pub(crate) const URLS_MAX: usize = 32;
 
-/// Optional features, for [`Node::start_with`](crate::Node::start_with). The default enables only compression.
+/// Optional features, for [`Node::start_with`](crate::Node::start_with). The default enables only compression and
+/// early commit.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeOptions {
@@ -31,6 +32,9 @@ pub struct NodeOptions {
     /// Keeps this member from compressing its engines, its backup uploads and its connections to peers. Records that
     /// are already compressed are converted back in the background.
     pub disable_compression: bool,
+    /// Keeps this member, as a leader, from letting distant followers commit before it does. A write at a follower then
+    /// takes two round trips instead of one, and reads and lease renewals do not wait for a follower's disk.
+    pub disable_early_commit: bool,
 }
 
 /// Settings for self-managing membership. Give every member the same ones.

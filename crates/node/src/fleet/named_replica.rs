@@ -38,7 +38,7 @@ pub(super) async fn start(
     let has_run = log.state() != LogState::default();
     let rank = founding::write_first_entry(&log, &record.founders).await?;
     let resources = fleet.default.resources.share();
-    let mut options = group_options(&config, env, &resources);
+    let mut options = group_options(&config, &fleet.config.options, env, &resources);
     options.cluster_store = Some(fleet.cluster().state.store.clone());
     options.raft.ticks = Some(fleet.tick_grid());
     let launch = Launch {

@@ -85,6 +85,7 @@ pub(crate) struct GroupOptions {
     pub quota_bytes: Option<u64>,
     /// Whether a NOSPACE alarm must be disarmed manually.
     pub alarm_sticky: bool,
+    pub early_commit: bool,
     pub watch: WatchOptions,
     pub watch_jitter: ProgressJitter,
     /// For a named keyspace: the default keyspace's store, which has the members' names and URLs.

@@ -56,6 +56,8 @@ pub(super) struct Proposer {
     pub role: watch::Receiver<Role>,
     /// The longest that any caller waits for a command.
     pub give_up_after: Duration,
+    /// Whether this member may commit its own writes before the leader says so.
+    pub early_commit: bool,
 }
 
 /// The batches collected for the next entry.
@@ -233,7 +235,7 @@ impl Proposer {
         for ready in later {
             let _ = self.retry_sender.send(ready);
         }
-        if !done.is_empty() {
+        if self.early_commit && !done.is_empty() {
             self.raft.expect_early_commits();
         }
         let time_ms = self.state.env.wall_clock_ms();
@@ -423,6 +425,7 @@ mod tests {
                 retry_sender,
                 role: watch::channel(Role { leader: None, is_leader: false, stopped, ..group.role() }).1,
                 give_up_after: Duration::from_secs(60),
+                early_commit: true,
             };
             let (reply, _caller) = oneshot::channel();
             let ready = Ready { first_seq: group.state.waiters.reserve(1), body: Bytes::new() };

@@ -127,7 +127,7 @@ async fn start_once(
         cluster_id: identity.cluster_id,
         member,
         config: &config,
-        options: group_options(&config, &env, &resources),
+        options: group_options(&config, &config.options, &env, &resources),
         env: &env,
         peers,
         wal: &wal,

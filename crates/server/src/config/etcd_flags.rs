@@ -61,7 +61,7 @@ const QUORATE_ONLY: &str = "
     max-header-bytes max-heavy-tasks max-inflight-bytes max-leases max-login-queue max-proposal-bytes
     max-waiting-requests max-watchers max-watchers-per-stream
     record-cache-bytes scrub-bytes-per-second scrub-interval self-rebuild shutdown-timeout storage-engine tail-bytes-max
-    wal-keep-bytes wal-segment-bytes watch-queue-events
+    early-commit wal-keep-bytes wal-segment-bytes watch-queue-events
     encryption-key-command encryption-key-command-timeout encryption-key-file encryption-old-key-command
     encryption-old-key-file
     backup-base-interval backup-buffer-bytes backup-retention backup-url

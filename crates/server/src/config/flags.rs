@@ -444,6 +444,7 @@ pub const FLAGS: &[Flag] = &[
         "Replace a member that has been unreachable this long; 0 disables",
     ),
     used("zone", "", Text, Autopilot, "Failure domain of this member, such as an availability zone or a rack"),
+    used("early-commit", "true", Bool, Clustering, "Let distant followers acknowledge writes a round trip sooner"),
     used("storage-engine", "redb", Text, Storage, "Storage engine: redb, sled or memory (not persistent)"),
     used("compression", "true", Bool, Storage, "Compress stored values, the backup and traffic between members"),
     used(

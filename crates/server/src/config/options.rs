@@ -53,6 +53,7 @@ impl ServerOptions {
         let mut node = NodeOptions::default();
         node.zone = Some(settings.text("zone").trim().to_owned()).filter(|zone| !zone.is_empty());
         node.disable_compression = !settings.boolean("compression")?;
+        node.disable_early_commit = !settings.boolean("early-commit")?;
         node.autopilot = autopilot::read(settings)?;
         node.force_new_cluster_without_keys = settings.boolean("force-new-cluster-without-keys")?;
         let keyspace_listeners = keyspaces::listeners(settings)?;

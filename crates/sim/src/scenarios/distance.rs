@@ -161,3 +161,19 @@ fn a_lease_does_not_age_while_a_stalled_follower_blocks_its_renewals() {
     cluster.run_for(Duration::from_secs(8));
     assert_eq!(cluster.call(leader, renew), 0);
 }
+
+#[test]
+fn without_early_commit_a_write_at_a_follower_takes_two_round_trips() {
+    let mut cluster = distant_cluster(3);
+    for member in 0..3 {
+        cluster.machines[member].kill();
+        cluster.machines[member].options.disable_early_commit = true;
+        cluster.boot(member);
+    }
+    cluster.run_for(SETTLE * 4);
+    let follower = (cluster.leader() + 1) % 3;
+    let write = |node: Node| async move { node.keyspace().put("k", "v").await.unwrap() };
+    let began = cluster.now;
+    cluster.call(follower, write);
+    assert!(cluster.now - began >= Duration::from_millis(4 * ONE_WAY_MS));
+}
