@@ -2,6 +2,7 @@
 
 use super::mount::Mount;
 use super::url::Service;
+use super::variables::correct;
 use super::{BackupUrl, Downloads, Upload};
 use crate::error::{BackupError, Result};
 use bytes::Bytes;
@@ -75,12 +76,24 @@ impl Location {
             Arc::new(store)
         }
         let store = match &url.service {
-            Service::S3(bucket) => s3_from_env().with_bucket_name(bucket).with_retry(retries()).build().map(shared),
+            Service::S3(bucket) => correct(s3_from_env(), "AWS_", AmazonS3Builder::with_config)?
+                .with_bucket_name(bucket)
+                .with_retry(retries())
+                .build()
+                .map(shared),
             Service::Gcs(bucket) => {
-                GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retries()).build().map(shared)
+                correct(GoogleCloudStorageBuilder::from_env(), "GOOGLE_", GoogleCloudStorageBuilder::with_config)?
+                    .with_bucket_name(bucket)
+                    .with_retry(retries())
+                    .build()
+                    .map(shared)
             }
             Service::Azure(name) => {
-                MicrosoftAzureBuilder::from_env().with_container_name(name).with_retry(retries()).build().map(shared)
+                correct(MicrosoftAzureBuilder::from_env(), "AZURE_", MicrosoftAzureBuilder::with_config)?
+                    .with_container_name(name)
+                    .with_retry(retries())
+                    .build()
+                    .map(shared)
             }
             Service::File(_) => Ok(shared(LocalFileSystem::new().with_fsync(true))),
             #[cfg(feature = "testing")]

@@ -5,6 +5,7 @@ mod location;
 mod mount;
 mod upload;
 mod url;
+mod variables;
 
 pub use self::url::BackupUrl;
 pub(crate) use download::{Chunk, Downloads};
