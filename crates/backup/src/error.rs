@@ -53,6 +53,9 @@ pub enum BackupError {
     /// The node or its disk failed.
     #[error(transparent)]
     Node(#[from] quorate_node::Error),
+    /// The backup task or a library that it uses panicked.
+    #[error(transparent)]
+    Panicked(#[from] quorate_node::env::bulkhead::Panicked),
     /// A local file failed.
     #[error("{path}: {error}")]
     Io {

@@ -8,6 +8,7 @@ use crate::error::Result;
 use crate::format::{TimelineId, entry_hash};
 use parking_lot::Mutex;
 use quorate_node::archive::ArchiveSource;
+use quorate_node::env::bulkhead;
 use quorate_node::{Error, Node};
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -79,7 +80,7 @@ impl Context {
             return work(&self.source);
         }
         let source = self.source.clone();
-        tokio::task::spawn_blocking(move || work(&source)).await.map_err(|_| Error::Stopped)?
+        tokio::task::spawn_blocking(move || bulkhead::run(|| work(&source))?).await.map_err(|_| Error::Stopped)?
     }
 
     /// Whether the log has an entry before `next`, with another hash. A catalog-only member's log is filtered, so it

@@ -27,6 +27,7 @@ use keyspaces::catalog::CatalogWriter;
 use log::LogWriter;
 use quorate_node::Node;
 use quorate_node::archive::ArchiveReader;
+use quorate_node::env::bulkhead;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -43,6 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 /// The time allowed for the last upload, at shutdown or after losing leadership.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before the task starts again after a panic.
+const RESTART_DELAY: Duration = Duration::from_secs(30);
 
 /// The settings of a continuous backup. Give every member the same ones.
 #[derive(Clone, Debug)]
@@ -110,7 +113,7 @@ impl Archiver {
         }
         let status = context.status.clone();
         let stop = CancellationToken::new();
-        Ok(Self { task: tokio::spawn(run(context, stop.clone())), status, stop: stop.drop_guard() })
+        Ok(Self { task: tokio::spawn(supervise(context, stop.clone())), status, stop: stop.drop_guard() })
     }
 
     /// A handle for monitoring, which does not keep the node alive.
@@ -123,6 +126,20 @@ impl Archiver {
         drop(self.stop);
         if let Err(error) = self.task.await {
             tracing::error!(%error, "the backup task failed");
+        }
+    }
+}
+
+/// Reports a panic like any other failure. Everything that matters is in the archive, so the task can start afresh.
+async fn supervise(context: Arc<Context>, stop: CancellationToken) {
+    while let Err(panicked) = bulkhead::run_async(Box::pin(run(context.clone(), stop.clone()))).await {
+        *context.expected.lock() = None;
+        context.status.record(status::Task::Log, Some(&panicked.into()));
+        if stop.run_until_cancelled(timeout(RESTART_DELAY, track_lag(&context))).await.is_none() {
+            return;
+        }
+        if !context.node.leads() {
+            context.status.end();
         }
     }
 }

@@ -6,6 +6,8 @@
 //! INVARIANT(env): code below `crates/server` accesses the environment only through this module, except for storage
 //! engines that own their files. `cargo xtask boundary` checks this.
 
+#[doc(hidden)]
+pub mod bulkhead;
 pub(crate) mod disk_reads;
 pub(crate) mod large_values;
 mod os;

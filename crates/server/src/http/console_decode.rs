@@ -44,7 +44,7 @@ pub async fn decode(body: Body) -> Result<Response, Failure> {
             Err(error) => json!({ "error": error.to_string() }),
         })
     };
-    tokio::task::spawn_blocking(work).await.map_err(|_| Failure::unavailable("shutting down"))
+    response::in_background(work).await
 }
 
 /// Returns `None` if every permit belongs to a request that has received its whole value.

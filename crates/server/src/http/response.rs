@@ -63,6 +63,13 @@ pub fn version(cluster: &str) -> Response {
     ([(CONTENT_TYPE, "application/json")], quorate_node::version_json(cluster)).into_response()
 }
 
+/// Builds a response on another thread. A bug in `work` fails only this request.
+pub async fn in_background(work: impl FnOnce() -> Response + Send + 'static) -> Result<Response, Failure> {
+    let outcome = tokio::task::spawn_blocking(|| quorate_node::env::bulkhead::run(work)).await;
+    let outcome = outcome.map_err(|_| Failure::unavailable("shutting down"))?;
+    outcome.map_err(|panicked| Failure(StatusCode::INTERNAL_SERVER_ERROR, panicked.to_string()))
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

@@ -85,12 +85,9 @@ async fn metrics(State(shared): State<Arc<SharedState>>) -> Response {
     let permit = THREADS.acquire().await;
     let render = move || {
         let _permit = permit;
-        metrics::render(&shared)
+        response::metrics(metrics::render(&shared))
     };
-    match tokio::task::spawn_blocking(render).await {
-        Ok(page) => response::metrics(page),
-        Err(_) => failure(StatusCode::SERVICE_UNAVAILABLE, "shutting down").into_response(),
-    }
+    response::in_background(render).await.into_response()
 }
 
 /// The page is empty unless the keyspace has a replica here. Another replica's counters would jump whenever forwarding

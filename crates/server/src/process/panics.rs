@@ -1,10 +1,12 @@
 //! Aborts the process on a panic, because a member that keeps running without one of its tasks is worse than a stopped
 //! one.
 //!
-//! The exception is a storage engine that panics on corrupt files. Those panics are caught where the engine is called
-//! and become errors that give the location.
+//! One exception is a storage engine that panics on corrupt files. Those panics are caught where the engine is called
+//! and become errors that give the location. The other is work that the database can do without: the backup,
+//! telemetry and the console.
 
 use crate::telemetry::log;
+use quorate_node::env::bulkhead;
 use std::fs::File;
 use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
@@ -33,6 +35,11 @@ pub fn install() {
             }
             return;
         }
+        if bulkhead::is_inside() || is_telemetry_thread() {
+            let at = panic.location().map(ToString::to_string);
+            tracing::error!(at, "the backup, telemetry or the console hit a bug; the database continues");
+            return;
+        }
         if log::is_started() {
             log::flush();
             abort_after(REPORT_TIMEOUT);
@@ -41,6 +48,11 @@ pub fn install() {
         eprintln!("quorate: aborting because of a bug. Please report it and include the lines above");
         std::process::abort();
     }));
+}
+
+/// Whether this thread only exports traces or compresses a rotated log.
+fn is_telemetry_thread() -> bool {
+    std::thread::current().name().is_some_and(|name| name.starts_with("OpenTelemetry") || name == "quorate-gzip")
 }
 
 fn abort_after(delay: Duration) {
@@ -54,4 +66,27 @@ fn abort_after(delay: Duration) {
 
 fn panic_message<'a>(panic: &'a PanicHookInfo<'_>) -> &'a str {
     panic.payload_as_str().unwrap_or("no message")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::process::ExitStatusExt;
+
+    /// The hook belongs to the process, so the test runs itself in another.
+    #[test]
+    fn only_a_panic_outside_a_bulkhead_aborts() {
+        const IS_CHILD: &str = "PANIC_TEST_CHILD";
+        if std::env::var_os(IS_CHILD).is_some() {
+            install();
+            let outcome = futures::FutureExt::now_or_never(bulkhead::run_async(async { panic!("inside") }));
+            panic!("outside, after {outcome:?}");
+        }
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        child.args(["--nocapture", "only_a_panic_outside"]).env(IS_CHILD, "1").current_dir(&dir);
+        let output = child.output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("outside, after Some(Err(Panicked))"), "{output:?}");
+        assert_eq!(output.status.signal(), Some(6));
+    }
 }
