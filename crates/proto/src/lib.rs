@@ -9,6 +9,8 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod nested;
+#[doc(hidden)]
+pub mod quorum;
 mod span;
 
 pub use nested::decode;

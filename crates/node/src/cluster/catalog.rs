@@ -5,6 +5,7 @@ use crate::common::error::Context;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::fleet_v1::{CatalogChange, CatalogHeader, IdRange, KeyspaceRecord, Replica, ReplicaState, Row};
+use quorate_proto::quorum::{Loss, Vote, Votes};
 use quorate_storage::{CatalogRows, Store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -148,15 +149,19 @@ impl Catalog {
     /// A keyspace that has a replica on `member`, and no available majority without it.
     pub fn depending_on(&self, member: u64, is_available: impl Fn(&Replica) -> bool) -> Option<&str> {
         let helps = |replica: &Replica| replica.member_id != member && is_available(replica);
-        // A joining or retired replica may or may not vote, so assume whichever is worse.
-        let is_voter = |replica: &&Replica| !replica.is_joining && replica.state() != ReplicaState::Retired;
-        let depends = |record: &&Arc<KeyspaceRecord>| {
-            let available = record.replicas.iter().filter(is_voter).filter(|replica| helps(replica)).count();
-            let unavailable = record.replicas.iter().filter(|replica| !helps(replica)).count();
-            record.replicas.iter().any(|replica| replica.member_id == member) && available <= unavailable
-        };
+        let depends = |record: &&Arc<KeyspaceRecord>| !votes(record, helps).can_lose(&member, Loss::Disk);
         self.keyspaces().find(depends).map(|record| record.name.as_str())
     }
+}
+
+/// A keyspace's votes, as far as the catalog tells. A joining or retired replica may or may not vote, so this assumes
+/// whichever is worse.
+pub(crate) fn votes(record: &KeyspaceRecord, is_up: impl Fn(&Replica) -> bool) -> Votes<u64> {
+    let vote = |replica: &Replica| {
+        let is_voter = !replica.is_joining && replica.state() != ReplicaState::Retired;
+        (replica.member_id, if is_up(replica) { Vote::new(is_voter, true) } else { Vote::Down })
+    };
+    record.replicas.iter().map(vote).collect()
 }
 
 fn out_of_ids() -> Error {

@@ -13,6 +13,7 @@ use pb::member_change::Change;
 use quorate_core::{Command, MemberAttributes, MemberId};
 use quorate_proto::fleet_v1::Replica;
 use quorate_proto::peer as pb;
+use quorate_proto::quorum::{Loss, Vote, Votes};
 use quorate_storage::Store;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -346,26 +347,25 @@ pub(crate) fn active(group: &Group, config: &Config) -> impl Fn(MemberId) -> boo
 
 /// etcd's strict check: would the started voters still be a quorum after adding a voter that has not started?
 fn may_add_voter(members: &[Member]) -> bool {
-    let (voters, started) = count(members, None);
+    let (voters, started) = count(members);
     // A single-member cluster could never grow otherwise.
     (voters == 1 && started == 1) || started > voters.div_ceil(2)
 }
 
 /// The strict check for promoting a learner, which has already started.
 fn may_promote(members: &[Member]) -> bool {
-    let (voters, started) = count(members, None);
+    let (voters, started) = count(members);
     started >= voters.div_ceil(2)
 }
 
 /// The strict check for removing a voter.
 fn may_remove_voter(members: &[Member], id: MemberId) -> bool {
-    let (voters, started) = count(members, Some(id));
-    voters > 0 && started > voters / 2
+    votes(members, |member| !member.name.is_empty()).can_lose(&id, Loss::Removal)
 }
 
 /// Whether the active voters alone are a quorum of the cluster with one more voter. A single member may always grow.
 fn has_active_quorum_after_add(members: &[Member], is_active: impl Fn(MemberId) -> bool) -> bool {
-    let (voters, _) = count(members, None);
+    let (voters, _) = count(members);
     let active = members.iter().filter(|m| !m.is_learner && is_active(m.id)).count();
     voters == 1 || active > voters.div_ceil(2)
 }
@@ -373,13 +373,15 @@ fn has_active_quorum_after_add(members: &[Member], is_active: impl Fn(MemberId) 
 /// Whether the active voters are still a quorum after removing `id`. An inactive member is not part of the active
 /// quorum and can always be removed.
 fn leaves_active_quorum(members: &[Member], id: MemberId, is_active: impl Fn(MemberId) -> bool) -> bool {
-    let remaining = members.iter().filter(|m| !m.is_learner && m.id != id);
-    let active = remaining.clone().filter(|m| is_active(m.id)).count();
-    !is_active(id) || active > remaining.count() / 2
+    !is_active(id) || votes(members, |member| is_active(member.id)).can_lose(&id, Loss::Removal)
 }
 
-fn count(members: &[Member], except: Option<MemberId>) -> (usize, usize) {
-    let voters = members.iter().filter(|m| !m.is_learner && Some(m.id) != except);
+fn votes(members: &[Member], is_up: impl Fn(&Member) -> bool) -> Votes<MemberId> {
+    members.iter().map(|member| (member.id, Vote::new(!member.is_learner, is_up(member)))).collect()
+}
+
+fn count(members: &[Member]) -> (usize, usize) {
+    let voters = members.iter().filter(|m| !m.is_learner);
     let started = voters.clone().filter(|m| !m.name.is_empty()).count();
     (voters.count(), started)
 }

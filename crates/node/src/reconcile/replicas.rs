@@ -13,6 +13,7 @@ use crate::fleet::placement::{self, crowding, is_in_leader_zone, staying, suppli
 use crate::fleet::settings;
 use crate::fleet::survey::{Condition, Survey};
 use quorate_proto::fleet_v1::{GroupAction, GroupMember, KeyspaceRecord, Leadership, Replica, ReplicaState};
+use quorate_proto::quorum::{Loss, Vote, Votes};
 
 /// The most keyspaces that copy their data at once. Rebalancing waits for all repairs and drains.
 const COPIES_MAX: usize = 4;
@@ -111,8 +112,9 @@ impl<'a> Led<'a> {
     }
 
     fn has_quorum_without(&self, leaving: &Replica) -> bool {
-        let others = || self.record.replicas.iter().filter(|it| it.id != leaving.id && self.is_voter(it));
-        !self.is_voter(leaving) || others().filter(|it| self.is_caught_up(it)).count() > others().count() / 2
+        let vote = |replica: &Replica| (replica.id, Vote::new(self.is_voter(replica), self.is_caught_up(replica)));
+        let votes: Votes<_> = self.record.replicas.iter().map(vote).collect();
+        !self.is_voter(leaving) || votes.can_lose(&leaving.id, Loss::Removal)
     }
 
     /// Continues what the catalog has already decided.

@@ -9,6 +9,7 @@ mod tests;
 
 use crate::cluster::autopilot::least_crowded;
 use quorate_core::MemberId;
+use quorate_proto::quorum::{Vote, Votes};
 
 /// The cluster as the leader sees it, and as it should be.
 #[derive(Clone, Debug)]
@@ -154,7 +155,7 @@ pub(super) fn transferees_in_zone(view: &View, zone: &str) -> impl Iterator<Item
 }
 
 fn has_quorum(voters: &[&MemberView]) -> bool {
-    voters.iter().filter(|voter| voter.is_reachable()).count() > voters.len() / 2
+    Votes::from_iter(voters.iter().map(|voter| (voter.id, Vote::new(true, voter.is_reachable())))).has_quorum()
 }
 
 /// Delays a promotion until the learner has the default keyspace.

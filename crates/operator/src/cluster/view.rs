@@ -53,9 +53,7 @@ impl View {
     /// without it, because only a quorum is sure to hold every acknowledged write.
     pub fn discard_hazard(&self, name: &str) -> Option<String> {
         let needs_it = |keyspace: &&KeyspaceStatus| {
-            let voters = keyspace.replicas.iter().filter(|replica| replica.role != "learner");
-            let others = voters.clone().filter(|replica| replica.member_name != name && is_running(replica));
-            keyspace.state == "unavailable" || others.count() <= voters.count() / 2
+            keyspace.state == "unavailable" || !Quorum::new(keyspace, &self.members).can_lose_disk(name)
         };
         let needing = self.keyspaces_on(name).find(needs_it);
         let hazard = needing.map(|keyspace| format!("keyspace {} has no quorum without {name}", keyspace.name));

@@ -11,6 +11,7 @@ use clap::Args;
 use quorate_client::Client;
 use quorate_proto::etcdserverpb::{Member, MemberAddRequest, MemberListRequest};
 use quorate_proto::quorate_v1::ClusterHealthRequest;
+use quorate_proto::quorum::{Loss, Vote, Votes};
 
 use super::{print_start_environment, resolve_id, split_urls};
 use crate::context::Context;
@@ -83,13 +84,16 @@ fn plan(members: &[Member], responsive: &BTreeSet<u64>, failed: u64, urls: &[Str
             member.name
         ));
     }
-    let voters: Vec<u64> = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
-    let responding = voters.iter().filter(|id| responsive.contains(id)).count();
-    // A member that was added but never started has no vote yet, although it is listed as a voter.
-    let unstarted =
-        members.iter().filter(|m| !m.is_learner && m.name.is_empty() && !responsive.contains(&m.id)).count();
-    let votes = voters.len() - unstarted;
-    if responding <= votes / 2 {
+    let vote = |member: &Member| {
+        let is_up = responsive.contains(&member.id);
+        // A member that was added but never started has no vote yet, although it is listed as a voter.
+        let has_started = is_up || !member.name.is_empty();
+        (member.id, Vote::new(!member.is_learner && has_started, is_up))
+    };
+    let quorum: Votes<_> = members.iter().map(vote).collect();
+    if !quorum.can_lose(&failed, Loss::Disk) {
+        let responding = quorum.count(Vote::Up);
+        let votes = responding + quorum.count(Vote::Down);
         return Err(format!(
             "quorum lost: only {responding} of {votes} voters are responding, and a membership change needs {}. \
              Restart another member. If that is impossible, run `quorate recover`",

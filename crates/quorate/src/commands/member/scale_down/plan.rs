@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate_proto::quorum::{Vote, Votes};
+
 /// Learners are promoted to keep this many voters. A fixed number, so that repeating an interrupted run adds no more.
 const VOTERS_KEPT: usize = 3;
 
@@ -126,12 +128,11 @@ fn priority<'a>(member: &'a Candidate, members: &[Candidate]) -> impl Ord + use<
 
 /// Whether the healthy voters among `members` are a majority of their voters.
 pub fn check_quorum(members: &[Candidate]) -> Result<(), Rejection> {
-    let voters = members.iter().filter(|member| !member.is_learner);
-    let healthy = voters.clone().filter(|member| member.is_healthy).count();
-    let voters = voters.count();
-    match voters {
+    let votes: Votes<_> =
+        members.iter().map(|member| (member.id, Vote::new(!member.is_learner, member.is_healthy))).collect();
+    match count_voters(members) {
         0 => Err(Rejection::NoVoter),
-        _ if healthy <= voters / 2 => Err(Rejection::NoQuorum { healthy, voters }),
+        voters if !votes.has_quorum() => Err(Rejection::NoQuorum { healthy: votes.count(Vote::Up), voters }),
         _ => Ok(()),
     }
 }
