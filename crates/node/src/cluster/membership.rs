@@ -5,6 +5,7 @@
 
 use crate::cluster::Member;
 use crate::cluster::catalog::Catalog;
+use crate::cluster::catch_up::may_vote;
 use crate::common::settings::Settings;
 use crate::keyspace::Group;
 use crate::raft::{MemberNode, ProposeError, RaftMember};
@@ -17,15 +18,9 @@ use quorate_proto::quorum::{Loss, Vote, Votes};
 use quorate_storage::Store;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// The percentage of the leader's log that a learner must have to count as caught up.
-const READY_PERCENT: u64 = 90;
-
-/// How often the leader looks for learners that it can promote.
-const PROMOTE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a leader that steps down waits for the transferee to take over.
 pub(crate) const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -306,7 +301,7 @@ async fn promote(group: &Group, config: &Config, id: MemberId) -> Result<Option<
     if member.voter || member.node.promote {
         return Err(Error::MemberNotLearner);
     }
-    if !caught_up(group, id) {
+    if !may_vote(group, config, id).await {
         return Err(Error::LearnerNotReady);
     }
     if config.strict_reconfig_check && !may_promote(&members(group)?) {
@@ -386,28 +381,11 @@ fn count(members: &[Member]) -> (usize, usize) {
     (voters.count(), started)
 }
 
-/// Whether a learner may become a voter: it has nearly the whole log and has published its data directory id. Without
-/// that id, a voter that lost its directory could return undetected with an empty one, and acknowledged writes could be
-/// lost.
-fn caught_up(group: &Group, id: MemberId) -> bool {
-    if !published_attributes(&group.state.store).contains_key(&id) {
-        return false;
-    }
-    let last = group.raft.last_index();
-    has_membership(group, id) && group.raft.matching().get(&id).is_some_and(|index| index * 100 >= last * READY_PERCENT)
-}
-
-/// Whether a member has the applied membership. One that has just ceased to be catalog-only then has the data too.
-pub(crate) fn has_membership(group: &Group, id: MemberId) -> bool {
-    let needed = crate::raft::membership_index(&group.state.store.membership());
-    needed.is_ok_and(|needed| group.raft.matching().get(&id).is_some_and(|index| *index >= needed))
-}
-
 /// A learner reports that it is ready slightly before the leader sees that, and a promotion in between must not be
 /// rejected. Waits for the leader to notice, but only while the learner is active.
 async fn await_learner(group: &Group, config: &Config, id: MemberId) {
     let caught_up = async {
-        while !caught_up(group, id) && active(group, config)(id) {
+        while !may_vote(group, config, id).await && active(group, config)(id) {
             tokio::time::sleep(BUSY_BACKOFF).await;
         }
     };
@@ -429,77 +407,10 @@ pub(crate) fn proposed(result: Result<u64, ProposeError>) -> Result<Option<u64>,
     }
 }
 
-/// On the leader, completes changes that a previous leader started, promotes members that were added as voters once
-/// they catch up, and forgets removed members. Runs until the group is dropped.
-pub(crate) async fn run_promoter(group: Weak<Group>) {
-    loop {
-        tokio::time::sleep(PROMOTE_INTERVAL).await;
-        let Some(group) = group.upgrade() else { return };
-        if !group.role().is_leader {
-            continue;
-        }
-        if let Err(error) = complete_change(&group).await {
-            tracing::debug!(%error, "cannot complete a membership change or promotion yet");
-        }
-        if let Err(error) = forget_removed(&group).await {
-            tracing::debug!(%error, "cannot forget a removed member yet");
-        }
-    }
-}
-
-async fn complete_change(group: &Group) -> Result<(), Error> {
-    // The lock holder may be between the two steps of a change, which a promotion would abort.
-    let Ok(_guard) = group.changing.try_lock() else { return Ok(()) };
-    end_joint(group).await?;
-    promote_ready(group).await
-}
-
-/// Leaves joint consensus. If a leader fails between the two steps of a voter change, the cluster stays in the joint
-/// configuration, which tolerates fewer failures because it needs a quorum of both voter sets. The caller must hold
-/// `Group::changing`.
-async fn end_joint(group: &Group) -> Result<(), Error> {
-    if is_joint(group)? && proposed(group.raft.end_joint().await)?.is_some() {
-        tracing::info!("completed a membership change started by a previous leader");
-    }
-    Ok(())
-}
-
-async fn promote_ready(group: &Group) -> Result<(), Error> {
-    let waiting = raft_members(group)?.into_iter().filter(|m| !m.voter && m.node.promote);
-    for member in waiting.filter(|m| caught_up(group, m.id)) {
-        tracing::info!(member = format!("{:x}", member.id), "new member has caught up; promoting it to voter");
-        group.raft.add_voters(BTreeSet::from([member.id])).await.map_err(|_| Error::LeaderChanged)?;
-    }
-    Ok(())
-}
-
-/// Forgets members that have left the membership but are not yet marked as removed, because their removal was
-/// interrupted or `--force-new-cluster` dropped them. Also clears the alarms of removed members, which would otherwise
-/// block writes forever.
-async fn forget_removed(group: &Arc<Group>) -> Result<(), Error> {
-    let store = &group.state.store;
-    // Read before the membership, so that a member added in between is not taken for removed.
-    let known = store.members();
-    let current: BTreeSet<MemberId> = raft_members(group)?.into_iter().map(|member| member.id).collect();
-    for (member, _) in known {
-        if !current.contains(&member) {
-            tracing::info!(
-                member = format!("{:x}", member.get()),
-                "member permanently removed; its id will not be reused"
-            );
-            group.write(Command::MemberForget { member }).await?;
-        }
-    }
-    for alarm in store.alarms().into_iter().filter(|alarm| store.is_member_removed(alarm.member)) {
-        tracing::info!(?alarm, "clearing the alarm of a removed member");
-        group.write(Command::AlarmDeactivate(alarm)).await?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reconcile::completion::INTERVAL as PROMOTE_INTERVAL;
     use crate::{InitialClusterState, Node};
     use futures::FutureExt;
     use quorate_core::{Alarm, AlarmKind};
@@ -653,7 +564,7 @@ mod tests {
             Config { initial_cluster_state: InitialClusterState::Existing, ..config(&dirs[1], &urls[1], &urls) };
         let second = Node::start(second).await.unwrap();
         let is_ready = async {
-            while !caught_up(group, added) {
+            while !may_vote(group, &Config::default(), added).await {
                 tokio::time::sleep(BUSY_BACKOFF).await;
             }
         };

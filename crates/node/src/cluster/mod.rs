@@ -3,6 +3,7 @@
 pub(crate) mod attributes;
 pub(crate) mod autopilot;
 pub(crate) mod catalog;
+pub(crate) mod catch_up;
 pub(crate) mod expulsion;
 pub(crate) mod health;
 mod member;

@@ -4,7 +4,7 @@ use super::recovered::disqualification;
 use super::{Fleet, alarms};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
-use crate::cluster::membership;
+use crate::cluster::catch_up;
 use crate::keyspace::Group;
 use crate::replica::Replica;
 use crate::{Config, raft};
@@ -13,9 +13,6 @@ use quorate_proto::fleet_v1::{
     ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
 };
 use quorate_wal::GroupLog;
-
-/// A follower is caught up if it lacks at most this many entries. Promoting it delays commits until it has them.
-const LAG_ENTRIES_MAX: u64 = 256;
 
 impl Fleet {
     /// Reports on the keyspace with this ID, or on all. Does not block on the disk.
@@ -128,18 +125,15 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
 
 fn leadership(group: &Group, config: &Config) -> Result<Leadership, Error> {
     let stored = group.state.store.membership();
-    let is_active = membership::active(group, config);
-    let matching = group.raft.matching();
+    let has_log = catch_up::has_log(group, config);
     let membership_index = raft::membership_index(&stored)?;
-    let needed = group.raft.last_index().saturating_sub(LAG_ENTRIES_MAX).max(membership_index);
     let members = raft::members_of(&stored)?.into_iter().map(|member| {
         let is_stalled = group.is_follower_stalled(member.id);
-        let has_log = matching.get(&member.id).is_some_and(|index| *index >= needed);
         GroupMember {
             replica_id: member.node.replica,
             member_id: member.id.get(),
             is_voter: member.voter,
-            is_caught_up: is_active(member.id) && has_log && !is_stalled,
+            is_caught_up: has_log(member.id),
             is_stalled,
         }
     });

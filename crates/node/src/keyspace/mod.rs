@@ -27,7 +27,7 @@ pub mod watch;
 
 pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
-pub(crate) use progress::Stall;
+pub(crate) use progress::{BACKLOG_ENTRIES, Stall};
 pub(crate) use quota::{LEASE_BYTES, auth_cost, inherit_alarm, keys_of_copied_values, txn_cost};
 pub(crate) use resources::Resources;
 pub(crate) use state::{GroupMetrics, GroupState};
@@ -172,6 +172,7 @@ impl Group {
             retry_sender,
             role: role.clone(),
             give_up_after: options.write_timeout * 2,
+            early_commit: options.early_commit,
         };
         tokio::spawn(proposer.run().in_current_span());
         let reads = ReadIndex::spawn(state.clone(), raft.clone(), peers.clone(), role.clone(), &options);

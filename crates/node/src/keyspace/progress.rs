@@ -14,7 +14,7 @@ const STALL_AFTER: Duration = Duration::from_secs(10);
 const STALL_ELECTIONS: u32 = 5;
 
 /// With more committed entries left to apply, a replica has a backlog. It exceeds what a leader has in flight.
-const BACKLOG_ENTRIES: u64 = 64;
+pub(crate) const BACKLOG_ENTRIES: u64 = 64;
 
 /// Why a replica has made no progress for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -39,7 +39,6 @@ impl Running {
         tasks.push(tokio::spawn(VersionMonitor::new(weak(), config.version_check_interval).run()));
         tasks.push(tokio::spawn(wait_for_compression_support(weak())));
         env.spawn_dedicated("quorate-scrub", Box::pin(scrub.run()));
-        tasks.push(tokio::spawn(membership::run_promoter(weak())));
         tasks.push(tokio::spawn(publish(weak(), config.clone(), identity.clone())));
         tasks.push(tokio::spawn(RemovalProbe::new(group, peers(), config.clone()).run()));
         tasks.push(tokio::spawn(close_stray_links(weak(), peers())));

@@ -4,6 +4,7 @@
 //! planners, [`voters`] and [`replicas`], compare that view with the catalog's desired state. Their steps run one after
 //! the other in this task, so no member is removed while it is being given a replica.
 
+pub(crate) mod completion;
 mod observer;
 mod replica_steps;
 mod replicas;
@@ -12,7 +13,7 @@ mod voter_steps;
 mod voters;
 
 use crate::cluster::autopilot::Agent;
-use crate::cluster::membership;
+use crate::cluster::{catch_up, membership};
 use crate::fleet::survey::Survey;
 use crate::fleet::{Fleet, KeyspaceError};
 use crate::{Autopilot, Error};
@@ -23,6 +24,7 @@ use replica_steps::Outcome;
 use rest::Rest;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 use voters::{Step, View};
 
 pub(crate) struct Reconciler {
@@ -50,8 +52,16 @@ impl Reconciler {
         let mut is_busy = false;
         loop {
             let delay = if is_busy { config.heartbeat_interval } else { config.election_timeout };
-            // A timeout is the normal case.
-            let _ = tokio::time::timeout(delay, edited.notified()).await;
+            let due = Instant::now() + delay;
+            loop {
+                let is_edited =
+                    timeout_at(due.min(Instant::now() + completion::INTERVAL), edited.notified()).await.is_ok();
+                let Some(cluster) = self.fleet.upgrade().map(|fleet| fleet.cluster().clone()) else { return };
+                completion::run(cluster, &config).await;
+                if is_edited || Instant::now() >= due {
+                    break;
+                }
+            }
             let Some(fleet) = self.fleet.upgrade() else { return };
             is_busy = self.round(&fleet).await.unwrap_or_else(|error| {
                 tracing::info!(%error, "placement deferred");
@@ -119,7 +129,14 @@ async fn change_members(
     }
     match plan()? {
         None => Ok(false),
-        Some(Step::Change(change)) => voter_steps::execute(cluster, change).await,
+        Some(Step::Change(change)) => {
+            if let Some(learner) = change.promoted()
+                && !catch_up::may_vote(cluster, &fleet.config, learner).await
+            {
+                return Ok(false);
+            }
+            voter_steps::execute(cluster, change).await
+        }
         Some(Step::Retire(member)) => {
             drop(changing);
             voter_steps::retire(fleet, autopilot, member).await.map(|()| true)

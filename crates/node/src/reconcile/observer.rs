@@ -3,7 +3,7 @@
 use super::voters::{Data, Health, Intent, MemberView, Role, View};
 use crate::Error;
 use crate::cluster::autopilot::Agent;
-use crate::cluster::{Member, membership};
+use crate::cluster::{Member, catch_up, membership};
 use crate::fleet::Fleet;
 use crate::fleet::survey::Survey;
 use quorate_core::Term;
@@ -29,8 +29,6 @@ pub(super) struct Observer {
     last_round: Instant,
     next_tick: Instant,
     next_rebalance: Instant,
-    /// The end of the log at the previous tick. A member that has reached it is caught up.
-    last_index: Option<u64>,
     members: BTreeMap<MemberId, History>,
 }
 
@@ -52,7 +50,6 @@ impl Observer {
             last_round: now,
             next_tick: now,
             next_rebalance: now,
-            last_index: None,
             members: BTreeMap::new(),
         }
     }
@@ -112,15 +109,11 @@ impl Observer {
 
     fn count_tick(&mut self, fleet: &Fleet) {
         let cluster = fleet.cluster();
-        let is_active = membership::active(cluster, &fleet.config);
-        let matching = cluster.raft.matching();
+        let has_log = catch_up::has_log(cluster, &fleet.config);
         let published = membership::published_attributes(&cluster.state.store);
-        let target = self.last_index.replace(cluster.raft.last_index());
         for (id, history) in &mut self.members {
             // Until a member has published its data directory's ID, a wiped copy of it would go undetected.
-            let is_caught_up = is_active(*id)
-                && published.contains_key(id)
-                && target.is_some_and(|target| matching.get(id).is_some_and(|index| *index >= target));
+            let is_caught_up = published.contains_key(id) && has_log(*id);
             let extend = |holds, ticks: u32| if holds { ticks.saturating_add(1) } else { 0 };
             history.lagging_ticks = extend(history.caught_up_ticks < STABLE_TICKS, history.lagging_ticks);
             history.caught_up_ticks = extend(is_caught_up, history.caught_up_ticks);
@@ -132,6 +125,7 @@ impl Observer {
         let cluster = fleet.cluster();
         let catalog = fleet.catalog()?;
         let is_active = membership::active(cluster, &fleet.config);
+        let has_log = catch_up::has_log(cluster, &fleet.config);
         let alarms = cluster.state.store.alarms();
         let mut view = View {
             members: Vec::new(),
@@ -146,7 +140,7 @@ impl Observer {
             view.cluster_size = view.cluster_size.max(description.as_ref().map(|it| it.cluster_size as usize));
             let history = self.members.get(&id).copied().unwrap_or_default();
             // The ticks may be from before the member ceased to be catalog-only.
-            let is_current = member.voter || membership::has_membership(cluster, id);
+            let is_current = member.voter || has_log(id);
             let health = match is_active(id) {
                 true if history.caught_up_ticks >= STABLE_TICKS && is_current => Health::Stable,
                 true => Health::Reachable,

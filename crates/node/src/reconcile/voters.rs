@@ -108,6 +108,16 @@ pub(super) enum Change {
     DropData(Vec<MemberId>),
 }
 
+impl Change {
+    /// The learner that gets a vote.
+    pub fn promoted(&self) -> Option<MemberId> {
+        match self {
+            Self::Promote(learner) | Self::Replace { learner, .. } | Self::Swap { learner, .. } => Some(*learner),
+            Self::Demote(_) | Self::Remove(_) | Self::ClearNoSpace(_) | Self::CopyData(_) | Self::DropData(_) => None,
+        }
+    }
+}
+
 impl MemberView {
     fn is_voter(&self) -> bool {
         matches!(self.role, Role::Leader | Role::Follower)
@@ -160,7 +170,7 @@ fn has_quorum(voters: &[&MemberView]) -> bool {
 
 /// Delays a promotion until the learner has the default keyspace.
 fn once_learner_has_data(members: &[MemberView], change: Change) -> Option<Change> {
-    let (Change::Promote(learner) | Change::Replace { learner, .. } | Change::Swap { learner, .. }) = change else {
+    let Some(learner) = change.promoted() else {
         return Some(change);
     };
     match members.iter().find(|member| member.id == learner)?.data {
