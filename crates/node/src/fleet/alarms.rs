@@ -1,12 +1,12 @@
-//! Reports a keyspace's alarms, and clears those of replicas that have left it, which would otherwise block its writes
-//! forever.
+//! Reports a keyspace's alarms, and clears those of replicas that have left it or are down, which would otherwise block
+//! its writes forever.
 
 use crate::Error;
 use crate::cluster::membership;
 use crate::keyspace::Group;
 use crate::replica::Replica;
 use futures::future::join_all;
-use quorate_core::Command;
+use quorate_core::{AlarmKind, Command};
 use quorate_proto::fleet_v1::ReplicaReport;
 use quorate_proto::quorate_v1::KeyspaceAlarm;
 use std::collections::BTreeSet;
@@ -14,6 +14,9 @@ use std::sync::Arc;
 
 /// The most alarms of other members in one report. A client can raise alarms for invented member IDs.
 const OTHERS_MAX: usize = 16;
+
+/// After this many election timeouts without a response, a member's lack of space no longer blocks writes.
+const SILENT_ELECTIONS: u32 = 10;
 
 /// Runs periodically, because an alarm can be committed after the removal of its replica.
 pub(super) async fn clear_orphaned_where_leading(replicas: &[Arc<Replica>]) {
@@ -26,6 +29,22 @@ pub(super) async fn clear_orphaned(group: &Group) -> Result<(), Error> {
     // An alarm for member 0 means that the replicas differ and none has a majority. That needs an operator.
     for alarm in group.state.store.alarms().into_iter().filter(|alarm| alarm.member.get() != 0) {
         if membership::find(group, alarm.member) == Err(Error::MemberNotFound) {
+            group.write(Command::AlarmDeactivate(alarm)).await?;
+        }
+    }
+    clear_no_space_of_silent(group).await
+}
+
+/// A member that is down stores nothing, and cannot clear its own alarm. It raises that again if it returns still full.
+pub(crate) async fn clear_no_space_of_silent(group: &Group) -> Result<(), Error> {
+    for alarm in group.state.store.alarms().into_iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace) {
+        let is_peer = alarm.member != group.state.member && membership::find(group, alarm.member).is_ok();
+        // A leader that has never heard from it counts from its election.
+        let silence = group.raft.since_response().remove(&alarm.member).or_else(|| group.raft.since_contact());
+        let is_silent = silence >= Some(group.options.raft.election * SILENT_ELECTIONS);
+        if is_peer && is_silent && group.has_leader() && !group.options.alarm_sticky {
+            let member = format!("{:x}", alarm.member);
+            tracing::warn!(parent: &group.state.span, member, "clearing the NOSPACE alarm of a member that is down");
             group.write(Command::AlarmDeactivate(alarm)).await?;
         }
     }

@@ -6,7 +6,7 @@
 //! ([`group_change`]). A keyspace can also start from a backup ([`restore`]).
 
 mod admin;
-mod alarms;
+pub(crate) mod alarms;
 mod error;
 mod forwarded_calls;
 mod founding;

@@ -3,6 +3,7 @@
 
 use crate::cluster::catch_up::may_vote;
 use crate::cluster::membership::{is_joint, proposed, raft_members};
+use crate::fleet::alarms;
 use crate::keyspace::Group;
 use crate::{Config, Error};
 use quorate_core::{Command, MemberId};
@@ -22,6 +23,9 @@ pub(super) async fn run(group: Arc<Group>, config: &Config) {
     }
     if let Err(error) = forget_removed(&group).await {
         tracing::debug!(%error, "cannot forget a removed member yet");
+    }
+    if let Err(error) = alarms::clear_no_space_of_silent(&group).await {
+        tracing::debug!(%error, "cannot clear an alarm yet");
     }
 }
 

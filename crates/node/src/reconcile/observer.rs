@@ -6,8 +6,7 @@ use crate::cluster::autopilot::Agent;
 use crate::cluster::{Member, catch_up, membership};
 use crate::fleet::Fleet;
 use crate::fleet::survey::Survey;
-use quorate_core::Term;
-use quorate_core::{AlarmKind, MemberId};
+use quorate_core::{MemberId, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -126,7 +125,6 @@ impl Observer {
         let catalog = fleet.catalog()?;
         let is_active = membership::active(cluster, &fleet.config);
         let has_log = catch_up::has_log(cluster, &fleet.config);
-        let alarms = cluster.state.store.alarms();
         let mut view = View {
             members: Vec::new(),
             cluster_size: None,
@@ -174,7 +172,6 @@ impl Observer {
                 data,
                 intent,
                 has_replicas: catalog.has_replica_on(id.get()),
-                has_no_space_alarm: alarms.iter().any(|it| it.member == id && it.kind == AlarmKind::NoSpace),
                 runs_autopilot: description.is_some(),
                 zone: description.map_or_else(|| survey.zone(id.get()).to_owned(), |description| description.zone),
             });

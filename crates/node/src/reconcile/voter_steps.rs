@@ -7,7 +7,7 @@ use crate::cluster::membership;
 use crate::fleet::Fleet;
 use crate::keyspace::Group;
 use crate::raft::MemberNode;
-use quorate_core::{Alarm, AlarmKind, Command, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::peer::member_change;
 
 /// Returns false if another change is in progress. The caller must hold [`Group::changing`].
@@ -22,11 +22,6 @@ pub(super) async fn execute(group: &Group, change: Change) -> Result<bool, Error
         Change::Remove(id) => {
             tracing::warn!(member = hex(id), "autopilot: removing a dead member");
             membership::remove_from_raft(group, &membership::find(group, id)?).await
-        }
-        Change::ClearNoSpace(id) => {
-            tracing::warn!(member = hex(id), "autopilot: clearing the NOSPACE alarm of a dead learner");
-            let alarm = Alarm { member: id, kind: AlarmKind::NoSpace };
-            return group.write(Command::AlarmDeactivate(alarm)).await.map(|_| true);
         }
         Change::Demote(voter) => {
             tracing::warn!(member = hex(voter), "autopilot: making a dead voter a learner, because it has replicas");

@@ -31,8 +31,6 @@ pub(super) struct MemberView {
     pub intent: Intent,
     /// Whether the catalog lists a replica of a named keyspace on it.
     pub has_replicas: bool,
-    /// Whether its NOSPACE alarm blocks writes to the default keyspace.
-    pub has_no_space_alarm: bool,
     /// Whether it has recently reported that it does.
     pub runs_autopilot: bool,
     /// Empty if it has none or is unreachable.
@@ -100,8 +98,6 @@ pub(super) enum Change {
     },
     Demote(MemberId),
     Remove(MemberId),
-    /// Clears the alarm of a dead learner that cannot be removed yet. It raises that again if it returns still full.
-    ClearNoSpace(MemberId),
     /// Gives a catalog-only learner the data, so that it can vote.
     CopyData(MemberId),
     /// Makes learners catalog-only.
@@ -113,7 +109,7 @@ impl Change {
     pub fn promoted(&self) -> Option<MemberId> {
         match self {
             Self::Promote(learner) | Self::Replace { learner, .. } | Self::Swap { learner, .. } => Some(*learner),
-            Self::Demote(_) | Self::Remove(_) | Self::ClearNoSpace(_) | Self::CopyData(_) | Self::DropData(_) => None,
+            Self::Demote(_) | Self::Remove(_) | Self::CopyData(_) | Self::DropData(_) => None,
         }
     }
 }
@@ -233,12 +229,10 @@ fn maintain_voters(members: &[MemberView], voters: &[&MemberView], size: usize) 
     if let Some(learner) = learner.filter(|_| voters.len() + pending < size) {
         return Some(Change::Promote(learner));
     }
-    let dead_learners = || members.iter().filter(|it| !it.is_voter() && it.health == Health::Dead);
-    if let Some(empty) = dead_learners().find(|it| !it.has_replicas) {
+    if let Some(empty) =
+        members.iter().find(|member| !member.is_voter() && member.health == Health::Dead && !member.has_replicas)
+    {
         return Some(Change::Remove(empty.id));
-    }
-    if let Some(full) = dead_learners().find(|it| it.has_no_space_alarm) {
-        return Some(Change::ClearNoSpace(full.id));
     }
     rebalance(members, voters, learner?)
 }

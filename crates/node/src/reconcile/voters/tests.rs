@@ -6,7 +6,7 @@ fn id(number: u64) -> MemberId {
 
 /// One word per member, with IDs from 1: role (`L`eader, `f`ollower, `l`earner, `p`ending), health (`+` stable,
 /// `~` reachable, `?` unreachable, `x` dead), and any of: a zone, `-` (reports nothing), `0` (catalog-only), `%`
-/// (copying), `#` (has replicas), `*` (NOSPACE), `_` (draining) and `!` (leaving).
+/// (copying), `#` (has replicas), `_` (draining) and `!` (leaving).
 fn view(text: &str, size: usize, has_keyspaces: bool) -> View {
     let member = |(word, number): (&str, u64)| {
         let has = |mark| word[2..].contains(mark);
@@ -24,7 +24,6 @@ fn view(text: &str, size: usize, has_keyspaces: bool) -> View {
                 .find(|it| has(it.0))
                 .map_or(Intent::Stay, |it| it.1),
             has_replicas: has('#'),
-            has_no_space_alarm: has('*'),
             runs_autopilot: !has('-'),
             zone: word[2..].chars().filter(char::is_ascii_lowercase).collect(),
         }
@@ -56,8 +55,8 @@ fn steps() {
         ("L+ f+ f+ fx- fx-", 3, Some(Change::Remove(id(4)))),
         ("L+ f+ f+ f+ f+", 3, None),
         ("L+ f+ f+ lx-", 3, Some(Change::Remove(id(4)))),
-        ("L+ f+ f+ lx-#*", 3, Some(Change::ClearNoSpace(id(4)))),
-        ("L+ f+ f+ l?-#*", 3, None),
+        ("L+ f+ f+ lx-#", 3, None),
+        ("L+ f+ f+ l?-#", 3, None),
         ("L+a f+a f+b l+c", 3, Some(Change::Swap { voter: id(2), learner: id(4) })),
         ("L+a f+a f+b l+b", 3, None),
         ("L+a f+a f~b l+c", 3, None),

@@ -236,3 +236,22 @@ fn a_pending_hash_request_does_not_delay_the_restart_of_a_failed_replica() {
     fleet.run_for(Duration::from_secs(5));
     assert_eq!(fleet.serving("orders").len(), 3);
 }
+
+#[test]
+fn a_full_member_blocks_writes_only_while_it_is_up() {
+    let mut fleet = start("abc", 3, |_| {});
+    fleet.create_keyspace("orders", settings(3, ""));
+    fleet.wait_healthy();
+    let full = fleet.wait_leader();
+    let alarm = Alarm { member: fleet.cluster.handles[full].node().unwrap().member_id(), kind: AlarmKind::NoSpace };
+    let replicas = ["default", "orders"].map(|keyspace| fleet.serving(keyspace).remove((full + 1) % 3));
+    for (machine, replica) in replicas.clone() {
+        fleet.cluster.call(machine, move |_| async move { replica.alarm_activate(alarm).await }).unwrap();
+    }
+    fleet.run_for(Duration::from_secs(15));
+    assert!(replicas.iter().all(|(_, replica)| replica.alarms() == [alarm]));
+    fleet.cluster.machines[full].kill();
+    fleet.run_for(Duration::from_secs(15));
+    put(&mut fleet, "default", "accepted");
+    put(&mut fleet, "orders", "accepted");
+}
