@@ -302,8 +302,8 @@ impl Node {
         self.fleet().named_replicas().into_iter().map(|replica| (replica.id, self.with_replica(replica))).collect()
     }
 
-    /// For up to 30 seconds after the start, a keyspace that this member has yet to rejoin. Until this is `None`,
-    /// stopping another member may cost that keyspace its quorum.
+    /// A keyspace that this member has yet to rejoin after its start, or in which it has yet to replace a lost member.
+    /// Until this is `None`, stopping another member may cost that keyspace its quorum.
     pub fn rejoining_keyspace(&self) -> Option<String> {
         self.fleet().rejoining_keyspace()
     }

@@ -96,6 +96,8 @@ pub(crate) struct Fleet {
     pub(crate) forwarded_calls: ForwardedCalls,
     /// When a replica last gave up its leadership because of the disk.
     slow_disk_at: Mutex<Option<Instant>>,
+    /// Whether this is the first start from the data directory.
+    started_empty: bool,
     started: Instant,
     /// Whether the member has rejoined its keyspaces since then, or has stopped waiting for that.
     has_rejoined: AtomicBool,
@@ -111,6 +113,7 @@ impl Fleet {
         first_trusted_id: u32,
         default: Arc<Replica>,
         trash: Arc<Trash>,
+        started_empty: bool,
     ) -> Arc<Self> {
         Arc::new(Self {
             uploads: Uploads::new(&config, default.group.state.env.as_ref()),
@@ -133,6 +136,7 @@ impl Fleet {
             catalog: Mutex::default(),
             editing: Arc::default(),
             edited: Arc::default(),
+            started_empty,
             started: Instant::now(),
             has_rejoined: AtomicBool::new(false),
             is_closed: tokio::sync::Mutex::default(),

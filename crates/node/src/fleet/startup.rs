@@ -1,27 +1,41 @@
 //! Tells whether a member that has just started has rejoined its keyspaces.
 //!
-//! A rolling restart that stopped the next member earlier would cost those keyspaces their quorum.
+//! A tool that restarts or replaces members goes on to the next once this one is ready. If that came earlier, it would
+//! cost those keyspaces their quorum.
 
-use super::Fleet;
-use quorate_core::GroupId;
-use quorate_proto::fleet_v1::{Replica, ReplicaState};
+use super::{DEFAULT_KEYSPACE, Fleet, settings};
+use crate::Error;
+use crate::cluster::catalog::{Catalog, votes};
+use crate::cluster::membership;
+use quorate_core::{GroupId, MemberId};
+use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
+use quorate_proto::quorum::Vote;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// One keyspace without a quorum must not keep the member from serving the others.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const RESTART_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Nor must a replacement that never happens, as for lack of space. This exceeds the default `--dead-member-timeout`.
+const REPLACEMENT_WAIT_MAX: Duration = Duration::from_mins(30);
 
 impl Fleet {
     /// A keyspace that this member has not rejoined since it started. Once this returns `None`, it always does.
     pub fn rejoining_keyspace(&self) -> Option<String> {
-        let is_waiting = !self.has_rejoined.load(Ordering::Relaxed) && self.started.elapsed() < WAIT_MAX;
-        let keyspace = is_waiting.then(|| self.find_rejoining()).flatten();
+        if self.has_rejoined.load(Ordering::Relaxed) {
+            return None;
+        }
+        let catalog = self.catalog().ok()?;
+        let keyspace = self.find_restarting(&catalog).or(self.find_incomplete(&catalog).ok()?);
         self.has_rejoined.fetch_or(keyspace.is_none(), Ordering::Relaxed);
-        keyspace
+        keyspace.map(str::to_owned)
     }
 
-    fn find_rejoining(&self) -> Option<String> {
-        let catalog = self.catalog().ok()?;
+    /// A keyspace in which this member's voter does not serve yet.
+    fn find_restarting<'a>(&self, catalog: &'a Catalog) -> Option<&'a str> {
+        if self.started.elapsed() >= RESTART_WAIT_MAX {
+            return None;
+        }
         let failures = self.failures();
         let is_rejoining = |listed: &Replica| {
             let votes = listed.member_id == self.me() && !listed.is_joining && listed.state() != ReplicaState::Retired;
@@ -30,6 +44,50 @@ impl Fleet {
             votes && !failures.contains_key(&listed.id) && !has_rejoined()
         };
         let mut records = catalog.keyspaces().filter(|record| record.is_ready);
-        records.find(|record| record.replicas.iter().any(is_rejoining)).map(|record| record.name.clone())
+        records.find(|record| record.replicas.iter().any(is_rejoining)).map(|record| record.name.as_str())
+    }
+
+    /// A keyspace in which this member has yet to take the place of a lost one.
+    fn find_incomplete<'a>(&self, catalog: &'a Catalog) -> Result<Option<&'a str>, Error> {
+        let members = membership::members(self.cluster())?;
+        // Until it has applied its own attributes, a new member's catalog is older than its admission.
+        let Some(me) = members.iter().find(|member| member.id.get() == self.me() && !member.name.is_empty()) else {
+            return Ok(self.started_empty.then_some(DEFAULT_KEYSPACE));
+        };
+        let mut replicas = catalog.keyspaces().flat_map(|record| &record.replicas);
+        let is_copying = replicas.any(|replica| replica.member_id == self.me() && replica.is_joining);
+        // A replacement may have been restarted halfway.
+        let is_new = self.started_empty || is_copying || members.iter().any(|old| old.id != me.id && me.replaces(old));
+        let is_overdue = self.started.elapsed() >= REPLACEMENT_WAIT_MAX && !is_copying;
+        // Without named keyspaces, a learner is not ready anyway.
+        if !is_new || is_overdue || catalog.is_draining(self.me()) || catalog.keyspaces().len() == 0 {
+            return Ok(None);
+        }
+        let wanted = self.config.options.autopilot.as_ref().map_or(0, |autopilot| autopilot.cluster_size);
+        let voters = members.iter().filter(|member| !member.is_learner && self.reaches(member.id.get()) == Some(true));
+        if membership::is_joint(self.cluster())? || (me.is_learner && voters.count() < wanted) {
+            return Ok(Some(DEFAULT_KEYSPACE));
+        }
+        let mut records = catalog.keyspaces().filter(|record| record.is_ready);
+        Ok(records.find(|record| self.is_awaited_by(record)).map(|record| record.name.as_str()))
+    }
+
+    fn is_awaited_by(&self, record: &KeyspaceRecord) -> bool {
+        let zone = self.config.options.zone.as_deref().unwrap_or_default();
+        let can_heal = votes(record, |replica| self.reaches(replica.member_id) != Some(false)).has_quorum();
+        if !can_heal || !settings::allows_zone(record, zone) {
+            return false;
+        }
+        let is_up = |replica: &Replica| self.reaches(replica.member_id) == Some(true);
+        let votes = votes(record, is_up);
+        let is_short = votes.count(Vote::Up) < settings::replicas_wanted(record);
+        let is_voter = votes.members(Vote::Up).any(|member| *member == self.me());
+        // A lost replica raises the quorum until it is removed, which happens once it has a successor.
+        if is_short { !is_voter } else { votes.count(Vote::Down) > 0 }
+    }
+
+    /// `None` until this member has tried to connect.
+    fn reaches(&self, member: u64) -> Option<bool> {
+        if member == self.me() { Some(true) } else { self.cluster().peers().reaches(MemberId::new(member)) }
     }
 }

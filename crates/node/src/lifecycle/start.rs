@@ -143,7 +143,7 @@ async fn start_once(
     group.archive_hold.enable(config.options.archive_log_bytes);
     start_maintenance(&config, env.as_ref(), &group, maintenance);
     let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone()));
-    let fleet = Fleet::new(config.clone(), wal.clone(), ciphers, generation.first_trusted_id, default, trash);
+    let fleet = Fleet::new(config.clone(), wal.clone(), ciphers, generation.first_trusted_id, default, trash, !has_run);
     let recovery = Recovery::new(fleet.clone(), identity.clone(), expulsion.clone(), forced)?;
     let service = Arc::new(Service {
         config: config.clone(),

@@ -277,6 +277,17 @@ impl Peers {
         self.members.lock().keys().copied().collect()
     }
 
+    /// Whether the links to a member work. `None` while they are connecting for the first time, or after a break.
+    pub(crate) fn reaches(&self, member: MemberId) -> Option<bool> {
+        let traffic = self.traffic.lock();
+        let Some(traffic) = traffic.get(&member) else { return Some(false) };
+        if traffic.cannot_be_dialled.load(Ordering::Relaxed) {
+            Some(false)
+        } else {
+            traffic.is_connected().then_some(true)
+        }
+    }
+
     /// The members that this one can dial, and that cannot dial it.
     pub(crate) fn unable_to_dial_back(&self) -> BTreeSet<MemberId> {
         let is_one_way = |traffic: &Traffic| {

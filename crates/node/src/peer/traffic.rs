@@ -77,6 +77,10 @@ impl Traffic {
         was_connected != connected
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.connected.load(Relaxed)
+    }
+
     pub(super) fn round_trip(&self, took: Duration) {
         self.round_trips.observe(took);
     }

@@ -252,6 +252,7 @@ async fn run_checks(
     }
     if path == "readyz"
         && probe.is_of_member()
+        && !probe.is_early
         && let Some(keyspace) = shared.system.rejoining_keyspace()
     {
         let keyspace = if probe.is_bound { "a keyspace" } else { &keyspace };

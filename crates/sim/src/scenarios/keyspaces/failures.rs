@@ -255,3 +255,24 @@ fn a_full_member_blocks_writes_only_while_it_is_up() {
     put(&mut fleet, "default", "accepted");
     put(&mut fleet, "orders", "accepted");
 }
+
+#[test]
+fn machines_can_be_replaced_as_fast_as_each_new_one_is_ready() {
+    let mut fleet = start("abcc", 3, |_| {});
+    let keyspaces = ["a", "b", "c", "d", "e", "f"];
+    keyspaces.iter().for_each(|name| fleet.create_keyspace(name, settings(3, "")));
+    fleet.wait_healthy();
+    keyspaces.iter().for_each(|name| put(&mut fleet, name, "kept"));
+    // The second replacement has another name and address.
+    for (old, new) in [(0, 0), (2, 3), (1, 1)] {
+        fleet.cluster.machines[old].kill();
+        fleet.cluster.reset(new);
+        fleet.boot(&[new]);
+        fleet.cluster.run_until("the new member is ready", |cluster| {
+            cluster.handles[new].node().is_some()
+                && cluster.call(new, |node| async move { node.rejoining_keyspace() }).is_none()
+        });
+    }
+    fleet.wait_healthy();
+    keyspaces.iter().for_each(|name| assert_value(&mut fleet, name, "kept"));
+}
