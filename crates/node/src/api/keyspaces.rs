@@ -152,8 +152,12 @@ impl Node {
     /// [`KeyspaceError::NotFound`]; as [`Node::keyspaces`].
     pub async fn keyspace_status(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_observer()?;
-        self.refresh_catalog().await;
-        self.status_of(name).await
+        let updated = self.update_catalog().await;
+        let status = self.status_of(name).await;
+        if matches!(status, Err(KeyspaceError::NotFound(_))) {
+            updated?;
+        }
+        status
     }
 
     pub(super) async fn status_of(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
@@ -183,13 +187,15 @@ impl Node {
     /// A user of one keyspace is anonymous in any other.
     ///
     /// # Errors
-    /// [`KeyspaceError::NotFound`].
+    /// [`KeyspaceError::NotFound`], or [`Error::NoLeader`] if this member cannot tell whether the keyspace exists.
     pub async fn open_keyspace(&self, name: &str) -> Result<Keyspace, KeyspaceError> {
         if name == DEFAULT_KEYSPACE {
             return Ok(self.with_replica(self.fleet().default.clone()).keyspace());
         }
-        if self.in_keyspace(name).is_err() {
-            self.refresh_catalog().await;
+        match self.find_keyspace(name).await {
+            Ok(_) => {}
+            Err(KeyspaceError::NotServedHere { .. }) => self.refresh_catalog().await,
+            Err(error) => return Err(error),
         }
         let deadline = Instant::now() + OPEN_TIMEOUT;
         loop {
@@ -256,10 +262,32 @@ impl Node {
 
     /// Brings this member's copy of the catalog up to date, if the default keyspace has a leader that responds soon.
     pub async fn refresh_catalog(&self) {
+        // Keyspaces stay usable with an older catalog.
+        let _ = self.update_catalog().await;
+    }
+
+    async fn update_catalog(&self) -> Result<(), Error> {
         let cluster = &self.running().group;
-        if cluster.has_leader() {
-            // Keyspaces stay usable with an older catalog.
-            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, cluster.linearize()).await;
+        if !cluster.has_leader() {
+            return Err(Error::NoLeader);
+        }
+        // Not a timeout, after which a client could not know that its request had no effect.
+        let updated = tokio::time::timeout(CATCH_UP_TIMEOUT, cluster.linearize()).await;
+        updated.ok().and_then(Result::ok).ok_or(Error::NoLeader)
+    }
+
+    /// As [`Node::in_keyspace`], but only an up-to-date catalog says that a keyspace does not exist.
+    ///
+    /// # Errors
+    /// Also [`Error::NoLeader`], if this member does not know the keyspace and cannot catch up soon.
+    #[doc(hidden)]
+    pub async fn find_keyspace(&self, name: &str) -> Result<Self, KeyspaceError> {
+        match self.in_keyspace(name) {
+            Err(KeyspaceError::NotFound(_)) => {
+                Box::pin(self.update_catalog()).await?;
+                self.in_keyspace(name)
+            }
+            found => found,
         }
     }
 

@@ -22,7 +22,7 @@ use forward::Forward;
 use http::{HeaderName, HeaderValue, Request, Response};
 use origin::Origin;
 use quorate_core::MemberId;
-use quorate_node::{DEFAULT_KEYSPACE, KeyspaceError, Node};
+use quorate_node::{DEFAULT_KEYSPACE, Error, KeyspaceError, Node};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -97,13 +97,7 @@ enum Location {
 }
 
 async fn locate(shared: &SharedState, keyspace: &str, is_forwarded: bool) -> Result<Location, Status> {
-    let mut found = shared.system.in_keyspace(keyspace);
-    // Another member may have just acknowledged its creation.
-    if matches!(found, Err(KeyspaceError::NotFound(_))) {
-        shared.system.refresh_catalog().await;
-        found = shared.system.in_keyspace(keyspace);
-    }
-    match found {
+    match shared.system.find_keyspace(keyspace).await {
         Ok(system) => Ok(Location::Here(system)),
         Err(KeyspaceError::NotServedHere { mut members, .. }) => {
             // Different members start with different replicas, and each keeps to its choice.
@@ -112,7 +106,9 @@ async fn locate(shared: &SharedState, keyspace: &str, is_forwarded: bool) -> Res
             Ok(Location::Elsewhere(members))
         }
         // The sender's catalog may be newer than this member's.
-        Err(KeyspaceError::NotFound(_)) if is_forwarded => Ok(Location::Elsewhere(Vec::new())),
+        Err(KeyspaceError::NotFound(_) | KeyspaceError::Node(Error::NoLeader)) if is_forwarded => {
+            Ok(Location::Elsewhere(Vec::new()))
+        }
         Err(error) => Err(keyspace_status(error)),
     }
 }

@@ -7,7 +7,7 @@ use crate::scenarios::fleet::Fleet;
 use crate::scenarios::incompressible;
 use futures::FutureExt;
 use quorate_core::{Alarm, AlarmKind, Put};
-use quorate_node::{Config, Error, KEYSPACES_DIR};
+use quorate_node::{Config, Error, KEYSPACES_DIR, KeyspaceError};
 use quorate_wal::Disk;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -246,7 +246,7 @@ fn a_full_member_blocks_writes_only_while_it_is_up() {
     let alarm = Alarm { member: fleet.cluster.handles[full].node().unwrap().member_id(), kind: AlarmKind::NoSpace };
     let replicas = ["default", "orders"].map(|keyspace| fleet.serving(keyspace).remove((full + 1) % 3));
     for (machine, replica) in replicas.clone() {
-        fleet.cluster.call(machine, move |_| async move { replica.alarm_activate(alarm).await }).unwrap();
+        fleet.cluster.call(machine, move |_| async move { replica.alarm_set(alarm, true).await }).unwrap();
     }
     fleet.run_for(Duration::from_secs(15));
     assert!(replicas.iter().all(|(_, replica)| replica.alarms() == [alarm]));
@@ -275,4 +275,26 @@ fn machines_can_be_replaced_as_fast_as_each_new_one_is_ready() {
     }
     fleet.wait_healthy();
     keyspaces.iter().for_each(|name| assert_value(&mut fleet, name, "kept"));
+}
+
+#[test]
+fn only_a_member_that_is_up_to_date_says_that_a_keyspace_does_not_exist() {
+    let mut fleet = start("abc", 3, |_| {});
+    fleet.create_keyspace("first", settings(1, ""));
+    let leader = fleet.wait_leader();
+    let behind = (leader + 1) % 3;
+    fleet.cluster.set_isolated(behind, true);
+    fleet.run_for(Duration::from_secs(2));
+    fleet.create_keyspace("orders", settings(1, ""));
+    let mut errors = |machine, name: &'static str| {
+        fleet.cluster.call(machine, move |node| async move {
+            [
+                node.find_keyspace(name).await.err(),
+                node.open_keyspace(name).await.err(),
+                node.keyspace_status(name).await.err(),
+            ]
+        })
+    };
+    assert!(errors(behind, "orders").iter().all(|error| matches!(error, Some(KeyspaceError::Node(Error::NoLeader)))));
+    assert!(errors(leader, "other").iter().all(|error| matches!(error, Some(KeyspaceError::NotFound(_)))));
 }
