@@ -132,7 +132,7 @@ job "quorate" {
         name     = "ready"
         type     = "http"
         port     = "metrics"
-        path     = "/readyz"
+        path     = "/readyz?scope=member"
         interval = "5s"
         timeout  = "4s"
       }

@@ -29,7 +29,7 @@ resource "aws_lb_target_group" "clients" {
   health_check {
     protocol            = "HTTP"
     port                = "2381"
-    path                = "/readyz"
+    path                = "/readyz?scope=member"
     interval            = 5
     timeout             = 4
     healthy_threshold   = 2

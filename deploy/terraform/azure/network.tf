@@ -21,7 +21,7 @@ resource "azurerm_lb_probe" "ready" {
   loadbalancer_id     = azurerm_lb.clients.id
   protocol            = "Http"
   port                = 2381
-  request_path        = "/readyz"
+  request_path        = "/readyz?scope=member"
   interval_in_seconds = 5
   probe_threshold     = 2
 }

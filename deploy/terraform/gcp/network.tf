@@ -49,7 +49,7 @@ resource "google_compute_health_check" "ready" {
 
   http_health_check {
     port         = 2381
-    request_path = "/readyz"
+    request_path = "/readyz?scope=member"
   }
 }
 

@@ -122,8 +122,7 @@ fn member_pod(cluster: &QuorateCluster, size_args: Vec<String>) -> Value {
     // /livez passes during startup and without a quorum, when a restart would not help.
     container["livenessProbe"] =
         json!({ "httpGet": { "path": "/livez", "port": "metrics" }, "timeoutSeconds": 5, "failureThreshold": 6 });
-    container["readinessProbe"] =
-        json!({ "httpGet": { "path": "/readyz", "port": "metrics" }, "timeoutSeconds": 5, "periodSeconds": 2 });
+    container["readinessProbe"] = json!({ "httpGet": { "path": "/readyz?scope=member", "port": "metrics" }, "timeoutSeconds": 5, "periodSeconds": 2 });
 
     let spread = |key: &str, policy: &str| {
         let selector = json!({ "matchLabels": cluster.labels(MEMBER) });

@@ -52,6 +52,9 @@ pub fn named_checks<S: Clone + Send + Sync + 'static>(route: MethodRouter<S>) ->
 pub struct Query {
     exclude: HashSet<String>,
     serializable: bool,
+    /// `scope=member`: another member's CORRUPT alarm does not count. A load balancer would otherwise drop all members,
+    /// and so every named keyspace. Earlier versions ignore the parameter, so it is safe during an upgrade.
+    is_member_scope: bool,
     /// Whether to list each check in addition to the overall result.
     verbose: bool,
 }
@@ -65,6 +68,7 @@ impl Query {
                 // Alarm and check names never need percent-decoding.
                 ("exclude", name) => _ = parsed.exclude.insert(name.to_owned()),
                 ("serializable", value) => parsed.serializable = value == "true",
+                ("scope", value) => parsed.is_member_scope = value == "member",
                 ("verbose", _) => parsed.verbose = true,
                 _ => {}
             }
@@ -271,7 +275,7 @@ async fn run_checks(
         if !path.contains('/') && query.exclude.contains(check.name) {
             continue;
         }
-        let result = run_check(&node, check.kind).await;
+        let result = run_check(&node, check.kind, &query).await;
         if probe.is_of_member() {
             shared.metrics.checks.0[index].count(result.is_ok());
         }
@@ -300,13 +304,14 @@ pub fn passed(report: &str, query: &Query) -> Response {
     ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], format!("{report}ok\n")).into_response()
 }
 
-async fn run_check(node: &Node, kind: CheckKind) -> Result<(), String> {
+async fn run_check(node: &Node, kind: CheckKind, query: &Query) -> Result<(), String> {
     match kind {
         CheckKind::DataCorruption => {
             if let Some(reason) = node.out_of_service() {
                 return Err(reason);
             }
-            if node.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+            let counts = |member| !query.is_member_scope || member == node.member_id();
+            if node.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt && counts(alarm.member)) {
                 return Err(format!("alarm activated: {}", AlarmKind::Corrupt.name()));
             }
             Ok(())

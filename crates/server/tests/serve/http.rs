@@ -273,3 +273,15 @@ async fn debug_endpoints_describe_the_process() {
     assert_eq!(parts(&server.http("GET", "/debug/pprof/profile?seconds=1").await).0, "HTTP/1.1 200 OK");
     server.server.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_members_corruption_fails_only_etcds_readiness_probe() {
+    let server = start(&["--self-rebuild=false"]).await;
+    let node = server.server.node();
+    for (member, is_ready) in [(quorate_core::MemberId::new(7), true), (node.member_id(), false)] {
+        node.alarm_set(quorate_core::Alarm { member, kind: quorate_core::AlarmKind::Corrupt }, true).await.unwrap();
+        assert_eq!(parts(&server.http("GET", "/readyz").await).0, "HTTP/1.1 503 Service Unavailable");
+        assert_eq!(parts(&server.http("GET", "/readyz?scope=member").await).0 == "HTTP/1.1 200 OK", is_ready);
+    }
+    server.server.shutdown().await;
+}

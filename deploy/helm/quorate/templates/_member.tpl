@@ -110,7 +110,7 @@ spec:
         terminationGracePeriodSeconds: 30
       {{- /* Excluding non_learner would put standbys, which reject most requests, behind the Service. */}}
       readinessProbe:
-        httpGet: {path: /readyz, port: metrics}
+        httpGet: {path: "/readyz?scope=member", port: metrics}
         periodSeconds: 2
         timeoutSeconds: 5
       resources: {{- toYaml .Values.resources | nindent 8 }}

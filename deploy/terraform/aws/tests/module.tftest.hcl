@@ -57,7 +57,7 @@ run "defaults" {
     error_message = "The data disk must outlive its instance."
   }
   assert {
-    condition     = aws_lb.clients.internal && aws_lb_target_group.clients.health_check[0].path == "/readyz"
+    condition     = aws_lb.clients.internal && aws_lb_target_group.clients.health_check[0].path == "/readyz?scope=member"
     error_message = "The load balancer must be internal and use only ready members."
   }
   assert {

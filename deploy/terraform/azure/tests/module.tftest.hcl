@@ -89,7 +89,7 @@ run "defaults" {
     error_message = "Repairs must ignore quorum and keep the disk."
   }
   assert {
-    condition     = azurerm_lb.clients.frontend_ip_configuration[0].subnet_id == var.subnet_id && azurerm_lb_probe.ready.request_path == "/readyz"
+    condition     = azurerm_lb.clients.frontend_ip_configuration[0].subnet_id == var.subnet_id && azurerm_lb_probe.ready.request_path == "/readyz?scope=member"
     error_message = "The load balancer must be internal and use only ready members."
   }
   assert {

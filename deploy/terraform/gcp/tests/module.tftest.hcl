@@ -46,7 +46,7 @@ run "defaults" {
   assert {
     condition = (google_compute_forwarding_rule.clients.load_balancing_scheme == "INTERNAL" &&
       one(google_compute_region_backend_service.clients.health_checks) == google_compute_health_check.ready.id &&
-    google_compute_health_check.ready.http_health_check[0].request_path == "/readyz")
+    google_compute_health_check.ready.http_health_check[0].request_path == "/readyz?scope=member")
     error_message = "The load balancer must be internal and use only ready members."
   }
   assert {
