@@ -229,6 +229,35 @@ def test_a_bad_upgrade_and_a_lost_quorum(operator: Operator) -> None:
 
 @on_kubernetes
 @pytest.mark.slow
+def test_a_request_in_the_spec_recovers_a_lost_quorum(operator: Operator) -> None:
+    cluster = operator.cluster
+    cluster.add_volumes(5)
+    operator.apply("QuorateCluster", "db", SMALL)
+    operator.apply("Keyspace", "orders", ORDERS)
+    writer = Writer(operator.client("orders-app"))
+    operator.wait_settled(CLUSTER)
+    writer.assert_nothing_lost()
+    writer.stop()
+    for disk in [cluster.detach_volume(pod) for pod in ("db-1", "db-2")]:
+        destroy(cluster, disk)
+    wait_for("the outage", lambda: operator.conditions(CLUSTER)["Ready"]["status"] == "False")
+
+    def recovery() -> Any:
+        return cluster.get(CLUSTER)["status"].get("recovery", {})
+
+    for dry_run, phase in [(True, "Planned"), (False, "Succeeded")]:
+        operator.patch(CLUSTER, {"recover": {"id": "outage", "dryRun": dry_run}})
+        wait_for("the outcome", lambda it=phase: recovery().get("phase") in (it, "Failed"), timeout=300)
+        assert recovery()["phase"] == phase, recovery()
+        assert any(line.startswith("orders: ") and "of db-0" in line for line in recovery()["details"]), recovery()
+    for resource in (CLUSTER, "keyspace/orders"):
+        operator.wait_settled(resource)
+    assert writer.acknowledged.items() <= writer.client.revisions(Writer.PREFIX).items()
+    assert len(voters(operator.client("db-admin"))) == 3
+
+
+@on_kubernetes
+@pytest.mark.slow
 def test_keyspaces_certificates_and_deletion(protection: Protection, operator: Operator) -> None:
     cluster = operator.cluster
     cluster.give_access(protection)
