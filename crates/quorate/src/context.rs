@@ -42,6 +42,8 @@ pub struct Context {
     prompted_password: OnceLock<String>,
     /// See [`for_outages`](Self::for_outages).
     is_for_outages: bool,
+    /// See [`ignore_inherited_cluster`](Self::ignore_inherited_cluster).
+    ignores_variables: bool,
 }
 
 /// Default timeout of commands that read or rewrite a member's whole database; effectively unlimited.
@@ -60,6 +62,7 @@ impl Context {
             flags: Vec::new(),
             prompted_password: OnceLock::new(),
             is_for_outages: false,
+            ignores_variables: false,
         }
     }
 
@@ -67,6 +70,9 @@ impl Context {
     pub fn from_command_line(options: GlobalOptions, flags: Vec<String>) -> Self {
         let mut context = Context { flags, ..Context::new(options, false) };
         context.has_explicit_timeout = context.has_flag("command-timeout");
+        if context.has_flag("endpoints") && !context.has_flag("discovery-srv") {
+            context.options.discovery_srv = None;
+        }
         if !context.is_given("endpoints") && !context.uses_discovery() {
             context.endpoint_source = EndpointSource::Default;
         }
@@ -80,7 +86,32 @@ impl Context {
 
     /// Whether the global option `--LONG` is on the command line or in the environment.
     pub fn is_given(&self, long: &str) -> bool {
-        self.has_flag(long) || from_environment(long, |name| std::env::var_os(name)).is_some()
+        self.has_flag(long)
+            || !self.ignores_variables && from_environment(long, |name| std::env::var_os(name)).is_some()
+    }
+
+    /// Forgets the variables that describe a cluster other than the one on the command line, so that its credentials
+    /// and its keyspace are not used with this one.
+    pub fn ignore_inherited_cluster(&mut self) {
+        self.ignores_variables = true;
+        let is_typed = |long: &str| self.flags.iter().any(|flag| flag == long);
+        let options = &mut self.options;
+        if options.keyspace.is_some() && !is_typed("keyspace") {
+            eprintln!("Warning: the keyspace in the environment is ignored, because --context names another cluster");
+        }
+        options.insecure_skip_tls_verify &= is_typed("insecure-skip-tls-verify");
+        options.insecure_transport |= !is_typed("insecure-transport");
+        for (long, value) in [
+            ("discovery-srv", &mut options.discovery_srv),
+            ("keyspace", &mut options.keyspace),
+            ("user", &mut options.user),
+            ("password", &mut options.password),
+            ("cacert", &mut options.cacert),
+            ("cert", &mut options.cert),
+            ("key", &mut options.key),
+        ] {
+            value.take_if(|_| !is_typed(long));
+        }
     }
 
     /// Whether the endpoints come from SRV records.

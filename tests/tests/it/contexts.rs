@@ -172,3 +172,17 @@ fn only_the_short_flag_shortens_the_help() {
         user.expect(&format!("{command}--help"), 0, long);
     }
 }
+
+#[test]
+fn a_typed_context_outranks_an_inherited_cluster() {
+    let Some(user) = User::new() else { return };
+    let staging = free_address();
+    user.expect(&format!("context add staging --endpoints {staging} --keyspace team"), 0, "saved");
+    let production = format!("ETCDCTL_ENDPOINTS={} ETCDCTL_USER=prod:secret QUORATE_KEYSPACE=prod", free_address());
+    for variables in [&production, "QUORATE_KEYSPACE=prod", "ETCDCTL_DISCOVERY_SRV=prod.invalid"] {
+        // The lock name is missing, so the command prints its options and connects nowhere.
+        let line = format!("{variables} --context staging --debug lock");
+        let output = user.expect(&line, 128, &format!("{staging}\nQUORATE_KEYSPACE=team\n"));
+        assert!(!output.contains("prod"), "{output}");
+    }
+}

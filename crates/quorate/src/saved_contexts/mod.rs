@@ -1,7 +1,7 @@
 //! Named clusters, which `quorate context` saves: their endpoints and the credentials for them.
 //!
-//! A saved context's credentials go only to that context's endpoints. If flags or variables name other endpoints, none
-//! of its settings apply.
+//! A saved context's credentials go only to that context's endpoints. What the user types outranks what the shell
+//! has inherited: a command with `--context NAME` never goes to the endpoints in a variable.
 
 pub mod json_file;
 pub mod store;
@@ -152,11 +152,18 @@ pub fn apply(context: &mut Context, usage: Use) -> Result<(), CliError> {
         }
     };
     if has_endpoints {
-        let Some(own) = saved.own_endpoints(&context.options.endpoints).filter(|_| !context.uses_discovery()) else {
-            eprintln!("Warning: context {name:?} is not used, because a flag or a variable names other endpoints");
-            return Ok(());
-        };
-        saved.endpoints = own;
+        let are_endpoints_typed = context.has_flag("endpoints") || context.has_flag("discovery-srv");
+        match saved.own_endpoints(&context.options.endpoints).filter(|_| !context.uses_discovery()) {
+            Some(own) => saved.endpoints = own,
+            None if context.has_flag("context") && !are_endpoints_typed => context.ignore_inherited_cluster(),
+            None => {
+                eprintln!("Warning: context {name:?} is not used, because a flag or a variable names other endpoints");
+                return Ok(());
+            }
+        }
+    }
+    if context.has_flag("context") && !context.has_flag("keyspace") && saved.keyspace.is_some() {
+        context.options.keyspace = None;
     }
     saved.insecure_skip_tls_verify &= !context.is_given("insecure-skip-tls-verify");
     saved.fill_in(&mut context.options);
