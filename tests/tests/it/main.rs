@@ -75,6 +75,7 @@ mod tls;
 mod top;
 mod transport;
 mod tutorial;
+mod unix_habits;
 mod unready;
 mod verify;
 mod watch;

@@ -169,8 +169,14 @@ fn prompt_new_password(user: &str) -> Result<String, CliError> {
     if password == again { Ok(password) } else { Err(CliError::usage("given passwords are different")) }
 }
 
-/// Reads the first word of standard input as a password.
+/// Reads the first line of standard input as a password.
 fn read_password() -> Result<String, CliError> {
-    let text = input::password().map_err(|error| CliError::usage(format!("cannot read the password: {error}")))?;
-    Ok(text.split_whitespace().next().unwrap_or_default().to_owned())
+    let password = input::password().map_err(|error| CliError::usage(format!("cannot read the password: {error}")))?;
+    if password.trim().is_empty() {
+        return Err(CliError::usage("the password on standard input is empty; `user add --no-password` needs none"));
+    }
+    if password.contains(char::is_whitespace) {
+        eprintln!("Warning: the password includes its spaces; etcdctl would use only its first word");
+    }
+    Ok(password)
 }

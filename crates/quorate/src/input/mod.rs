@@ -69,7 +69,7 @@ pub fn password() -> io::Result<String> {
 pub fn password_from(reader: impl BufRead) -> io::Result<String> {
     let line = Input::new(reader, PASSWORD_BYTES_MAX).line()?;
     let line = str::from_utf8(&line).map_err(|_| io::Error::other("it is not valid UTF-8"))?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Prompts for a password with echo disabled. Without a terminal, reads a line of standard input.

@@ -1,0 +1,30 @@
+//! What scripts expect of any command: exact bytes, pipes, quoting, and files that keep their owner.
+
+use crate::home::Home;
+
+/// Starts a cluster of one member at `127.0.0.HOST`, and writes its process ID to `pidHOST`.
+fn start_member(home: &mut Home, host: u8) {
+    let url = format!("http://127.0.0.{host}");
+    home.start(&format!(
+        "quorate server --data-dir data{host} --listen-client-urls {url}:2379 --advertise-client-urls {url}:2379 \
+         --listen-peer-urls {url}:2380 --initial-advertise-peer-urls {url}:2380 >log{host} 2>&1 & echo $! >pid{host}"
+    ));
+    home.wait_for(&format!("quorate --endpoints {url}:2379 endpoint health"), &["is healthy"]);
+}
+
+/// A home whose current context is a running member.
+fn with_member() -> Option<Home> {
+    let mut home = Home::new()?;
+    start_member(&mut home, 1);
+    home.run("quorate context add main --endpoints 127.0.0.1:2379 --use");
+    Some(home)
+}
+
+#[test]
+fn a_password_from_a_file_is_its_whole_first_line() {
+    let Some(home) = with_member() else { return };
+    home.fails("quorate user add root --interactive=false </dev/null", "is empty");
+    home.run(r"printf '\357\273\277two words\r\n' | quorate user add root --interactive=false; quorate auth enable");
+    home.run("quorate --user 'root:two words' get key");
+    home.fails("quorate --user root:two get key", "authentication failed");
+}
