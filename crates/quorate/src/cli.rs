@@ -152,7 +152,7 @@ enum Commands {
     #[command(
         override_usage = "quorate get [OPTIONS] <KEY> [RANGE_END]",
         after_help = "Examples:\n  quorate get greeting\n  quorate get --prefix users/ --keys-only\n  quorate get a m \
-                      --limit 10 --sort-by MODIFY --order DESCEND\n  quorate get picture --print-value-only > \
+                      --limit 10 --sort-by MODIFY --order DESCEND\n  quorate get picture --raw > \
                       picture.png\n  quorate get greeting --rev 7\n  quorate get /registry/pods/default/web --decode"
     )]
     Get(GetArgs),

@@ -28,3 +28,11 @@ fn a_password_from_a_file_is_its_whole_first_line() {
     home.run("quorate --user 'root:two words' get key");
     home.fails("quorate --user root:two get key", "authentication failed");
 }
+
+#[test]
+fn a_raw_value_comes_back_byte_for_byte() {
+    let Some(home) = with_member() else { return };
+    home.run(r"printf '\0\377\n' >in; quorate put picture <in; quorate get picture --raw >out; cmp in out");
+    home.fails("quorate get other --raw", "does not exist");
+    home.fails("quorate get picture --raw --prefix", "cannot be used with");
+}

@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::context::Context;
 use crate::error::CliError;
+use crate::go_compat::quote;
 use crate::key_range::Range;
 use crate::output::{Format, Printer, Reply, decoded, write};
 
@@ -98,7 +99,11 @@ pub struct GetArgs {
     #[arg(long)]
     count_only: bool,
 
-    /// Print only the raw values; requires --write-out=simple
+    /// Print exactly the bytes of one key's value, and fail if the key does not exist
+    #[arg(long, conflicts_with_all = ["range_end", "prefix", "from_key", "keys_only", "count_only", "decode", "stream"])]
+    raw: bool,
+
+    /// Print only the values, each followed by a newline; requires --write-out=simple
     #[arg(long)]
     print_value_only: bool,
 
@@ -177,6 +182,9 @@ impl GetArgs {
         if self.print_value_only && printer.format != Format::Simple {
             return Err(CliError::usage("print-value-only is only for `--write-out=simple`"));
         }
+        if self.raw {
+            return print_raw(request, context).await;
+        }
         if self.decode {
             decoded::check_options(printer.format, printer.hex)?;
         }
@@ -192,6 +200,16 @@ impl GetArgs {
         }
         print(&context.client().await?.kv().range(request).await?)
     }
+}
+
+async fn print_raw(request: RangeRequest, context: &Context) -> Result<(), CliError> {
+    if context.has_flag("write-out") || context.has_flag("hex") {
+        return Err(CliError::usage("--raw cannot be combined with --write-out or --hex"));
+    }
+    let key = quote(&request.key);
+    let response = context.client().await?.kv().range(request).await?;
+    let found = response.kvs.first().ok_or_else(|| CliError::failed(format!("the key {key} does not exist")))?;
+    write(&found.value, std::io::stdout().lock())
 }
 
 /// Prints the simple format chunk by chunk. The other formats begin with the header, which arrives last.
