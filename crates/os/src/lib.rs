@@ -5,6 +5,7 @@
 //!
 //! Internal: these items may change in any release.
 
+pub mod files;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(any(test, not(target_os = "linux")))]

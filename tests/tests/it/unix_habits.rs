@@ -36,3 +36,26 @@ fn a_raw_value_comes_back_byte_for_byte() {
     home.fails("quorate get other --raw", "does not exist");
     home.fails("quorate get picture --raw --prefix", "cannot be used with");
 }
+
+#[test]
+fn snapshots_and_exports_go_through_pipes_and_replace_none() {
+    let Some(home) = with_member() else { return };
+    home.run("quorate put k v; quorate snapshot save - | gzip | quorate snapshot status -; test ! -e ./-");
+    home.run("mkfifo fifo; quorate snapshot save fifo & quorate snapshot status fifo; wait $!; test -p fifo");
+    home.run("ln -s /dev/fd/1 link; quorate snapshot save link >saved; test -L link; quorate snapshot status saved");
+    let log = home.run("{ echo before; quorate export -o link 2>/dev/null; echo after; } >log; cat log");
+    assert_eq!(log, "before\n{\"key\":\"k\",\"value\":\"v\"}\nafter\n");
+}
+
+#[test]
+fn files_keep_their_owner_under_sudo() {
+    let Some(home) = with_member() else { return };
+    home.run("quorate init --hosts db1 --backup-url file:///srv/backup; touch export snapshot");
+    // Only root can give files away, so any other user checks that they stay theirs.
+    let user = rustix::process::getuid();
+    let owner = if user.is_root() { 1234 } else { user.as_raw() };
+    home.run(&format!("chown -R {owner} cluster config export snapshot"));
+    home.run("quorate init --add db2; quorate cert renew --dir cluster/pki; quorate context use main");
+    home.run("quorate export -o export; quorate snapshot save snapshot");
+    assert_eq!(home.run(&format!("find -L cluster config export snapshot ! -uid {owner}")), "");
+}

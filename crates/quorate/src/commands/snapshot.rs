@@ -17,6 +17,7 @@ use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use quorate_backup::Upload;
 use quorate_client::Client;
 use quorate_crypto::Keyring;
+use quorate_os::files::{copy_owner, open_stream};
 use quorate_proto::etcdserverpb::*;
 use quorate_proto::quorate_v1::MemberReportRequest;
 use quorate_server::offline::{self, RestoreRequest, Restored};
@@ -80,7 +81,7 @@ pub enum SnapshotCommand {
 /// A single file argument. The command checks the argument count itself, so that it can print etcd's error.
 #[derive(Debug, Clone, Default, Args)]
 pub struct FileArgs {
-    /// Snapshot file, or an s3://, gs://, az:// or file:// URL
+    /// Snapshot file, - for a pipe, or an s3://, gs://, az:// or file:// URL
     #[arg(value_name = "FILE")]
     path: Option<PathBuf>,
 
@@ -267,7 +268,8 @@ fn chunks(client: &Client) -> Chunks<'_> {
     open.try_flatten_stream().boxed_local()
 }
 
-/// Writes a snapshot to `storage`, which the user named as `path`, and reports that. Returns its storage version.
+/// Writes a snapshot to `storage`, which the user named as `path`, and reports that. Returns its storage version,
+/// for the caller to print. With a stream there is neither, because the text could end up in the snapshot.
 pub(super) async fn write_snapshot(
     chunks: Chunks<'_>,
     path: &Path,
@@ -275,6 +277,17 @@ pub(super) async fn write_snapshot(
     encoder: Encoder,
     context: &Context,
 ) -> Result<String, CliError> {
+    if let Storage::File(file) = &storage {
+        let file = if file == Path::new("-") { Path::new("/dev/stdout") } else { file };
+        let failed = |error| format!("could not write {} ({error})", path.display());
+        // A write to a pipe can block, and has nothing to undo, so a signal just ends the process.
+        if let Some(mut stream) = open_stream(file).map_err(|error| CliError::failed(failed(error)))? {
+            let saving = download(chunks, encoder, async |bytes| stream.write_all(bytes).map_err(failed));
+            let saved = tokio::time::timeout(context.long_timeout(), saving).await;
+            let saved = saved.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
+            return saved.map(|_| String::new()).map_err(|message| CliError::new(Exit::Interrupted, message));
+        }
+    }
     let limit = Limit { timeout: context.long_timeout(), signals: Signals::new()? };
     let saved = match storage {
         Storage::File(file) => match create_parents(path, &file) {
@@ -309,6 +322,7 @@ async fn save_file(chunks: Chunks<'_>, encoder: Encoder, path: &Path, limit: Lim
     let part = part_of(path);
     // Keep the file open, and therefore locked, until it is renamed.
     let mut file = open_part(&part)?;
+    copy_owner(path, &file);
     let saved = limit.run(download_to_file(chunks, encoder, &mut file, &part)).await;
     // If removal fails, the next save overwrites the partial file.
     saved.and_then(|version| publish(&part, path).map(|()| version)).inspect_err(|_| drop(fs::remove_file(&part)))

@@ -1,7 +1,9 @@
 //! Lets the snapshot commands take an object store URL or a compressed file in place of a plain file.
 
 use std::fs::File;
+use std::io;
 use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use quorate_backup::{BackupUrl, Location};
@@ -51,12 +53,18 @@ impl LocalSnapshot {
     pub(super) async fn open(argument: PathBuf) -> Result<Self, CliError> {
         let location = match Storage::parse(argument)? {
             Storage::Object(location) => location,
+            Storage::File(path) if path == Path::new("-") => return Self::spool("standard input", io::stdin()).await,
             Storage::File(path) => {
                 let missing =
                     |error| CliError::failed(format!("stat {}: {}", path.display(), go_compat::os_error(&error)));
-                let is_file = std::fs::metadata(&path).map_err(missing)?.is_file();
-                // The caller reports a file that it cannot open. Looking into a pipe would consume it.
-                if is_file && let Ok(file) = File::open(&path) {
+                let kind = std::fs::metadata(&path).map_err(missing)?.file_type();
+                if kind.is_fifo() {
+                    return Self::spool(&path.to_string_lossy(), File::open(&path).map_err(missing)?).await;
+                }
+                // The caller reports a file that it cannot open.
+                if kind.is_file()
+                    && let Ok(file) = File::open(&path)
+                {
                     let name = path.display().to_string();
                     if let Some(plain) = Self::decompress(&name, &file).await? {
                         return Ok(Self::from_copy(name, plain));
@@ -73,6 +81,15 @@ impl LocalSnapshot {
         let name = location.url().to_string();
         let plain = Self::decompress(&name, &file).await?;
         Ok(Self::from_copy(name, plain.unwrap_or(file)))
+    }
+
+    /// Copies a pipe to a file, because snapshots are read at arbitrary offsets.
+    async fn spool(name: &str, mut pipe: impl io::Read) -> Result<Self, CliError> {
+        let failed = |error| CliError::failed(format!("cannot copy {name} to a temporary file: {error}; set TMPDIR"));
+        let mut file = tempfile::tempfile().map_err(failed)?;
+        io::copy(&mut pipe, &mut file).map_err(failed)?;
+        let plain = Self::decompress(name, &file).await?;
+        Ok(Self::from_copy(name.to_owned(), plain.unwrap_or(file)))
     }
 
     async fn decompress(name: &str, file: &File) -> Result<Option<File>, CliError> {

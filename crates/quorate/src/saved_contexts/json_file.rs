@@ -41,15 +41,21 @@ pub fn write(path: &Path, value: &impl Serialize) -> Result<(), CliError> {
         if bytes.len() > BYTES_MAX {
             return Err(io::Error::other(format!("it would be larger than {BYTES_MAX} bytes")));
         }
-        let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
-        let directory = target.parent().unwrap_or(Path::new("/"));
-        let mut file = tempfile::NamedTempFile::new_in(directory)?;
-        file.write_all(&bytes)?;
-        file.as_file().sync_all()?;
-        file.persist(&target)?;
-        File::open(directory)?.sync_all()
+        replace_file(path, &bytes)
     };
     replace().map_err(|error| CliError::failed(format!("cannot write {}: {error}", path.display())))
+}
+
+/// Like [`write()`], for any contents. The file keeps its owner, and a new one gets that of its directory.
+pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    let directory = target.parent().unwrap_or(Path::new("/"));
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    quorate_os::files::copy_owner(if target.exists() { &target } else { directory }, file.as_file());
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist(&target)?;
+    File::open(directory)?.sync_all()
 }
 
 /// Creates a directory that only its owner can enter, if it is missing, and locks it until the result is dropped.

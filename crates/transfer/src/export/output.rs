@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use quorate_os::files::{copy_owner, open_stream};
 use tempfile::TempPath;
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -26,14 +27,18 @@ impl Output {
     /// If the file cannot be created.
     pub fn create(path: &Path) -> io::Result<Self> {
         let is_gzip = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
-        if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
-            return Ok(Self::new(File::options().write(true).open(path)?, Rollback::None, is_gzip));
+        if let Some(stream) = open_stream(path)? {
+            return Ok(Self::new(stream, Rollback::None, is_gzip));
+        }
+        if path.is_dir() {
+            return Err(io::ErrorKind::IsADirectory.into());
         }
         // Replace the target of a symbolic link, not the link.
         let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
         let directory = path.parent().unwrap_or(&path).to_owned();
         let temporary = tempfile::Builder::new().prefix(".quorate-export-").suffix(".part").tempfile_in(&directory)?;
         let (file, temporary) = temporary.into_parts();
+        copy_owner(&path, &file);
         Ok(Self::new(file, Rollback::Remove { temporary, path, directory }, is_gzip))
     }
 

@@ -110,6 +110,14 @@ impl Layout {
             key: Some("root.key".to_owned()),
             ..SavedContext::default()
         };
+        let root = self.root.canonicalize().map_err(failed(&self.root))?;
+        for path in &self.created {
+            // A key was moved into its directory after it was recorded.
+            let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+            for path in entries.chain([path.clone()]).filter(|path| path.exists() && !path.is_symlink()) {
+                quorate_os::files::copy_owner(&root, &File::open(&path).map_err(failed(&path))?);
+            }
+        }
         json_file::write(&self.root.join("admin").join(saved_contexts::FILE_NAME), &admin)?;
         json_file::write(&self.root.join(PLAN), plan)?;
         self.created.clear();
