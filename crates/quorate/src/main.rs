@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(CliError { exit, message }) => {
             if let Some(message) = message {
-                eprintln!("Error: {message}");
+                eprintln!("Error: {}", output::printable_lines(&message));
             }
             exit.into()
         }

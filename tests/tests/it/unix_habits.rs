@@ -59,3 +59,12 @@ fn files_keep_their_owner_under_sudo() {
     home.run("quorate export -o export; quorate snapshot save snapshot");
     assert_eq!(home.run(&format!("find -L cluster config export snapshot ! -uid {owner}")), "");
 }
+
+#[test]
+fn names_do_not_control_the_terminal() {
+    let Some(home) = with_member() else { return };
+    home.run("quorate role add '\u{1b}[2Jred'");
+    assert_eq!(home.run("quorate role list"), "\u{1b}[2Jred\n");
+    #[cfg(target_os = "linux")]
+    assert_eq!(home.run("script -qec 'quorate role list' /dev/null").trim(), "\u{fffd}[2Jred");
+}

@@ -14,7 +14,7 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -134,7 +134,13 @@ pub struct Printer {
 impl Printer {
     /// Prints a response.
     pub fn print(&self, reply: Reply<'_>) -> Result<(), CliError> {
-        let streams = self.render(reply)?;
+        let mut streams = self.render(reply)?;
+        // As with `cat`, keys and values appear as they are. Names, which other users choose, must not control the terminal.
+        let is_data =
+            matches!(reply, Reply::Put(_) | Reply::Get(_) | Reply::Delete(_) | Reply::Txn(_) | Reply::Watch(_));
+        if !is_data && io::stdout().is_terminal() {
+            streams.out = printable_lines(&String::from_utf8_lossy(&streams.out)).into_bytes();
+        }
         write(&streams.out, io::stdout().lock())?;
         write(&streams.err, io::stderr().lock())
     }
@@ -167,6 +173,11 @@ impl Printer {
 /// Replaces control characters, so that free text cannot control the terminal.
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
+}
+
+/// Like [`printable`], but keeps line ends and tabs.
+pub fn printable_lines(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}")
 }
 
 /// Printable text appears as it is. Anything else is quoted, so that it cannot add a line or control the terminal.
