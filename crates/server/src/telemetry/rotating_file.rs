@@ -11,13 +11,16 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 /// The resolution of timestamps in file names.
 const STAMP_STEP: Duration = Duration::from_millis(1);
+
+/// How often a write first checks that the file is still at its path.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const GZIP_SUFFIX: &str = ".gz";
 
@@ -27,6 +30,7 @@ pub struct RotatingFile {
     path: PathBuf,
     file: File,
     bytes: u64,
+    checked_at: Instant,
     rotation: Option<Rotation>,
     /// The timestamp in the name of the most recently rotated file.
     last_stamp: Option<SystemTime>,
@@ -39,11 +43,24 @@ impl RotatingFile {
     pub fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
         let file = open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, bytes, rotation, last_stamp: None, compressing: None })
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            bytes,
+            checked_at: Instant::now(),
+            rotation,
+            last_stamp: None,
+            compressing: None,
+        })
     }
 
     /// Appends whole lines.
     pub fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+        if self.checked_at.elapsed() >= CHECK_INTERVAL {
+            self.checked_at = Instant::now();
+            // If the path cannot be opened, the lines are still safe in the file that is open.
+            let _ = self.follow_path();
+        }
         if let Some(rotation) = self.rotation
             && self.bytes > 0
             && self.bytes + lines.len() as u64 > rotation.bytes_max
@@ -52,6 +69,17 @@ impl RotatingFile {
         }
         self.file.write_all(lines)?;
         self.bytes += lines.len() as u64;
+        Ok(())
+    }
+
+    /// Notices that another program, such as logrotate, has renamed, deleted or truncated the file.
+    fn follow_path(&mut self) -> io::Result<()> {
+        let current = self.file.metadata()?;
+        let is_at_path = std::fs::metadata(&self.path).is_ok_and(|named| named.ino() == current.ino());
+        if current.is_file() && !is_at_path {
+            self.file = open(&self.path)?;
+        }
+        self.bytes = self.file.metadata()?.len();
         Ok(())
     }
 
@@ -210,5 +238,17 @@ mod tests {
             RotatingFile::open(&path, None).unwrap().append(b"x\n").unwrap();
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "x\nx\n");
+    }
+
+    #[test]
+    fn a_file_that_logrotate_moved_is_created_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.log");
+        let mut file = RotatingFile::open(&path, None).unwrap();
+        file.append(b"old\n").unwrap();
+        std::fs::rename(&path, dir.path().join("a.log.1")).unwrap();
+        file.checked_at -= CHECK_INTERVAL;
+        file.append(b"new\n").unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "new\n");
     }
 }
