@@ -68,3 +68,13 @@ fn names_do_not_control_the_terminal() {
     #[cfg(target_os = "linux")]
     assert_eq!(home.run("script -qec 'quorate role list' /dev/null").trim(), "\u{fffd}[2Jred");
 }
+
+#[test]
+fn a_shell_reads_the_backup_variables_as_they_were_given() {
+    let Some(home) = Home::new() else { return };
+    let given = ["A=pa$word", "B=v=1&sig=x", "C=it's two", r#"D='{"a": "\n"}'"#, r#"E="\"`id`\"""#];
+    std::fs::write(home.path("given"), given.join("\n")).unwrap();
+    home.run("quorate init --hosts db1 --backup-url file:///srv/backup --backup-env given");
+    let seen = home.run(r#". cluster/members/db1/quorate.env; printf '%s|' "$A" "$B" "$C" "$D" "$E""#);
+    assert_eq!(seen, r#"pa$word|v=1&sig=x|it's two|{"a": "\n"}|"`id`"|"#);
+}

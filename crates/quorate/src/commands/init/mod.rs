@@ -2,13 +2,12 @@
 //!
 //! It contacts no host. A run that fails removes what it has written.
 
+mod environment;
 mod layout;
 mod plan;
 mod templates;
 
-use std::fs::File;
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use layout::{Layout, random_hex};
@@ -19,8 +18,6 @@ use super::cert::shell_word;
 use super::contexts::check_name;
 use crate::error::CliError;
 use crate::output::print_line;
-
-const ENVIRONMENT_BYTES_MAX: usize = 64 << 10;
 
 /// Arguments of `init`.
 #[derive(Debug, Clone, Args)]
@@ -74,7 +71,7 @@ impl InitArgs {
             hosts,
         };
         plan.check().map_err(CliError::usage)?;
-        let environment = self.backup_env.as_deref().map(read_environment).transpose()?;
+        let environment = self.backup_env.as_deref().map(environment::read).transpose()?;
 
         let mut layout = Layout::create(&self.dir, &plan, environment.as_deref().map(str::as_bytes))?;
         plan.hosts.iter().try_for_each(|member| layout.add_member(&plan, member, false))?;
@@ -154,36 +151,4 @@ impl InitArgs {
 
 fn parse_hosts(hosts: &[String]) -> Result<Vec<Address>, CliError> {
     hosts.iter().map(|host| Address::try_from(host.clone()).map_err(CliError::usage)).collect()
-}
-
-/// Reads `NAME=VALUE` lines, and rewrites them for systemd's `EnvironmentFile`: in UTF-8 and without `export`.
-fn read_environment(path: &Path) -> Result<String, CliError> {
-    let invalid = |cause: String| CliError::usage(format!("--backup-env: {}: {cause}", path.display()));
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(ENVIRONMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| invalid(error.to_string()))? > ENVIRONMENT_BYTES_MAX {
-        return Err(invalid(format!("it is larger than {ENVIRONMENT_BYTES_MAX} bytes")));
-    }
-    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
-    if is_malformed || text.contains('\0') {
-        return Err(invalid("it is not text; save it as UTF-8".to_owned()));
-    }
-    let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    let mut environment = String::new();
-    for (index, line) in text.replace("\r\n", "\n").split(['\r', '\n']).map(str::trim).enumerate() {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        // The error does not quote the line, which may hold a secret.
-        let assignment = line.strip_prefix("export ").unwrap_or(line).split_once('=');
-        let assignment = assignment.filter(|(name, _)| is_name(name.trim()));
-        let (name, value) = assignment.ok_or_else(|| invalid(format!("line {} is not NAME=VALUE", index + 1)))?;
-        // systemd would make such a comment part of the value.
-        let unquoted = value.rsplit(['"', '\'']).next().unwrap_or_default();
-        if unquoted.contains(" #") || unquoted.contains("\t#") {
-            return Err(invalid(format!("line {} ends with a comment; move it to a line of its own", index + 1)));
-        }
-        environment += &format!("{}={}\n", name.trim(), value.trim());
-    }
-    if environment.is_empty() { Err(invalid("it sets no variable".to_owned())) } else { Ok(environment) }
 }
