@@ -78,3 +78,11 @@ fn a_shell_reads_the_backup_variables_as_they_were_given() {
     let seen = home.run(r#". cluster/members/db1/quorate.env; printf '%s|' "$A" "$B" "$C" "$D" "$E""#);
     assert_eq!(seen, r#"pa$word|v=1&sig=x|it's two|{"a": "\n"}|"`id`"|"#);
 }
+
+#[test]
+fn init_can_leave_the_backup_out() {
+    let Some(home) = Home::new() else { return };
+    assert!(home.run("quorate init --hosts 127.0.0.1 --backup-url none").contains("has no backup"));
+    home.run("quorate init --add 127.0.0.2; quorate config check cluster/members/127.0.0.2/quorate.yaml");
+    home.run("! grep ^backup cluster/members/*/quorate.yaml");
+}

@@ -26,7 +26,7 @@ pub struct InitArgs {
     #[arg(long, value_delimiter = ',', required_unless_present = "add")]
     hosts: Vec<String>,
 
-    /// The backup's s3://, gs://, az:// or file:// URL
+    /// The backup's s3://, gs://, az:// or file:// URL, or `none` for no backup
     #[arg(long, value_name = "URL", required_unless_present = "add")]
     backup_url: Option<String>,
 
@@ -61,13 +61,14 @@ impl InitArgs {
     fn create(&self) -> Result<(), CliError> {
         check_name(&self.name)?;
         let hosts = parse_hosts(&self.hosts)?;
-        let backup_url = self.backup_url.as_deref().unwrap_or_default().parse::<BackupUrl>();
+        let backup_url =
+            self.backup_url.as_deref().filter(|url| *url != "none").map(str::parse::<BackupUrl>).transpose();
         let backup_url = backup_url.map_err(|error| CliError::usage(format!("--backup-url: {error}")))?;
         let plan = Plan {
             name: self.name.clone(),
             token: format!("{}-{}", self.name, random_hex::<8>()?),
             cluster_size: self.cluster_size.map_or(Plan::default_size(hosts.len()), usize::from),
-            backup_url: backup_url.to_string(),
+            backup_url: backup_url.as_ref().map(BackupUrl::to_string).unwrap_or_default(),
             hosts,
         };
         plan.check().map_err(CliError::usage)?;
@@ -80,7 +81,12 @@ impl InitArgs {
         if plan.cluster_size < 3 {
             eprintln!("Warning: with fewer than three voters, the cluster stops when one fails");
         }
-        if backup_url.local_path().is_some() && !plan.hosts.iter().all(|member| plan.shares_machine(member)) {
+        if backup_url.is_none() {
+            eprintln!("Warning: the cluster has no backup, so save snapshots or set backup-url later");
+        }
+        if let Some(backup_url) = backup_url.filter(|url| url.local_path().is_some())
+            && !plan.hosts.iter().all(|member| plan.shares_machine(member))
+        {
             eprintln!("Warning: {backup_url} must be a file system that all hosts share, and writable for the service");
         }
         let [dir, admin, key, ca_key] = ["", "admin", "encryption.key", "pki/ca.key"].map(|path| self.word(path));

@@ -22,6 +22,7 @@ pub(super) struct Plan {
     /// Keeps members from joining another cluster that reuses their addresses.
     pub token: String,
     pub cluster_size: usize,
+    /// Empty without a backup.
     pub backup_url: String,
     pub hosts: Vec<Address>,
 }

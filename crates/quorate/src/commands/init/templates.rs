@@ -44,6 +44,7 @@ pub(super) fn member_config(plan: &Plan, member: &Address, only_joins: bool) -> 
     let client = member.client();
     let peer = member.peer();
     let join: String = plan.hosts.iter().map(|host| format!("\n  - {}", host.peer())).collect();
+    let backup_off = if plan.backup_url.is_empty() { "#" } else { "" };
     let size = plan.cluster_size;
     let state = if only_joins { "existing" } else { "new" };
     format!(
@@ -87,8 +88,8 @@ host-whitelist: self
 
 # The backup is encrypted with this key too, so a restore needs it.
 encryption-key-file: ${{config-dir}}/encryption.key
-backup-url: {backup_url}
-backup-retention: 168h
+{backup_off}backup-url: {backup_url}
+{backup_off}backup-retention: 168h
 auto-compaction-retention: 1h
 "
     )
