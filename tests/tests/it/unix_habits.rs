@@ -86,3 +86,13 @@ fn init_can_leave_the_backup_out() {
     home.run("quorate init --add 127.0.0.2; quorate config check cluster/members/127.0.0.2/quorate.yaml");
     home.run("! grep ^backup cluster/members/*/quorate.yaml");
 }
+
+#[test]
+fn renewal_reaches_every_certificate_in_a_copy_without_links() {
+    let Some(home) = Home::new() else { return };
+    home.run("quorate init --hosts db1 --backup-url none; cp -rL cluster copy; rm copy/pki/root.crt");
+    home.run("quorate cert renew --dir copy/pki; quorate cert renew ca --days 3651 --dir copy/pki");
+    for file in ["members/db1/member.crt", "members/db1/ca.crt", "admin/root.crt", "prometheus/monitor.crt"] {
+        home.fails(&format!("cmp cluster/{file} copy/{file}"), "differ");
+    }
+}

@@ -161,7 +161,8 @@ impl CertArgs {
             CertCommand::Client { name, days } => directory.issue_client(&parse(name)?, *days),
             CertCommand::Renew { names, days, within } => {
                 let names = names.iter().map(|name| parse(name)).collect::<Result<Vec<Name>, _>>()?;
-                directory.renew(&names, *days, *within)
+                let renew = || directory.renew(&names, *days, *within).map_err(CliError::failed);
+                return super::init::renew_everywhere(&self.dir, renew);
             }
             CertCommand::List => directory.list(),
         };

@@ -22,7 +22,9 @@ use super::templates;
 use crate::error::CliError;
 use crate::saved_contexts::{self, SavedContext, json_file};
 
-const PLAN: &str = "cluster.json";
+/// Each user who gets a certificate, and its directory.
+pub(super) const CLIENTS: [(&str, &str); 2] = [("root", "admin"), ("monitor", "prometheus")];
+pub(super) const PLAN: &str = "cluster.json";
 const ENCRYPTION_KEY: &str = "encryption.key";
 const ENVIRONMENT: &str = "quorate.env";
 
@@ -53,7 +55,7 @@ impl Layout {
         if let Some(environment) = environment {
             layout.write(ENVIRONMENT, environment, 0o600)?;
         }
-        for (user, directory) in [("root", "admin"), ("monitor", "prometheus")] {
+        for (user, directory) in CLIENTS {
             layout.pki().issue_client(&name(user)?, Days::LEAF).map_err(CliError::failed)?;
             layout.hand_over(user, directory, user)?;
         }
@@ -188,6 +190,6 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> CliError + '_ {
+pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> CliError + '_ {
     move |error| CliError::failed(format!("{}: {error}", path.display()))
 }

@@ -5,7 +5,10 @@
 mod environment;
 mod layout;
 mod plan;
+mod renewal;
 mod templates;
+
+pub(super) use renewal::renew_everywhere;
 
 use std::path::PathBuf;
 
