@@ -96,3 +96,13 @@ fn renewal_reaches_every_certificate_in_a_copy_without_links() {
         home.fails(&format!("cmp cluster/{file} copy/{file}"), "differ");
     }
 }
+
+#[test]
+fn apply_reads_numbers_as_tools_write_them_and_its_errors_name_the_key() {
+    let Some(home) = with_member() else { return };
+    let apply = |setting| format!("echo 'keyspaces: [{{name: a, {setting}}}]' | quorate apply -f - --dry-run");
+    assert!(home.run(&apply("replicas: 1.0, retention-revisions: 1e+06")).contains("1000000"));
+    home.fails(&apply("rate-limit: many"), "rate-limit must be a whole number");
+    home.fails(&apply("replicas: 1.5"), "replicas must be a whole number");
+    home.fails(&apply("auth: maybe"), "(in auth)");
+}

@@ -22,14 +22,14 @@ pub(super) struct Document {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Keyspace {
     pub name: Text,
-    pub replicas: Option<Spanned<u32>>,
+    pub replicas: Option<Spanned<Quantity>>,
     pub zones: Option<Vec<Text>>,
     pub leader_zone: Option<Text>,
-    pub weight: Option<Spanned<u32>>,
+    pub weight: Option<Spanned<Quantity>>,
     pub quota: Option<Spanned<Quantity>>,
-    pub rate_limit: Option<u32>,
+    pub rate_limit: Option<Spanned<Quantity>>,
     pub retention: Option<Spanned<Quantity>>,
-    pub retention_revisions: Option<Spanned<u64>>,
+    pub retention_revisions: Option<Spanned<Quantity>>,
     pub backup_url: Option<Text>,
     pub auth: Option<bool>,
     pub users: Option<Vec<User>>,
@@ -75,7 +75,7 @@ fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Text>, 
     Text::deserialize(deserializer).map(Some)
 }
 
-/// A size or a duration. Without a unit, YAML and JSON read it as a number.
+/// A count, a size or a duration. Without a unit, YAML and JSON read it as a number.
 pub(super) struct Quantity(pub String);
 
 impl<'de> Deserialize<'de> for Quantity {
@@ -90,7 +90,7 @@ impl de::Visitor<'_> for QuantityVisitor {
     type Value = String;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number with a unit")
+        f.write_str("a number, which may have a unit")
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<String, E> {
@@ -120,7 +120,11 @@ pub(super) fn parse(text: &str, name: &str) -> Result<Document, String> {
     options.budget.get_or_insert_default().enforce_alias_anchor_ratio = false;
     let parsed = serde_saphyr::from_str_multiple_with_options::<Document, Vec<Document>>(text, options);
     let mut documents = parsed.map_err(|error| match error.location() {
-        Some(location) => format!("{name}:{}: {}{}", location.line(), describe(&error), hint(text, location.line())),
+        Some(location) => {
+            let line = location.line();
+            let key = key_before(text, line, location.column()).map(|key| format!(" (in {key})")).unwrap_or_default();
+            format!("{name}:{line}: {}{key}{}", describe(&error), hint(text, line))
+        }
         None => format!("{name}: {}", describe(&error)),
     })?;
     match documents.pop() {
@@ -128,6 +132,15 @@ pub(super) fn parse(text: &str, name: &str) -> Result<Document, String> {
         Some(_) => Err(format!("{name}: it has several YAML documents; merge them into one")),
         None => Err(format!("{name}: it is empty; declare auth, users, roles or keyspaces")),
     }
+}
+
+/// The key whose value starts at this position, if it is on the same line. Lines and columns count from 1.
+fn key_before(text: &str, line: u64, column: u64) -> Option<String> {
+    let line = text.lines().nth(usize::try_from(line).ok()?.checked_sub(1)?)?;
+    let before: String = line.chars().take(usize::try_from(column).ok()?.saturating_sub(1)).collect();
+    let before = before.trim_end().strip_suffix(':')?.trim_end_matches('"');
+    let key = before.rsplit(|c: char| !c.is_ascii_lowercase() && c != '-').next()?;
+    (!key.is_empty()).then(|| key.to_owned())
 }
 
 /// Text copied from a web page may have spaces that YAML does not treat as such, and that no editor shows.

@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs::File;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use quorate_proto::Span;
 use serde_saphyr::Spanned;
@@ -213,12 +215,8 @@ impl Validator<'_> {
     }
 
     fn settings(&mut self, keyspace: &document::Keyspace) -> Settings {
-        if let Some(replicas) = keyspace.replicas.as_ref().filter(|it| !(1..=REPLICAS_MAX).contains(&it.value)) {
-            self.problem(replicas, format_args!("replicas must be between 1 and {REPLICAS_MAX}"));
-        }
-        if let Some(weight) = keyspace.weight.as_ref().filter(|it| !(1..=WEIGHT_MAX).contains(&it.value)) {
-            self.problem(weight, format_args!("weight must be between 1 and {WEIGHT_MAX}"));
-        }
+        let replicas = self.count("replicas", keyspace.replicas.as_ref(), 1..=REPLICAS_MAX);
+        let weight = self.count("weight", keyspace.weight.as_ref(), 1..=WEIGHT_MAX);
         if let Some(zone) = keyspace.leader_zone.as_ref().filter(|zone| !zone.value.is_empty()) {
             self.zones(std::slice::from_ref(zone));
             let allowed = keyspace.zones.as_deref().unwrap_or_default();
@@ -228,11 +226,11 @@ impl Validator<'_> {
         }
         Settings {
             leader_zone: keyspace.leader_zone.as_ref().map(|zone| zone.value.clone()),
-            weight: keyspace.weight.as_ref().map(|weight| weight.value),
-            replicas: keyspace.replicas.as_ref().map(|replicas| replicas.value),
+            weight,
+            replicas,
             zones: keyspace.zones.as_ref().map(|zones| self.zones(zones)),
             quota_bytes: keyspace.quota.as_ref().and_then(|quota| self.check(quota, parse_quota(&quota.value))),
-            requests_per_second: keyspace.rate_limit,
+            requests_per_second: self.count("rate-limit", keyspace.rate_limit.as_ref(), 0..=u32::MAX),
             retention: self.retention(keyspace),
             backup_url: keyspace.backup_url.as_ref().and_then(|url| self.check(url, parse_backup_url(&url.value))),
         }
@@ -251,20 +249,35 @@ impl Validator<'_> {
         zones.iter().map(|zone| zone.value.clone()).collect()
     }
 
+    /// Reads a whole number, which JSON tools and Helm may have written as `1.0` or `1e+06`.
+    fn count<T: FromStr + PartialOrd + Display>(
+        &mut self,
+        key: &str,
+        given: Option<&Spanned<Quantity>>,
+        range: RangeInclusive<T>,
+    ) -> Option<T> {
+        let given = given?;
+        let (least, most) = (range.start(), range.end());
+        match given.value.0.parse() {
+            Ok(count) if range.contains(&count) => return Some(count),
+            Ok(_) => self.problem(given, format_args!("{key} must be between {least} and {most}")),
+            Err(_) => self.problem(given, format_args!("{key} must be a whole number from {least} to {most}")),
+        }
+        None
+    }
+
     fn retention(&mut self, keyspace: &document::Keyspace) -> Option<Retention> {
         let seconds = keyspace.retention.as_ref().and_then(|time| self.check(time, parse_seconds(&time.value)));
         let Some(revisions) = &keyspace.retention_revisions else { return seconds.map(Retention::Seconds) };
-        if revisions.value > RETENTION_MAX {
-            self.problem(revisions, format_args!("retention-revisions must be at most {RETENTION_MAX}"));
-        }
+        let count = self.count("retention-revisions", Some(revisions), 0..=RETENTION_MAX)?;
         match seconds.filter(|seconds| *seconds > 0) {
             Some(seconds) => {
-                if revisions.value > 0 {
+                if count > 0 {
                     self.problem(revisions, "give retention or retention-revisions, not both");
                 }
                 Some(Retention::Seconds(seconds))
             }
-            None => Some(Retention::Revisions(revisions.value)),
+            None => Some(Retention::Revisions(count)),
         }
     }
 }
