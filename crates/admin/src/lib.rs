@@ -7,6 +7,7 @@ pub mod mirror;
 pub mod report;
 mod requests;
 pub mod restart;
+mod retries;
 mod size;
 
 pub use size::parse_size;

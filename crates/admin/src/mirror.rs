@@ -15,23 +15,30 @@
 //! # }
 //! ```
 
+use std::collections::HashSet;
 use std::convert::Infallible;
 use std::iter::Peekable;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_client::{Client, Event, EventKind, WatchOptions};
 use quorate_proto::Span;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 
+use crate::report::{Reporter, Silent};
 use crate::requests::{put_op, successor};
+use crate::retries::Retries;
 
 /// Keys per range request.
 const PAGE_KEYS: i64 = 1000;
 /// Maximum transaction size: just under the destination's default request limit of 1.5 MiB.
 const TXN_BYTES_MAX: usize = 1535 << 10;
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why mirroring stopped.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +53,9 @@ pub enum Error {
     /// The watch of the source ended without a reason.
     #[error("the watch has ended")]
     WatchEnded,
+    /// Pruning would delete keys of the source.
+    #[error("cannot prune: the source and the destination are one keyspace, and one prefix contains the other")]
+    Overlap,
 }
 
 /// A one-way copy between two clusters, as in `quorate make-mirror`.
@@ -57,6 +67,8 @@ pub struct Mirroring {
     destination_prefix: Option<Bytes>,
     start_revision: i64,
     txn_ops_max: usize,
+    prunes: bool,
+    reporter: Arc<dyn Reporter>,
     copied: AtomicU64,
 }
 
@@ -70,6 +82,8 @@ impl Mirroring {
             destination_prefix: None,
             start_revision: 0,
             txn_ops_max: 128,
+            prunes: false,
+            reporter: Arc::new(Silent),
             copied: AtomicU64::new(0),
         }
     }
@@ -98,17 +112,38 @@ impl Mirroring {
         self
     }
 
+    /// After the initial copy, deletes the keys under the destination's prefix that the source does not have. Without
+    /// this, a key that was deleted while no mirror ran stays in the destination.
+    pub fn prune(mut self, prunes: bool) -> Self {
+        self.prunes = prunes;
+        self
+    }
+
+    /// Receives a warning for each outage that the mirror waits out.
+    pub fn reporter(mut self, reporter: impl Reporter + 'static) -> Self {
+        self.reporter = Arc::new(reporter);
+        self
+    }
+
     /// The number of puts and deletes that the destination has acknowledged.
     pub fn copied(&self) -> u64 {
         self.copied.load(Relaxed)
     }
 
-    /// Mirrors until the future is dropped.
+    /// Mirrors until the future is dropped. Once both clusters have responded, it waits out their outages.
     ///
     /// # Errors
-    /// A request or the watch fails.
+    /// A cluster is unavailable at the start, a request is rejected, or the watch fails.
     pub async fn run(&self) -> Result<Infallible, Error> {
-        let start = if self.start_revision > 0 { self.start_revision } else { self.copy_all().await? + 1 };
+        self.check_clusters().await?;
+        let mut start = self.start_revision;
+        if start <= 0 {
+            let revision = self.copy_all().await?;
+            if self.prunes {
+                self.delete_surplus(revision).await?;
+            }
+            start = revision + 1;
+        }
         let (key, _) = self.range();
         let options = WatchOptions::new().start_revision(start);
         let options = if self.prefix.is_empty() { options.from_key() } else { options.prefix() };
@@ -123,6 +158,76 @@ impl Mirroring {
         Err(Error::WatchEnded)
     }
 
+    /// Makes a wrong address fail at once, instead of looking like an outage.
+    async fn check_clusters(&self) -> Result<(), Error> {
+        let probe = |prefix: &Bytes| {
+            let (key, range_end) = Span::Prefix.bounds(prefix.clone());
+            RangeRequest { key, range_end, count_only: true, ..Default::default() }
+        };
+        let source = self.from.kv().range(probe(&self.prefix)).await?;
+        let target = self.target_prefix();
+        let destination = match self.to.kv().range(probe(target)).await {
+            // Mirroring itself needs only the permission to write.
+            Err(error) if error.is_permission_denied() && !self.prunes => return Ok(()),
+            response => response?,
+        };
+        let is_one_keyspace =
+            source.header.map(|header| header.cluster_id) == destination.header.map(|header| header.cluster_id);
+        let are_nested =
+            *target != self.prefix && (target.starts_with(&self.prefix) || self.prefix.starts_with(target));
+        if self.prunes && is_one_keyspace && are_nested {
+            return Err(Error::Overlap);
+        }
+        if !self.prunes && self.start_revision <= 0 && destination.count > 0 {
+            self.reporter
+                .warning("the destination already has keys; without --prune, it keeps any that the source lacks");
+        }
+        Ok(())
+    }
+
+    /// Repeats a request for as long as its cluster is unavailable.
+    async fn persist<T, F: Future<Output = Result<T, quorate_client::Error>>>(
+        &self,
+        send: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let retries = Retries::new(&self.reporter);
+        loop {
+            if let Some(response) = retries.tolerate(send().await)? {
+                return Ok(response);
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn read(&self, client: &Client, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.persist(|| async { client.kv().range(request.clone()).await }).await
+    }
+
+    /// Deletes the destination's keys that the source lacked at `revision`, which has been copied.
+    async fn delete_surplus(&self, revision: i64) -> Result<(), Error> {
+        let keys = |key, range_end| RangeRequest { key, range_end, keys_only: true, ..Default::default() };
+        let (mut next, range_end) = Span::Prefix.bounds(self.target_prefix().clone());
+        let (mut source_next, _) = self.range();
+        loop {
+            let page = self.read(&self.to, RangeRequest { limit: PAGE_KEYS, ..keys(next, range_end.clone()) }).await?;
+            let Some(last) = page.kvs.last() else { return Ok(()) };
+            next = successor(&last.key);
+            let source_end = Bytes::from([&self.prefix, &next[self.target_prefix().len()..]].concat());
+            // The destination has every key of the source, so this range is no longer than the page.
+            let source =
+                self.read(&self.from, RangeRequest { revision, ..keys(source_next, source_end.clone()) }).await?;
+            source_next = source_end;
+            let wanted: HashSet<_> = source.kvs.iter().map(|kv| self.renamed(&kv.key)).collect();
+            let surplus =
+                page.kvs.iter().filter(|kv| !wanted.contains(&kv.key[..])).map(|kv| delete(kv.key.clone())).collect();
+            self.apply(surplus).await?;
+        }
+    }
+
+    fn target_prefix(&self) -> &Bytes {
+        self.destination_prefix.as_ref().unwrap_or(&self.prefix)
+    }
+
     /// Copies all existing keys at a single revision, and returns that revision.
     async fn copy_all(&self) -> Result<i64, Error> {
         let (mut key, range_end) = self.range();
@@ -135,7 +240,7 @@ impl Mirroring {
                 revision,
                 ..Default::default()
             };
-            let page = self.from.kv().range(request).await?;
+            let page = self.read(&self.from, request).await?;
             if revision == 0 {
                 revision = page.header.as_ref().map_or(0, |header| header.revision);
             }
@@ -155,17 +260,14 @@ impl Mirroring {
 
     fn renamed(&self, key: &[u8]) -> Vec<u8> {
         let rest = key.strip_prefix(&self.prefix[..]).unwrap_or(key);
-        [self.destination_prefix.as_ref().unwrap_or(&self.prefix), rest].concat()
+        [self.target_prefix(), rest].concat()
     }
 
     fn operation(&self, event: &Event) -> RequestOp {
         let key = self.renamed(&event.kv.key);
         match event.kind {
             EventKind::Put => put(key, event.kv.value.clone()),
-            EventKind::Delete => {
-                let delete = DeleteRangeRequest { key: key.into(), ..Default::default() };
-                RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
-            }
+            EventKind::Delete => delete(key.into()),
         }
     }
 
@@ -176,9 +278,10 @@ impl Mirroring {
             let count = success.len() as u64;
             // A put that just fits the request limit is too large inside a transaction.
             if let [RequestOp { request: Some(Request::RequestPut(put)) }] = &success[..] {
-                self.to.kv().put(put.clone()).await?;
+                self.persist(|| async { self.to.kv().put(put.clone()).await }).await?;
             } else {
-                self.to.kv().txn(TxnRequest { success, ..Default::default() }).await?;
+                let txn = TxnRequest { success, ..Default::default() };
+                self.persist(|| async { self.to.kv().txn(txn.clone()).await }).await?;
             }
             self.copied.fetch_add(count, Relaxed);
         }
@@ -203,6 +306,10 @@ fn next_batch(operations: &mut Peekable<impl Iterator<Item = RequestOp>>, ops_ma
 fn bytes_in_txn(operation: &RequestOp) -> usize {
     let length = operation.encoded_len();
     1 + prost::length_delimiter_len(length) + length
+}
+
+fn delete(key: Bytes) -> RequestOp {
+    RequestOp { request: Some(Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })) }
 }
 
 fn put(key: Vec<u8>, value: Bytes) -> RequestOp {

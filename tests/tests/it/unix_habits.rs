@@ -106,3 +106,20 @@ fn apply_reads_numbers_as_tools_write_them_and_its_errors_name_the_key() {
     home.fails(&apply("replicas: 1.5"), "replicas must be a whole number");
     home.fails(&apply("auth: maybe"), "(in auth)");
 }
+
+#[test]
+fn a_mirror_waits_out_an_outage_and_prunes_what_it_missed() {
+    let Some(mut home) = with_member() else { return };
+    start_member(&mut home, 2);
+    let copy = "quorate --endpoints 127.0.0.2:2379";
+    let list = format!("echo [$({copy} get --prefix '' --keys-only)]");
+    home.run(&format!("quorate put a/old 1; {copy} put b/missed 1; {copy} put unrelated 1"));
+    home.fails("quorate make-mirror 127.0.0.1:2379 --prefix a/ --no-dest-prefix --prune", "cannot prune");
+    home.start("quorate make-mirror 127.0.0.2:2379 --prefix a/ --dest-prefix b/ --prune >mirror 2>&1 &");
+    home.wait_for(&list, &["[b/old unrelated]"]);
+
+    home.run("kill -9 $(cat pid2); quorate del a/old; quorate put a/new 1");
+    home.wait_for("cat mirror", &["retrying"]);
+    start_member(&mut home, 2);
+    home.wait_for(&list, &["[b/new unrelated]"]);
+}

@@ -16,8 +16,9 @@ use tokio::time::sleep;
 
 use super::cluster::{Cluster, FIRST_KEY};
 use super::credentials::Credentials;
-use super::error::{Result, Retries, list};
+use super::error::{Result, list};
 use super::passwords::Passwords;
+use crate::retries::Retries;
 
 /// etcd executes even reads of users through Raft, so they are kept infrequent.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
-use super::error::{Error, Result, Retries};
+use super::error::{Error, Result};
 use super::leases::{RESERVED_IDS, grant, granted_ttl, renew, revoke};
+use crate::retries::Retries;
 
 pub const LOCK: i64 = RESERVED_IDS.start;
 pub const REQUEST: i64 = LOCK + 1;

@@ -7,10 +7,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::auth::{AuthComparison, Depth};
 use super::cluster::FIRST_KEY;
 use super::control::{self, POLL_INTERVAL, REQUEST};
-use super::error::{Error, Result, Retries};
+use super::error::{Error, Result};
 use super::leases::revoke;
 use super::state::Migration;
 use super::verify::compare_page;
+use crate::retries::Retries;
 
 /// How long the source's revision must stay the same.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);

@@ -1,12 +1,10 @@
 //! Why a migration stops, and which failures it waits out instead.
 
 use std::io;
-use std::sync::Arc;
 
-use parking_lot::Mutex;
-use quorate_client::{Code, Error as ClientError};
+use quorate_client::Error as ClientError;
 
-use crate::report::Reporter;
+use crate::retries::{Failure, is_transient};
 
 const SEED_AGAIN: &str = "wipe the target and migrate again";
 
@@ -117,7 +115,7 @@ pub enum Error {
     #[error("cannot read the users in the snapshot: {0}")]
     Snapshot(#[from] quorate_bolt::ReadError),
 
-    /// The [`Reporter`] failed.
+    /// The [`Reporter`](crate::report::Reporter) failed.
     #[error("cannot report the progress: {0}")]
     Report(#[source] io::Error),
 
@@ -142,45 +140,8 @@ impl Error {
     }
 }
 
-/// Whether a cluster is failing over, starting or overloaded, so that the request may succeed later.
-pub fn is_transient(error: &ClientError) -> bool {
-    match error {
-        ClientError::Unavailable { .. } | ClientError::UnknownOutcome { .. } => true,
-        ClientError::Rejected { code, message } => {
-            *code == Code::Internal
-                || ["too many requests", "not capable", "timed out", "context "].iter().any(|it| message.contains(it))
-        }
-        _ => false,
-    }
-}
-
-/// Reports the transient failures of one repeated activity, without repeating itself.
-pub struct Retries {
-    reporter: Arc<dyn Reporter>,
-    reported: Mutex<String>,
-}
-
-impl Retries {
-    pub fn new(reporter: &Arc<dyn Reporter>) -> Self {
-        Retries { reporter: reporter.clone(), reported: Mutex::default() }
-    }
-
-    /// Turns a transient failure into a warning and `None`. The caller then tries again.
-    pub fn tolerate<T>(&self, result: Result<T>) -> Result<Option<T>> {
-        match result {
-            Ok(value) => {
-                self.reported.lock().clear();
-                Ok(Some(value))
-            }
-            Err(error) if error.is(is_transient) => {
-                let message = error.to_string();
-                let previous = std::mem::replace(&mut *self.reported.lock(), message.clone());
-                if previous != message {
-                    self.reporter.warning(&format!("{message}; retrying"));
-                }
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+impl Failure for Error {
+    fn is_transient(&self) -> bool {
+        self.is(is_transient)
     }
 }

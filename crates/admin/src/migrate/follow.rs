@@ -10,9 +10,10 @@ use quorate_proto::etcdserverpb::CompactionRequest;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::FIRST_KEY;
-use super::error::{Error, Result, Retries};
+use super::error::{Error, Result};
 use super::replay::Replayer;
 use super::state::{Migration, Revision};
+use crate::retries::Retries;
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -94,7 +95,7 @@ pub async fn mirror_leases_and_compactions(migration: &Migration) -> Result<Infa
                 compact_target(migration, oldest).await?;
                 compacted = oldest;
             }
-            Ok(())
+            Result::<()>::Ok(())
         };
         retries.tolerate(result.await)?;
         sleep(TICK).await;

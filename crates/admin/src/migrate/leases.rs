@@ -14,7 +14,8 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::Cluster;
-use super::error::{Error, Result, Retries};
+use super::error::{Error, Result};
+use crate::retries::Retries;
 
 /// The IDs of the leases through which `migrate` processes coordinate. The upper bytes spell `migrate`.
 pub const RESERVED_IDS: std::ops::Range<i64> = 0x6d69_6772_6174_6500..0x6d69_6772_6174_6510;

@@ -246,7 +246,7 @@ async fn follow(migration: &Migration, auth: &AuthComparison) -> Result<Infallib
 
 /// Whether a cluster responds to `client`, even if only with a rejection. One that does cannot be seeded from a snapshot.
 pub async fn is_running(client: &Client) -> bool {
-    !client.kv().range(cluster::probe(0)).await.is_err_and(|error| error::is_transient(&error))
+    !client.kv().range(cluster::probe(0)).await.is_err_and(|error| crate::retries::is_transient(&error))
 }
 
 async fn interruptible<T>(stop: impl Future<Output = ()>, work: impl Future<Output = Result<T>> + Send) -> Result<T> {

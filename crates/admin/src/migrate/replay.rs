@@ -17,10 +17,11 @@ use quorate_proto::etcdserverpb::{LeaseRevokeRequest, RequestOp};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::error::{Error, Result, Retries, is_transient};
+use super::error::{Error, Result};
 use super::state::{LARGE_REVISION_BYTES, Migration, Revision};
 use super::txn;
 use crate::requests::is_too_large;
+use crate::retries::{Retries, is_transient};
 
 /// Limits on the transactions in flight. Longer bursts arrive out of order, so the rest would only be sent again.
 const WINDOW_MAX: usize = 128;

@@ -10,10 +10,11 @@ use super::Migrator;
 use super::auth::{Accounts, AuthComparison, Depth};
 use super::cluster::{Cluster, FIRST_KEY, FIRST_PAGE_LIMIT};
 use super::credentials::{Credentials, is_bcrypt};
-use super::error::{Error, Result, Retries, is_transient, list};
+use super::error::{Error, Result, list};
 use super::history::{Base, needs_snapshot};
 use super::state::Migration;
 use super::verify::compare_page;
+use crate::retries::{Retries, is_transient};
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

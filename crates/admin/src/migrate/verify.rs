@@ -17,10 +17,11 @@ use quorate_transfer::display_key;
 use tokio::time::sleep;
 
 use super::cluster::{FIRST_KEY, FIRST_PAGE_LIMIT, next_page_limit};
-use super::error::{Error, Result, Retries};
+use super::error::{Error, Result};
 use super::state::Migration;
 use crate::report::Unit;
 use crate::requests::successor;
+use crate::retries::Retries;
 
 const PASS_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -11,6 +11,7 @@ use crate::error::{CliError, Exit};
 use crate::go_compat;
 use crate::options::{GlobalOptions, bytes};
 use crate::output::print_line;
+use crate::output::progress::TerminalReporter;
 
 /// Interval between prints of the copied key count, as in etcdctl.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
@@ -40,6 +41,10 @@ pub struct MirrorArgs {
     /// Skip the initial copy and mirror changes starting at this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REVISION")]
     rev: i64,
+
+    /// After the initial copy, delete the keys under the destination's prefix that the source lacks
+    #[arg(long, conflicts_with = "rev")]
+    prune: bool,
 
     /// Maximum operations per transaction in the destination
     #[arg(long, default_value_t = 128, value_name = "NUMBER")]
@@ -90,6 +95,8 @@ impl MirrorArgs {
         let mut mirroring = Mirroring::new(context.client().await?, to.client().await?)
             .prefix(bytes(&self.prefix))
             .start_revision(self.rev)
+            .prune(self.prune)
+            .reporter(TerminalReporter)
             .max_txn_ops(self.max_txn_ops);
         if self.no_dest_prefix || !self.dest_prefix.is_empty() {
             mirroring = mirroring.destination_prefix(bytes(&self.dest_prefix));
