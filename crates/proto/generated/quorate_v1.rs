@@ -511,6 +511,9 @@ pub struct MemberReportResponse {
     /// Whether the member encrypts its data at rest.
     #[prost(bool, tag = "13")]
     pub is_encrypted: bool,
+    /// Why peers will reject the member's certificates, or why it cannot load changed ones.
+    #[prost(string, repeated, tag = "14")]
+    pub tls_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A bucket of a latency histogram. Buckets are in ascending order, and empty ones are omitted.
 #[non_exhaustive]

@@ -8,6 +8,8 @@ use crate::reload::Reloading;
 use crate::verify::{self, Allowed, Verifier};
 use crate::{Error, Expiry, KeyPair, Policy, files};
 use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::path::PathBuf;
@@ -60,7 +62,9 @@ struct Inner {
     config: Reloading<Loaded>,
 }
 
-struct Loaded {
+pub(crate) struct Loaded {
+    pub chain: Vec<CertificateDer<'static>>,
+    pub verifier: Arc<dyn ServerCertVerifier>,
     config: Arc<rustls::ClientConfig>,
     expiry: Expiry,
 }
@@ -99,7 +103,7 @@ impl Client {
         let inner = Arc::clone(&self.inner);
         // A hung disk must not block the other connections on this thread.
         let loaded = tokio::task::spawn_blocking(move || inner.config.current()).await.map_err(io::Error::other)?;
-        let name = server_name(self.inner.options.server_name.as_deref().unwrap_or(host)).map_err(io::Error::other)?;
+        let name = self.expected_name(host).map_err(io::Error::other)?;
         match TlsConnector::from(Arc::clone(&loaded.config)).connect(name, io).await {
             Ok(stream) => Ok(ClientStream { stream, host: host.into() }),
             Err(error) => Err(explain_handshake_error(error, host)),
@@ -109,6 +113,19 @@ impl Client {
     /// When the certificates that the next handshake uses expire. Checks the files, so it may block on the disk.
     pub fn expiry(&self) -> Expiry {
         self.inner.config.current().expiry
+    }
+
+    /// Why the files could not be loaded when they were last checked. The previous ones are still in use.
+    pub fn reload_error(&self) -> Option<Error> {
+        self.inner.config.error()
+    }
+
+    pub(crate) fn expected_name(&self, host: &str) -> Result<ServerName<'static>, String> {
+        server_name(self.inner.options.server_name.as_deref().unwrap_or(host))
+    }
+
+    pub(crate) fn current(&self) -> Arc<Loaded> {
+        self.inner.config.current()
     }
 
     /// The number of successful and of failed reloads.
@@ -140,20 +157,22 @@ fn load(options: &ClientOptions) -> Result<Loaded, Error> {
         }
         Trust::Anybody => None,
     };
+    let verifier = verify::server_verifier(verifier, &provider);
     let builder = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(options.policy.versions())
         .map_err(Error::setting)?
         .dangerous()
-        .with_custom_certificate_verifier(verify::server_verifier(verifier, &provider));
+        .with_custom_certificate_verifier(verifier.clone());
     let certified = options.key_pair.as_ref().map(|pair| pair.load(&provider)).transpose()?;
-    let expiry = Expiry::new(certified.as_ref().map_or(&[], |certified| &certified.cert), &ca_file);
+    let chain = certified.as_ref().map(|certified| certified.cert.clone()).unwrap_or_default();
+    let expiry = Expiry::new(&chain, &ca_file);
     let mut config = match certified {
         Some(certified) => builder.with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified))),
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = options.protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     config.resumption = Resumption::disabled();
-    Ok(Loaded { config: Arc::new(config), expiry })
+    Ok(Loaded { chain, verifier, config: Arc::new(config), expiry })
 }
 
 fn explain_handshake_error(error: io::Error, host: &str) -> io::Error {

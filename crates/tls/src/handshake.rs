@@ -238,7 +238,7 @@ pub(crate) fn explain_dial_error(error: &io::Error, server: &str) -> Option<Stri
     })
 }
 
-fn explain_certificate(error: &CertificateError, server: &str) -> String {
+pub(crate) fn explain_certificate(error: &CertificateError, server: &str) -> String {
     use CertificateError as E;
     match error {
         E::UnknownIssuer => format!(

@@ -20,6 +20,7 @@ pub mod pem;
 pub mod pki;
 mod policy;
 mod reload;
+mod self_check;
 mod self_signed;
 mod server;
 #[cfg(any(test, feature = "testing"))]
@@ -35,6 +36,7 @@ pub use expiry::Expiry;
 pub use files::KeyPair;
 pub use handshake::{Counts, HandshakeError, REFUSED, Reason};
 pub use policy::Policy;
+pub use self_check::peer_rejections;
 pub use self_signed::self_signed;
 pub use server::{ClientCertificates, Server, ServerOptions};
 pub use tokio_rustls::server::TlsStream as ServerStream;

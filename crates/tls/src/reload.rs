@@ -93,6 +93,11 @@ impl<T> Reloading<T> {
         Arc::clone(&self.state.lock().current)
     }
 
+    /// Why the files could not be loaded when they were last checked.
+    pub(crate) fn error(&self) -> Option<Error> {
+        self.state.lock().last_failure.as_ref().map(|(error, _)| error.clone())
+    }
+
     /// The number of successful reloads.
     pub(crate) fn reloads(&self) -> u64 {
         self.reloads.load(Relaxed)

@@ -11,6 +11,8 @@ use crate::log_limit::LogLimit;
 use crate::reload::Reloading;
 use crate::verify::{Allowed, Verifier};
 use crate::{Error, Expiry, KeyPair, Policy, address, files};
+use rustls::pki_types::CertificateDer;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use std::net::SocketAddr;
@@ -77,7 +79,9 @@ struct Inner {
     log_limit: LogLimit,
 }
 
-struct Loaded {
+pub(crate) struct Loaded {
+    pub chain: Vec<CertificateDer<'static>>,
+    pub verifier: Arc<dyn ClientCertVerifier>,
     config: Arc<rustls::ServerConfig>,
     expiry: Expiry,
 }
@@ -199,6 +203,15 @@ impl Server {
         &self.inner.counts
     }
 
+    /// Why the files could not be loaded when they were last checked. The previous ones are still in use.
+    pub fn reload_error(&self) -> Option<Error> {
+        self.inner.config.error()
+    }
+
+    pub(crate) fn current(&self) -> Arc<Loaded> {
+        self.inner.config.current()
+    }
+
     /// The number of successful and of failed reloads.
     pub fn reloads(&self) -> (u64, u64) {
         (self.inner.config.reloads(), self.inner.config.failures())
@@ -246,13 +259,15 @@ fn load(options: &ServerOptions) -> Result<Loaded, Error> {
         }
     };
     let certified = options.key_pair.load(&provider)?;
-    let expiry = Expiry::new(&certified.cert, &ca_file);
-    let mut config =
-        builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    let chain = certified.cert.clone();
+    let expiry = Expiry::new(&chain, &ca_file);
+    let mut config = builder
+        .with_client_cert_verifier(verifier.clone())
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
     config.alpn_protocols = options.protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(Loaded { config: Arc::new(config), expiry })
+    Ok(Loaded { chain, verifier, config: Arc::new(config), expiry })
 }
 
 /// Lets the client read the alert. Closing a socket with unread input resets the connection, which can discard it.

@@ -129,6 +129,26 @@ fn bad_input_writes_nothing() {
     assert_eq!(home.run("ls"), "bad.env\ncomment.env\noutput\n");
 }
 
+#[test]
+fn a_certificate_that_peers_will_reject_is_reported() {
+    let Some(mut home) = Home::new() else { return };
+    home.run(
+        "quorate init --hosts 127.0.0.1 --backup-url none; ln -s cluster/members/127.0.0.1 own; cp own/member.* .",
+    );
+    home.start("quorate server --config-file own/quorate.yaml >log 2>&1 &");
+    let status = "quorate --context cluster/admin status";
+    assert!(!home.wait_for(status, &["1 of 1 voters"]).contains("TLS problem"));
+
+    // Peers accept only the common name `member`.
+    home.run("quorate cert --dir cluster/pki member other --hosts 127.0.0.1");
+    home.run("cp cluster/pki/other.key own/member.key");
+    home.wait_for(status, &["WARNING", "cannot load a changed file"]);
+    home.run("cp cluster/pki/other.crt own/member.crt");
+    home.wait_for(status, &["WARNING", "peers will reject it"]);
+    assert!(home.run("quorate config check own/quorate.yaml").contains("peers will reject it"));
+    assert!(!home.run(&format!("cp member.* own; {status}")).contains("TLS problem"));
+}
+
 mod slow {
     use super::*;
 

@@ -64,6 +64,8 @@ pub enum Check {
     SplitBrain,
     /// The trash is not empty.
     Trash,
+    /// A member has TLS files that its peers will reject, or that it cannot load.
+    Tls,
 }
 
 impl fmt::Display for Check {
@@ -381,6 +383,16 @@ impl Evaluator<'_> {
             Report::Received(report) => {
                 self.space(member, report);
                 self.fsync(member, Duration::from_micros(report.fsync_latency_micros));
+                for problem in &report.tls_problems {
+                    let remedy = "Correct the files now. Open connections still work, but a restart or a network fault ends them";
+                    self.flag(
+                        Severity::Warning,
+                        Check::Tls,
+                        member.label(),
+                        format!("has a TLS problem: {problem}"),
+                        remedy,
+                    );
+                }
                 for certificate in &report.certificates {
                     self.certificate(member, certificate);
                 }

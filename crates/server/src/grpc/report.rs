@@ -7,7 +7,7 @@ use crate::method::Method;
 use crate::os::filesystem::Filesystem;
 use crate::status::status;
 use crate::telemetry::metrics::{Histogram, Traffic};
-use crate::transport::tls::expiries;
+use crate::transport::tls::{self, expiries};
 use prost::Message;
 use quorate_node::{DEFAULT_KEYSPACE, Node};
 use quorate_proto::quorate_v1 as pb;
@@ -94,6 +94,10 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
             certificate.not_after = not_after;
             report.certificates.push(certificate);
         }
+    }
+    // They name files and hosts, which a tenant must not see.
+    if report.is_default_keyspace {
+        report.tls_problems = tls::problems(&shared.security);
     }
     report
 }

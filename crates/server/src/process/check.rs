@@ -3,7 +3,7 @@
 use crate::auth::Tokens;
 use crate::config::{CertificateSource, ServerOptions, TlsConfig};
 use crate::error::StartError;
-use crate::transport::tls::Security;
+use crate::transport::tls::{self, Security};
 use std::ffi::OsString;
 
 /// Validates the configuration as [`ServerOptions::parse`] does, plus the bootstrap flags if the member has no data
@@ -15,13 +15,14 @@ pub fn check(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Vec<String>, StartError> {
-    let (config, _) = ServerOptions::parse(args, env)?;
+    let (mut config, _) = ServerOptions::parse(args, env)?;
     config.check_first_start()?;
     config.check_listeners()?;
     let is_self_signed = |tls: &TlsConfig| matches!(tls.certificate, CertificateSource::SelfSigned { .. });
     if !is_self_signed(&config.client_tls) && !is_self_signed(&config.peer_tls) {
         // Loads the certificate files. Skipped with auto-TLS, where it would generate certificates.
-        Security::new(&config)?;
+        let problems = tls::problems(&Security::new(&config)?);
+        config.warnings.extend(problems.iter().map(|problem| format!("the member has a TLS problem: {problem}")));
     }
     Tokens::load(&config.auth_token)?;
     Ok(config.warnings)

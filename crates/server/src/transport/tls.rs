@@ -3,7 +3,7 @@
 
 use crate::config::{CertificateSource, ServerConfig, TlsConfig};
 use crate::error::StartError;
-use quorate_endpoint::Patience;
+use quorate_endpoint::{Endpoint, Patience};
 use quorate_node::env::{Env, OsEnv, PeerTls};
 use quorate_tls::{
     Client, ClientCertificates, ClientOptions, Expiry, KeyPair, Server, ServerOptions, Trust, self_signed,
@@ -19,6 +19,8 @@ pub struct Security {
     pub peers: Option<PeerTls>,
     /// The flag and URL of each listener that is neither encrypted nor on loopback.
     pub open: Vec<(&'static str, String)>,
+    /// The hosts that other members dial with TLS.
+    peer_hosts: Vec<String>,
     reuse_port: bool,
 }
 
@@ -32,6 +34,7 @@ impl Security {
             clients: for_clients(&config.client_tls, config.limits.header_read_timeout)?,
             peers: for_peers(&config.peer_tls, peer_server_name(config))?,
             open: open_listeners(config),
+            peer_hosts: config.node.initial_advertise_peer_urls.iter().filter_map(|url| tls_host(url)).collect(),
             reuse_port: config.reuse_port,
         };
         for warning in security.warnings() {
@@ -61,6 +64,26 @@ impl Security {
             None => env,
         })
     }
+}
+
+fn tls_host(url: &str) -> Option<String> {
+    if let Ok(Endpoint::Tcp { host, tls: true, .. }) = Endpoint::parse_client(url, false) { Some(host) } else { None }
+}
+
+/// What is wrong with the TLS files, apart from their expiry. Established connections hide these problems until they
+/// break. Checks the files, so it may block on the disk.
+pub fn problems(security: &Security) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut errors = vec![security.clients.as_ref().and_then(Server::reload_error)];
+    if let Some(PeerTls { server: Some(server), client }) =
+        security.peers.as_ref().filter(|_| !security.peer_hosts.is_empty())
+    {
+        problems = quorate_tls::peer_rejections(server, client, &security.peer_hosts);
+        errors.extend([server.reload_error(), client.reload_error()]);
+    }
+    problems.extend(errors.iter().flatten().map(|error| format!("it cannot load a changed file: {error}")));
+    problems.dedup();
+    problems
 }
 
 /// Returns the listeners that are neither encrypted nor local.
