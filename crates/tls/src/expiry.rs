@@ -13,18 +13,27 @@ pub struct Expiry {
     /// Of the trusted CA, or of an intermediate CA in this side's chain if that expires first. The operating system's
     /// trust store is not considered.
     pub ca: Option<i64>,
+    /// The `notBefore` time that belongs to `certificate`.
+    pub certificate_start: Option<i64>,
+    /// The `notBefore` time that belongs to `ca`.
+    pub ca_start: Option<i64>,
 }
 
 impl Expiry {
     /// A CA file may hold unrelated or superseded certificates. So the newest one that issued `chain` counts, or the
     /// first to expire if none did.
     pub(crate) fn new(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Self {
-        let not_after = |certificate: &X509Certificate<'_>| certificate.validity().not_after.timestamp();
+        let validity = |certificate: &X509Certificate<'_>| {
+            let validity = certificate.validity();
+            (validity.not_after.timestamp(), validity.not_before.timestamp())
+        };
         let chain: Vec<_> = chain.iter().filter_map(|der| decode(der).ok()).collect();
         let trusted: Vec<_> = trusted.iter().filter_map(|der| decode(der).ok()).collect();
         let issuers = trusted.iter().filter(|ca| chain.iter().any(|link| link.issuer() == ca.subject()));
-        let root = issuers.map(not_after).max().or_else(|| trusted.iter().map(not_after).min());
-        Self { certificate: chain.first().map(not_after), ca: chain.iter().skip(1).map(not_after).chain(root).min() }
+        let root = issuers.map(validity).max().or_else(|| trusted.iter().map(validity).min());
+        let (certificate, certificate_start) = chain.first().map(validity).unzip();
+        let (ca, ca_start) = chain.iter().skip(1).map(validity).chain(root).min().unzip();
+        Self { certificate, ca, certificate_start, ca_start }
     }
 }
 
@@ -58,8 +67,8 @@ mod tests {
             ("intermediate first", &indirect, vec![root("ours", 2040)], Some(2035)),
             ("root first", &indirect, vec![root("ours", 2032)], Some(2032)),
         ] {
-            let expected = Expiry { certificate: Some(timestamp(2030)), ca: year.map(timestamp) };
-            assert_eq!(Expiry::new(chain, &trusted), expected, "{case}");
+            let expiry = Expiry::new(chain, &trusted);
+            assert_eq!((expiry.certificate, expiry.ca), (Some(timestamp(2030)), year.map(timestamp)), "{case}");
         }
     }
 }

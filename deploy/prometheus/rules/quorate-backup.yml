@@ -18,7 +18,11 @@ groups:
           summary: "No member of {{ $labels.quorate_cluster }} is uploading backups."
           runbook_url: docs/operations/RUNBOOKS.md#quoratebackupinactive
       - alert: QuorateBackupGap
-        expr: sum by (quorate_cluster) (increase(quorate_backup_gaps_total{quorate_cluster!=""}[1h])) > 0
+        expr: |
+          sum by (quorate_cluster) (
+            increase(quorate_backup_gaps_total{quorate_cluster!=""}[1h])
+            or increase(quorate_keyspace_backup_gaps_total{quorate_cluster!=""}[1h])
+          ) > 0
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.quorate_cluster }} skipped writes in the last hour."

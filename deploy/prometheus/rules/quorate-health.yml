@@ -150,21 +150,37 @@ groups:
         expr: |
           min without (side) (quorate_tls_certificate_expiry_timestamp_seconds{quorate_cluster!=""} - time()) / 86400
 
+      # Tools renew with a third of the lifetime left, so a short-lived certificate warns only in its last quarter, and
+      # is critical in its last tenth.
       - alert: QuorateCertificateExpiring
-        expr: instance:quorate_certificate_remaining_days:min < 30
+        expr: |
+          min without (side) (
+            (quorate_tls_certificate_expiry_timestamp_seconds{quorate_cluster!=""} - time()) / 86400 < 30
+            unless (quorate_tls_certificate_expiry_timestamp_seconds - time()) * 4
+              > quorate_tls_certificate_expiry_timestamp_seconds - quorate_tls_certificate_start_timestamp_seconds
+          )
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.instance }} has less than 30 days left."
           runbook_url: docs/operations/RUNBOOKS.md#quoratecertificateexpiring
       - alert: QuorateCertificateExpiryImminent
-        expr: instance:quorate_certificate_remaining_days:min < 7
+        expr: |
+          min without (side) (
+            (quorate_tls_certificate_expiry_timestamp_seconds{quorate_cluster!=""} - time()) / 86400 < 7
+            unless (quorate_tls_certificate_expiry_timestamp_seconds - time()) * 10
+              > quorate_tls_certificate_expiry_timestamp_seconds - quorate_tls_certificate_start_timestamp_seconds
+          )
         labels: {severity: critical}
         annotations:
           summary: "A certificate of {{ $labels.instance }} has less than 7 days left."
           runbook_url: docs/operations/RUNBOOKS.md#quoratecertificateexpiryimminent
       - alert: QuorateCAExpiring
         expr: |
-          min by (quorate_cluster) (quorate_tls_ca_expiry_timestamp_seconds{quorate_cluster!=""}) - time() < 60 * 86400
+          min by (quorate_cluster) (
+            quorate_tls_ca_expiry_timestamp_seconds{quorate_cluster!=""} - time() < 60 * 86400
+            unless (quorate_tls_ca_expiry_timestamp_seconds - time()) * 4
+              > quorate_tls_ca_expiry_timestamp_seconds - quorate_tls_ca_start_timestamp_seconds
+          )
         labels: {severity: warning}
         annotations:
           summary: "A CA that {{ $labels.quorate_cluster }} trusts has less than 60 days left."

@@ -1,4 +1,5 @@
-# Availability and latency objectives for Range, Put, DeleteRange and Txn.
+# Availability and latency objectives for Range, Put, DeleteRange and Txn. RangeStream counts towards availability
+# only, because its duration depends on how fast the client reads.
 # A burn rate of 1 spends the error budget in exactly 30 days.
 groups:
   - name: quorate-slo
@@ -13,14 +14,14 @@ groups:
       - record: quorate_cluster:slo_requests:rate5m
         expr: |
           sum by (quorate_cluster) (rate(grpc_server_handled_total{
-            quorate_cluster!="", grpc_service="etcdserverpb.KV", grpc_method=~"Range|Put|DeleteRange|Txn"
+            quorate_cluster!="", grpc_service="etcdserverpb.KV", grpc_method=~"Range|RangeStream|Put|DeleteRange|Txn"
           }[5m]))
         labels: {slo: availability}
       # Client errors, such as PermissionDenied or a compacted revision, do not count.
       - record: quorate_cluster:slo_bad_requests:rate5m
         expr: |
           sum by (quorate_cluster) (rate(grpc_server_handled_total{
-            quorate_cluster!="", grpc_service="etcdserverpb.KV", grpc_method=~"Range|Put|DeleteRange|Txn",
+            quorate_cluster!="", grpc_service="etcdserverpb.KV", grpc_method=~"Range|RangeStream|Put|DeleteRange|Txn",
             grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|Unknown|DataLoss"
           }[5m]))
         labels: {slo: availability}

@@ -55,6 +55,20 @@ tests:
               runbook_url: docs/operations/RUNBOOKS.md#quoratebackupgap
       - {alertname: QuorateBackupGap, eval_time: 70m}
 
+  - name: a gap in a named keyspace
+    interval: 1m
+    input_series:
+      - {series: 'quorate_backup_gaps_total{quorate_cluster="a", instance="a1"}', values: 0x9}
+      - {series: 'quorate_keyspace_backup_gaps_total{quorate_cluster="a", instance="a1", keyspace="k"}', values: 0x4 1x4}
+    alert_rule_test:
+      - alertname: QuorateBackupGap
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a}
+            exp_annotations:
+              summary: The backup of a skipped writes in the last hour.
+              runbook_url: docs/operations/RUNBOOKS.md#quoratebackupgap
+
   - name: base snapshots stop, compared with daily ones and an idle cluster
     interval: 5m
     input_series:

@@ -302,6 +302,24 @@ tests:
               runbook_url: docs/operations/RUNBOOKS.md#quoratecorruptiondetected
       - {alertname: QuorateCorruptionDetected, eval_time: 70m}
 
+  - name: a certificate for one hour
+    interval: 1m
+    input_series:
+      - series: 'quorate_tls_certificate_expiry_timestamp_seconds{quorate_cluster="a", instance="a1", side="peer"}'
+        values: 3600x60
+      - series: 'quorate_tls_certificate_start_timestamp_seconds{quorate_cluster="a", instance="a1", side="peer"}'
+        values: 0x60
+    alert_rule_test:
+      - {alertname: QuorateCertificateExpiring, eval_time: 41m}
+      - {alertname: QuorateCertificateExpiryImminent, eval_time: 50m}
+      - alertname: QuorateCertificateExpiring
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, instance: a1}
+            exp_annotations:
+              summary: A certificate of a1 has less than 30 days left.
+              runbook_url: docs/operations/RUNBOOKS.md#quoratecertificateexpiring
+
   - name: the peer certificate has 100, 20, then 5 days left
     interval: 1m
     input_series:

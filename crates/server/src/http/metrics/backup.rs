@@ -40,4 +40,7 @@ pub(super) fn add_keyspaces(out: &mut Scrape, shared: &SharedState) {
     let help = "Failed attempts to read or write the archive.";
     let mut failures = out.counter_vec("quorate_keyspace_backup_failures_total", help, &["keyspace"]);
     reports.iter().for_each(|(name, report)| failures.sample([name], report.failures));
+    let help = "Times that the log was purged before it was archived.";
+    let mut gaps = out.counter_vec("quorate_keyspace_backup_gaps_total", help, &["keyspace"]);
+    reports.iter().for_each(|(name, report)| gaps.sample([name], report.gaps));
 }

@@ -2,7 +2,7 @@
 
 use crate::transport::tls::{Security, expiries};
 use quorate_node::metrics::Scrape;
-use quorate_tls::Reason;
+use quorate_tls::{Expiry, Reason};
 
 pub fn scrape(out: &mut Scrape, security: &Security) {
     let help = "1 for each listener that is neither encrypted nor on loopback.";
@@ -27,16 +27,20 @@ pub fn scrape(out: &mut Scrape, security: &Security) {
     }
 
     let expiries = expiries(security);
+    let mut time = |name, help, read: fn(&Expiry) -> Option<i64>| {
+        let mut family = out.gauge_vec(name, help, &["side"]);
+        for (side, seconds) in expiries.iter().filter_map(|(side, expiry)| Some((side, read(expiry)?))) {
+            family.sample([side], seconds);
+        }
+    };
     let help = "The last second in which this member's certificate is valid.";
-    let mut family = out.gauge_vec("quorate_tls_certificate_expiry_timestamp_seconds", help, &["side"]);
-    for (side, not_after) in expiries.iter().filter_map(|(side, expiry)| Some((side, expiry.certificate?))) {
-        family.sample([side], not_after);
-    }
+    time("quorate_tls_certificate_expiry_timestamp_seconds", help, |expiry| expiry.certificate);
+    let help = "The first second in which this member's certificate is valid.";
+    time("quorate_tls_certificate_start_timestamp_seconds", help, |expiry| expiry.certificate_start);
     let help = "The last second in which the CA's certificate is valid.";
-    let mut family = out.gauge_vec("quorate_tls_ca_expiry_timestamp_seconds", help, &["side"]);
-    for (side, not_after) in expiries.iter().filter_map(|(side, expiry)| Some((side, expiry.ca?))) {
-        family.sample([side], not_after);
-    }
+    time("quorate_tls_ca_expiry_timestamp_seconds", help, |expiry| expiry.ca);
+    let help = "The first second in which the CA's certificate is valid.";
+    time("quorate_tls_ca_start_timestamp_seconds", help, |expiry| expiry.ca_start);
 
     let dialling = peers.map(|peers| ("peer_dialling", peers.client.reloads()));
     let reloads: Vec<_> = servers.iter().map(|(side, server)| (*side, server.reloads())).chain(dialling).collect();
