@@ -10,6 +10,7 @@ mod conditions;
 mod connection;
 mod controller;
 mod error;
+mod health;
 mod job;
 mod keyspace;
 mod leader;

@@ -6,7 +6,7 @@ mod plan;
 mod recover;
 mod restore;
 pub mod secrets;
-pub mod view;
+mod view;
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use crate::conditions::{READY, Report};
 use crate::connection::Connection;
 use crate::controller::{Pass, Progress, Reconcile};
 use crate::error::Error;
+use crate::health;
 use crate::owner::Owner;
 use crate::pki::Authority;
 use manifests::MEMBER;
@@ -121,10 +122,10 @@ async fn survey(
     pass.status.endpoint = Some(pass.resource.endpoint());
     pass.status.ready_members = addresses.len() as u32;
     match &answer {
-        Ok((_, view)) => {
+        Ok((connection, view)) => {
             pass.status.cluster_id = view.keyspaces.first().map(|default| format!("{:x}", default.cluster_id));
             pass.report(Report::new(READY, true, "Serving", "the default keyspace has a quorum"));
-            problems.extend(view.problems());
+            problems.extend(health::cluster_problems(&connection.client).await);
         }
         Err(error) => {
             pass.report(Report::new(READY, false, error.reason(), error.to_string()));

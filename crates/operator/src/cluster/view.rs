@@ -60,20 +60,7 @@ impl View {
         hazard.or_else(|| self.restart_hazard(name))
     }
 
-    pub fn problems(&self) -> Vec<String> {
-        let all = self.keyspaces.iter().flat_map(|it| problems(it).into_iter().map(move |problem| (it, problem)));
-        let has_trash = self.keyspaces.iter().any(|keyspace| keyspace.trash_entries > 0);
-        let trash = has_trash.then(|| "the trash is not empty; run `quorate trash list`".to_owned());
-        all.map(|(keyspace, problem)| format!("keyspace {}: {problem}", keyspace.name)).chain(trash).collect()
-    }
-
     fn keyspaces_on(&self, name: &str) -> impl Iterator<Item = &KeyspaceStatus> {
         self.keyspaces.iter().filter(move |it| it.replicas.iter().any(|replica| replica.member_name == name))
     }
-}
-
-/// What is wrong with a keyspace or its backups.
-pub fn problems(keyspace: &KeyspaceStatus) -> Vec<String> {
-    let failing = keyspace.backups.iter().filter(|backup| !backup.error.is_empty());
-    keyspace.problems.iter().cloned().chain(failing.map(|it| format!("the backup fails: {}", it.error))).collect()
 }

@@ -16,11 +16,12 @@ use quorate_client::{Client, Code};
 use serde_json::json;
 
 use crate::api::{KeyspaceSpec, QuorateCluster};
-use crate::cluster::{secrets, view};
+use crate::cluster::secrets;
 use crate::conditions::{self, READY, Report};
 use crate::connection::{Connection, Login};
 use crate::controller::{Pass, Progress, Reconcile};
 use crate::error::Error;
+use crate::health;
 use crate::job::{JobState, RestoreJob};
 use crate::owner::Owner;
 use crate::pki::{Authority, random_secret};
@@ -182,7 +183,7 @@ async fn manage(
     wanted: &Settings,
 ) -> Result<Progress, Error> {
     pass.status.state = Some(actual.state.clone());
-    pass.report(Report::degraded(&view::problems(&actual)));
+    pass.report(Report::degraded(&health::keyspace_problems(&actual)));
     if matches!(actual.state.as_str(), "creating" | "restoring" | "unavailable") {
         return Ok(not_ready(pass, "NotServing", format!("the keyspace is {}", actual.state)));
     }
