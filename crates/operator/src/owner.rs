@@ -49,6 +49,11 @@ impl Owner {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
+    /// For reading a kind that has no namespace.
+    pub fn cluster_api<K: Resource<DynamicType = ()>>(&self) -> Api<K> {
+        Api::all(self.client.clone())
+    }
+
     pub async fn get<K: Kind>(&self, name: &str) -> Result<Option<K>, Error> {
         Ok(self.api().get_opt(name).await?)
     }
@@ -92,8 +97,17 @@ impl Owner {
 
     /// Deletes this very object, and not a successor with the same name.
     pub async fn delete<K: Kind>(&self, object: &K) -> Result<(), Error> {
+        self.delete_with(object, DeleteParams::background()).await
+    }
+
+    /// Like [`delete`](Self::delete), but does not wait for a kubelet to confirm that a pod has stopped.
+    pub async fn force_delete<K: Kind>(&self, object: &K) -> Result<(), Error> {
+        self.delete_with(object, DeleteParams::background().grace_period(0)).await
+    }
+
+    async fn delete_with<K: Kind>(&self, object: &K, params: DeleteParams) -> Result<(), Error> {
         let same = Preconditions { uid: object.uid(), resource_version: None };
-        self.api::<K>().delete_opt(&object.name_any(), &DeleteParams::background().preconditions(same)).await?;
+        self.api::<K>().delete_opt(&object.name_any(), &params.preconditions(same)).await?;
         Ok(())
     }
 

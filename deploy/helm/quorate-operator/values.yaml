@@ -11,6 +11,9 @@ imagePullSecrets: []
 namespaces: []
 # Covers every namespace instead.
 allNamespaces: false
+# Lets the operator read nodes and PersistentVolumes, so that it can replace a volume whose node is lost. That takes a
+# ClusterRole. By default it is on, unless `namespaces` lists any.
+readNodes: null
 
 # Only one operator acts at a time. The others take over if it fails.
 replicas: 1

@@ -1,6 +1,7 @@
 //! Runs a `QuorateCluster`: observes it, asks [`plan`] for one step, and takes that step.
 
 mod manifests;
+mod nodes;
 mod observe;
 mod plan;
 mod recover;
@@ -70,7 +71,7 @@ impl Reconcile for ClusterSpec {
             has_formed,
             replicas,
             is_template_observed: observe::is_observed(&stateful_set),
-            pods: objects.pod_facts(cluster),
+            pods: objects.pod_facts(owner, cluster).await?,
             claims: objects.claim_facts(cluster),
             view,
         };
@@ -195,6 +196,10 @@ async fn take_step(
             }
             pass.owner.delete(&objects.pods[&ordinal]).await?;
             Progress::working("ReplacingVolume", format!("{} rejoins with a new volume", cluster.pod_name(ordinal)))
+        }
+        Step::Abandon(ordinal) => {
+            pass.owner.force_delete(&objects.pods[&ordinal]).await?;
+            Progress::working("ReplacingVolume", format!("removed {} from its dead node", cluster.pod_name(ordinal)))
         }
         Step::Resize(replicas) => {
             apply_stateful_set(&pass.owner, &cluster, objects, replicas).await?;

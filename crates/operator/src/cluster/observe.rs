@@ -4,14 +4,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{
+    ContainerStateTerminated, ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
+use kube::api::ListParams;
 use quorate_admin::parse_size;
 use serde_json::{Value, json};
 
 use super::manifests::{self, MEMBER, REPLICAS_ANNOTATION, SIZE_ANNOTATION, TEMPLATE_ANNOTATION};
+use super::nodes::{self, Reach};
 use super::plan::{ClaimFacts, ClaimPhase, PodFacts, PodPhase};
 use crate::api::QuorateCluster;
 use crate::error::Error;
@@ -19,6 +23,8 @@ use crate::owner::Owner;
 
 /// The exit status of a member that was removed from its cluster.
 const REMOVED_EXIT_CODE: i32 = 3;
+
+const RESTART_SECONDS: i64 = 60;
 
 /// Read from the API server and not from a cache, so that a pass always sees what the previous one deleted.
 pub struct Objects {
@@ -81,10 +87,32 @@ impl Objects {
         deleted.map(|claim| format!("claim {} was deleted, so its data is lost when its pod goes", claim.name_any()))
     }
 
-    pub fn pod_facts(&self, cluster: &QuorateCluster) -> BTreeMap<u32, PodFacts> {
+    pub async fn pod_facts(&self, owner: &Owner, cluster: &QuorateCluster) -> Result<BTreeMap<u32, PodFacts>, Error> {
         let digest = manifests::template_digest(cluster);
-        let facts = |pod| pod_facts(pod, &digest, cluster.spec.members, Timestamp::now());
-        self.pods.iter().map(|(ordinal, pod)| (*ordinal, facts(pod))).collect()
+        let mut all = BTreeMap::new();
+        for (ordinal, pod) in &self.pods {
+            let mut facts = pod_facts(pod, &digest, cluster.spec.members, Timestamp::now());
+            // Listing the nodes of a large cluster is expensive, and a restart takes less time than this.
+            if facts.phase != PodPhase::Ready && facts.phase_seconds >= RESTART_SECONDS {
+                add_reach(&mut facts, pod, self.reach(owner, *ordinal).await?);
+            }
+            all.insert(*ordinal, facts);
+        }
+        Ok(all)
+    }
+
+    async fn reach(&self, owner: &Owner, ordinal: u32) -> Result<Reach, Error> {
+        let name = self.claims.get(&ordinal).and_then(|claim| claim.spec.as_ref()?.volume_name.as_ref());
+        let Some(name) = name else { return Ok(Reach::Reachable) };
+        let volumes = owner.cluster_api::<PersistentVolume>();
+        let nodes = owner.cluster_api::<Node>();
+        let all = ListParams::default();
+        match tokio::try_join!(volumes.get_opt(name), nodes.list(&all)) {
+            Ok((Some(volume), nodes)) => Ok(nodes::reach(&volume, &nodes.items, Timestamp::now())),
+            Ok((None, _)) => Ok(Reach::NoNode),
+            Err(kube::Error::Api(status)) if status.code == 403 => Ok(Reach::Unknown),
+            Err(error) => Err(error.into()),
+        }
     }
 
     pub fn claim_facts(&self, cluster: &QuorateCluster) -> BTreeMap<u32, ClaimFacts> {
@@ -128,15 +156,29 @@ fn pod_facts(pod: &Pod, digest: &str, members: u32, now: Timestamp) -> PodFacts 
 
     let scheduled = condition(pod, "PodScheduled");
     let since = condition(pod, "Ready").or(scheduled).and_then(|(_, _, since)| since);
-    // The scheduler's wording changed in Kubernetes 1.33.
-    let names_volume = |text: &str| text.contains("volume node affinity") || text.contains("Volume's node affinity");
     PodFacts {
         phase: phase(pod),
         phase_seconds: since.map_or(0, |since| now.as_second() - since.0.as_second()),
         is_outdated,
         was_removed: last_exit(pod).is_some_and(|exit| exit.exit_code == REMOVED_EXIT_CODE),
-        cannot_reach_volume: scheduled.is_some_and(|(is_scheduled, why, _)| !is_scheduled && names_volume(why)),
+        stranded_seconds: None,
         trouble: trouble(pod),
+    }
+}
+
+fn add_reach(facts: &mut PodFacts, pod: &Pod, reach: Reach) {
+    let is_scheduled = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
+    match reach {
+        Reach::NodesDown { seconds } => {
+            facts.stranded_seconds = Some(seconds);
+            facts.trouble = Some("every node that can attach its volume is down".into());
+        }
+        Reach::NoNode if !is_scheduled => facts.stranded_seconds = Some(facts.phase_seconds),
+        Reach::Unknown if !is_scheduled || facts.phase == PodPhase::Terminating => {
+            let advice = "if its node is lost, delete its claim or give the operator readNodes=true";
+            facts.trouble = Some(format!("{} ({advice})", facts.trouble.as_deref().unwrap_or("it does not stop")));
+        }
+        Reach::Reachable | Reach::NoNode | Reach::Unknown => {}
     }
 }
 
@@ -205,16 +247,19 @@ mod tests {
 
     #[test]
     fn a_lack_of_cpu_is_not_a_lost_volume() {
-        for (message, expected) in [
-            ("0/3 nodes are available: 3 Insufficient cpu.", false),
-            ("0/2 nodes are available: 2 node(s) had volume node affinity conflict.", true),
-            ("0/1 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity.", true),
+        let message = "1 Insufficient cpu, 2 node(s) didn't match PersistentVolume's node affinity.";
+        let since = "2026-01-01T00:00:00Z";
+        let condition =
+            json!({ "type": "PodScheduled", "status": "False", "message": message, "lastTransitionTime": since });
+        for (reach, expected) in [
+            (Reach::Reachable, None),
+            (Reach::Unknown, None),
+            (Reach::NoNode, Some(600)),
+            (Reach::NodesDown { seconds: 5 }, Some(5)),
         ] {
-            let since = "2026-01-01T00:00:00Z";
-            let condition =
-                json!({ "type": "PodScheduled", "status": "False", "message": message, "lastTransitionTime": since });
-            let pod = facts(3, json!({ "conditions": [condition] }));
-            assert_eq!((pod.cannot_reach_volume, pod.phase, pod.phase_seconds), (expected, PodPhase::Stopped, 600));
+            let mut pod = facts(3, json!({ "conditions": [condition] }));
+            add_reach(&mut pod, &Pod::default(), reach);
+            assert_eq!((pod.stranded_seconds, pod.phase, pod.phase_seconds), (expected, PodPhase::Stopped, 600));
         }
     }
 }

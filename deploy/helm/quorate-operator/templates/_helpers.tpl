@@ -70,3 +70,8 @@ subjects:
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
 - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ include "operator.name" . }}], verbs: [get, update]}
 {{- end }}
+
+{{- define "operator.nodeRules" -}}
+- {apiGroups: [""], resources: [nodes], verbs: [list]}
+- {apiGroups: [""], resources: [persistentvolumes], verbs: [get]}
+{{- end }}

@@ -34,10 +34,17 @@ pub struct PodFacts {
     pub is_outdated: bool,
     /// It exited because its member was removed, and will do so until its volume is empty.
     pub was_removed: bool,
-    /// No node can attach its volume.
-    pub cannot_reach_volume: bool,
+    /// For how long no running node has been able to attach its volume.
+    pub stranded_seconds: Option<i64>,
     /// Why it does not run, in the words of the scheduler, the kubelet or the member.
     pub trouble: Option<String>,
+}
+
+impl PodFacts {
+    /// Whether it will be gone soon. On a dead node, a pod stays terminating forever.
+    fn is_stopping(&self) -> bool {
+        self.phase == PodPhase::Terminating && self.stranded_seconds.is_none()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +85,8 @@ pub enum Step {
     Restart(u32),
     /// Delete the claim and the pod. The member then rejoins with an empty volume.
     ReplaceVolume(u32),
+    /// Remove a pod whose claim is deleted, and whose dead node will never confirm that it has stopped.
+    Abandon(u32),
     /// Set the number of pods.
     Resize(u32),
     /// Have the cluster drain and remove the members with these IDs.
@@ -158,7 +167,7 @@ impl Facts<'_> {
     }
 
     fn is_any_terminating(&self) -> bool {
-        self.staying_pods().any(|(_, pod)| pod.phase == PodPhase::Terminating)
+        self.staying_pods().any(|(_, pod)| pod.is_stopping())
     }
 }
 
@@ -175,10 +184,10 @@ fn repair_volume(facts: &Facts<'_>) -> Option<Step> {
     let candidates = facts.staying_pods().filter_map(|(ordinal, pod)| {
         let name = facts.name(ordinal);
         let is_deleted = facts.claim_is(ordinal, ClaimPhase::Terminating);
-        let is_unreachable = pod.cannot_reach_volume && patience_seconds > 0 && pod.phase_seconds >= patience_seconds;
+        let is_unreachable = patience_seconds > 0 && pod.stranded_seconds >= Some(patience_seconds);
         let is_removed = pod.was_removed && facts.view.as_ref().is_some_and(|view| !view.knows(&name));
         let is_lost = is_deleted || is_unreachable || is_removed || facts.claim_is(ordinal, ClaimPhase::Lost);
-        if !is_lost || pod.phase == PodPhase::Terminating {
+        if !is_lost || pod.is_stopping() {
             return None;
         }
         let hazard = match &facts.view {
@@ -188,7 +197,9 @@ fn repair_volume(facts: &Facts<'_>) -> Option<Step> {
             Some(_) if facts.is_any_terminating() => facts.unsettled(),
             Some(view) => view.discard_hazard(&name),
         };
-        Some((Step::ReplaceVolume(ordinal), hazard.map(|it| format!("cannot replace the volume of {name} yet: {it}"))))
+        let is_stuck = is_deleted && pod.phase == PodPhase::Terminating;
+        let step = if is_stuck { Step::Abandon(ordinal) } else { Step::ReplaceVolume(ordinal) };
+        Some((step, hazard.map(|it| format!("cannot replace the volume of {name} yet: {it}"))))
     });
     first_safe(candidates)
 }

@@ -38,7 +38,7 @@ fn facts<'a>(cluster: &'a QuorateCluster, pods: &str, keyspaces: &str) -> Facts<
         phase_seconds: 0,
         is_outdated: letter.is_ascii_uppercase(),
         was_removed: false,
-        cannot_reach_volume: false,
+        stranded_seconds: None,
         trouble: None,
     };
     let keyspaces: Vec<_> =
@@ -192,10 +192,10 @@ fn a_volume_is_given_up_only_if_every_keyspace_has_a_quorum_without_it() {
     for (seconds, expected) in [(1799, "waiting for db-0"), (1800, "ReplaceVolume(0)")] {
         let unreachable = |facts: &mut Facts<'_>| {
             let pod = facts.pods.get_mut(&0).unwrap();
-            pod.cannot_reach_volume = true;
-            pod.phase_seconds = seconds;
+            pod.stranded_seconds = Some(seconds);
         };
         check(3, "srr", "uLf", unreachable, expected);
+        check(3, "trr", "uLf", unreachable, expected);
     }
 }
 
@@ -211,4 +211,14 @@ fn no_member_is_restarted_or_removed_during_a_split_brain() {
     let split = |facts: &mut Facts<'_>| facts.view.as_mut().unwrap().keyspaces[1].split_brain = "split brain:".into();
     check(3, "RRR", "Lff fLf", split, "keyspace team has a split brain");
     check(1, "rrr", "Lff fLf", split, "keyspace team has a split brain");
+}
+
+#[test]
+fn a_pod_on_a_dead_node_is_abandoned_only_if_its_data_is_not_needed() {
+    let stuck = |facts: &mut Facts<'_>| {
+        facts.pods.get_mut(&0).unwrap().stranded_seconds = Some(1800);
+        claim(0, ClaimPhase::Terminating)(facts);
+    };
+    check(3, "trr", "uLf", stuck, "Abandon(0)");
+    check(3, "trr", "uLf u--", stuck, "keyspace team has no quorum without db-0");
 }
