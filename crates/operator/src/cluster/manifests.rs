@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::plan::Evictions;
 use crate::api::{ClusterRestore, QuorateCluster};
 use crate::job::point_args;
 use crate::pod::{self, DATA_DIR_ARG, DATA_MOUNT, Template, flag};
@@ -41,8 +42,15 @@ pub fn keyspace_service() -> Value {
     json!({ "spec": { "clusterIP": "None", "ports": [{ "name": "client", "port": 2379 }] } })
 }
 
-pub fn disruption_budget(cluster: &QuorateCluster) -> Value {
-    json!({ "spec": { "maxUnavailable": 1, "selector": { "matchLabels": cluster.labels(MEMBER) } } })
+pub fn disruption_budget(cluster: &QuorateCluster, evictions: &Evictions) -> Value {
+    let mut selector = json!({ "matchLabels": cluster.labels(MEMBER) });
+    if let Evictions::Only(pods) = evictions
+        && !pods.is_empty()
+    {
+        let others = json!({ "key": "statefulset.kubernetes.io/pod-name", "operator": "NotIn", "values": pods });
+        selector["matchExpressions"] = json!([others]);
+    }
+    json!({ "spec": { "maxUnavailable": u8::from(*evictions == Evictions::AnyOne), "selector": selector } })
 }
 
 pub fn config_map_name(cluster: &QuorateCluster) -> String {

@@ -75,6 +75,8 @@ impl Reconcile for ClusterSpec {
             claims: objects.claim_facts(cluster),
             view,
         };
+        let budget = manifests::disruption_budget(cluster, &plan::evictions(&facts));
+        owner.apply::<PodDisruptionBudget>(cluster.name(), &cluster.labels(MEMBER), budget).await?;
         let Some(step) = plan::next_step(&facts) else {
             pass.status.image = Some(pass.resource.spec.image.clone());
             return Ok(Progress::Done);
@@ -161,7 +163,6 @@ async fn apply_surroundings(owner: &Owner, cluster: &QuorateCluster, has_formed:
     }
     let labels = cluster.labels(MEMBER);
     owner.apply::<ConfigMap>(&manifests::config_map_name(cluster), &labels, manifests::config_map(has_formed)).await?;
-    owner.apply::<PodDisruptionBudget>(cluster.name(), &labels, manifests::disruption_budget(cluster)).await?;
     Ok(())
 }
 

@@ -117,6 +117,29 @@ pub fn next_step(facts: &Facts<'_>) -> Option<Step> {
     first_wait.or_else(|| facts.unsettled().or_else(|| facts.unpromoted()).map(Step::Wait))
 }
 
+/// Which members a node drain may evict.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Evictions {
+    AnyOne,
+    /// Only these pods, which are down already and which no keyspace needs.
+    Only(Vec<String>),
+}
+
+/// Kubernetes counts ready pods, which says nothing about the replicas of each keyspace.
+pub fn evictions(facts: &Facts<'_>) -> Evictions {
+    let can_spare = |ordinal: u32| match &facts.view {
+        Some(view) => view.restart_hazard(&facts.name(ordinal)).is_none(),
+        None => !facts.has_formed,
+    };
+    if (0..facts.replicas).all(can_spare) {
+        return Evictions::AnyOne;
+    }
+    let spare = facts.pods.iter().filter(|(ordinal, pod)| {
+        pod.phase == PodPhase::Stopped || pod.phase == PodPhase::Unready && can_spare(**ordinal)
+    });
+    Evictions::Only(spare.map(|(ordinal, _)| facts.name(*ordinal)).collect())
+}
+
 impl Facts<'_> {
     fn wanted(&self) -> u32 {
         self.cluster.spec.members

@@ -222,3 +222,16 @@ fn a_pod_on_a_dead_node_is_abandoned_only_if_its_data_is_not_needed() {
     check(3, "trr", "uLf", stuck, "Abandon(0)");
     check(3, "trr", "uLf u--", stuck, "keyspace team has no quorum without db-0");
 }
+
+#[test]
+fn a_drain_evicts_nothing_that_check_restart_would_refuse() {
+    let cluster = cluster(json!({}));
+    for (pods, keyspaces, expected) in [
+        ("rrr", "Lff Lff", Evictions::AnyOne),
+        ("rrr", "Lff Lfu", Evictions::Only(Vec::new())),
+        ("rrs", "Lfu Lfu", Evictions::Only(vec!["db-2".into()])),
+        ("rrr", "", Evictions::Only(Vec::new())),
+    ] {
+        assert_eq!(evictions(&facts(&cluster, pods, keyspaces)), expected, "{pods} {keyspaces}");
+    }
+}
