@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::api::QuorateCluster;
+use crate::api::{ClusterSpec, QuorateCluster};
 
+pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 pub const DATA_MOUNT: &str = "/var/lib/quorate";
 /// One level below the mount point, whose owner and mode the platform controls.
 pub const DATA_DIR_ARG: &str = "--data-dir=/var/lib/quorate/data";
@@ -30,7 +31,7 @@ impl Template {
             "env": [],
             "envFrom": credentials,
             "resources": spec.pod.resources,
-            "volumeMounts": [],
+            "volumeMounts": spec.pod.volume_mounts,
             "terminationMessagePolicy": "FallbackToLogsOnError",
             "securityContext": {
                 "allowPrivilegeEscalation": false,
@@ -42,7 +43,7 @@ impl Template {
             "metadata": { "labels": labels, "annotations": spec.pod.annotations },
             "spec": {
                 "containers": [container],
-                "volumes": [],
+                "volumes": spec.pod.volumes,
                 "automountServiceAccountToken": false,
                 // Service links would define QUORATE_* variables, which Quorate reads as flags.
                 "enableServiceLinks": false,
@@ -55,7 +56,7 @@ impl Template {
             ("imagePullSecrets", json!(spec.pod.image_pull_secrets)),
             ("priorityClassName", json!(spec.pod.priority_class_name)),
             ("serviceAccountName", json!(spec.pod.service_account_name)),
-            ("affinity", zone_affinity(&spec.zones)),
+            ("affinity", affinity(spec)),
         ] {
             if !value.is_null() {
                 template.spec()[key] = value;
@@ -114,13 +115,15 @@ impl Template {
     }
 }
 
-fn zone_affinity(zones: &[String]) -> Value {
-    if zones.is_empty() {
-        return Value::Null;
+/// The CRD rejects a `nodeAffinity` together with `zones`.
+fn affinity(spec: &ClusterSpec) -> Value {
+    let mut affinity = json!(spec.pod.affinity);
+    if !spec.zones.is_empty() {
+        let in_zones = json!({ "key": ZONE_LABEL, "operator": "In", "values": spec.zones });
+        let terms = json!({ "nodeSelectorTerms": [{ "matchExpressions": [in_zones] }] });
+        affinity["nodeAffinity"] = json!({ "requiredDuringSchedulingIgnoredDuringExecution": terms });
     }
-    let in_zones = json!({ "key": "topology.kubernetes.io/zone", "operator": "In", "values": zones });
-    let terms = json!({ "nodeSelectorTerms": [{ "matchExpressions": [in_zones] }] });
-    json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } })
+    affinity
 }
 
 fn push(list: &mut Value, item: Value) {

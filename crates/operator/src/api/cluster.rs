@@ -108,6 +108,11 @@ pub struct PodSettings {
     pub resources: Value,
     pub security_context: Value,
     pub node_selector: Option<Value>,
+    pub affinity: Option<Value>,
+    #[serde(default)]
+    pub volumes: Vec<Value>,
+    #[serde(default)]
+    pub volume_mounts: Vec<Value>,
     pub tolerations: Option<Value>,
     pub image_pull_secrets: Option<Value>,
     pub priority_class_name: Option<String>,
@@ -122,6 +127,7 @@ pub struct ClusterStatus {
     pub endpoint: Option<String>,
     pub image: Option<String>,
     pub ready_members: u32,
+    pub warnings: Vec<String>,
     pub scaling_down: bool,
     pub recovery: Option<RecoveryStatus>,
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::plan::Evictions;
 use crate::api::{ClusterRestore, QuorateCluster};
 use crate::job::point_args;
-use crate::pod::{self, DATA_DIR_ARG, DATA_MOUNT, Template, flag};
+use crate::pod::{self, DATA_DIR_ARG, DATA_MOUNT, Template, ZONE_LABEL, flag};
 
 /// The component label of the members' pods and volume claims.
 pub const MEMBER: &str = "member";
@@ -132,13 +132,17 @@ fn member_pod(cluster: &QuorateCluster, size_args: Vec<String>) -> Value {
         json!({ "httpGet": { "path": "/livez", "port": "metrics" }, "timeoutSeconds": 5, "failureThreshold": 6 });
     container["readinessProbe"] = json!({ "httpGet": { "path": "/readyz?scope=member", "port": "metrics" }, "timeoutSeconds": 5, "periodSeconds": 2 });
 
-    let spread = |key: &str, policy: &str| {
-        let selector = json!({ "matchLabels": cluster.labels(MEMBER) });
-        json!({ "topologyKey": key, "maxSkew": 1, "whenUnsatisfiable": policy, "labelSelector": selector })
-    };
-    let zone_policy = if cluster.spec.zones.is_empty() { "ScheduleAnyway" } else { "DoNotSchedule" };
+    let members = json!({ "matchLabels": cluster.labels(MEMBER) });
+    let policy = if cluster.spec.zones.is_empty() { "ScheduleAnyway" } else { "DoNotSchedule" };
     template.spec()["topologySpreadConstraints"] =
-        json!([spread("topology.kubernetes.io/zone", zone_policy), spread("kubernetes.io/hostname", "ScheduleAnyway")]);
+        json!([{ "topologyKey": ZONE_LABEL, "maxSkew": 1, "whenUnsatisfiable": policy, "labelSelector": members }]);
+    // Not a second spread constraint, because the scheduler ignores all soft ones on a node that lacks the label of any.
+    let anti_affinity = &mut template.spec()["affinity"]["podAntiAffinity"];
+    if anti_affinity.is_null() {
+        let term = json!({ "topologyKey": "kubernetes.io/hostname", "labelSelector": members });
+        *anti_affinity =
+            json!({ "preferredDuringSchedulingIgnoredDuringExecution": [{ "weight": 100, "podAffinityTerm": term }] });
+    }
     template.into_json()
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::runtime::events::EventType;
 use quorate_client::Client;
 use quorate_proto::quorate_v1::{ScaleDownRequest, ScaleDownResponse};
 use serde_json::json;
@@ -48,6 +49,8 @@ impl Reconcile for ClusterSpec {
             return Ok(progress);
         }
         let (connection, view) = survey(pass, &objects, &ca, problems).await.unzip();
+        let crowding = objects.single_point_of_failure(pass.resource.spec.members);
+        warn(pass, crowding.into_iter().collect()).await;
         // From here on, a later pass knows that the cluster has formed.
         pass.save_status().await?;
 
@@ -141,6 +144,16 @@ async fn survey(
         pass.report(Report::degraded(&problems));
     }
     answer.ok()
+}
+
+/// Records the warnings in the status, and publishes an event for each new one.
+async fn warn(pass: &mut Pass<ClusterSpec>, warnings: Vec<String>) {
+    for warning in &warnings {
+        if !pass.status.warnings.contains(warning) {
+            pass.owner.event(EventType::Warning, "AtRisk", warning).await;
+        }
+    }
+    pass.status.warnings = warnings;
 }
 
 async fn ask(cluster: &QuorateCluster, ca: &Authority, addresses: &[IpAddr]) -> Result<(Connection, View), Error> {

@@ -20,6 +20,7 @@ use super::plan::{ClaimFacts, ClaimPhase, PodFacts, PodPhase};
 use crate::api::QuorateCluster;
 use crate::error::Error;
 use crate::owner::Owner;
+use crate::pod::ZONE_LABEL;
 
 /// The exit status of a member that was removed from its cluster.
 const REMOVED_EXIT_CODE: i32 = 3;
@@ -85,6 +86,18 @@ impl Objects {
         let in_use = self.claims.iter().filter(|(ordinal, _)| self.pods.contains_key(ordinal));
         let deleted = in_use.map(|(_, claim)| claim).filter(|claim| claim.metadata.deletion_timestamp.is_some());
         deleted.map(|claim| format!("claim {} was deleted, so its data is lost when its pod goes", claim.name_any()))
+    }
+
+    /// Names a node, or else a zone, whose failure would cost the quorum.
+    pub fn single_point_of_failure(&self, members: u32) -> Option<String> {
+        let crowded = |kind: &str, place_of: fn(&Pod) -> Option<&String>| {
+            let places: Vec<_> = self.pods.values().filter_map(place_of).collect();
+            let count = |place| places.iter().filter(|other| **other == place).count() as u32;
+            let place = places.iter().find(|place| members > 1 && count(**place) > members / 2)?;
+            Some(format!("{kind} {place} has a majority of the members, so its failure stops the cluster"))
+        };
+        crowded("node", |pod| pod.spec.as_ref()?.node_name.as_ref())
+            .or_else(|| crowded("zone", |pod| pod.labels().get(ZONE_LABEL)))
     }
 
     pub async fn pod_facts(&self, owner: &Owner, cluster: &QuorateCluster) -> Result<BTreeMap<u32, PodFacts>, Error> {
@@ -260,6 +273,23 @@ mod tests {
             let mut pod = facts(3, json!({ "conditions": [condition] }));
             add_reach(&mut pod, &Pod::default(), reach);
             assert_eq!((pod.stranded_seconds, pod.phase, pod.phase_seconds), (expected, PodPhase::Stopped, 600));
+        }
+    }
+
+    #[test]
+    fn a_majority_on_one_node_or_in_one_zone_is_named() {
+        for (places, expected) in
+            [("a1 b2 c3", None), ("a1 a1 c3", Some("node a")), ("a1 b2 c2", Some("zone 2")), ("a1", None)]
+        {
+            let pod = |place: &str| {
+                let (node, zone) = place.split_at(1);
+                let pod = json!({ "metadata": { "labels": { ZONE_LABEL: zone } }, "spec": { "nodeName": node } });
+                serde_json::from_value(pod).unwrap()
+            };
+            let pods = (0..).zip(places.split(' ').map(pod)).collect();
+            let objects = Objects { stateful_set: None, pods, claims: BTreeMap::new() };
+            let warning = objects.single_point_of_failure(objects.pods.len() as u32);
+            assert_eq!(warning.as_ref().map(|text| &text[..6]), expected);
         }
     }
 }

@@ -41,6 +41,8 @@ spec:
               x-kubernetes-validations:
                 - rule: "!has(self.restore) || has(oldSelf.restore)"
                   message: restore applies only to a new cluster; create another QuorateCluster
+                - rule: size(self.zones) == 0 || !has(self.pod.affinity) || !has(self.pod.affinity.nodeAffinity)
+                  message: set only one of zones and pod.affinity.nodeAffinity
               properties:
                 image:
                   description: The image of the members. Changing it upgrades them one at a time.
@@ -278,6 +280,20 @@ spec:
                     nodeSelector:
                       type: object
                       additionalProperties: {type: string}
+                    affinity:
+                      description: A podAntiAffinity replaces the preference for one member on each node.
+                      type: object
+                      properties:
+                        nodeAffinity: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                        podAffinity: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                        podAntiAffinity: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                    volumes:
+                      description: More volumes, such as one with the private CA of the backup store.
+                      type: array
+                      items: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                    volumeMounts:
+                      type: array
+                      items: {type: object, x-kubernetes-preserve-unknown-fields: true}
                     tolerations:
                       type: array
                       items: {type: object, x-kubernetes-preserve-unknown-fields: true}
@@ -322,6 +338,10 @@ spec:
                       type: array
                       items:
                         type: string
+                warnings:
+                  description: What needs attention although the cluster is healthy, such as a majority on one node.
+                  type: array
+                  items: {type: string}
                 scalingDown:
                   description: Whether the cluster has been asked to drain and remove members.
                   type: boolean

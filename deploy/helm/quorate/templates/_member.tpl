@@ -17,6 +17,15 @@ spec:
   serviceAccountName: {{ quote . }}
   {{- end }}
   terminationGracePeriodSeconds: {{ $graceSeconds }}
+  {{- /* On a node without a zone label, the scheduler ignores the soft constraint on hosts too. */}}
+  affinity:
+    podAntiAffinity:
+      preferredDuringSchedulingIgnoredDuringExecution:
+        - weight: 100
+          podAffinityTerm:
+            topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels: {{- include "quorate.memberSelector" . | nindent 16 }}
   topologySpreadConstraints:
     {{- range $key, $policy := dict "topology.kubernetes.io/zone" .Values.spread.zones "kubernetes.io/hostname" .Values.spread.nodes }}
     - topologyKey: {{ $key }}
