@@ -20,6 +20,10 @@ use crate::error::Error;
 
 pub const FIELD_MANAGER: &str = "quorate-operator";
 
+/// Argo CD takes an object without an owner for its own if the instance label is an application's name, and prunes it.
+const SYNC_OPTIONS: &str = "argocd.argoproj.io/sync-options";
+const NEVER_PRUNE: &str = "Prune=false,Delete=false";
+
 pub type Labels = BTreeMap<String, String>;
 
 /// A kind of object that lives in a namespace.
@@ -85,10 +89,20 @@ impl Owner {
     /// Creates an object that outlives the resource. Fails if it exists, so that a key is never replaced.
     pub async fn create_retained<K: Kind>(&self, name: &str, labels: &Labels, mut body: Value) -> Result<K, Error> {
         identify::<K>(&mut body, name, labels);
+        body["metadata"]["annotations"][SYNC_OPTIONS] = json!(NEVER_PRUNE);
         let request = kube::core::Request::new(K::url_path(&(), Some(&self.namespace)))
             .create(&kube::api::PostParams::default(), body.to_string().into_bytes())
             .map_err(kube::Error::BuildRequest)?;
         Ok(self.client.request(request).await?)
+    }
+
+    /// Protects a retained object that an earlier release created.
+    pub async fn keep_retained<K: Kind>(&self, object: &K, labels: &Labels) -> Result<(), Error> {
+        if belongs_to(object.meta(), &self.reference.uid, labels) && !object.annotations().contains_key(SYNC_OPTIONS) {
+            let patch = json!({ "metadata": { "annotations": { SYNC_OPTIONS: NEVER_PRUNE } } });
+            self.merge::<K>(&object.name_any(), patch).await?;
+        }
+        Ok(())
     }
 
     pub async fn merge<K: Kind>(&self, name: &str, patch: Value) -> Result<K, Error> {

@@ -44,6 +44,7 @@ pub async fn ensure_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<Author
         owner.create_retained::<Secret>(&name, &labels, ca.to_secret()).await?;
         return Ok(ca);
     };
+    owner.keep_retained(&secret, &labels).await?;
     let ca = Authority::from_secret(&secret)?;
     let Some(renewed) = ca.renewed()? else { return Ok(ca) };
     owner.merge::<Secret>(&name, renewed.to_secret()).await?;
@@ -90,7 +91,9 @@ pub async fn ensure_keys(owner: &Owner, cluster: &QuorateCluster, objects: &Obje
             let note = format!("keep a copy of Secret {name} elsewhere: the data and its backups are lost without it");
             owner.event(EventType::Normal, "KeyGenerated", note).await;
         }
-        required_value(&required_secret(owner, &name, "the key of the data or the archive").await?, "key")?;
+        let secret = required_secret(owner, &name, "the key of the data or the archive").await?;
+        required_value(&secret, "key")?;
+        owner.keep_retained(&secret, &cluster.labels("encryption")).await?;
     }
     if let Some(name) = &spec.encryption.old_key_secret {
         required_value(&required_secret(owner, name, "the previous encryption key").await?, "key")?;
