@@ -41,6 +41,7 @@ pub struct Storage {
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
     pub ca_secret: Option<String>,
+    pub ca_overlap_minutes: Option<u32>,
     pub validity_days: u16,
     pub extra_hosts: Vec<String>,
 }
@@ -180,6 +181,11 @@ impl QuorateCluster {
 
     pub fn ca_secret(&self) -> String {
         self.spec.tls.ca_secret.clone().unwrap_or_else(|| format!("{}-ca", self.name()))
+    }
+
+    /// The operator's copy of a CA that the user provides.
+    pub fn signer_secret(&self) -> String {
+        format!("{}-ca-in-use", self.name())
     }
 
     /// `None` without encryption.

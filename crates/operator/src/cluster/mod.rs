@@ -44,13 +44,13 @@ impl Reconcile for ClusterSpec {
         let mut problems: Vec<String> = errors.into_iter().flatten().map(Error::to_string).collect();
         problems.extend(objects.endangered_volumes());
         // Without the CA, the operator cannot ask the cluster.
-        let ca = ca.inspect_err(|_| pass.report(Report::degraded(&problems)))?;
+        let (ca, ca_warning) = ca.inspect_err(|_| pass.report(Report::degraded(&problems)))?;
         if let Some(progress) = recover::advance(pass, &objects, &ca).await? {
             return Ok(progress);
         }
         let (connection, view) = survey(pass, &objects, &ca, problems).await.unzip();
         let crowding = objects.single_point_of_failure(pass.resource.spec.members);
-        warn(pass, crowding.into_iter().collect()).await;
+        warn(pass, crowding.into_iter().chain(ca_warning).collect()).await;
         // From here on, a later pass knows that the cluster has formed.
         pass.save_status().await?;
 

@@ -5,6 +5,7 @@
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::Timestamp;
 use kube::runtime::events::EventType;
 use quorate_tls::pki::{Days, Host};
 use serde_json::json;
@@ -13,13 +14,18 @@ use super::observe::Objects;
 use crate::api::QuorateCluster;
 use crate::error::Error;
 use crate::owner::Owner;
+use crate::pki::rotation::Rotation;
 use crate::pki::{Authority, CertificateSecret, Subject, random_secret, required_value};
 
 /// The component label of a CA that the operator has generated.
 pub const CA: &str = "ca";
 
+const CA_OVERLAP_MINUTES: u32 = 30 * 24 * 60;
+
+/// The CA that [`ensure_ca`] last returned.
 pub async fn load_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<Authority, Error> {
-    Authority::from_secret(&required_secret(owner, &cluster.ca_secret(), "the CA").await?)
+    let name = if cluster.spec.tls.ca_secret.is_some() { cluster.signer_secret() } else { cluster.ca_secret() };
+    Ok(Rotation::from_secret(&required_secret(owner, &name, "the CA").await?)?.authority())
 }
 
 pub async fn required_secret(owner: &Owner, name: &str, content: &str) -> Result<Secret, Error> {
@@ -27,11 +33,25 @@ pub async fn required_secret(owner: &Owner, name: &str, content: &str) -> Result
     owner.get(name).await?.ok_or_else(missing)
 }
 
-/// Generates or renews the CA, unless the user provides it.
-pub async fn ensure_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<Authority, Error> {
-    if cluster.spec.tls.ca_secret.is_some() {
-        return load_ca(owner, cluster).await;
+/// Returns the CA to issue certificates with, and a warning while clients must load a new one.
+pub async fn ensure_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<(Authority, Option<String>), Error> {
+    let Some(given) = &cluster.spec.tls.ca_secret else { return Ok((ensure_own_ca(owner, cluster).await?, None)) };
+    let wanted = Authority::from_secret(&required_secret(owner, given, "the CA").await?)?;
+    let name = cluster.signer_secret();
+    let labels = cluster.labels("signer");
+    let stored = owner.get_own::<Secret>(&name, &labels).await?.as_ref().map(Rotation::from_secret).transpose()?;
+    let mut rotation = stored.clone().unwrap_or_else(|| Rotation::new(wanted.clone()));
+    let overlap_minutes = cluster.spec.tls.ca_overlap_minutes.unwrap_or(CA_OVERLAP_MINUTES);
+    let switch = rotation.advance(wanted, Timestamp::now().as_second(), i64::from(overlap_minutes) * 60)?;
+    if stored.as_ref() != Some(&rotation) {
+        owner.apply::<Secret>(&name, &labels, rotation.to_secret()).await?;
     }
+    let advice = "restart the clients that read ca.crt only at startup, such as kube-apiserver";
+    Ok((rotation.authority(), switch.map(|time| format!("the CA has a new key; before {time}, {advice}"))))
+}
+
+/// Generates or renews the CA.
+async fn ensure_own_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<Authority, Error> {
     let name = cluster.ca_secret();
     let labels = cluster.labels(CA);
     let Some(secret) = owner.get_own::<Secret>(&name, &labels).await? else {

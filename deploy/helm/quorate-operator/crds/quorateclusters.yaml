@@ -102,6 +102,13 @@ spec:
                       type: string
                       pattern: '^[a-z0-9][a-z0-9.-]*$'
                       maxLength: 253
+                    caOverlapMinutes:
+                      description: >-
+                        How long a new key in caSecret is trusted before it signs, and the old one afterwards. By
+                        default, 30 days. Kubernetes needs up to two minutes to update a mounted Secret.
+                      type: integer
+                      minimum: 0
+                      maximum: 525600
                     validityDays:
                       description: How long certificates last. They are renewed when a third of that is left.
                       type: integer

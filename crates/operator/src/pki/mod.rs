@@ -3,6 +3,8 @@
 //! That CA works on files, so each pass copies it into a private temporary directory. A certificate is replaced when a
 //! third of its validity is left. The CA keeps its key when it is renewed, so old and new certificates trust each other.
 
+pub mod rotation;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
@@ -58,6 +60,7 @@ impl Files {
     }
 }
 
+#[derive(Clone, PartialEq, Eq)]
 pub struct Authority {
     certificate: Vec<u8>,
     key: Vec<u8>,
