@@ -149,6 +149,17 @@ fn a_certificate_that_peers_will_reject_is_reported() {
     assert!(!home.run(&format!("cp member.* own; {status}")).contains("TLS problem"));
 }
 
+#[test]
+fn the_first_status_of_a_cluster_that_lost_its_volumes_is_not_ok() {
+    let Some(mut home) = Home::new() else { return };
+    home.run("quorate init --hosts 127.0.0.1 --backup-url file://$PWD/backup");
+    let start = "quorate server --config-file cluster/members/*/quorate.yaml >log 2>&1 &
+        quorate --context cluster/admin status --wait 90s";
+    home.start(&format!("{start}; quorate --context cluster/admin put k v; kill $!; wait"));
+    let status = home.start(&format!("rm -r cluster/members/*/data; {start}"));
+    assert!(status.contains("this cluster is new"), "{status}");
+}
+
 mod slow {
     use super::*;
 

@@ -51,6 +51,7 @@ pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<Time
             Ok(())
         };
         context.status.report(Task::Neighbours, update.await);
+        context.status.set_searching(own.is_none());
         // The sender outlives this future, so an early return is always an announcement.
         let _ = timeout(INTERVAL, runs.changed()).await;
     }

@@ -71,6 +71,8 @@ struct State {
     /// Since when the newest segments have had no base, and so cannot be restored.
     base_needed_since: Option<Instant>,
     logged: Option<Instant>,
+    /// Whether the archive has yet to be searched for other timelines. Until then, the status reports no success.
+    is_searching: bool,
     requests: Arc<AtomicU64>,
     /// The named keyspaces that have a replica here, by name.
     keyspaces: BTreeMap<String, StatusReader>,
@@ -97,7 +99,14 @@ impl StatusReader {
         let error = state.errors.iter().flatten().next().cloned();
         let requests = state.requests.load(Relaxed);
         let without_base = state.base_needed_since.map(|since| since.elapsed()).unwrap_or_default();
-        BackupStatus { lag: Duration::from_millis(lag_ms).max(without_base), error, requests, ..state.status.clone() }
+        let last_success = state.status.last_success.filter(|_| !state.is_searching);
+        BackupStatus {
+            last_success,
+            lag: Duration::from_millis(lag_ms).max(without_base),
+            error,
+            requests,
+            ..state.status.clone()
+        }
     }
 
     /// The status of a named keyspace in the cluster's backup, if this member has a replica of it.
@@ -112,6 +121,10 @@ impl StatusReader {
 
     pub(super) fn begin(&self) {
         self.0.lock().status.is_active = true;
+    }
+
+    pub(super) fn set_searching(&self, is_searching: bool) {
+        self.0.lock().is_searching = is_searching;
     }
 
     pub(super) fn set_neighbours(&self, rivals: Vec<String>, earlier: Vec<String>) {

@@ -129,7 +129,14 @@ impl Status {
         // After a restart, named keyspaces elect their leaders later than the default one.
         let have_leaders = self.observation.keyspaces.iter().flatten().all(|keyspace| keyspace.state != "unavailable");
         let endpoints_work = failed_endpoints.is_empty() && foreign_endpoints.is_empty();
-        quorum_error.is_none() && have_leaders && endpoints_work && have_joined && are_up
+        // Only then is it known whether this cluster has started empty in place of an earlier one.
+        let awaits_archive = self.keyspace.is_none()
+            && members.iter().any(|member| {
+                let Report::Received(report) = &member.report else { return false };
+                member.is_leader
+                    && report.backup.as_ref().is_some_and(|backup| backup.last_success == 0 && backup.error.is_empty())
+            });
+        quorum_error.is_none() && !awaits_archive && have_leaders && endpoints_work && have_joined && are_up
     }
 
     fn backup(&self) -> Backup<'_> {
