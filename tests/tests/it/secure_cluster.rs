@@ -145,6 +145,11 @@ fn a_certificate_that_peers_will_reject_is_reported() {
     home.wait_for(status, &["WARNING", "cannot load a changed file"]);
     home.run("cp cluster/pki/other.crt own/member.crt");
     home.wait_for(status, &["WARNING", "peers will reject it"]);
+    let scrape = "cd cluster/prometheus; curl -s --noproxy '*' --cacert ca.crt --cert monitor.crt --key monitor.key";
+    home.wait_for(
+        &format!("{scrape} https://127.0.0.1:2379/metrics"),
+        &[r#"quorate_health_findings{check="tls",severity="warning"}"#],
+    );
     assert!(home.run("quorate config check own/quorate.yaml").contains("peers will reject it"));
     assert!(!home.run(&format!("cp member.* own; {status}")).contains("TLS problem"));
 }

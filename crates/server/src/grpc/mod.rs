@@ -8,6 +8,7 @@ mod codec;
 mod context;
 pub mod convert;
 mod early;
+pub mod findings;
 mod layer;
 mod member_urls;
 mod message;

@@ -1,6 +1,7 @@
 //! Server state shared by all connections.
 
 use super::budget::Budgets;
+use super::findings::Findings;
 use super::layer::ListRuntime;
 use super::routing::Tunnels;
 use crate::auth::{Passwords, Tokens};
@@ -67,6 +68,8 @@ pub struct SharedState {
     pub keyspace_in_backup: OnceLock<Box<KeyspaceReporter>>,
     /// Reports on the backups of named keyspaces, by their names.
     pub keyspace_backups: parking_lot::Mutex<BTreeMap<String, Weak<dyn Fn() -> BackupReport + Send + Sync>>>,
+    /// The result of the latest health check for the metrics.
+    pub findings: Findings,
     /// The connections for calls to keyspaces that have no replica here.
     pub tunnels: Tunnels,
     /// `--keyspace-domain`.
@@ -114,6 +117,7 @@ impl SharedState {
             gateway: config.gateway,
             backup: OnceLock::new(),
             keyspace_in_backup: OnceLock::new(),
+            findings: Findings::default(),
             keyspace_backups: parking_lot::Mutex::default(),
             tunnels: Tunnels::default(),
             keyspace_domain,

@@ -296,6 +296,7 @@ impl Server {
         let archiver = options.backup.clone().map(|backup| super::backup::start(&shared, backup)).transpose()?;
         let detached = shared.detached.clone();
         crate::grpc::report::share_with_peers(&shared);
+        crate::grpc::findings::Findings::start(&shared);
         gate.open(Arc::clone(&shared), options.console);
         let tasks = TaskTracker::new();
         let keyspace_tasks = TaskTracker::new();

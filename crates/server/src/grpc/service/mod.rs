@@ -20,7 +20,7 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
-mod overview;
+pub(super) mod overview;
 mod range_stream;
 mod recovery;
 mod reflection;

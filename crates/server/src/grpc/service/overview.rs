@@ -11,7 +11,7 @@ use quorate_node::{Error, MemberHealth, Node};
 use quorate_proto::quorate_v1 as pb;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 /// How long to wait for the quorum and for this member's disks. The node waits as long for each peer.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,64 +19,66 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 #[tonic::async_trait]
 impl Overview for RequestContext {
     async fn cluster_overview(&self, request: Request<pb::ClusterOverviewRequest>) -> Rpc<pb::ClusterOverviewResponse> {
-        let (peers, own_report, quorum, keyspaces) = tokio::join!(
-            self.node.cluster_reports(),
-            timeout(TIMEOUT, report::collect(self)),
-            check_quorum(&self.node),
-            self.node.keyspace_health()
-        );
-        let mut peers = peers.map_err(status)?;
-        peers.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
-        let members = self.members(false).await.map_err(status)?.body;
-        let own_report =
-            own_report.map_or_else(|_| Ok(Report::Failed("timed out".into())), |r| r.map(Report::Received))?;
-
-        let mut response = pb::ClusterOverviewResponse::default();
-        response.cluster_id = self.node.cluster_id().get();
-        response.member_id = self.node.member_id().get();
-        response.has_quorum = quorum.is_ok();
-        let mut observation = Observation::unavailable("");
-        observation.quorum_error = quorum.err().map(|error| error.to_string());
-        // A named keyspace's overview leaves out the others, and a member that is out of service reports that itself.
-        let keyspaces = keyspaces.unwrap_or_default();
-        if request.into_inner().with_keyspaces {
-            response.keyspaces.clone_from(&keyspaces);
-        }
-        observation.keyspaces = Ok(keyspaces);
-        for (health, encoded) in peers {
-            let report = match encoded {
-                _ if health.id == self.node.member_id() => own_report.clone(),
-                _ if health.state.is_err() => Report::NotRequested,
-                Some(encoded) => match Message::decode(encoded) {
-                    Ok(received) => Report::Received(report::redact(self, received)),
-                    Err(error) => Report::Failed(error.to_string()),
-                },
-                None => Report::Unsupported,
-            };
-            let mut member = pb::MemberOverview::default();
-            member.is_up = health.state.is_ok();
-            member.client_urls =
-                members.iter().filter(|m| m.id == health.id).flat_map(|m| m.client_urls.clone()).collect();
-            if let Report::Received(report) = &report {
-                member.report = Some(report.clone());
-            }
-            observation.members.push(observe(&health, report));
-            member.health = Some(extension::member(health));
-            response.members.push(member);
-        }
-        for alarm in self.node.alarms() {
-            let mut active = pb::ActiveAlarm::default();
-            active.member_id = alarm.member.get();
-            active.alarm = alarm.kind.name().into();
-            observation.alarms.push((active.member_id, active.alarm.clone()));
-            response.alarms.push(active);
-        }
-        let assessment = health::evaluate(&observation, &Thresholds::default());
-        response.severity = assessment.severity.to_string();
-        response.summary = assessment.summary;
-        response.findings = assessment.findings.into_iter().map(finding).collect();
-        Ok(Response::new(response))
+        assess(self, request.into_inner().with_keyspaces).await.map(Response::new)
     }
+}
+
+pub async fn assess(ctx: &RequestContext, with_keyspaces: bool) -> Result<pb::ClusterOverviewResponse, Status> {
+    let (peers, own_report, quorum, keyspaces) = tokio::join!(
+        ctx.node.cluster_reports(),
+        timeout(TIMEOUT, report::collect(ctx)),
+        check_quorum(&ctx.node),
+        ctx.node.keyspace_health()
+    );
+    let mut peers = peers.map_err(status)?;
+    peers.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+    let members = ctx.members(false).await.map_err(status)?.body;
+    let own_report = own_report.map_or_else(|_| Ok(Report::Failed("timed out".into())), |r| r.map(Report::Received))?;
+
+    let mut response = pb::ClusterOverviewResponse::default();
+    response.cluster_id = ctx.node.cluster_id().get();
+    response.member_id = ctx.node.member_id().get();
+    response.has_quorum = quorum.is_ok();
+    let mut observation = Observation::unavailable("");
+    observation.quorum_error = quorum.err().map(|error| error.to_string());
+    // A named keyspace's overview leaves out the others, and a member that is out of service reports that itself.
+    let keyspaces = keyspaces.unwrap_or_default();
+    if with_keyspaces {
+        response.keyspaces.clone_from(&keyspaces);
+    }
+    observation.keyspaces = Ok(keyspaces);
+    for (health, encoded) in peers {
+        let report = match encoded {
+            _ if health.id == ctx.node.member_id() => own_report.clone(),
+            _ if health.state.is_err() => Report::NotRequested,
+            Some(encoded) => match Message::decode(encoded) {
+                Ok(received) => Report::Received(report::redact(ctx, received)),
+                Err(error) => Report::Failed(error.to_string()),
+            },
+            None => Report::Unsupported,
+        };
+        let mut member = pb::MemberOverview::default();
+        member.is_up = health.state.is_ok();
+        member.client_urls = members.iter().filter(|m| m.id == health.id).flat_map(|m| m.client_urls.clone()).collect();
+        if let Report::Received(report) = &report {
+            member.report = Some(report.clone());
+        }
+        observation.members.push(observe(&health, report));
+        member.health = Some(extension::member(health));
+        response.members.push(member);
+    }
+    for alarm in ctx.node.alarms() {
+        let mut active = pb::ActiveAlarm::default();
+        active.member_id = alarm.member.get();
+        active.alarm = alarm.kind.name().into();
+        observation.alarms.push((active.member_id, active.alarm.clone()));
+        response.alarms.push(active);
+    }
+    let assessment = health::evaluate(&observation, &Thresholds::default());
+    response.severity = assessment.severity.to_string();
+    response.summary = assessment.summary;
+    response.findings = assessment.findings.into_iter().map(finding).collect();
+    Ok(response)
 }
 
 /// Confirms a read with a majority.

@@ -55,6 +55,7 @@ pub fn scrape(shared: &SharedState) -> Scrape {
     latencies(&mut out, &shared.metrics);
     maintenance(&mut out, &shared.metrics);
     health(&mut out, &shared.metrics);
+    shared.findings.scrape(&mut out);
     clients(&mut out, shared);
     if let Some(log) = &shared.audit {
         audit(&mut out, log);
