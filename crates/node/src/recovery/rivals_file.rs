@@ -6,7 +6,7 @@ use crate::Error;
 use crate::data_dir::text_file::{read_message, remove_file, write_message};
 use crate::env::blocking;
 use parking_lot::Mutex;
-use quorate_proto::fleet_v1::{Activity, HeldReplica, Rivals};
+use quorate_proto::fleet_v1::{Activity, HeldReplica, MemberAddress, MemberView, Rivals};
 use quorate_wal::Disk;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,12 +37,12 @@ impl RivalsFile {
         self.get().held.iter().find(|held| held.id == replica && held.fork_id == fork_id).map(HeldReplica::activity)
     }
 
-    /// Writes the file only if the holds or the members have changed, because a rival that serves keeps writing.
+    /// Writes the file only if the holds or a member's [`outline`] have changed, because a rival that serves keeps writing.
     pub fn set(&self, rivals: Rivals) -> Result<(), Error> {
         let rivals = Arc::new(rivals);
         *self.latest.lock() = rivals.clone();
         let stored = self.stored.lock().clone();
-        let [before, now] = [&stored, &rivals].map(|version| version.members.iter().map(|view| &view.member));
+        let [before, now] = [&stored, &rivals].map(|version| version.members.iter().map(outline));
         if stored.held == rivals.held && before.eq(now) {
             return Ok(());
         }
@@ -57,9 +57,15 @@ impl RivalsFile {
     }
 }
 
+/// A member and its replicas. One that has just come back is first seen before it has started all of them.
+fn outline(view: &MemberView) -> (&Option<MemberAddress>, Vec<u32>) {
+    (&view.member, view.named_replicas.iter().map(|replica| replica.id).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_proto::fleet_v1::ReplicaView;
     use quorate_wal::OsDisk;
 
     #[test]
@@ -79,5 +85,17 @@ mod tests {
         assert!(open().is_err());
         file.set(Rivals::default()).unwrap();
         assert!(!path.exists());
+    }
+
+    #[test]
+    fn a_replica_that_a_rival_starts_later_is_remembered_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || RivalsFile::open(dir.path(), Arc::new(OsDisk)).unwrap();
+        let mut rivals = Rivals { held: Vec::new(), members: vec![MemberView::default()] };
+        let file = open();
+        file.set(rivals.clone()).unwrap();
+        rivals.members[0].named_replicas.push(ReplicaView { id: 5, ..Default::default() });
+        file.set(rivals.clone()).unwrap();
+        assert_eq!(*open().get(), rivals);
     }
 }
