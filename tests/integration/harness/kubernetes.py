@@ -1,4 +1,4 @@
-"""A real single-node Kubernetes cluster on a `Sandbox`, with a separate Quorate member as its store."""
+"""A real Kubernetes cluster with a `Sandbox` for each node, with a separate Quorate member as its store."""
 
 import json
 from collections.abc import Mapping
@@ -19,7 +19,7 @@ CONDA = ["kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "coredns=1.8.4"
 ZONE = "zone-a"
 MEMBER_PODS = "--selector=app.kubernetes.io/component=member"
 PAUSE_IMAGE = "localhost/pause:latest"
-POD_SUBNET, SERVICE_SUBNET = "10.78.0.0/24", "10.79.0.0/24"
+POD_SUBNET, SERVICE_SUBNET = "10.78.0.0/16", "10.79.0.0/24"
 CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 KERNEL_SETTINGS = [
     *("kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys", "kernel/keys/root_maxbytes"),
@@ -40,9 +40,11 @@ path = "/var/lib/containerd/opt"
 
 
 class Kubernetes:
-    """Runs the control plane, containerd, kubelet, kube-proxy and CoreDNS. The node has Quorate's image."""
+    """Runs the control plane, containerd, kubelet, kube-proxy and CoreDNS. Each node has Quorate's image."""
 
-    def __init__(self, machine: Sandbox, work: Path) -> None:
+    def __init__(self, machine: Sandbox, work: Path, zone: str | None = ZONE) -> None:
+        self._zone = zone
+        self._pod_subnets: dict[Sandbox, str] = {}
         self.machine, self._work = machine, work
         self._address = machine.host.address
         self._volumes = 0
@@ -64,12 +66,23 @@ class Kubernetes:
             },
         )
         self._start_api_server()
-        self._start_containerd()
+        self._build_images()
         wait_for("the API server", lambda: self.succeeds("get", "--raw=/readyz"), timeout=180)
-        self._start_node()
+        self._start_controllers()
+        self.add_node(machine)
         wait_for("the default service account", lambda: self.succeeds("get", "serviceaccount/default"), timeout=180)
-        wait_for("the node", lambda: self.succeeds("wait", "--for=condition=Ready", "node", machine.host.name), 180)
         self.kubectl("label", "namespace/default", "pod-security.kubernetes.io/enforce=restricted")
+
+    def add_node(self, machine: Sandbox) -> None:
+        """The first node is the machine of the control plane."""
+        subnet = f"10.78.{len(self._pod_subnets)}.0/24"
+        for other, other_subnet in self._pod_subnets.items():
+            other.run("ip", "route", "add", subnet, "via", machine.host.address)
+            machine.run("ip", "route", "add", other_subnet, "via", other.host.address)
+        self._pod_subnets[machine] = subnet
+        self._start_containerd(machine)
+        self._start_kubelet(machine)
+        wait_for("the node", lambda: self.succeeds("wait", "--for=condition=Ready", "node", machine.host.name), 180)
 
     def kubectl(self, *args: Arg, stdin: str = "") -> str:
         return self.machine.run(*self._kubectl, *args, stdin=stdin, timeout=600).stdout
@@ -80,18 +93,20 @@ class Kubernetes:
     def get(self, *args: Arg) -> Any:
         return json.loads(self.kubectl("get", "--output=json", *args))
 
-    def add_volumes(self, count: int) -> None:
-        """Adds empty local volumes, owned by root like a new disk, for claims without a storage class.
+    def add_volumes(self, count: int, node: Sandbox | None = None, storage_class: str = "") -> None:
+        """Adds empty local volumes, owned by root like a new disk.
 
         The node has the label `VOLUME=attached` for each. Removing it makes the volume's pod unschedulable.
         """
+        node = node or self.machine
         for _ in range(count):
             self._volumes += 1
             name = f"disk-{self._volumes}"
-            self.machine.run("mkdir", f"/var/lib/{name}")
-            self.kubectl("label", "node", self.machine.host.name, f"{name}=attached")
+            node.run("mkdir", f"/var/lib/{name}")
+            self.kubectl("label", "node", node.host.name, f"{name}=attached")
             on_node = {"key": name, "operator": "Exists"}
             spec = {
+                "storageClassName": storage_class,
                 "capacity": {"storage": "8Gi"},
                 "accessModes": ["ReadWriteOnce"],
                 "local": {"path": f"/var/lib/{name}"},
@@ -125,7 +140,8 @@ class Kubernetes:
     def give_access(self, protection: Protection) -> None:
         """Creates the Secrets `store` and `master`."""
         # The store needs a route back to the pods.
-        run("ip", "route", "add", POD_SUBNET, "via", self._address)
+        for node, subnet in self._pod_subnets.items():
+            run("ip", "route", "add", subnet, "via", node.host.address)
         credentials = [f"--from-literal={name}={value}" for name, value in protection.credentials.items()]
         self.kubectl("create", "secret", "generic", "store", *credentials)
         self.kubectl("create", "secret", "generic", "master", f"--from-file=key={protection.key_file}")
@@ -182,28 +198,36 @@ class Kubernetes:
             "--feature-gates=PodTopologyLabelsAdmission=true",
         )
 
-    def _start_containerd(self) -> None:
-        machine = self.machine
-        ipam = {"type": "host-local", "subnet": POD_SUBNET}
+    def _start_containerd(self, machine: Sandbox) -> None:
+        ipam = {"type": "host-local", "subnet": self._pod_subnets[machine]}
         bridge = {"type": "bridge", "isDefaultGateway": True, "hairpinMode": True, "ipam": ipam}
         network = self._write("pods.conflist", {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]})
         machine.run("install", "-D", "--target-directory=/run/cni", network)
-        machine.start("containerd", "containerd", "--config", self._write("containerd.toml", CONTAINERD_CONFIG))
+        config = self._write("containerd.toml", CONTAINERD_CONFIG)
+        machine.start(f"containerd-{machine.host.name}", "containerd", "--config", config)
+        wait_for("containerd", lambda: machine.run("ctr", "version", check=False).returncode == 0)
+        for archive in self._work.glob("image-*.tar"):
+            machine.run("ctr", "--namespace=k8s.io", "images", "import", archive)
 
+    def _build_images(self) -> None:
+        machine = self.machine
         build_image(machine, self._work)
         pause = self._write("Pausefile", 'FROM scratch\nCOPY catatonit /\nENTRYPOINT ["/catatonit", "-P"]\n')
         machine.run("install", "-D", "--target-directory=/var/tmp/pause", "/usr/bin/catatonit")
         machine.run("buildah", "build", "--tag", PAUSE_IMAGE, "--file", pause, "/var/tmp/pause")
-        wait_for("containerd", lambda: machine.run("ctr", "version", check=False).returncode == 0)
         for number, image in enumerate((IMAGE, PAUSE_IMAGE)):
-            machine.run("buildah", "push", image, f"docker-archive:/var/tmp/{number}.tar:{image}")
-            machine.run("ctr", "--namespace=k8s.io", "images", "import", f"/var/tmp/{number}.tar")
+            machine.run("buildah", "push", image, f"docker-archive:{self._work}/image-{number}.tar:{image}")
 
-    def _start_node(self) -> None:
+    def _start_controllers(self) -> None:
         machine, kubeconfig = self.machine, f"--kubeconfig={self.kubeconfig}"
         manager = ["--flex-volume-plugin-dir=/var/lib/flex", f"--root-ca-file={self._work}/apiserver/apiserver.crt"]
         for component, flags in [("kube-controller-manager", manager), ("kube-scheduler", [])]:
             machine.start(component, component, kubeconfig, "--leader-elect=false", "--secure-port=0", *flags)
+        corefile = f". {{\n kubernetes cluster.local in-addr.arpa {{\n kubeconfig {self.kubeconfig} test\n }}\n}}\n"
+        machine.start("coredns", "coredns", "-conf", self._write("Corefile", corefile))
+
+    def _start_kubelet(self, machine: Sandbox) -> None:
+        kubeconfig = f"--kubeconfig={self.kubeconfig}"
         kubelet = {
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "kind": "KubeletConfiguration",
@@ -217,20 +241,21 @@ class Kubernetes:
             "failSwapOn": False,
             "evictionHard": {"memory.available": "1Mi"},
             "oomScoreAdj": 0,
+            # How soon a pod sees a changed Secret.
+            "syncFrequency": "10s",
         }
         # kubelet insists on writing these. Give it private copies, so that the real kernel settings do not change.
         for setting in KERNEL_SETTINGS:
             copy = self._write(setting.replace("/", "."), Path("/proc/sys", setting).read_text())
             machine.run("mount", "--bind", copy, f"/proc/sys/{setting}")
         machine.start(
-            "kubelet",
-            *("kubelet", kubeconfig, "--config", self._write("kubelet.json", kubelet), f"--node-ip={self._address}"),
-            f"--node-labels=topology.kubernetes.io/zone={ZONE}",
+            f"kubelet-{machine.host.name}",
+            *("kubelet", kubeconfig, "--config", self._write("kubelet.json", kubelet)),
+            f"--node-ip={machine.host.address}",
+            *([f"--node-labels=topology.kubernetes.io/zone={self._zone}"] if self._zone else []),
         )
         machine.start(
-            "kube-proxy",
+            f"kube-proxy-{machine.host.name}",
             *("kube-proxy", kubeconfig, f"--cluster-cidr={POD_SUBNET}", "--masquerade-all", "--oom-score-adj=0"),
             "--conntrack-max-per-core=0",
         )
-        corefile = f". {{\n kubernetes cluster.local in-addr.arpa {{\n kubeconfig {self.kubeconfig} test\n }}\n}}\n"
-        machine.start("coredns", "coredns", "-conf", self._write("Corefile", corefile))
