@@ -56,6 +56,11 @@ pub enum Error {
     /// Pruning would delete keys of the source.
     #[error("cannot prune: the source and the destination are one keyspace, and one prefix contains the other")]
     Overlap,
+    /// Pruning would empty the destination, which more likely means a wrong prefix or keyspace.
+    #[error(
+        "cannot prune: the source has no keys with this prefix; check it, or delete the destination's keys yourself"
+    )]
+    EmptySource,
 }
 
 /// A one-way copy between two clusters, as in `quorate make-mirror`.
@@ -178,7 +183,16 @@ impl Mirroring {
         if self.prunes && is_one_keyspace && are_nested {
             return Err(Error::Overlap);
         }
-        if !self.prunes && self.start_revision <= 0 && destination.count > 0 {
+        if self.prunes && source.count == 0 && destination.count > 0 {
+            return Err(Error::EmptySource);
+        }
+        // Not an error, because two clusters with the default settings have the same ID.
+        if is_one_keyspace && target.starts_with(&self.prefix) {
+            self.reporter
+                .warning("both sides have the same cluster ID; if they are one keyspace, the copying never ends");
+        }
+        let has_own_keys = destination.count > 0 && !(is_one_keyspace && are_nested);
+        if has_own_keys && !self.prunes && self.start_revision <= 0 {
             self.reporter
                 .warning("the destination already has keys; without --prune, it keeps any that the source lacks");
         }

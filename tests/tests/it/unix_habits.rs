@@ -115,6 +115,7 @@ fn a_mirror_waits_out_an_outage_and_prunes_what_it_missed() {
     let list = format!("echo [$({copy} get --prefix '' --keys-only)]");
     home.run(&format!("quorate put a/old 1; {copy} put b/missed 1; {copy} put unrelated 1"));
     home.fails("quorate make-mirror 127.0.0.1:2379 --prefix a/ --no-dest-prefix --prune", "cannot prune");
+    home.fails("quorate make-mirror 127.0.0.2:2379 --prefix typo/ --dest-prefix b/ --prune", "has no keys");
     home.start("quorate make-mirror 127.0.0.2:2379 --prefix a/ --dest-prefix b/ --prune >mirror 2>&1 &");
     home.wait_for(&list, &["[b/old unrelated]"]);
 
