@@ -88,7 +88,9 @@ fn describe_plan(plan: &RecoverResponse) -> String {
     if !plan.unreachable_members.is_empty() {
         lines.push(format!("Members that do not respond: {}", plan.unreachable_members.join(", ")));
     }
-    if plan.keyspaces.is_empty() {
+    if plan.keyspaces.is_empty() && !plan.restored_timeline.is_empty() {
+        lines.push("There is nothing to recover: every keyspace of that backup is already restored".to_owned());
+    } else if plan.keyspaces.is_empty() {
         lines.push(
             "There is nothing to recover: every keyspace has a quorum. If all volumes were lost, use --from".to_owned(),
         );
