@@ -154,7 +154,7 @@ groups:
       # is critical in its last tenth.
       - alert: QuorateCertificateExpiring
         expr: |
-          min without (side) (
+          instance:quorate_certificate_remaining_days:min < 30 and min without (side) (
             (quorate_tls_certificate_expiry_timestamp_seconds{quorate_cluster!=""} - time()) / 86400 < 30
             unless (quorate_tls_certificate_expiry_timestamp_seconds - time()) * 4
               > quorate_tls_certificate_expiry_timestamp_seconds - quorate_tls_certificate_start_timestamp_seconds
@@ -165,7 +165,7 @@ groups:
           runbook_url: docs/operations/RUNBOOKS.md#quoratecertificateexpiring
       - alert: QuorateCertificateExpiryImminent
         expr: |
-          min without (side) (
+          instance:quorate_certificate_remaining_days:min < 7 and min without (side) (
             (quorate_tls_certificate_expiry_timestamp_seconds{quorate_cluster!=""} - time()) / 86400 < 7
             unless (quorate_tls_certificate_expiry_timestamp_seconds - time()) * 10
               > quorate_tls_certificate_expiry_timestamp_seconds - quorate_tls_certificate_start_timestamp_seconds
