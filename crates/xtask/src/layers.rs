@@ -18,7 +18,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-core", &[]),
     ("quorate-crypto", &[]),
     ("quorate-os", &[]),
-    ("quorate-transfer", &[]),
+    ("quorate-transfer", &["quorate-os"]),
     ("quorate-proto", &[]),
     ("quorate-wal", &["quorate-compression", "quorate-sabotage"]),
     ("quorate-tls", &[]),
