@@ -8,7 +8,7 @@
 //! up. A lease past its deadline cannot be renewed, because its revocation may be in flight.
 //!
 //! `now` is measured from an arbitrary origin and must not decrease during a leadership.
-//! [`LeaseTime`](super::lease_time::LeaseTime) provides it.
+//! `LeaseTime` provides it.
 
 use quorate_core::{Lease, LeaseId};
 use std::collections::{BTreeMap, BTreeSet};
