@@ -1,16 +1,21 @@
-//! Reads standard input as bytes, up to a limit, so that a wrong file fails early instead of exhausting memory.
+//! Reads standard input and small files up to a limit, so that a wrong file fails early instead of exhausting memory.
 
 mod confirmation;
 pub mod tokenizer;
 
 pub use confirmation::{confirm, require_confirmation};
 
+use std::fs::File;
 use std::io::{self, BufRead, IsTerminal as _, Read as _, Write as _};
+use std::path::Path;
 
 use crate::error::CliError;
 
 /// Maximum length of a password line.
 const PASSWORD_BYTES_MAX: usize = 64 << 10;
+
+/// The problem with a file that does not hold text.
+pub const NOT_TEXT: &str = "it is not text; save it as UTF-8";
 
 /// How much of a line an error message repeats.
 const EXCERPT_BYTES_MAX: usize = 256;
@@ -58,6 +63,17 @@ impl<R: BufRead> Input<R> {
         let message = format!("standard input is too large: more than {} bytes", self.bytes_max);
         Err(io::Error::new(io::ErrorKind::FileTooLarge, message))
     }
+}
+
+/// Reads a file in UTF-8, or in UTF-16 with a byte order mark. The error does not name the file.
+pub fn text_file(path: &Path, bytes_max: usize) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? > bytes_max {
+        return Err(format!("it is larger than {bytes_max} bytes"));
+    }
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed { Err(NOT_TEXT.to_owned()) } else { Ok(text.into_owned()) }
 }
 
 /// Reads one line of standard input, without its terminator. Passwords are strings in the API, so it must be UTF-8.

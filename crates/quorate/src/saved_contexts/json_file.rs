@@ -1,28 +1,21 @@
 //! Reads and writes the small JSON files in which the CLI keeps settings.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::CliError;
+use crate::input;
 
 const BYTES_MAX: usize = 1 << 20;
 
 /// Reads a file in UTF-8, or in UTF-16 with a byte order mark.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, CliError> {
     let invalid = |cause: String| CliError::failed(format!("cannot read {}: {cause}", path.display()));
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| invalid(error.to_string()))? > BYTES_MAX {
-        return Err(invalid(format!("it is larger than {BYTES_MAX} bytes")));
-    }
-    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
-    if is_malformed {
-        return Err(invalid("it is not text; save it as UTF-8".to_owned()));
-    }
+    let text = input::text_file(path, BYTES_MAX).map_err(invalid)?;
     serde_json::from_str(&text).map_err(|error| match error.to_string() {
         // This message quotes the value, which may be a password.
         message if message.starts_with("invalid type") => {

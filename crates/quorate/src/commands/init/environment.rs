@@ -1,10 +1,9 @@
 //! The file `quorate.env`, from which systemd and a shell must read the same values.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use crate::error::CliError;
+use crate::input;
 
 const ENVIRONMENT_BYTES_MAX: usize = 64 << 10;
 
@@ -14,14 +13,9 @@ const ESCAPED: [char; 4] = ['\\', '"', '$', '`'];
 /// Reads `NAME=VALUE` lines, and rewrites them for both readers: in UTF-8, quoted and without `export`.
 pub(super) fn read(path: &Path) -> Result<String, CliError> {
     let invalid = |cause: String| CliError::usage(format!("--backup-env: {}: {cause}", path.display()));
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(ENVIRONMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| invalid(error.to_string()))? > ENVIRONMENT_BYTES_MAX {
-        return Err(invalid(format!("it is larger than {ENVIRONMENT_BYTES_MAX} bytes")));
-    }
-    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
-    if is_malformed || text.contains('\0') {
-        return Err(invalid("it is not text; save it as UTF-8".to_owned()));
+    let text = input::text_file(path, ENVIRONMENT_BYTES_MAX).map_err(invalid)?;
+    if text.contains('\0') {
+        return Err(invalid(input::NOT_TEXT.to_owned()));
     }
     let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let mut environment = String::new();
