@@ -56,7 +56,7 @@ pub(super) struct Proposer {
     pub role: watch::Receiver<Role>,
     /// The longest that any caller waits for a command.
     pub give_up_after: Duration,
-    /// Whether this member may commit its own writes before the leader says so.
+    /// Whether this member, as a leader, lets followers commit their writes before it does.
     pub early_commit: bool,
 }
 

@@ -130,7 +130,8 @@ fn member_pod(cluster: &QuorateCluster, size_args: Vec<String>) -> Value {
     // /livez passes during startup and without a quorum, when a restart would not help.
     container["livenessProbe"] =
         json!({ "httpGet": { "path": "/livez", "port": "metrics" }, "timeoutSeconds": 5, "failureThreshold": 6 });
-    container["readinessProbe"] = json!({ "httpGet": { "path": "/readyz?scope=member", "port": "metrics" }, "timeoutSeconds": 5, "periodSeconds": 2 });
+    let ready = json!({ "path": "/readyz?scope=member", "port": "metrics" });
+    container["readinessProbe"] = json!({ "httpGet": ready, "timeoutSeconds": 5, "periodSeconds": 2 });
 
     let members = json!({ "matchLabels": cluster.labels(MEMBER) });
     let policy = if cluster.spec.zones.is_empty() { "ScheduleAnyway" } else { "DoNotSchedule" };

@@ -257,7 +257,8 @@ impl Validator<'_> {
         range: RangeInclusive<T>,
     ) -> Option<T> {
         let given = given?;
-        let (least, most) = (range.start(), range.end());
+        let least = range.start();
+        let most = range.end();
         match given.value.0.parse() {
             Ok(count) if range.contains(&count) => return Some(count),
             Ok(_) => self.problem(given, format_args!("{key} must be between {least} and {most}")),

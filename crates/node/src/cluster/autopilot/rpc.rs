@@ -19,7 +19,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,8 +59,6 @@ pub(super) enum RpcError {
     /// Either side rejected the call or its address.
     #[error("{0}")]
     Rejected(String),
-    #[error("timed out")]
-    Timeout(#[from] Elapsed),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
