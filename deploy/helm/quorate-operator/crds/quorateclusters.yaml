@@ -105,7 +105,7 @@ spec:
                     caOverlapMinutes:
                       description: >-
                         How long a new key in caSecret is trusted before it signs, and the old one afterwards. By
-                        default, 30 days. Kubernetes needs up to two minutes to update a mounted Secret.
+                        default, 30 days. It must leave Kubernetes time to update the mounted Secrets.
                       type: integer
                       minimum: 0
                       maximum: 525600
