@@ -10,6 +10,7 @@
 //! `now` is measured from an arbitrary origin and must not decrease during a leadership.
 //! `LeaseTime` provides it.
 
+use super::lease_time::LeaseTime;
 use quorate_core::{Lease, LeaseId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,6 +44,23 @@ struct Entry {
     checkpoint: i64,
     /// The latest checkpoint issued for proposal and not yet applied, in seconds.
     checkpoint_proposed: Option<i64>,
+}
+
+/// A clock that excludes time during which the process was suspended, because clients cannot renew leases then.
+#[derive(Debug)]
+pub struct AwakeTime(LeaseTime);
+
+impl AwakeTime {
+    /// Creates a clock that must be read at least every `gap_max`. A longer gap is treated as a suspension.
+    pub fn new(gap_max: Duration) -> Self {
+        // It is told of no renewals, so the limit on their wait never applies.
+        Self(LeaseTime::new(gap_max, Duration::ZERO))
+    }
+
+    /// Converts the monotonic time `now` to awake time. The result never decreases.
+    pub fn at(&mut self, now: Duration) -> Duration {
+        self.0.at(now)
+    }
 }
 
 /// The result of renewing a lease.

@@ -1,7 +1,6 @@
 //! Tests the lease clock with examples, against a naive model, and across leader changes.
 
 use super::*;
-use crate::keyspace::lease_time::LeaseTime;
 use proptest::prelude::*;
 use std::time::Instant;
 
@@ -119,7 +118,7 @@ fn checkpoints_beyond_the_batch_limit_stay_due() {
 
 #[test]
 fn awake_time_excludes_long_gaps() {
-    let mut time = LeaseTime::new(s(2), s(1));
+    let mut time = AwakeTime::new(s(2));
     assert_eq!([1, 3, 2, 4].map(|now| time.at(s(now))), [1, 3, 3, 4].map(s));
     assert_eq!([64, 65, 67].map(|now| time.at(s(now))), [4, 5, 7].map(s));
 }
