@@ -69,6 +69,12 @@ impl KeyspaceOptions {
         self
     }
 
+    /// Accepts the client certificates of the CAs in `pem`, for this keyspace only. An empty text removes them.
+    pub fn client_ca(mut self, pem: impl Into<String>) -> Self {
+        self.settings.client_ca = Some(pem.into());
+        self
+    }
+
     /// Keeps history for this long, rounded up to whole seconds. Replaces a retention in revisions.
     pub fn retention(mut self, retention: Duration) -> Self {
         self.settings.retention_seconds =

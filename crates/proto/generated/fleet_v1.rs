@@ -674,6 +674,9 @@ pub struct MemberReport {
     /// The other databases that it has found at the cluster's addresses.
     #[prost(string, repeated, tag = "7")]
     pub strangers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether its version has that setting.
+    #[prost(bool, tag = "8")]
+    pub knows_client_ca: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {

@@ -1789,6 +1789,9 @@ pub struct KeyspaceSettings {
     /// The zone in which its leader should be. By default, or if empty, any. The default keyspace has this setting too.
     #[prost(string, optional, tag = "9")]
     pub leader_zone: ::core::option::Option<::prost::alloc::string::String>,
+    /// CA certificates in PEM, whose client certificates are accepted for this keyspace only. By default, or if empty, none.
+    #[prost(string, optional, tag = "10")]
+    pub client_ca: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Values of `--zone`.
 #[non_exhaustive]
@@ -1958,6 +1961,9 @@ pub struct KeyspaceStatus {
     /// In the default keyspace: the number of entries in the trash of the members that responded.
     #[prost(uint32, tag = "21")]
     pub trash_entries: u32,
+    /// When the first of the certificates in `client_ca` expires, in Unix seconds.
+    #[prost(int64, optional, tag = "22")]
+    pub client_ca_not_after: ::core::option::Option<i64>,
 }
 /// An alarm that has not been cleared in a keyspace.
 #[non_exhaustive]

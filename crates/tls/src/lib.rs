@@ -8,6 +8,7 @@ mod address;
 mod algorithms;
 mod certificate;
 mod client;
+mod client_ca;
 #[cfg(any(test, feature = "testing"))]
 mod deprecated;
 mod error;
@@ -31,6 +32,7 @@ mod verify;
 
 pub use certificate::Certificate;
 pub use client::{Client, ClientOptions, ClientStream, Trust};
+pub use client_ca::{ClientCa, TenantChain};
 pub use error::Error;
 pub use expiry::Expiry;
 pub use files::KeyPair;
@@ -38,6 +40,6 @@ pub use handshake::{Counts, HandshakeError, REFUSED, Reason};
 pub use policy::Policy;
 pub use self_check::peer_rejections;
 pub use self_signed::self_signed;
-pub use server::{ClientCertificates, Server, ServerOptions};
+pub use server::{Accepted, ClientCertificates, Server, ServerOptions};
 pub use tokio_rustls::server::TlsStream as ServerStream;
 pub use verify::Allowed;

@@ -5,6 +5,8 @@
 
 use crate::algorithms::{check_key, check_rsa_key};
 use crate::certificate::decode;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::{Error, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
@@ -54,6 +56,19 @@ pub fn public_key(file: &[u8]) -> Result<Vec<u8>, String> {
 pub(crate) fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = blocks(&normalize(file))?;
     if found.is_empty() { Err(missing("certificate", file)) } else { Ok(found) }
+}
+
+pub(crate) fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
+    let mut text = String::new();
+    for der in certificates {
+        text.push_str("-----BEGIN CERTIFICATE-----\n");
+        for line in der.chunks(48) {
+            STANDARD.encode_string(line, &mut text);
+            text.push('\n');
+        }
+        text.push_str("-----END CERTIFICATE-----\n");
+    }
+    text
 }
 
 /// Returns the CRLs in a PEM or DER file; there is at least one.

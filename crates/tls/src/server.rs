@@ -5,6 +5,7 @@
 //! Established connections stay open when the files change.
 
 use crate::certificate::Certificate;
+use crate::client_ca::{ClientCa, TenantChain, TenantVerifier};
 use crate::handshake::{Counts, HandshakeError, Reason};
 use crate::handshake_limit::HandshakeLimiter;
 use crate::log_limit::LogLimit;
@@ -13,14 +14,14 @@ use crate::verify::{Allowed, Verifier};
 use crate::{Error, Expiry, KeyPair, Policy, address, files};
 use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{Acceptor, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 /// The limit on handshakes in flight.
@@ -69,6 +70,17 @@ pub enum ClientCertificates {
 #[derive(Clone)]
 pub struct Server {
     inner: Arc<Inner>,
+}
+
+/// The result of a handshake.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Accepted<I> {
+    pub stream: TlsStream<I>,
+    /// The client's verified certificate, if one was required.
+    pub certificate: Option<Certificate>,
+    /// Set if that certificate is from the tenant's CA, and not from the server's.
+    pub tenant_chain: Option<TenantChain>,
 }
 
 struct Inner {
@@ -121,9 +133,21 @@ impl Server {
     where
         I: AsyncRead + AsyncWrite + Unpin,
     {
+        let accepted = self.accept_for_tenant(io, remote, |_| None).await?;
+        Ok((accepted.stream, accepted.certificate))
+    }
+
+    /// As [`accept`](Self::accept), but also trusts the CA that `tenant_ca` returns for the client's TLS server name.
+    #[doc(hidden)]
+    pub async fn accept_for_tenant<I: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        io: I,
+        remote: Option<SocketAddr>,
+        tenant_ca: impl FnOnce(Option<&str>) -> Option<ClientCa>,
+    ) -> Result<Accepted<I>, HandshakeError> {
         let mut permit = self.inner.limiter.acquire();
         let outcome = tokio::select! {
-            outcome = tokio::time::timeout(self.inner.options.timeout, self.handshake(io, remote)) => {
+            outcome = tokio::time::timeout(self.inner.options.timeout, self.handshake(io, remote, tenant_ca)) => {
                 outcome.unwrap_or_else(|_| {
                     let message = format!("the handshake timed out after {:?}", self.inner.options.timeout);
                     Err(HandshakeError::new(Reason::Stalled, message))
@@ -140,25 +164,32 @@ impl Server {
         outcome
     }
 
-    async fn handshake<I>(
+    async fn handshake<I: AsyncRead + AsyncWrite + Unpin>(
         &self,
         io: I,
         remote: Option<SocketAddr>,
-    ) -> Result<(TlsStream<I>, Option<Certificate>), HandshakeError>
-    where
-        I: AsyncRead + AsyncWrite + Unpin,
-    {
+        tenant_ca: impl FnOnce(Option<&str>) -> Option<ClientCa>,
+    ) -> Result<Accepted<I>, HandshakeError> {
         let inner = Arc::clone(&self.inner);
         // A hung disk must not block the other connections on this thread.
-        let config = tokio::task::spawn_blocking(move || Arc::clone(&inner.config.current().config))
+        let loaded = tokio::task::spawn_blocking(move || inner.config.current())
             .await
             .map_err(|_| HandshakeError::new(Reason::Closed, "the process is shutting down"))?;
-        let mut stream = match TlsAcceptor::from(config).accept(io).into_fallible().await {
+        let mut acceptor = Box::new(LazyConfigAcceptor::new(Acceptor::default(), io));
+        let hello = match (&mut acceptor).await {
+            Ok(hello) => hello,
+            Err(error) => return Err(refuse(&error, acceptor.take_io()).await),
+        };
+        let tenant = tenant_ca(hello.client_hello().server_name()).filter(|_| self.requires_certificates());
+        let tenant = tenant.map(|ca| Arc::new(TenantVerifier::new(loaded.verifier.clone(), ca)));
+        let config = match &tenant {
+            Some(verifier) => configure(&self.inner.options, verifier.clone(), loaded.config.cert_resolver.clone())
+                .map_err(|error| HandshakeError::new(Reason::Incompatible, error.to_string()))?,
+            None => Arc::clone(&loaded.config),
+        };
+        let mut stream = match hello.into_stream(config).into_fallible().await {
             Ok(stream) => stream,
-            Err((error, io)) => {
-                lingering_close(io).await;
-                return Err(HandshakeError::from_accept_error(&error));
-            }
+            Err((error, io)) => return Err(refuse(&error, Some(io)).await),
         };
         let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = presented
@@ -173,7 +204,7 @@ impl Server {
             let _ = stream.shutdown().await;
             return Err(HandshakeError::new(Reason::WrongAddress, message));
         }
-        Ok((stream, certificate))
+        Ok(Accepted { stream, certificate, tenant_chain: tenant.and_then(|verifier| verifier.chain()) })
     }
 
     fn record_rejection(&self, error: &HandshakeError, remote: Option<SocketAddr>) {
@@ -241,9 +272,6 @@ impl std::fmt::Debug for Server {
 
 fn load(options: &ServerOptions) -> Result<Loaded, Error> {
     let provider = options.policy.provider();
-    let builder = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(options.policy.versions())
-        .map_err(Error::setting)?;
     let mut ca_file = Vec::new();
     let verifier = match &options.clients {
         ClientCertificates::NotAsked => WebPkiClientVerifier::no_client_auth(),
@@ -261,13 +289,31 @@ fn load(options: &ServerOptions) -> Result<Loaded, Error> {
     let certified = options.key_pair.load(&provider)?;
     let chain = certified.cert.clone();
     let expiry = Expiry::new(&chain, &ca_file);
-    let mut config = builder
-        .with_client_cert_verifier(verifier.clone())
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    let config = configure(options, verifier.clone(), Arc::new(SingleCertAndKey::from(certified)))?;
+    Ok(Loaded { chain, verifier, config, expiry })
+}
+
+fn configure(
+    options: &ServerOptions,
+    verifier: Arc<dyn ClientCertVerifier>,
+    certificate: Arc<dyn ResolvesServerCert>,
+) -> Result<Arc<rustls::ServerConfig>, Error> {
+    let mut config = rustls::ServerConfig::builder_with_provider(options.policy.provider())
+        .with_protocol_versions(options.policy.versions())
+        .map_err(Error::setting)?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(certificate);
     config.alpn_protocols = options.protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(Loaded { chain, verifier, config: Arc::new(config), expiry })
+    Ok(Arc::new(config))
+}
+
+async fn refuse<I: AsyncRead + AsyncWrite + Unpin>(error: &std::io::Error, io: Option<I>) -> HandshakeError {
+    if let Some(io) = io {
+        lingering_close(io).await;
+    }
+    HandshakeError::from_accept_error(error)
 }
 
 /// Lets the client read the alert. Closing a socket with unread input resets the connection, which can discard it.

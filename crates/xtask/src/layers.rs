@@ -57,7 +57,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("quorate-client", &["quorate-proto", "quorate-tls", "quorate-endpoint"]),
-    ("quorate-admin", &["quorate-bolt", "quorate-client", "quorate-crypto", "quorate-proto", "quorate-transfer"]),
+    (
+        "quorate-admin",
+        &["quorate-bolt", "quorate-client", "quorate-crypto", "quorate-proto", "quorate-tls", "quorate-transfer"],
+    ),
     ("quorate-operator", &["quorate-admin", "quorate-client", "quorate-proto", "quorate-tls"]),
     (
         "quorate",

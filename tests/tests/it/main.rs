@@ -34,6 +34,7 @@ mod go;
 mod home;
 mod hostile;
 mod import_export;
+mod keyspace_ca;
 mod keyspace_cli;
 mod keyspace_files;
 mod keyspace_health;

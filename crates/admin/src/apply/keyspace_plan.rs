@@ -1,6 +1,7 @@
 //! Plans the creation, settings and deletion of keyspaces. Does no I/O.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use quorate_client::{KeyspaceSettings, KeyspaceStatus};
@@ -143,13 +144,23 @@ fn current_settings(settings: &KeyspaceSettings) -> Settings {
             seconds => Retention::Seconds(seconds),
         }),
         backup_url: Some(settings.backup_url().to_owned()),
+        client_ca: Some(settings.client_ca().to_owned()),
     }
 }
 
 /// The key and value of each setting. Two values have the same text exactly if they mean the same.
-fn described(settings: &Settings) -> [(&'static str, Option<String>); 8] {
-    let Settings { replicas, zones, leader_zone, weight, quota_bytes, requests_per_second, retention, backup_url } =
-        settings;
+fn described(settings: &Settings) -> [(&'static str, Option<String>); 9] {
+    let Settings {
+        replicas,
+        zones,
+        leader_zone,
+        weight,
+        quota_bytes,
+        requests_per_second,
+        retention,
+        backup_url,
+        client_ca,
+    } = settings;
     let zones = zones.as_ref().map(|zones| match zones.iter().map(shown).collect::<Vec<_>>() {
         names if names.is_empty() => "all".to_owned(),
         names => format!("[{}]", names.join(", ")),
@@ -171,5 +182,12 @@ fn described(settings: &Settings) -> [(&'static str, Option<String>); 8] {
         ("rate-limit", requests_per_second.map(|rate| if rate == 0 { "none".to_owned() } else { rate.to_string() })),
         ("retention", retention),
         ("backup-url", backup_url.as_ref().map(|url| if url.is_empty() { "none".to_owned() } else { shown(url) })),
+        ("client-ca", client_ca.as_deref().map(describe_ca)),
     ]
+}
+
+/// Includes a hash, because two CAs can have the same name and expiry date.
+fn describe_ca(pem: &str) -> String {
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(pem);
+    quorate_tls::ClientCa::from_pem(pem.as_bytes()).map_or("none".to_owned(), |ca| format!("{ca} [{hash:016x}]"))
 }

@@ -429,9 +429,10 @@ impl Evaluator<'_> {
         self.flag(severity, Check::Fsync, member.label(), problem, remedy);
     }
 
-    fn certificate(&mut self, member: &MemberObservation, certificate: &CertificateExpiry) {
+    /// Measures the time that a certificate has left, and returns its severity and a phrase for it.
+    pub(super) fn expiry(&mut self, not_after: i64) -> (Severity, String) {
         let now = self.observation.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let days = certificate.not_after.saturating_sub_unsigned(now).div_euclid(SECONDS_PER_DAY);
+        let days = not_after.saturating_sub_unsigned(now).div_euclid(SECONDS_PER_DAY);
         self.measurements.certificate_days = Some(days.min(self.measurements.certificate_days.unwrap_or(i64::MAX)));
         // No threshold is negative, so an expired certificate is critical.
         let severity = self.thresholds.certificate_days.severity(|limit| days < i64::from(*limit));
@@ -441,6 +442,11 @@ impl Evaluator<'_> {
             1 => "expires in 1 day".to_owned(),
             _ => format!("expires in {days} days"),
         };
+        (severity, when)
+    }
+
+    fn certificate(&mut self, member: &MemberObservation, certificate: &CertificateExpiry) {
+        let (severity, when) = self.expiry(certificate.not_after);
         let (kind, remedy) = if certificate.is_ca {
             (
                 "CA certificate",

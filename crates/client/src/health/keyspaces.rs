@@ -50,6 +50,20 @@ impl Evaluator<'_> {
             self.add(severity, Check::Keyspace, message, remedy);
         }
         self.keyspace_alarms(keyspaces);
+        self.client_cas(keyspaces);
+    }
+
+    fn client_cas(&mut self, keyspaces: &[KeyspaceStatus]) {
+        let mut by_expiry: BTreeMap<_, Vec<&KeyspaceStatus>> = BTreeMap::new();
+        for keyspace in keyspaces {
+            let Some(not_after) = keyspace.client_ca_not_after else { continue };
+            by_expiry.entry(self.expiry(not_after)).or_default().push(keyspace);
+        }
+        by_expiry.retain(|(severity, _), _| *severity > Severity::Ok);
+        for ((severity, when), affected) in by_expiry {
+            let remedy = "Renew it or leave it out, and run `quorate keyspace update NAME --client-ca-file FILE`";
+            self.flag_keyspaces(severity, Check::Certificate, &affected, &format!("a client CA that {when}"), remedy);
+        }
     }
 
     /// A keyspace with an alarm rejects requests, so that is as critical as an alarm in the default keyspace.

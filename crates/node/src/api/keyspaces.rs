@@ -301,6 +301,12 @@ impl Node {
         self.default.replica.settings()
     }
 
+    /// A keyspace's client CA in PEM, according to this member's copy of the catalog.
+    #[doc(hidden)]
+    pub fn client_ca_of(&self, keyspace: &str) -> Option<String> {
+        self.fleet().catalog().ok()?.find(keyspace)?.settings.as_ref()?.client_ca.clone()
+    }
+
     /// Counts a client's request, and returns whether it is within the keyspace's rate limit. Only the server calls it.
     #[doc(hidden)]
     pub fn admit_request(&self) -> bool {

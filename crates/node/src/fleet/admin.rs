@@ -53,14 +53,20 @@ impl Fleet {
         self.survey(Some(GroupId::DEFAULT.get())).await
     }
 
-    /// Checks a weight or a leader zone against the members. An older version would drop both from the catalog.
+    /// Checks a weight, a leader zone or a client CA against the members. An older version would drop them from the catalog.
     pub async fn check_members_allow(&self, settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
         let zone = settings.leader_zone();
-        if settings.weight() <= 1 && zone.is_empty() {
+        let has_client_ca = !settings.client_ca().is_empty();
+        if settings.weight() <= 1 && zone.is_empty() && !has_client_ca {
             return Ok(());
         }
         settings::check(settings)?;
         let survey = self.survey_members().await?;
+        let older = survey.members.iter().find(|(_, member)| member.is_up() && !member.knows_client_ca);
+        if let Some((id, _)) = older.filter(|_| has_client_ca) {
+            let name = survey.name(*id);
+            return invalid(format!("member {name} runs a version without client CAs for keyspaces; upgrade it first"));
+        }
         if let Some((id, _)) = survey.members.iter().find(|(_, it)| it.is_up() && !it.knows_weight_and_leader_zone) {
             let name = survey.name(*id);
             return invalid(format!("member {name} runs a version without weights and leader zones; upgrade it first"));

@@ -41,6 +41,7 @@ impl Fleet {
             replicas,
             has_slow_disk: self.has_slow_disk(),
             knows_weight_and_leader_zone: true,
+            knows_client_ca: true,
             spare_disk_bytes: self.spare_disk_bytes(),
             trash_entries: self.trash.count() as u32,
             strangers: self.strangers.lock().clone(),

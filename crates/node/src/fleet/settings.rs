@@ -66,6 +66,11 @@ pub(super) fn merge(old: &KeyspaceSettings, mut update: KeyspaceSettings) -> Res
     new.retention_seconds = update.retention_seconds.filter(|seconds| *seconds > 0);
     new.retention_revisions = update.retention_revisions.filter(|revisions| *revisions > 0);
     new.backup_url = update.backup_url.or_else(|| old.backup_url.clone()).filter(|url| !url.is_empty());
+    new.client_ca = match update.client_ca.as_deref() {
+        None => old.client_ca.clone(),
+        Some("") => None,
+        Some(pem) => Some(read_client_ca(pem)?.pem),
+    };
     new.weight = update.weight.or(old.weight).filter(|weight| *weight > 1);
     new.leader_zone = update.leader_zone.or_else(|| old.leader_zone.clone()).filter(|zone| !zone.is_empty());
     if let (Some(zone), Some(allowed)) = (&new.leader_zone, &new.zones)
@@ -106,6 +111,25 @@ pub(super) fn check(settings: &KeyspaceSettings) -> Result<(), KeyspaceError> {
         return invalid(format!("the backup URL must be at most {URL_BYTES_MAX} bytes"));
     }
     Ok(())
+}
+
+pub(super) struct ClientCa {
+    /// Only the certificates, so that a private key from the same file is never stored.
+    pub pem: String,
+    pub not_after: i64,
+}
+
+#[cfg(feature = "tls")]
+pub(super) fn read_client_ca(pem: &str) -> Result<ClientCa, KeyspaceError> {
+    match quorate_tls::ClientCa::from_pem(pem.as_bytes()) {
+        Ok(ca) => Ok(ClientCa { pem: ca.pem().to_owned(), not_after: ca.not_after() }),
+        Err(error) => invalid(format!("invalid client CA: {error}")),
+    }
+}
+
+#[cfg(not(feature = "tls"))]
+pub(super) fn read_client_ca(_: &str) -> Result<ClientCa, KeyspaceError> {
+    invalid("a client CA needs the `tls` feature")
 }
 
 /// The number of replicas that a keyspace should have.

@@ -176,6 +176,8 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
     status.name.clone_from(&record.name);
     status.cluster_id = id.get();
     status.settings.clone_from(&record.settings);
+    let client_ca = record.settings.as_ref().and_then(|settings| settings.client_ca.as_deref());
+    status.client_ca_not_after = client_ca.and_then(|pem| Some(settings::read_client_ca(pem).ok()?.not_after));
     status.problems = problems;
     status
 }
@@ -194,6 +196,7 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
         redacted.problems[0].clone_from(&redacted.split_brain);
     }
     redacted.trash_entries = status.trash_entries;
+    redacted.client_ca_not_after = status.client_ca_not_after;
     redacted.alarms = status.alarms;
     redacted.backups = status.backups;
     redacted.replicas = status.replicas;

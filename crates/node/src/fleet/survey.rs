@@ -24,6 +24,7 @@ pub(crate) struct Surveyed {
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
     pub has_slow_disk: bool,
     pub knows_weight_and_leader_zone: bool,
+    pub knows_client_ca: bool,
     /// `None` if it is not known.
     pub spare_disk_bytes: Option<u64>,
     pub trash_entries: u32,
@@ -43,22 +44,18 @@ pub(crate) enum Condition {
 
 impl Surveyed {
     pub fn new(member: Member, report: Option<MemberReport>) -> Self {
-        let has_slow_disk = report.as_ref().is_some_and(|report| report.has_slow_disk);
-        let knows_weight_and_leader_zone = report.as_ref().is_some_and(|report| report.knows_weight_and_leader_zone);
-        let spare_disk_bytes = report.as_ref().and_then(|report| report.spare_disk_bytes);
-        let trash_entries = report.as_ref().map_or(0, |report| report.trash_entries);
-        let strangers = report.as_ref().map(|report| report.strangers.clone()).unwrap_or_default();
-        let (zone, replicas) = report.map(|report| (report.zone, report.replicas)).unzip();
-        let replicas = replicas.map(|replicas| replicas.into_iter().map(|replica| (replica.id, replica)).collect());
+        let has_responded = report.is_some();
+        let report = report.unwrap_or_default();
         Self {
             member,
-            zone: zone.unwrap_or_default(),
-            replicas,
-            has_slow_disk,
-            knows_weight_and_leader_zone,
-            spare_disk_bytes,
-            trash_entries,
-            strangers,
+            zone: report.zone,
+            replicas: has_responded.then(|| report.replicas.into_iter().map(|replica| (replica.id, replica)).collect()),
+            has_slow_disk: report.has_slow_disk,
+            knows_weight_and_leader_zone: report.knows_weight_and_leader_zone,
+            knows_client_ca: report.knows_client_ca,
+            spare_disk_bytes: report.spare_disk_bytes,
+            trash_entries: report.trash_entries,
+            strangers: report.strangers,
             is_dead: false,
         }
     }

@@ -98,7 +98,7 @@ async fn restore(context: &Context, id: &str, new: &CreateArgs, output: Output) 
     // A cluster without a quorum fails here, within the normal timeout.
     client.member_list().await?;
     let client = client.with_timeout(context.long_timeout());
-    match client.trash_restore(id, &new.name, new.options(), password.as_deref()).await {
+    match client.trash_restore(id, &new.name, new.options()?, password.as_deref()).await {
         Ok(keyspace) => {
             let event = format!("restored at revision {} (keys: {})", keyspace.revision, keyspace.keys);
             output.new_keyspace(&keyspace, &event, "")

@@ -65,6 +65,11 @@ impl<R: BufRead> Input<R> {
     }
 }
 
+/// The path to open for a file argument, in which `-` stands for standard input.
+pub fn file_or_stdin(path: &Path) -> &Path {
+    if path.as_os_str() == "-" { Path::new("/dev/stdin") } else { path }
+}
+
 /// Reads a file in UTF-8, or in UTF-16 with a byte order mark. The error does not name the file.
 pub fn text_file(path: &Path, bytes_max: usize) -> Result<String, String> {
     let mut bytes = Vec::new();

@@ -3,6 +3,7 @@
 
 mod direct;
 mod jwt;
+mod keyspace_ca;
 mod passwords;
 mod signature;
 mod tokens;
@@ -12,6 +13,7 @@ use crate::headers::TOKEN_HEADER;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 pub use direct::DirectCaller;
 use http::{HeaderMap, HeaderName, HeaderValue};
+pub use keyspace_ca::KeyspaceCa;
 pub use passwords::{Passwords, imported};
 use std::sync::Arc;
 pub use tokens::Tokens;

@@ -4,6 +4,7 @@
 //! other members' tunnels; further ones wait in the backlog. A connection that sends no request in time is closed. At
 //! shutdown, in-flight requests get a limited time to finish.
 
+use crate::auth::KeyspaceCa;
 use crate::config::{Limits, ServerConfig};
 use crate::connection::{Connection, Remote, Scope};
 use crate::http::{Dispatcher, StartupGate};
@@ -15,8 +16,10 @@ use crate::transport::listener::{
 };
 use crate::transport::{self, ConnectionPermit, SendProgress, Stream, Transport, finish_handshake, poll_on_wake};
 use quorate_node::env;
+use quorate_tls::Accepted;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -218,21 +221,33 @@ impl Acceptor {
             Remote::Tcp(address) => Some(address),
             Remote::Unix => None,
         };
-        let accepted = finish_handshake(tls.accept(stream, address), self.stop.cancelled()).await;
-        // `accept` has already counted and logged any failure.
-        let Some(Ok((stream, certificate))) = accepted else { return };
+        let mut keyspace_ca = None;
+        let select = |server_name: Option<&str>| {
+            if let (Scope::Any, Some(domain), Some(name)) = (&peer.scope, &self.keyspace_domain, server_name) {
+                peer.scope = Scope::of_host(name, domain).unwrap_or(Scope::Any);
+            }
+            let Scope::Keyspace(keyspace) = &peer.scope else { return None };
+            Some(keyspace_ca.insert(KeyspaceCa::find(&self.gate.shared()?.system, keyspace)?).ca.clone())
+        };
+        let accepted = finish_handshake(tls.accept_for_tenant(stream, address, select), self.stop.cancelled()).await;
+        // The TLS server has already counted and logged any failure.
+        let Some(Ok(Accepted { stream, certificate, tenant_chain })) = accepted else { return };
         peer.encrypted = true;
-        if let (Scope::Any, Some(domain), Some(name)) =
-            (&peer.scope, &self.keyspace_domain, stream.get_ref().1.server_name())
-        {
-            peer.scope = Scope::of_host(name, domain).unwrap_or(Scope::Any);
+        let tenant = keyspace_ca.zip(tenant_chain);
+        // INVARIANT(verified-name): the common name comes only from a certificate that the handshake has verified.
+        let name = certificate.and_then(|certificate| certificate.common_name);
+        peer.common_name = name.filter(|name| self.client_cert_auth && !name.is_empty()).map(|name| match &tenant {
+            Some((ca, _)) => ca.qualify(name).into(),
+            None => name.into(),
+        });
+        let remote = peer.remote;
+        let mut serving = pin!(self.connection(Box::new(stream), peer, serves, permit));
+        let Some((ca, chain)) = tenant else { return serving.await };
+        tokio::select! {
+            biased;
+            () = ca.withdrawn(chain) => tracing::info!(%remote, "closed a connection whose CA its keyspace no longer trusts"),
+            () = &mut serving => {}
         }
-        // INVARIANT(verified-name): the common name comes only from a certificate that `accept` has verified.
-        if self.client_cert_auth {
-            let name = certificate.and_then(|certificate| certificate.common_name);
-            peer.common_name = name.filter(|name| !name.is_empty()).map(Into::into);
-        }
-        self.connection(Box::new(stream), peer, serves, permit).await;
     }
 
     async fn connection(self, stream: Box<dyn Stream>, peer: Connection, serves: Serves, permit: OwnedSemaphorePermit) {

@@ -1,8 +1,6 @@
 //! Writes certificate and key files durably.
 
 use crate::{Error, files, pem};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::CertificateDer;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -21,16 +19,7 @@ pub(super) struct PemFile {
 
 impl PemFile {
     pub fn certificates(path: PathBuf, certificates: &[CertificateDer<'_>]) -> Self {
-        let mut text = String::new();
-        for der in certificates {
-            text.push_str("-----BEGIN CERTIFICATE-----\n");
-            for line in der.chunks(48) {
-                STANDARD.encode_string(line, &mut text);
-                text.push('\n');
-            }
-            text.push_str("-----END CERTIFICATE-----\n");
-        }
-        Self { path, text, mode: CERTIFICATE_MODE }
+        Self { path, text: pem::encode_certificates(certificates), mode: CERTIFICATE_MODE }
     }
 
     pub fn key(path: PathBuf, text: String) -> Self {

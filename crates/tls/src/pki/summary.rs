@@ -50,7 +50,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub(super) fn of(certificate: &X509Certificate<'_>) -> Self {
+    pub(crate) fn of(certificate: &X509Certificate<'_>) -> Self {
         // Version 1 has no extensions, so a root is only recognizable by being self-issued.
         let is_old_root = certificate.version() == X509Version::V1 && certificate.subject() == certificate.issuer();
         if certificate.is_ca() || is_old_root {

@@ -31,6 +31,7 @@ pub(super) struct Keyspace {
     pub retention: Option<Spanned<Quantity>>,
     pub retention_revisions: Option<Spanned<Quantity>>,
     pub backup_url: Option<Text>,
+    pub client_ca_file: Option<Text>,
     pub auth: Option<bool>,
     pub users: Option<Vec<User>>,
     pub roles: Option<Vec<Role>>,

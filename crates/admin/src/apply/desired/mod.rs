@@ -178,6 +178,8 @@ pub(super) struct Settings {
     pub requests_per_second: Option<u32>,
     pub retention: Option<Retention>,
     pub backup_url: Option<String>,
+    /// In PEM.
+    pub client_ca: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -209,6 +211,9 @@ impl Settings {
         }
         if let Some(url) = &self.backup_url {
             options = options.backup_url(url);
+        }
+        if let Some(pem) = &self.client_ca {
+            options = options.client_ca(pem);
         }
         match self.retention {
             Some(Retention::Seconds(seconds)) => options.retention(Duration::from_secs(seconds)),

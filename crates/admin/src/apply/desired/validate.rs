@@ -233,7 +233,20 @@ impl Validator<'_> {
             requests_per_second: self.count("rate-limit", keyspace.rate_limit.as_ref(), 0..=u32::MAX),
             retention: self.retention(keyspace),
             backup_url: keyspace.backup_url.as_ref().and_then(|url| self.check(url, parse_backup_url(&url.value))),
+            client_ca: keyspace.client_ca_file.as_ref().and_then(|file| self.client_ca(file)),
         }
+    }
+
+    fn client_ca(&mut self, file: &Text) -> Option<String> {
+        let pem = match file.value.as_str() {
+            "none" => Ok(String::new()),
+            "" => Err("client-ca-file must be a file, or none".to_owned()),
+            _ => match quorate_tls::ClientCa::from_file(&self.path(file)) {
+                Ok(ca) => Ok(ca.pem().to_owned()),
+                Err(error) => Err(format!("client-ca-file: {error}")),
+            },
+        };
+        self.check(file, pem)
     }
 
     fn zones(&mut self, zones: &[Text]) -> BTreeSet<String> {

@@ -118,7 +118,7 @@ impl KeyspaceCommand {
                 output.status(&context.for_outages().client().await?.keyspace_status(&name).await.map_err(failure)?)
             }
             Self::Update { name, settings } => {
-                let options = settings.options();
+                let options = settings.options()?;
                 if options == KeyspaceOptions::new() {
                     return Err(CliError::usage("no setting is given; see `quorate keyspace update --help`"));
                 }
@@ -144,7 +144,7 @@ impl KeyspaceCommand {
 }
 
 impl CreateArgs {
-    pub(super) fn options(&self) -> KeyspaceOptions {
+    pub(super) fn options(&self) -> Result<KeyspaceOptions, CliError> {
         self.settings.clone().options()
     }
 
@@ -157,7 +157,7 @@ impl CreateArgs {
         let client = context.client().await?;
         // An unreachable cluster fails here, within the normal timeout.
         client.maintenance().status(StatusRequest {}).await?;
-        match client.keyspace_create(&self.name, self.settings.options(), password.as_deref()).await {
+        match client.keyspace_create(&self.name, self.settings.options()?, password.as_deref()).await {
             Ok(response) => output.created(&response),
             Err(error @ Error::UnknownOutcome { .. }) => Err(CliError::failed(format!(
                 "{}. The keyspace may exist: check with `quorate keyspace status {}`",

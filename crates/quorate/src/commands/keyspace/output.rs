@@ -6,6 +6,7 @@ use indicatif::BinaryBytes;
 use quorate_client::{
     KeyspaceCreateResponse, KeyspaceRestoreResponse, KeyspaceSettings, KeyspaceStatus, ReplicaStatus,
 };
+use quorate_tls::ClientCa;
 use serde_json::{Value, json};
 
 use crate::error::{CliError, Exit};
@@ -173,7 +174,7 @@ fn zones(settings: &KeyspaceSettings) -> &[String] {
 }
 
 /// `backups` is the number of backups that the keyspace's leader runs.
-fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static str, String); 8] {
+fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static str, String); 9] {
     let or = |number: u64, text: String, unset: &str| if number == 0 { unset.to_owned() } else { text };
     let replicas = settings.replicas();
     let quota = settings.quota_bytes();
@@ -198,6 +199,10 @@ fn describe_settings(settings: &KeyspaceSettings, backups: usize) -> [(&'static 
         ("Rate limit", or(rate.into(), format!("{rate}/s per replica"), "none")),
         ("Retention", retention),
         ("Backup", backup),
+        (
+            "Client CA",
+            ClientCa::from_pem(settings.client_ca().as_bytes()).map_or("the cluster's".into(), |ca| ca.to_string()),
+        ),
     ]
 }
 
@@ -215,7 +220,7 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
             "revision": replica.revision,
         })
     };
-    json!({
+    let mut described = json!({
         "name": keyspace.name,
         "cluster_id": format!("{:x}", keyspace.cluster_id),
         "state": keyspace.state,
@@ -237,7 +242,11 @@ pub fn to_json(keyspace: &KeyspaceStatus) -> Value {
             "backup_url": settings.backup_url(),
         },
         "replicas": keyspace.replicas.iter().map(replica).collect::<Value>(),
-    })
+    });
+    if let Some(pem) = settings.client_ca {
+        described["settings"]["client_ca"] = pem.into();
+    }
+    described
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ impl RestoreArgs {
         let name = keyspace.name;
         let bump = content.bump.bump(1)?;
         let mut options =
-            RestoreOptions::new().settings(keyspace.settings.options()).skip_hash_check(content.skip_hash_check);
+            RestoreOptions::new().settings(keyspace.settings.options()?).skip_hash_check(content.skip_hash_check);
         if let Some(password) = &password {
             options = options.root_password(password);
         }

@@ -1,11 +1,14 @@
 //! The setting flags of `keyspace create` and `keyspace update`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use quorate_client::KeyspaceOptions;
+use quorate_tls::ClientCa;
 
-use crate::go_compat;
+use crate::error::CliError;
+use crate::{go_compat, input};
 
 /// A flag that is absent leaves its setting at the default, or unchanged.
 #[derive(Debug, Clone, Args)]
@@ -45,6 +48,10 @@ pub struct SettingArgs {
     /// Back up continuously to this s3://, gs://, az:// or file:// URL, besides the cluster's backup; "" for none
     #[arg(long, value_name = "URL")]
     backup_url: Option<String>,
+
+    /// File with CAs whose client certificates are accepted for this keyspace only; none to remove them
+    #[arg(long, value_name = "FILE")]
+    client_ca_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +64,7 @@ struct Size {
 }
 
 impl SettingArgs {
-    pub fn options(self) -> KeyspaceOptions {
+    pub fn options(self) -> Result<KeyspaceOptions, CliError> {
         let mut options = KeyspaceOptions::new();
         if let Some(replicas) = self.replicas {
             options = options.replicas(replicas);
@@ -86,7 +93,15 @@ impl SettingArgs {
         if let Some(url) = self.backup_url {
             options = options.backup_url(url);
         }
-        options
+        Ok(match self.client_ca_file {
+            None => options,
+            // Not the empty string, so that an unset variable does not lock a tenant out.
+            Some(path) if path.as_os_str() == "none" => options.client_ca(""),
+            Some(path) => {
+                let ca = ClientCa::from_file(input::file_or_stdin(&path));
+                options.client_ca(ca.map_err(|error| CliError::usage(format!("--client-ca-file: {error}")))?.pem())
+            }
+        })
     }
 }
 

@@ -79,6 +79,11 @@ impl RequestContext {
             check_backup_url(settings.backup_url())
                 .map_err(|why| Status::invalid_argument(format!("quorate: invalid backup URL: {why}")))?;
         }
+        let asks_for_certificates = self.security.clients.as_ref().is_some_and(|tls| tls.requires_certificates());
+        if !settings.client_ca().is_empty() && !asks_for_certificates {
+            let text = "quorate: a client CA has no effect unless the members run with TLS and --client-cert-auth";
+            return Err(Status::failed_precondition(text));
+        }
         Ok(settings)
     }
 }
