@@ -2,6 +2,7 @@
 
 use quorate_client::{KeyspaceStatus, Member, ReplicaStatus};
 use quorate_proto::quorum::{Loss, Vote, Votes};
+use quorate_proto::state::ReplicaRole;
 
 /// The replicas of one keyspace, by member name.
 #[derive(Debug, Default)]
@@ -18,7 +19,7 @@ impl Quorum {
             let is_learner = if keyspace.name == "default" {
                 members.iter().any(|member| member.id == replica.member_id && member.is_learner)
             } else {
-                replica.role == "learner"
+                replica.role() == ReplicaRole::Learner
             };
             (replica.member_name.clone(), Vote::new(!is_learner, is_running(replica) && !replica.is_stalled))
         });
@@ -33,7 +34,7 @@ impl Quorum {
 
 /// Whether the replica responds, whatever its role.
 pub fn is_running(replica: &ReplicaStatus) -> bool {
-    matches!(replica.role.as_str(), "leader" | "follower" | "learner")
+    replica.is_running()
 }
 
 /// Describes the first unsafe restart in `order`. Each member is taken to be back before the next one stops.

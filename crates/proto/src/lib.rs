@@ -12,6 +12,8 @@ mod nested;
 #[doc(hidden)]
 pub mod quorum;
 mod span;
+#[doc(hidden)]
+pub mod state;
 
 pub use nested::decode;
 pub use span::Span;

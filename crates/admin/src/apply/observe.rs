@@ -136,7 +136,7 @@ async fn catch_up(member: Client) -> Result<Client, ClientError> {
 /// Waits until a keyspace that is being created or restored serves requests.
 pub(super) async fn wait_until_ready(client: &Client, mut status: KeyspaceStatus) -> Result<(), Error> {
     let deadline = Instant::now() + READY_WAIT_MAX;
-    while matches!(status.state.as_str(), "creating" | "restoring") {
+    while status.is_being_set_up() {
         let KeyspaceStatus { name, state, .. } = status;
         if Instant::now() >= deadline {
             return Err(Error::Unsettled(format!(
@@ -152,5 +152,5 @@ pub(super) async fn wait_until_ready(client: &Client, mut status: KeyspaceStatus
 
 /// Whether a keyspace has certainly never been written to. Without a leader, the revision may be a stale replica's.
 pub(super) fn is_unused(status: &KeyspaceStatus) -> bool {
-    status.revision <= 1 && status.keys == 0 && status.replicas.iter().any(|replica| replica.role == "leader")
+    status.revision <= 1 && status.keys == 0 && status.leader().is_some()
 }

@@ -134,7 +134,7 @@ impl Evaluator<'_> {
         let (default, named): (Vec<_>, Vec<_>) = keyspaces.iter().partition(|it| it.name == "default");
         let has_cluster_backup = has_member_backup || default.iter().any(|default| !default.backups.is_empty());
         // Only a leader reports on the backup, and the keyspace check covers those that have none.
-        let has_leader = |it: &&KeyspaceStatus| it.replicas.iter().any(|replica| replica.role == "leader");
+        let has_leader = |it: &&KeyspaceStatus| it.leader().is_some();
         let led: Vec<_> = named.into_iter().filter(has_leader).collect();
         let (limited, others): (Vec<_>, Vec<_>) =
             led.iter().copied().filter(|it| has_cluster_backup && it.backups.is_empty()).partition(|it| is_limited(it));

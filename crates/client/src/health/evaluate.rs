@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_proto::quorate_v1::{CertificateExpiry, MemberReportResponse};
+use quorate_proto::state::Alarm;
 
 use super::{Liveness, MemberObservation, Observation, Report};
 
@@ -284,17 +285,17 @@ impl Evaluator<'_> {
         for (id, alarm) in alarms {
             let member = members.iter().find(|member| member.id == *id);
             let label = member.map_or_else(|| format!("{id:x}"), MemberObservation::label);
-            let remedy = match alarm.as_str() {
-                "NOSPACE" => {
+            let remedy = match Alarm::parse(alarm) {
+                Alarm::NoSpace => {
                     "If the disk is full, free or enlarge it, or remove the member. Otherwise delete keys and run \
                      `quorate compaction`, or raise --quota-backend-bytes. In a named keyspace, add --keyspace, or \
                      raise its quota with `quorate keyspace update`"
                 }
-                "CORRUPT" => {
+                Alarm::Corrupt => {
                     "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`; with \
                      autopilot (--join), restart it with an empty data directory instead"
                 }
-                _ => "Check the member's log, fix the cause and run `quorate alarm disarm`",
+                Alarm::Unknown => "Check the member's log, fix the cause and run `quorate alarm disarm`",
             };
             self.flag(Severity::Critical, Check::Alarm, label, format!("has a {alarm} alarm"), remedy);
         }

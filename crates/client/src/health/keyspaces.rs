@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_proto::quorate_v1::KeyspaceStatus;
+use quorate_proto::state::{Alarm, KeyspaceState};
 
 use super::evaluate::Evaluator;
 use super::{Check, Severity};
@@ -36,10 +37,11 @@ impl Evaluator<'_> {
             }
             if keyspace.name == "default" { is_default_explained } else { has_only_alarms(keyspace) }
         };
-        for (state, severity, remedy) in
-            [("unavailable", Severity::Critical, OUTAGE_REMEDY), ("degraded", Severity::Warning, REMEDY)]
-        {
-            let affected: Vec<_> = keyspaces.iter().filter(|it| it.state == state && !is_explained(it)).collect();
+        for (state, severity, remedy) in [
+            (KeyspaceState::Unavailable, Severity::Critical, OUTAGE_REMEDY),
+            (KeyspaceState::Degraded, Severity::Warning, REMEDY),
+        ] {
+            let affected: Vec<_> = keyspaces.iter().filter(|it| it.state() == state && !is_explained(it)).collect();
             let Some(first) = affected.first() else { continue };
             let name = &first.name;
             let problems = first.problems.join(", ");
@@ -77,7 +79,7 @@ impl Evaluator<'_> {
         }
         for (kind, mut affected) in by_kind {
             affected.dedup_by(|a, b| a.name == b.name);
-            let remedy = if kind == "NOSPACE" {
+            let remedy = if Alarm::parse(kind) == Alarm::NoSpace {
                 "If one member's disk is full, free or enlarge it, or run `quorate member drain`. Otherwise delete \
                  keys and run `quorate --keyspace NAME compaction REVISION`, or raise the quota with `quorate keyspace \
                  update`"
@@ -110,5 +112,5 @@ impl Evaluator<'_> {
 }
 
 fn has_only_alarms(keyspace: &KeyspaceStatus) -> bool {
-    !keyspace.alarms.is_empty() && keyspace.problems.len() == keyspace.alarms.len()
+    !keyspace.alarms.is_empty() && keyspace.problems_besides_alarms().is_empty()
 }

@@ -7,6 +7,7 @@ use quorate_proto::etcdserverpb::{Member, MemberListRequest, RangeRequest, Statu
 use quorate_proto::quorate_v1::{
     ClusterHealthRequest, ClusterOverviewRequest, KeyspaceStatus, MemberHealth, MemberReportRequest,
 };
+use quorate_proto::state::{MemberError, without_alarms};
 
 use super::{Liveness, MemberObservation, Observation, Report};
 use crate::{Client, Error};
@@ -227,7 +228,6 @@ fn observe_member(member: &Member, best: &Probe, probes: &[Probe], failure: Opti
         report: direct.map(|probe| probe.report.clone()).unwrap_or_default(),
         ..MemberObservation::default()
     };
-    let without_alarms = |errors: &[String]| errors.iter().filter(|error| !error.contains("alarm:")).cloned().collect();
     // Prefer the peer's view, whose indexes were all sampled at the same moment. `engine` is empty if the peer did not
     // respond.
     if let Some(peer) = as_peer.filter(|peer| !peer.engine.is_empty()) {
@@ -249,10 +249,8 @@ fn observe_member(member: &Member, best: &Probe, probes: &[Probe], failure: Opti
     observed
 }
 
-/// Parses `memberID:7 alarm:NOSPACE`. Unlike the Alarm call, Status lists alarms on a learner and without a quorum.
+/// Unlike the Alarm call, Status lists alarms on a learner and without a quorum.
 fn parse_alarm(error: &str) -> Option<(u64, String)> {
-    let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
-    // etcd omits a member id of 0.
-    let member_id = field("memberID:").and_then(|id| id.parse().ok()).unwrap_or(0);
-    Some((member_id, field("alarm:")?.to_owned()))
+    let MemberError::Alarm { member_id, kind } = MemberError::parse(error) else { return None };
+    Some((member_id, kind.to_owned()))
 }

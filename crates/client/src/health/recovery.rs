@@ -1,5 +1,7 @@
 //! Findings about split brains and the trash.
 
+use quorate_proto::state::MemberError;
+
 use super::evaluate::Evaluator;
 use super::keyspaces::NAMES_MAX;
 use super::{Check, Severity};
@@ -9,7 +11,7 @@ const SYMPTOM_REMEDY: &str = "End the split brain first. Until then, keep every 
 
 /// Whether this error of a member describes a split brain.
 pub(super) fn is_split_brain(error: &str) -> bool {
-    error.starts_with("split brain:")
+    MemberError::parse(error) == MemberError::SplitBrain
 }
 
 impl Evaluator<'_> {

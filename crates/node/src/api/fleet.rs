@@ -34,7 +34,7 @@ impl Node {
         while !request.dry_run && response.keyspace.is_none() {
             tokio::time::sleep(RECOVERY_POLL).await;
             let status = self.status_of(&request.name).await?;
-            response.keyspace = Some(status).filter(|it| it.state != "unavailable" || Instant::now() >= deadline);
+            response.keyspace = Some(status).filter(|it| !it.is_unavailable() || Instant::now() >= deadline);
         }
         Ok(response)
     }

@@ -11,6 +11,7 @@ use crate::timeline::history;
 use quorate_core::{ClusterId, Revision};
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, Replica, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceAlarm, KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
+use quorate_proto::state::{KeyspaceState, ReplicaRole, SPLIT_BRAIN};
 use std::collections::BTreeSet;
 
 /// The status of the keyspace with this name, or of all, starting with the default.
@@ -90,7 +91,8 @@ fn voter_problems(fleet: &Fleet, default: &KeyspaceRecord) -> Vec<String> {
 /// A recovery makes the lost voters learners. Without autopilot, they stay so when they return.
 fn unpromoted_members(fleet: &Fleet, survey: &Survey) -> Vec<String> {
     let tolerates_a_failure = survey.members.values().filter(|surveyed| !surveyed.member.is_learner).count() >= 3;
-    if fleet.config.options.autopilot.is_some() || tolerates_a_failure {
+    let has_rivals = fleet.cluster().raft.lineage.split_brain().is_some();
+    if fleet.config.options.autopilot.is_some() || tolerates_a_failure || has_rivals {
         return Vec::new();
     }
     let fork =
@@ -152,19 +154,22 @@ fn describe(record: &KeyspaceRecord, id: ClusterId, survey: &Survey, mut problem
         status.replicas.push(described);
     }
     status.replicas.sort_by(|a, b| a.member_name.cmp(&b.member_name));
-    let is_joining = |it: &ReplicaStatus| record.id != 0 && ["starting", "learner"].contains(&it.role.as_str());
+    let is_joining =
+        |it: &ReplicaStatus| record.id != 0 && matches!(it.role(), ReplicaRole::Starting | ReplicaRole::Learner);
     let is_moving = record.replicas.len() != settings::replicas_wanted(record)
         || status.replicas.iter().any(|it| it.is_leaving || is_joining(it));
     status.state = match leader {
-        _ if record.restore.is_some() => "restoring",
-        _ if !record.is_ready => "creating",
-        None => "unavailable",
-        Some(leader) if survey.report(leader).is_some_and(|report| !report.stall.is_empty()) => "unavailable",
-        Some(_) if !problems.is_empty() => "degraded",
-        Some(_) if is_moving => "moving",
-        Some(_) => "healthy",
+        _ if record.restore.is_some() => KeyspaceState::Restoring,
+        _ if !record.is_ready => KeyspaceState::Creating,
+        None => KeyspaceState::Unavailable,
+        Some(leader) if survey.report(leader).is_some_and(|report| !report.stall.is_empty()) => {
+            KeyspaceState::Unavailable
+        }
+        Some(_) if !problems.is_empty() => KeyspaceState::Degraded,
+        Some(_) if is_moving => KeyspaceState::Moving,
+        Some(_) => KeyspaceState::Healthy,
     }
-    .into();
+    .to_string();
     let reports = record.replicas.iter().filter_map(|replica| survey.report(replica));
     if let Some(report) = leader.and_then(|it| survey.report(it)).or_else(|| reports.max_by_key(|it| it.revision)) {
         status.revision = report.revision;
@@ -192,7 +197,7 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
     redacted.problems = status.problems;
     if !status.split_brain.is_empty() {
         redacted.split_brain =
-            "split brain: a user with the root role can see its sides with `quorate recover --dry-run`".into();
+            format!("{SPLIT_BRAIN} a user with the root role can see its sides with `quorate recover --dry-run`");
         redacted.problems[0].clone_from(&redacted.split_brain);
     }
     redacted.trash_entries = status.trash_entries;
@@ -205,8 +210,8 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
     redacted.settings.get_or_insert_default().zones = status.settings.and_then(|settings| settings.zones);
     if redacted.name != DEFAULT_KEYSPACE {
         redacted.name = format!("#{:x}", status.cluster_id);
-        // The alarms come last. The other problems and a backup's error can name the keyspace or its URL.
-        let others = redacted.problems.len() - redacted.alarms.len();
+        // The problems, apart from alarms, and a backup's error can name the keyspace or its URL.
+        let others = redacted.problems_besides_alarms().len();
         redacted.problems.splice(..others, (others > 0).then(|| HIDDEN.to_owned()));
         for backup in redacted.backups.iter_mut().filter(|backup| !backup.error.is_empty()) {
             HIDDEN.clone_into(&mut backup.error);
@@ -280,14 +285,14 @@ pub(crate) fn describe_replica(replica: &Replica, is_leader: bool, survey: &Surv
     status.zone = survey.zone(replica.member_id).to_owned();
     status.client_urls = member.map(|it| it.member.client_urls.clone()).unwrap_or_default();
     status.role = match survey.condition(replica) {
-        Condition::Running if is_leader => "leader",
-        Condition::Running if report.is_some_and(|report| report.is_voter) => "follower",
-        Condition::Running => "learner",
-        Condition::Starting => "starting",
-        Condition::Unreachable => "unreachable",
-        Condition::Lost => "failed",
+        Condition::Running if is_leader => ReplicaRole::Leader,
+        Condition::Running if report.is_some_and(|report| report.is_voter) => ReplicaRole::Follower,
+        Condition::Running => ReplicaRole::Learner,
+        Condition::Starting => ReplicaRole::Starting,
+        Condition::Unreachable => ReplicaRole::Unreachable,
+        Condition::Lost => ReplicaRole::Failed,
     }
-    .into();
+    .to_string();
     status.is_leaving = replica.state() != ReplicaState::Staying;
     status.revision = report.map_or(0, |report| report.revision);
     status

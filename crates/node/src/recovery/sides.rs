@@ -5,6 +5,7 @@ use crate::timeline::history::{self, fork_id, recency, timeline_id, unshared_for
 use crate::timeline::relation::{Relation, is_empty, terms};
 use quorate_proto::fleet_v1::{Fork, ForkCause, ReplicaView, Standing};
 use quorate_proto::quorate_v1::TimelineSide;
+use quorate_proto::state::SPLIT_BRAIN;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -115,7 +116,7 @@ impl Kin<'_> {
             )
         });
         Some(format!(
-            "split brain: {}. All of them keep their data; choose one with `quorate recover --keep TIMELINE`",
+            "{SPLIT_BRAIN} {}. All of them keep their data; choose one with `quorate recover --keep TIMELINE`",
             sides.collect::<Vec<_>>().join(", and ")
         ))
     }

@@ -23,8 +23,7 @@ impl View {
     }
 
     pub fn leader(&self) -> Option<&str> {
-        let replicas = &self.keyspaces.first()?.replicas;
-        replicas.iter().find(|replica| replica.role == "leader").map(|replica| replica.member_name.as_str())
+        Some(&self.keyspaces.first()?.leader()?.member_name)
     }
 
     pub fn is_voter(&self, name: &str) -> bool {
@@ -39,7 +38,7 @@ impl View {
     /// Why the member must not stop now. The rule is that of `quorate check restart`.
     pub fn restart_hazard(&self, name: &str) -> Option<String> {
         // Until then its data may be on a single member.
-        if let Some(new) = self.keyspaces.iter().find(|it| matches!(it.state.as_str(), "creating" | "restoring")) {
+        if let Some(new) = self.keyspaces.iter().find(|it| it.is_being_set_up()) {
             let is_needed = new.replicas.iter().any(|replica| replica.member_name == name && is_running(replica));
             if is_needed {
                 return Some(format!("keyspace {} is still {} on {name}", new.name, new.state));
@@ -53,7 +52,7 @@ impl View {
     /// without it, because only a quorum is sure to hold every acknowledged write.
     pub fn discard_hazard(&self, name: &str) -> Option<String> {
         let needs_it = |keyspace: &&KeyspaceStatus| {
-            keyspace.state == "unavailable" || !Quorum::new(keyspace, &self.members).can_lose_disk(name)
+            keyspace.is_unavailable() || !Quorum::new(keyspace, &self.members).can_lose_disk(name)
         };
         let needing = self.keyspaces_on(name).find(needs_it);
         let hazard = needing.map(|keyspace| format!("keyspace {} has no quorum without {name}", keyspace.name));

@@ -184,7 +184,7 @@ async fn manage(
 ) -> Result<Progress, Error> {
     pass.status.state = Some(actual.state.clone());
     pass.report(Report::degraded(&health::keyspace_problems(&actual)));
-    if matches!(actual.state.as_str(), "creating" | "restoring" | "unavailable") {
+    if actual.is_being_set_up() || actual.is_unavailable() {
         return Ok(not_ready(pass, "NotServing", format!("the keyspace is {}", actual.state)));
     }
     let login = Login::new(&host.cluster, &host.ca, &[host.address], Some(&actual.name))?;

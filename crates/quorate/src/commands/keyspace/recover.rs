@@ -68,7 +68,7 @@ impl RecoverArgs {
             recoveries = send(&client, recoveries.into_iter().map(Recovery::confirmed), &mut failures).await;
         }
         for keyspace in recoveries.iter().filter_map(|recovery| recovery.response.keyspace.as_ref()) {
-            if keyspace.state == "unavailable" {
+            if keyspace.is_unavailable() {
                 let name = &keyspace.name;
                 let problems = keyspace.problems.join("; ");
                 failures.push(format!("keyspace {name} does not serve yet, and its recovery continues: {problems}"));
@@ -99,7 +99,7 @@ impl RecoverArgs {
 /// Fails if the default keyspace is among them, because every recovery would then time out.
 async fn unavailable_keyspaces(client: &Client) -> Result<Vec<String>, CliError> {
     let mut keyspaces = client.keyspace_list().await.map_err(failure)?;
-    keyspaces.retain(|keyspace| keyspace.state == "unavailable");
+    keyspaces.retain(|keyspace| keyspace.is_unavailable());
     if keyspaces.iter().any(|keyspace| keyspace.name == "default") {
         return Err(CliError::failed("the default keyspace has no quorum; start its voters, or run `quorate recover`"));
     }

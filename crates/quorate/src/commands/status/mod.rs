@@ -127,7 +127,7 @@ impl Status {
         let have_joined = self.keyspace.is_some() || members.iter().all(|member| !member.client_urls.is_empty());
         let are_up = members.iter().all(|member| member.liveness == Liveness::Up);
         // After a restart, named keyspaces elect their leaders later than the default one.
-        let have_leaders = self.observation.keyspaces.iter().flatten().all(|keyspace| keyspace.state != "unavailable");
+        let have_leaders = self.observation.keyspaces.iter().flatten().all(|keyspace| !keyspace.is_unavailable());
         let endpoints_work = failed_endpoints.is_empty() && foreign_endpoints.is_empty();
         // Only then is it known whether this cluster has started empty in place of an earlier one.
         let awaits_archive = self.keyspace.is_none()

@@ -4,6 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use quorate_client::KeyspaceStatus;
 use quorate_client::health::{Check, Liveness, MemberObservation, Report, Severity};
+use quorate_proto::state::KeyspaceState;
 
 use super::{Backup, Status};
 use crate::go_compat::human_bytes;
@@ -132,7 +133,7 @@ fn keyspaces(status: &Status) -> Vec<String> {
     }
     let mut keyspaces: Vec<&KeyspaceStatus> = status.keyspaces.iter().collect();
     // Those with problems come first, so that the limit does not hide them.
-    keyspaces.sort_by_key(|keyspace| (keyspace.state != "unavailable", keyspace.state == "healthy"));
+    keyspaces.sort_by_key(|keyspace| (!keyspace.is_unavailable(), keyspace.state() == KeyspaceState::Healthy));
     let rows = keyspaces.iter().copied().take(KEYSPACES_MAX).map(keyspace_row);
     let mut lines =
         table(["KEYSPACE", "STATE", "REPLICAS", "KEYS", "SIZE", "ON DISK", "QUOTA", "BACKUP"], rows, REPORT_WIDTH);
@@ -143,13 +144,12 @@ fn keyspaces(status: &Status) -> Vec<String> {
 }
 
 fn keyspace_row(keyspace: &KeyspaceStatus) -> [String; 8] {
-    let roles = || keyspace.replicas.iter().map(|replica| replica.role.as_str());
-    let running = roles().filter(|role| matches!(*role, "leader" | "follower" | "learner")).count();
+    let running = keyspace.replicas.iter().filter(|replica| replica.is_running()).count();
     let quota = keyspace.settings.as_ref().map(|settings| settings.quota_bytes()).filter(|bytes| *bytes > 0);
     let backup = match keyspace.backups.iter().map(|report| report.lag_millis).max() {
         Some(_) if keyspace.backups.iter().any(|report| !report.error.is_empty()) => "failing".to_owned(),
         Some(lag_millis) => progress(lag_millis),
-        None if roles().any(|role| role == "leader") => "off".to_owned(),
+        None if keyspace.leader().is_some() => "off".to_owned(),
         // Only a leader reports on the backup.
         None => UNKNOWN.to_owned(),
     };

@@ -9,6 +9,7 @@ use prost::Message;
 use quorate_client::health::{self, Finding, Liveness, MemberObservation, Observation, Report, Thresholds};
 use quorate_node::{Error, MemberHealth, Node};
 use quorate_proto::quorate_v1 as pb;
+use quorate_proto::state::without_alarms;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -102,7 +103,7 @@ fn observe(health: &MemberHealth, report: Report) -> MemberObservation {
             observed.committed_index = state.committed_index.get();
             observed.applied_index = state.applied_index.get();
             // Alarms are findings of their own.
-            observed.errors = state.errors.iter().filter(|error| !error.starts_with("alarm:")).cloned().collect();
+            observed.errors = without_alarms(&state.errors);
         }
         Err(reason) => observed.liveness = Liveness::Down(reason.clone()),
     }

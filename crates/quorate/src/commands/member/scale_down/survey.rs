@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_client::{Client, Error, Member};
 use quorate_proto::etcdserverpb::{MemberListRequest, StatusRequest};
 use quorate_proto::quorate_v1::ClusterHealthRequest;
+use quorate_proto::state::without_alarms;
 use tokio::task::JoinSet;
 
 use super::plan::Candidate;
@@ -55,7 +56,7 @@ pub async fn survey(client: &Client, contact_timeout: Duration, skip: &BTreeSet<
             is_leader: peer.is_some_and(|peer| peer.is_leader) || contact.is_some_and(|contact| contact.is_leader),
             is_healthy: match peer {
                 // Only a peer that responded has an engine.
-                Some(peer) if !peer.engine.is_empty() => only_alarms(&peer.errors),
+                Some(peer) if !peer.engine.is_empty() => without_alarms(&peer.errors).is_empty(),
                 Some(_) | None => contact.is_some_and(|contact| contact.is_healthy),
             },
         }
@@ -77,14 +78,9 @@ async fn contact(client: &Client, member: &Member) -> Option<Contact> {
                 url: url.clone(),
                 zone: client.member_zone(url).await.ok().flatten(),
                 is_leader: status.leader == member.id,
-                is_healthy: status.leader != 0 && only_alarms(&status.errors),
+                is_healthy: status.leader != 0 && without_alarms(&status.errors).is_empty(),
             });
         }
     }
     None
-}
-
-/// A member with an alarm still votes.
-fn only_alarms(errors: &[String]) -> bool {
-    errors.iter().all(|error| error.contains("alarm:"))
 }

@@ -1,0 +1,153 @@
+//! Types for the states that the API sends as text. Only this module knows their spellings.
+
+use crate::quorate_v1::{KeyspaceStatus, ReplicaStatus};
+
+macro_rules! spelled {
+    ($(#[$doc:meta])* $name:ident { $($variant:ident = $text:literal,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $name {
+            $($variant,)*
+            /// A value from a later version.
+            Unknown,
+        }
+
+        impl $name {
+            pub fn parse(text: &str) -> Self {
+                match text {
+                    $($text => Self::$variant,)*
+                    _ => Self::Unknown,
+                }
+            }
+        }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(match self {
+                    $(Self::$variant => $text,)*
+                    Self::Unknown => "unknown",
+                })
+            }
+        }
+    };
+}
+
+spelled! {
+    /// The field `state` of a [`KeyspaceStatus`].
+    KeyspaceState {
+        Creating = "creating",
+        Restoring = "restoring",
+        Healthy = "healthy",
+        Moving = "moving",
+        Degraded = "degraded",
+        Unavailable = "unavailable",
+    }
+}
+
+spelled! {
+    /// The field `role` of a [`ReplicaStatus`].
+    ReplicaRole {
+        Leader = "leader",
+        Follower = "follower",
+        Learner = "learner",
+        Starting = "starting",
+        Failed = "failed",
+        Unreachable = "unreachable",
+    }
+}
+
+spelled! {
+    /// etcd's names of the alarms.
+    Alarm {
+        NoSpace = "NOSPACE",
+        Corrupt = "CORRUPT",
+    }
+}
+
+#[doc(hidden)]
+impl KeyspaceStatus {
+    pub fn state(&self) -> KeyspaceState {
+        KeyspaceState::parse(&self.state)
+    }
+
+    pub fn is_unavailable(&self) -> bool {
+        self.state() == KeyspaceState::Unavailable
+    }
+
+    /// Whether it has yet to serve for the first time.
+    pub fn is_being_set_up(&self) -> bool {
+        matches!(self.state(), KeyspaceState::Creating | KeyspaceState::Restoring)
+    }
+
+    pub fn leader(&self) -> Option<&ReplicaStatus> {
+        self.replicas.iter().find(|replica| replica.role() == ReplicaRole::Leader)
+    }
+
+    /// `problems` ends with one entry for each alarm.
+    pub fn problems_besides_alarms(&self) -> &[String] {
+        &self.problems[..self.problems.len().saturating_sub(self.alarms.len())]
+    }
+}
+
+#[doc(hidden)]
+impl ReplicaStatus {
+    pub fn role(&self) -> ReplicaRole {
+        ReplicaRole::parse(&self.role)
+    }
+
+    /// Whether it responds, whatever its role.
+    pub fn is_running(&self) -> bool {
+        matches!(self.role(), ReplicaRole::Leader | ReplicaRole::Follower | ReplicaRole::Learner)
+    }
+}
+
+/// Starts every description of a split brain.
+pub const SPLIT_BRAIN: &str = "split brain:";
+
+/// An entry of a member's `errors`. etcd's Status call has no other field for these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberError<'a> {
+    /// Written as `memberID:7 alarm:NOSPACE`. An absent ID is 0.
+    Alarm {
+        member_id: u64,
+        kind: &'a str,
+    },
+    SplitBrain,
+    Other,
+}
+
+impl<'a> MemberError<'a> {
+    pub fn parse(text: &'a str) -> Self {
+        if text.starts_with(SPLIT_BRAIN) {
+            return Self::SplitBrain;
+        }
+        let mut words = text.split_whitespace().peekable();
+        let member_id = words.next_if_map(|word| word.strip_prefix("memberID:").ok_or(word));
+        match words.next().and_then(|word| word.strip_prefix("alarm:")) {
+            Some(kind) => Self::Alarm { member_id: member_id.and_then(|id| id.parse().ok()).unwrap_or(0), kind },
+            None => Self::Other,
+        }
+    }
+}
+
+/// A member's errors apart from its alarms, with which it still votes.
+pub fn without_alarms(errors: &[String]) -> Vec<String> {
+    errors.iter().filter(|error| !matches!(MemberError::parse(error), MemberError::Alarm { .. })).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_that_only_mentions_an_alarm_is_not_one() {
+        for (text, expected) in [
+            ("memberID:7  alarm:NOSPACE ", MemberError::Alarm { member_id: 7, kind: "NOSPACE" }),
+            ("alarm:CORRUPT", MemberError::Alarm { member_id: 0, kind: "CORRUPT" }),
+            ("cannot raise the alarm: disk error", MemberError::Other),
+            ("split brain: two timelines", MemberError::SplitBrain),
+        ] {
+            assert_eq!(MemberError::parse(text), expected);
+        }
+    }
+}
