@@ -51,6 +51,16 @@ groups:
         annotations:
           summary: "The trash of {{ $labels.quorate_cluster }} may hold writes that are not served."
           runbook_url: docs/operations/RUNBOOKS.md#quoratetrashnotempty
+      # The checks that are left out have alerts of their own, so a new kind of finding needs no rule.
+      - alert: QuorateHealthFinding
+        expr: |
+          max by (quorate_cluster, check) (max_over_time(quorate_health_findings{quorate_cluster!="", severity!="ok",
+            check!~"quorum|alarm|lag|disk|quota|fsync|certificate|split_brain|trash"}[2m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The health check of {{ $labels.quorate_cluster }} has a finding of the kind {{ $labels.check }}."
+          runbook_url: docs/operations/RUNBOOKS.md#quoratehealthfinding
       - alert: QuorateKeyspaceNoLeader
         expr: max by (quorate_cluster, keyspace) (quorate_keyspace_has_leader{quorate_cluster!=""}) == 0
         for: 1m

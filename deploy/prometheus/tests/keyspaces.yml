@@ -204,3 +204,24 @@ tests:
             exp_annotations:
               summary: The trash of a may hold writes that are not served.
               runbook_url: docs/operations/RUNBOOKS.md#quoratetrashnotempty
+
+  - name: a finding without an alert of its own fires, also across a change of leader
+    interval: 1m
+    input_series:
+      - series: 'quorate_health_findings{quorate_cluster="a", instance="a1", check="tls", severity="warning"}'
+        values: 1x10 stale
+      - series: 'quorate_health_findings{quorate_cluster="a", instance="a2", check="tls", severity="warning"}'
+        values: _x12 1x20
+      - series: 'quorate_health_findings{quorate_cluster="a", instance="a1", check="trash", severity="warning"}'
+        values: 1x32
+      - series: 'quorate_health_findings{quorate_cluster="a", instance="a1", check="report", severity="ok"}'
+        values: 1x32
+    alert_rule_test:
+      - {alertname: QuorateHealthFinding, eval_time: 29m}
+      - alertname: QuorateHealthFinding
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, quorate_cluster: a, check: tls}
+            exp_annotations:
+              summary: The health check of a has a finding of the kind tls.
+              runbook_url: docs/operations/RUNBOOKS.md#quoratehealthfinding

@@ -13,15 +13,20 @@
 //! # }
 //! ```
 
+mod assessment;
 mod backup;
+mod checks;
 mod evaluate;
 mod keyspaces;
+mod members;
 mod observation;
 mod observe;
 mod recovery;
 #[cfg(test)]
 mod tests;
 
-pub use evaluate::{Assessment, Check, Finding, Levels, Measurements, Severity, Thresholds, evaluate};
+pub use assessment::{Assessment, Finding, Levels, Measurements, Severity, Thresholds};
+pub use checks::Check;
+pub use evaluate::evaluate;
 pub use observation::{Liveness, MemberObservation, Observation, Report};
 pub use observe::{NOT_READY, Scope};

@@ -1,0 +1,155 @@
+//! The kinds of findings, the order in which they are looked for, and the rules for the cluster as a whole.
+//!
+//! To add a kind, list it in `checks!`, call its rule from `run_checks`, and give it a row in HEALTH-CHECKS.md. The
+//! commands, the console, the operator, the metric and its alert then show it.
+
+use std::fmt;
+
+use quorate_proto::state::Alarm;
+
+use super::evaluate::Evaluator;
+use super::{Liveness, MemberObservation, Observation, Severity};
+
+macro_rules! checks {
+    ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
+        /// What a finding is about. Among findings of equal severity, earlier variants are listed first.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum Check {
+            $($(#[$doc])* $variant,)*
+        }
+
+        const NAMES: &[&str] = &[$($name,)*];
+    };
+}
+
+checks! {
+    /// The cluster cannot serve linearizable reads.
+    Quorum = "quorum",
+    /// An alarm is active.
+    Alarm = "alarm",
+    /// A member is down or reports an error.
+    Member = "member",
+    /// An endpoint does not respond.
+    Endpoint = "endpoint",
+    /// A member's applied index is behind the commit index.
+    Lag = "lag",
+    /// A file system is filling up.
+    Disk = "disk",
+    /// The database is near its quota.
+    Quota = "quota",
+    /// Fsyncs are slow.
+    Fsync = "fsync",
+    /// A certificate is near or past its expiry.
+    Certificate = "certificate",
+    /// The continuous backup is failing, behind, or has a recent gap.
+    Backup = "backup",
+    /// A member's report is missing.
+    Report = "report",
+    /// A keyspace is unavailable or degraded.
+    Keyspace = "keyspace",
+    /// A keyspace has rival timelines. This explains other findings, so it is listed before them.
+    SplitBrain = "split_brain",
+    /// The trash is not empty.
+    Trash = "trash",
+    /// A member has TLS files that its peers will reject, or that it cannot load.
+    Tls = "tls",
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(NAMES[*self as usize])
+    }
+}
+
+impl Evaluator<'_> {
+    /// A rule leaves out what an earlier one has explained.
+    pub(super) fn run_checks(&mut self) {
+        self.quorum();
+        self.alarms();
+        self.endpoints();
+        self.members();
+        self.backup();
+        self.keyspaces();
+        self.trash();
+        self.split_brains();
+    }
+
+    fn quorum(&mut self) {
+        let voters = self.observation.members.iter().filter(|member| !member.is_learner);
+        let up = voters.clone().filter(|member| member.liveness == Liveness::Up).count();
+        let total = voters.count();
+        self.measurements.voters_up = up;
+        self.measurements.voters = total;
+        let Some(error) = &self.observation.quorum_error else { return };
+        let (message, remedy) = if self.observation.members.is_empty() {
+            (
+                format!("no endpoint is available: {error}"),
+                "Check that a majority of the members is running, and that --endpoints and the TLS options are right",
+            )
+        } else if up > total / 2 {
+            (
+                format!("no quorum although {up} of {total} voters are up: {error}"),
+                "Check the peer network and the members' logs for failed elections or a stalled disk",
+            )
+        } else {
+            (
+                format!("no quorum: {up} of {total} voters up, {} needed", total / 2 + 1),
+                "Start the stopped members or repair the network. \
+                 If a majority is permanently lost, run `quorate recover`",
+            )
+        };
+        self.add(Severity::Critical, Check::Quorum, message, remedy);
+    }
+
+    fn alarms(&mut self) {
+        let Observation { alarms, members, .. } = self.observation;
+        self.measurements.alarms = alarms.len();
+        for (id, alarm) in alarms {
+            let member = members.iter().find(|member| member.id == *id);
+            let label = member.map_or_else(|| format!("{id:x}"), MemberObservation::label);
+            let remedy = match Alarm::parse(alarm) {
+                Alarm::NoSpace => {
+                    "If the disk is full, free or enlarge it, or remove the member. Otherwise delete keys and run \
+                     `quorate compaction`, or raise --quota-backend-bytes. In a named keyspace, add --keyspace, or \
+                     raise its quota with `quorate keyspace update`"
+                }
+                Alarm::Corrupt => {
+                    "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`; with \
+                     autopilot (--join), restart it with an empty data directory instead"
+                }
+                Alarm::Unknown => "Check the member's log, fix the cause and run `quorate alarm disarm`",
+            };
+            self.flag(Severity::Critical, Check::Alarm, label, format!("has a {alarm} alarm"), remedy);
+        }
+    }
+
+    fn endpoints(&mut self) {
+        for url in &self.observation.foreign_endpoints {
+            let message = format!("endpoint {url} belongs to another cluster");
+            let remedy = "Keep clients away from it, because it has other data. Check the address, and that \
+                          member's data directory and cluster token";
+            // Clients would spread their writes over both. The one that was not checked may also be the intended one.
+            self.add(Severity::Critical, Check::Endpoint, message, remedy);
+        }
+        for (url, error) in &self.observation.failed_endpoints {
+            let message = format!("endpoint {url} does not respond: {error}");
+            let remedy = "Unless the member is starting or catching up, check the address, its client \
+                          listener and its certificate";
+            self.add(Severity::Warning, Check::Endpoint, message, remedy);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_check_has_a_runbook() {
+        let page = include_str!("../../../../docs/operations/HEALTH-CHECKS.md");
+        let (_, findings) = page.split_once("## Findings").unwrap();
+        let listed: String = findings.lines().filter_map(|row| row.split('|').nth(1)).collect();
+        for name in super::NAMES {
+            assert!(listed.contains(&format!("`{name}`")), "{name}");
+        }
+    }
+}
