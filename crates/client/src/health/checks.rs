@@ -8,7 +8,7 @@ use std::fmt;
 use quorate_proto::state::Alarm;
 
 use super::evaluate::Evaluator;
-use super::{Liveness, MemberObservation, Observation, Severity};
+use super::{Liveness, MemberObservation, Observation, Report, Severity};
 
 macro_rules! checks {
     ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
@@ -54,6 +54,8 @@ checks! {
     Trash = "trash",
     /// A member has TLS files that its peers will reject, or that it cannot load.
     Tls = "tls",
+    /// Only some members encrypt their data.
+    Encryption = "encryption",
 }
 
 impl fmt::Display for Check {
@@ -69,6 +71,7 @@ impl Evaluator<'_> {
         self.alarms();
         self.endpoints();
         self.members();
+        self.encryption();
         self.backup();
         self.keyspaces();
         self.trash();
@@ -121,6 +124,21 @@ impl Evaluator<'_> {
                 Alarm::Unknown => "Check the member's log, fix the cause and run `quorate alarm disarm`",
             };
             self.flag(Severity::Critical, Check::Alarm, label, format!("has a {alarm} alarm"), remedy);
+        }
+    }
+
+    fn encryption(&mut self) {
+        // A version that does not report its encryption does not set `is_default_keyspace` either.
+        let is_encrypted = |member: &MemberObservation| match &member.report {
+            Report::Received(report) if report.is_default_keyspace => Some(report.is_encrypted),
+            Report::Received(_) | Report::NotRequested | Report::Unsupported | Report::Failed(_) => None,
+        };
+        let members = &self.observation.members;
+        let Some(encrypted) = members.iter().find(|member| is_encrypted(member) == Some(true)) else { return };
+        for member in members.iter().filter(|member| is_encrypted(member) == Some(false)) {
+            let problem = format!("does not encrypt its data, although {} does", encrypted.label());
+            let remedy = "Restart it with the same --encryption-key-file as the others";
+            self.flag(Severity::Warning, Check::Encryption, member.label(), problem, remedy);
         }
     }
 

@@ -269,3 +269,15 @@ fn a_split_brain_that_only_the_members_report_is_one_finding() {
     let messages: Vec<_> = findings.iter().map(|finding| finding.message.as_str()).collect();
     assert_eq!((severity, messages), (Severity::Critical, vec!["the keyspace has a split brain: two timelines"]));
 }
+
+#[test]
+fn a_member_without_the_others_key_is_reported_unless_it_is_too_old_to_say() {
+    let mut observation = healthy();
+    for member in &mut observation.members[..2] {
+        let Report::Received(report) = &mut member.report else { panic!("it has a report") };
+        report.is_default_keyspace = true;
+        report.is_encrypted = member.is_leader;
+    }
+    let summary = evaluate(&observation, &Thresholds::default()).summary;
+    assert_eq!(summary, "member b does not encrypt its data, although a does");
+}
