@@ -240,6 +240,9 @@ fn observe_member(member: &Member, best: &Probe, probes: &[Probe], failure: Opti
         observed.committed_index = status.raft_index;
         observed.applied_index = status.raft_applied_index;
         observed.errors = without_alarms(&status.errors);
+        if let Some(peer) = as_peer.filter(|_| observed.errors.is_empty()) {
+            observed.errors.push(format!("it answers clients but not its peers: {}", peer.errors.join(", ")));
+        }
     } else if let Some(reason) = as_peer.map(|peer| peer.errors.join(", ")).or(failure.map(Error::to_string)) {
         observed.liveness = Liveness::Down(reason);
     }
