@@ -6,6 +6,7 @@ use crate::error::{BackupError, Result};
 use crate::{Archive, BackupUrl};
 use futures::future::BoxFuture;
 use quorate_node::archive::{ArchiveReader, ArchivedHistory};
+use quorate_node::env::bulkhead;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -17,14 +18,15 @@ type Reply<'a, T> = BoxFuture<'a, std::result::Result<T, String>>;
 
 impl Context {
     fn with_timeout<'a, T>(&'a self, work: impl Future<Output = Result<T>> + Send + 'a) -> Reply<'a, T> {
-        Box::pin(async move {
+        let timed = async move {
             let silent = |_| format!("{} does not respond", self.location.url());
             timeout(PROBE_TIMEOUT, self.location.directories())
                 .await
                 .map_err(silent)?
                 .map_err(|error| error.to_string())?;
             timeout(LISTING_TIMEOUT, work).await.map_err(silent)?.map_err(|error| error.to_string())
-        })
+        };
+        Box::pin(async { bulkhead::run_async(timed).await.map_err(|panicked| panicked.to_string())? })
     }
 
     async fn open_archive(&self) -> Result<Archive> {
