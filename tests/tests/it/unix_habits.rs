@@ -124,3 +124,39 @@ fn a_mirror_waits_out_an_outage_and_prunes_what_it_missed() {
     start_member(&mut home, 2);
     home.wait_for(&list, &["[b/new unrelated]"]);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn ctrl_c_at_a_password_prompt_leaves_the_echo_on() {
+    let Some(home) = with_member() else { return };
+    let keys = r"until grep -qs Password screen; do sleep 0.1; done; printf 'half\003'";
+    let session = "trap : INT; quorate user add app; echo status $?; stty -a";
+    let screen = home.run(&format!("({keys}) | SHELL=/bin/sh script -qfec '{session}' screen"));
+    assert!(screen.contains(" echo ") && !screen.contains("half") && !screen.contains("status 0"), "{screen}");
+    assert_eq!(home.run("quorate user list"), "");
+}
+
+#[test]
+fn a_signal_stops_a_locked_command_only_on_request() {
+    let Some(mut home) = with_member() else { return };
+    for (name, flag, expected) in [("a", "", "waiting for the command"), ("b", "--stop-command", "terminated")] {
+        home.start(&format!(
+            "quorate lock {flag} {name} -- sh -c 'echo held; exec sleep 600' >{name} 2>&1 & echo $! >pid"
+        ));
+        home.wait_for(&format!("cat {name}"), &["held"]);
+        home.run("kill $(cat pid)");
+        home.wait_for(&format!("cat {name}"), &[expected]);
+    }
+    assert_eq!(home.run("quorate get --prefix '' --keys-only | cut -c 1").trim(), "a");
+}
+
+#[test]
+fn an_interrupted_load_test_deletes_its_keys() {
+    let Some(mut home) = with_member() else { return };
+    let first_key = "quorate get --prefix / --keys-only --limit 1";
+    home.start("quorate check perf >result 2>&1 & echo $! >pid");
+    home.wait_for(first_key, &["check-perf"]);
+    home.run("kill $(cat pid)");
+    home.wait_for("cat result", &["interrupted"]);
+    assert_eq!(home.run(first_key), "");
+}

@@ -7,6 +7,7 @@ use std::process::{ExitStatus, Stdio};
 use clap::Args;
 use quorate_client::{Client, LockGuard, Session};
 use quorate_proto::etcdserverpb::RangeRequest;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
 use crate::context::Context;
@@ -31,6 +32,10 @@ pub struct LockArgs {
     /// Seconds, or a duration such as 2m, until the lock is released if this process or its connection dies
     #[arg(long, default_value_t = 10, value_parser = parse_ttl, value_name = "SECONDS")]
     ttl: i64,
+
+    /// Send SIGTERM to the command when the lock is lost, or when this process gets SIGINT or SIGTERM
+    #[arg(long, requires = "command")]
+    stop_command: bool,
 }
 
 fn parse_ttl(text: &str) -> Result<i64, &'static str> {
@@ -68,7 +73,7 @@ impl LockArgs {
         signals: &mut Signals,
     ) -> Result<(), CliError> {
         let outcome = match self.command.split_first() {
-            Some((program, arguments)) => run(program, arguments, &lock).await,
+            Some((program, arguments)) => self.execute(program, arguments, &lock, signals).await,
             None => {
                 let request = RangeRequest { key: lock.key().to_vec().into(), ..RangeRequest::default() };
                 let response = client.kv().range(request).await?;
@@ -85,33 +90,50 @@ impl LockArgs {
         let unlocked = release(context, lock.unlock()).await;
         outcome.and(unlocked)
     }
-}
 
-/// Runs the command without standard input and propagates its exit code.
-async fn run(program: &OsString, arguments: &[OsString], lock: &LockGuard) -> Result<(), CliError> {
-    let command = Command::new(program)
-        .args(arguments)
-        .env("ETCD_LOCK_KEY", std::ffi::OsStr::from_bytes(lock.key()))
-        .env("ETCD_LOCK_REV", lock.token().to_string())
-        .stdin(Stdio::null())
-        .status();
-    tokio::pin!(command);
-    let outcome = tokio::select! {
-        outcome = &mut command => outcome,
-        error = lock.lost() => {
-            // Like etcdctl, let the command continue: killing it midway could do harm.
-            eprintln!("Warning: the lock is lost; another client may acquire it while the command runs ({error})");
-            command.await
+    /// Runs the command without standard input and propagates its exit code.
+    async fn execute(
+        &self,
+        program: &OsString,
+        arguments: &[OsString],
+        lock: &LockGuard,
+        signals: &mut Signals,
+    ) -> Result<(), CliError> {
+        let failed = |error: std::io::Error| match error.kind() {
+            std::io::ErrorKind::NotFound => {
+                CliError::failed(format!("exec: {}: executable file not found in $PATH", quote(&bytes(program))))
+            }
+            _ => CliError::failed(format!("exec: {error}")),
+        };
+        let mut child = Command::new(program)
+            .args(arguments)
+            .env("ETCD_LOCK_KEY", std::ffi::OsStr::from_bytes(lock.key()))
+            .env("ETCD_LOCK_REV", lock.token().to_string())
+            .stdin(Stdio::null())
+            .spawn()
+            .map_err(failed)?;
+        let mut is_held = true;
+        let status = loop {
+            tokio::select! {
+                status = child.wait() => break status.map_err(failed)?,
+                error = lock.lost(), if is_held => {
+                    is_held = false;
+                    eprintln!("Warning: the lock is lost; another client may acquire it while the command runs ({error})");
+                }
+                () = signals.next() => if !self.stop_command {
+                    eprintln!("Warning: waiting for the command to exit; --stop-command passes signals on to it");
+                },
+            }
+            // By default the command continues, as with etcdctl: killing it midway could do harm.
+            let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).filter(|_| self.stop_command);
+            if let Some(Err(error)) = pid.map(|pid| kill_process(pid, Signal::TERM)) {
+                eprintln!("Warning: cannot stop the command: {error}");
+            }
+        };
+        if status.success() {
+            return Ok(());
         }
-    };
-    match outcome {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(CliError::new(Exit::Command(exit_code(status)), go_compat::exit_status(status))),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let program = quote(&bytes(program));
-            Err(CliError::failed(format!("exec: {program}: executable file not found in $PATH")))
-        }
-        Err(error) => Err(CliError::failed(format!("exec: {error}"))),
+        Err(CliError::new(Exit::Command(exit_code(status)), go_compat::exit_status(status)))
     }
 }
 

@@ -95,7 +95,8 @@ pub fn password_from(reader: impl BufRead) -> io::Result<String> {
 
 /// Prompts for a password with echo disabled. Without a terminal, reads a line of standard input.
 pub fn prompt_password(prompt: &str) -> Result<String, CliError> {
-    use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+    use rustix::process::{Signal, kill_current_process_group};
+    use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
     let stdin = io::stdin();
     let failed = |error: io::Error| CliError::failed(format!("cannot read the password: {error}"));
     if !stdin.is_terminal() {
@@ -103,12 +104,23 @@ pub fn prompt_password(prompt: &str) -> Result<String, CliError> {
     }
     let shown = tcgetattr(&stdin).map_err(|error| failed(error.into()))?;
     let mut hidden = shown.clone();
-    hidden.local_modes.remove(LocalModes::ECHO);
-    write!(io::stderr(), "{prompt}").map_err(failed)?;
+    // A signal would end the process with the echo off. Ctrl-C ends the line instead, and its signal follows below.
+    let interrupt = shown.special_codes[SpecialCodeIndex::VINTR];
+    hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
+    hidden.special_codes[SpecialCodeIndex::VEOL] = interrupt;
     tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(|error| failed(error.into()))?;
-    let read = password();
+    let mut is_interrupted = false;
+    let read = write!(io::stderr(), "{prompt}").and_then(|()| {
+        let last = stdin.lock().fill_buf()?.last().copied();
+        is_interrupted = last == Some(interrupt);
+        if is_interrupted || last.is_none() { Ok(String::new()) } else { password() }
+    });
     tcsetattr(&stdin, OptionalActions::Flush, &shown).map_err(|error| failed(error.into()))?;
     eprintln!();
+    if is_interrupted {
+        kill_current_process_group(Signal::INT).map_err(|error| failed(error.into()))?;
+        return Err(failed(io::ErrorKind::Interrupted.into()));
+    }
     read.map_err(failed)
 }
 

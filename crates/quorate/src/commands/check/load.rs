@@ -16,6 +16,7 @@ use crate::error::{CliError, Exit, describe};
 use crate::member_choice;
 use crate::output::print_line;
 use crate::output::progress::{Progress, Unit};
+use crate::signals::Signals;
 
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
@@ -108,9 +109,25 @@ struct LoadReport {
     latency_seconds: Vec<f64>,
     errors: Vec<String>,
     elapsed: Duration,
+    is_interrupted: bool,
 }
 
 impl LoadReport {
+    /// Runs `clean_up` until the next signal, and fails if the test was interrupted.
+    async fn finish(
+        &self,
+        prefix: &str,
+        clean_up: impl Future<Output = Result<(), CliError>>,
+        signals: &mut Signals,
+    ) -> Result<(), CliError> {
+        let interrupted = |outcome: &str| Err(CliError::new(Exit::Interrupted, format!("interrupted: {outcome}")));
+        tokio::select! {
+            cleaned = clean_up => cleaned?,
+            () = signals.next() => return interrupted(&format!("test keys may remain under {prefix:?}")),
+        }
+        if self.is_interrupted { interrupted("the test keys are deleted") } else { Ok(()) }
+    }
+
     fn per_second(&self) -> f64 {
         self.latency_seconds.len() as f64 / self.elapsed.as_secs_f64().max(f64::EPSILON)
     }
@@ -140,8 +157,9 @@ pub async fn perf(PerfArgs { prefix, common }: PerfArgs, context: &Context) -> R
     let client = context.client().await?;
     require_empty_prefix(&client, &prefix).await?;
     let workload = common.load.perf();
-    let report = write(&client, &prefix, workload).await;
-    clean_up(&client, &prefix, &common, context).await?;
+    let mut signals = Signals::new()?;
+    let report = write(&client, &prefix, workload, &mut signals).await;
+    report.finish(&prefix, clean_up(&client, &prefix, &common, context), &mut signals).await?;
     let mut passed = report.errors.is_empty();
     if !passed {
         print_line("FAIL: too many errors")?;
@@ -191,9 +209,10 @@ pub async fn datascale(DatascaleArgs { prefix, common }: DatascaleArgs, context:
          {} concurrent clients].",
         workload.writes, workload.clients
     ))?;
-    let report = write(&client, &prefix, workload).await;
-    let after = resident_bytes(&client, &endpoint).await?;
-    clean_up(&client, &prefix, &common, context).await?;
+    let mut signals = Signals::new()?;
+    let report = write(&client, &prefix, workload, &mut signals).await;
+    let after = resident_bytes(&client, &endpoint).await;
+    report.finish(&prefix, clean_up(&client, &prefix, &common, context), &mut signals).await?;
     if !report.errors.is_empty() {
         print_line("FAIL: too many errors")?;
         for error in report.error_lines() {
@@ -201,7 +220,7 @@ pub async fn datascale(DatascaleArgs { prefix, common }: DatascaleArgs, context:
         }
         return Err(CliError::silent(Exit::Error));
     }
-    let used = after.saturating_sub(before) as f64 / f64::from(1 << 20);
+    let used = after?.saturating_sub(before) as f64 / f64::from(1 << 20);
     print_line(format_args!("PASS: Approximate system memory used : {used:.2} MB."))
 }
 
@@ -226,7 +245,7 @@ fn key(prefix: &str, number: u64) -> Vec<u8> {
     key
 }
 
-async fn write(client: &Client, prefix: &str, workload: Workload) -> LoadReport {
+async fn write(client: &Client, prefix: &str, workload: Workload, signals: &mut Signals) -> LoadReport {
     let next = Arc::new(AtomicU64::new(0));
     let start = Instant::now();
     let mut clients = JoinSet::new();
@@ -266,6 +285,11 @@ async fn write(client: &Client, prefix: &str, workload: Workload) -> LoadReport 
                 Some(Err(error)) => total.errors.push(error.to_string()),
                 None => break,
             },
+            // The writes in flight must end first, or they could land after the clean-up.
+            () = signals.next(), if !total.is_interrupted => {
+                total.is_interrupted = true;
+                next.store(workload.writes, Relaxed);
+            }
             _ = tick.tick() => progress.update(next.load(Relaxed).min(workload.writes), workload.writes),
         }
     }
@@ -346,6 +370,7 @@ mod tests {
     #[test]
     fn report_statistics() {
         let report = LoadReport {
+            is_interrupted: false,
             latency_seconds: vec![0.1, 0.3],
             errors: vec!["b".into(), "a".into(), "b".into()],
             elapsed: Duration::from_secs(2),

@@ -9,6 +9,7 @@ use quorate_transfer::{Staged, display_key};
 use crate::context::Context;
 use crate::error::{CliError, Exit, describe};
 use crate::output::{Format, print_line};
+use crate::signals::Signals;
 pub use args::ImportArgs;
 
 /// How many keys a dry run shows.
@@ -25,7 +26,14 @@ impl ImportArgs {
         let importer = self.importer();
         let connect = async { context.client().await.map_err(|error| error.message.unwrap_or_default()) };
         let staged = importer.read(self.files.clone(), self.options(), connect).await?;
-        let counts = match importer.run(&context.client().await?, &staged).await {
+        let client = context.client().await?;
+        let mut signals = Signals::new()?;
+        let written = if self.dry_run { "nothing was written" } else { "run the import again to finish it" };
+        let outcome = tokio::select! {
+            outcome = importer.run(&client, &staged) => outcome,
+            () = signals.next() => return Err(CliError::new(Exit::Interrupted, format!("interrupted: {written}"))),
+        };
+        let counts = match outcome {
             Ok(counts) => Some(counts),
             Err(Error::Cluster(error)) if self.dry_run && is_unreachable(&error) => {
                 eprintln!("Warning: only the input was checked, because the cluster is unavailable: {error}");
