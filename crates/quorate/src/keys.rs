@@ -9,6 +9,7 @@ use quorate_server::KeySources;
 
 use crate::error::CliError;
 use crate::go_compat;
+use crate::input::file_or_stdin;
 
 /// The master keys, with the same options and `QUORATE_` variables as the server.
 #[derive(Clone, Default, Args)]
@@ -67,7 +68,7 @@ impl KeyArgs {
         let mut sources = KeySources::default();
         (sources.file, sources.command) = match (&self.encryption_key_file, &self.encryption_key_command) {
             (None, None) => (variable("KEY_FILE").map(PathBuf::from), text("KEY_COMMAND")),
-            (file, command) => (file.clone(), command.clone()),
+            (file, command) => (file.as_deref().map(|file| file_or_stdin(file).to_owned()), command.clone()),
         };
         sources.old_files = match (self.encryption_old_key_file.as_slice(), text("OLD_KEY_FILE")) {
             ([], Some(list)) => list.split(',').map(|path| path.trim().into()).collect(),

@@ -123,6 +123,12 @@ fn a_mirror_waits_out_an_outage_and_prunes_what_it_missed() {
     home.wait_for("cat mirror", &["retrying"]);
     start_member(&mut home, 2);
     home.wait_for(&list, &["[b/new unrelated]"]);
+
+    // Longer than a call's timeout.
+    home.run("kill -9 $(cat pid1); sleep 11");
+    start_member(&mut home, 1);
+    home.run("quorate del a/new; quorate put a/last 1");
+    home.wait_for(&list, &["[b/last unrelated]"]);
 }
 
 #[cfg(target_os = "linux")]
@@ -159,4 +165,16 @@ fn an_interrupted_load_test_deletes_its_keys() {
     home.run("kill $(cat pid)");
     home.wait_for("cat result", &["interrupted"]);
     assert_eq!(home.run(first_key), "");
+}
+
+#[test]
+fn a_dash_names_standard_input() {
+    let Some(home) = with_member() else { return };
+    home.run("echo 'two words' | quorate keyspace create a --root-password-file -");
+    home.run("quorate --keyspace a --user 'root:two words' get key");
+    assert!(home.run("echo 'name: piped' | quorate config dump -").contains("piped"));
+    home.fails("echo 'election-timeout: soon' | quorate config check -", "election-timeout");
+    home.run("printf %064d 7 >key; cat key | quorate snapshot save sealed --encryption-key-file -");
+    home.run("quorate snapshot status sealed --encryption-key-file key");
+    home.fails("quorate snapshot status sealed", "encrypted");
 }

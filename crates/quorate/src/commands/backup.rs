@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::error::{CliError, Exit};
 use crate::keys::KeyArgs;
 use crate::output::progress::{Progress, Unit};
-use crate::output::{Format, print_line, table, write};
+use crate::output::{Format, print_line, printable, table, write};
 use crate::signals::Signals;
 
 /// How often a command starts again because retention has deleted an object that it had listed.
@@ -277,7 +277,7 @@ pub(super) fn warn_damaged_bases(damage: &[String]) -> Result<(), CliError> {
 }
 
 fn warn(message: impl std::fmt::Display) -> Result<(), CliError> {
-    write(format!("warning: {message}\n").as_bytes(), std::io::stderr())
+    write(format!("warning: {}\n", printable(&message.to_string())).as_bytes(), std::io::stderr())
 }
 
 fn print(timelines: &[Timeline], context: &Context) -> Result<(), CliError> {
@@ -321,7 +321,7 @@ const NOT_COVERED: &str = "limited to some zones, so this archive does not cover
 
 fn print_simple(timeline: &Timeline) -> Result<(), CliError> {
     print_line(format_args!("Timeline {}, {}", timeline.id, DecimalBytes(timeline.bytes)))?;
-    timeline.remarks().iter().try_for_each(|remark| print_line(format_args!("  {remark}")))?;
+    timeline.remarks().iter().try_for_each(|remark| print_line(format_args!("  {}", printable(remark))))?;
     if timeline.keyspaces.is_empty() {
         return print_windows("  ", &timeline.windows, &timeline.problems);
     }
@@ -345,7 +345,7 @@ fn print_windows(indent: &str, windows: &[Window], problems: &[String]) -> Resul
         }
         print_line(format_args!("{indent}restorable from {window}"))?;
     }
-    problems.iter().try_for_each(|problem| print_line(format_args!("{indent}warning: {problem}")))
+    problems.iter().try_for_each(|problem| print_line(format_args!("{indent}warning: {}", printable(problem))))
 }
 
 fn print_table(timelines: &[Timeline]) -> Result<(), CliError> {

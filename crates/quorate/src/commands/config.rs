@@ -6,6 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use quorate_server::{DumpFormat, StartError};
 
 use crate::error::{CliError, Exit};
+use crate::input::file_or_stdin;
 use crate::output::{print_line, write};
 
 /// Subcommands of `config`.
@@ -86,7 +87,9 @@ impl ServerArgs {
     /// Converts to server arguments. A single argument that is not an option names a configuration file.
     fn for_server(self) -> Vec<OsString> {
         match self.arguments.as_slice() {
-            [file] if !file.as_encoded_bytes().starts_with(b"-") => vec!["--config-file".into(), file.clone()],
+            [file] if file == "-" || !file.as_encoded_bytes().starts_with(b"-") => {
+                vec!["--config-file".into(), file_or_stdin(file.as_ref()).into()]
+            }
             _ => self.arguments,
         }
     }

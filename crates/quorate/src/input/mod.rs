@@ -73,7 +73,7 @@ pub fn file_or_stdin(path: &Path) -> &Path {
 /// Reads a file in UTF-8, or in UTF-16 with a byte order mark. The error does not name the file.
 pub fn text_file(path: &Path, bytes_max: usize) -> Result<String, String> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
+    let read = File::open(file_or_stdin(path)).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
     if read.map_err(|error| error.to_string())? > bytes_max {
         return Err(format!("it is larger than {bytes_max} bytes"));
     }

@@ -171,7 +171,7 @@ impl CreateArgs {
 
 fn read_password(path: &Path) -> Result<String, CliError> {
     let failed = |reason: &str| CliError::usage(format!("cannot read a password from {}: {reason}", path.display()));
-    let file = std::fs::File::open(path).map_err(|error| failed(&os_error(&error)))?;
+    let file = std::fs::File::open(input::file_or_stdin(path)).map_err(|error| failed(&os_error(&error)))?;
     let line = input::password_from(io::BufReader::new(file)).map_err(|error| failed(&os_error(&error)))?;
     match line.trim_start_matches('\u{feff}') {
         "" => Err(failed("the first line is empty")),
