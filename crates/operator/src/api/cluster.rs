@@ -1,98 +1,200 @@
-//! `QuorateCluster`. Its CRD describes each field.
+//! `QuorateCluster`. The comments of its fields are what `kubectl explain` shows.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{DeletionPolicy, QuorateCluster, Spec};
+use super::schema::{self, OBJECT_NAME, RETENTION, SIZE, STORE_URL, ZONE, keyed_by, rule, set};
+use super::{DeletionPolicy, Spec};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(transform = rule(
+    "!has(self.restore) || has(oldSelf.restore)",
+    "restore applies only to a new cluster; create another QuorateCluster"
+))]
+#[schemars(transform = rule(
+    "size(self.zones) == 0 || !has(self.pod.affinity) || !has(self.pod.affinity.nodeAffinity)",
+    "set only one of zones and pod.affinity.nodeAffinity"
+))]
 pub struct ClusterSpec {
+    /// The image of the members. Changing it upgrades them one at a time.
+    #[schemars(pattern(r"^\S+$"))]
     pub image: String,
+    /// The number of members, all of which vote.
+    #[schemars(extend("enum" = [1, 3, 5, 7], "default" = 3))]
     pub members: u32,
+    /// The zones to spread the members over. Without any, a spread over all zones is preferred.
+    #[schemars(length(max = 32), inner(pattern(ZONE)), transform = set, extend("default" = []))]
     pub zones: Vec<String>,
+    #[schemars(extend("default" = {}))]
     pub storage: Storage,
+    #[schemars(extend("default" = {}))]
     pub tls: Tls,
+    #[schemars(extend("default" = {}))]
     pub auth: Auth,
+    #[schemars(extend("default" = {}))]
     pub encryption: Encryption,
+    #[schemars(extend("default" = {}))]
     pub backup: Backup,
+    /// An archive from which the new cluster starts. It has no effect afterwards.
     pub restore: Option<ClusterRestore>,
+    /// Runs `quorate recover` once, which may lose writes. The result is in status.recovery.
     pub recover: Option<RecoveryRequest>,
+    /// Whether deleting this resource deletes the volumes and the generated CA.
+    #[schemars(extend("default" = "Retain"))]
     pub deletion_policy: DeletionPolicy,
+    /// Your own DNS domain in which NAME.DOMAIN selects a keyspace, for clients outside Kubernetes.
+    #[schemars(pattern(r"^[a-z0-9-]+(\.[a-z0-9-]+)+$"), length(max = 180))]
+    #[schemars(transform = rule(
+        "!self.endsWith('cluster.local') && !self.matches('(^|[.])svc([.]|$)')",
+        "the domain must be separate from the names of Services"
+    ))]
     pub keyspace_domain: Option<String>,
+    /// The DNS domain of the Kubernetes cluster.
+    #[schemars(pattern(r"^[a-z0-9-]+(\.[a-z0-9-]+)*$"), length(max = 63), extend("default" = "cluster.local"))]
+    #[schemars(transform = rule("self == oldSelf", "clusterDomain cannot change"))]
     pub cluster_domain: String,
+    /// How much history a keyspace without its own retention keeps.
+    #[schemars(pattern(RETENTION), extend("default" = "1h"))]
     pub auto_compaction_retention: String,
+    /// More flags for `quorate server`, each as --name=value.
+    #[schemars(inner(pattern("^--")), extend("default" = []))]
     pub extra_args: Vec<String>,
+    /// Settings of the members' pods and of restore Jobs. A change restarts the members.
+    #[schemars(extend("default" = {}))]
     pub pod: PodSettings,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(transform = rule(
+    "has(self.storageClass) == has(oldSelf.storageClass) && (!has(self.storageClass) || self.storageClass == \
+     oldSelf.storageClass)",
+    "storageClass cannot change"
+))]
 pub struct Storage {
+    /// The size of each member's volume. It can grow if the storage class allows that.
+    #[schemars(pattern(SIZE), length(max = 9), extend("default" = "8Gi"))]
+    #[schemars(transform = rule("quantity(self).compareTo(quantity(oldSelf)) >= 0", "volumes cannot shrink"))]
     pub size: String,
+    /// Without one, the default class applies.
+    #[schemars(length(max = 253))]
     pub storage_class: Option<String>,
+    /// When to give up a volume that no node can attach. 0 means never.
+    #[schemars(range(min = 0, max = 525_600), extend("default" = 30))]
     pub replace_unreachable_after_minutes: u32,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(transform = rule(
+    "has(self.caSecret) == has(oldSelf.caSecret) && (!has(self.caSecret) || self.caSecret == \
+     oldSelf.caSecret)",
+    "caSecret cannot change"
+))]
 pub struct Tls {
+    /// A Secret with your own CA in tls.crt and tls.key. By default one is generated in NAME-ca.
+    #[schemars(pattern(OBJECT_NAME), length(max = 253))]
     pub ca_secret: Option<String>,
+    /// How long a new key in caSecret is trusted before it signs, and the old one afterwards. By default, 30 days. It
+    /// must leave Kubernetes time to update the mounted Secrets.
+    #[schemars(range(min = 0, max = 525_600))]
     pub ca_overlap_minutes: Option<u32>,
+    /// How long certificates last. They are renewed when a third of that is left.
+    #[schemars(range(min = 3, max = 1000), extend("default" = 365))]
     pub validity_days: u16,
+    /// More DNS names and IP addresses for the members' certificate.
+    #[schemars(length(max = 64), inner(pattern(r"^(\*\.)?[A-Za-z0-9.:_-]{1,250}$")), extend("default" = []))]
     pub extra_hosts: Vec<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Auth {
+    /// Without authentication, every certificate has full access to every keyspace.
+    #[schemars(extend("default" = true))]
+    #[schemars(transform = rule("self || !oldSelf", "authentication cannot be turned off again"))]
     pub enabled: bool,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(transform = rule(
+    "self.enabled || (!has(self.keySecret) && !has(self.oldKeySecret))",
+    "keySecret and oldKeySecret need enabled to be true"
+))]
 pub struct Encryption {
+    /// Encrypts the volumes and the backup.
+    #[schemars(extend("default" = true))]
+    #[schemars(transform = rule("self || !oldSelf", "encryption cannot be turned off again"))]
     pub enabled: bool,
+    /// A Secret with the master key in `key`. By default one is generated in NAME-encryption.
+    #[schemars(pattern(OBJECT_NAME), length(max = 253))]
     pub key_secret: Option<String>,
+    /// The Secret with the previous key, during and after a rotation.
+    #[schemars(pattern(OBJECT_NAME), length(max = 253))]
     pub old_key_secret: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
+    /// The archive of the continuous backup. Without one, there is no backup.
+    #[schemars(pattern(STORE_URL))]
     pub url: Option<String>,
+    /// How far back a restore can go. 0 keeps everything.
+    #[schemars(pattern(RETENTION), extend("default" = "168h"))]
     pub retention: String,
+    /// A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. Restores use it too.
+    #[schemars(pattern(OBJECT_NAME), length(max = 253))]
     pub credentials_secret: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(transform = rule("!has(self.toTime) || !has(self.toRevision)", "set only one of toTime and toRevision"))]
 pub struct ClusterRestore {
+    #[schemars(pattern(STORE_URL))]
     pub url: String,
+    /// Restores the state at this time. By default, everything that is archived.
+    #[schemars(extend("format" = "date-time"))]
     pub to_time: Option<String>,
+    /// Restores the moment at which the default keyspace was at this revision.
+    #[schemars(range(min = 1))]
     pub to_revision: Option<i64>,
+    /// Chooses among the archive's timelines, as listed by `quorate backup list`.
     pub timeline: Option<String>,
+    /// Keyspaces to leave out, such as one whose backup is damaged.
+    #[schemars(extend("default" = []))]
     pub skip_keyspaces: Vec<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecoveryRequest {
+    /// Any text. Change it to recover again.
+    #[schemars(length(min = 1, max = 63))]
     pub id: String,
+    /// Only writes the plan to the status.
+    #[schemars(extend("default" = false))]
     pub dry_run: bool,
+    /// For each split brain, the timeline to keep. The other sides go to the trash.
+    #[schemars(inner(pattern("^[0-9a-f]+$")), extend("default" = []))]
     pub keep: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryStatus {
     pub id: String,
     pub phase: RecoveryPhase,
+    /// What each keyspace keeps and may lose, or why the recovery failed.
     pub details: Vec<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RecoveryPhase {
     Planned,
     Running,
@@ -100,37 +202,65 @@ pub enum RecoveryPhase {
     Failed,
 }
 
-/// The operator copies the untyped values into the pods without reading them.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodSettings {
+    #[schemars(extend("default" = {}))]
     pub labels: BTreeMap<String, String>,
+    #[schemars(extend("default" = {}))]
     pub annotations: BTreeMap<String, String>,
+    #[schemars(extend("default" = {"requests": {"cpu": "250m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}}))]
     pub resources: Value,
+    #[schemars(extend("default" = default_security_context()))]
     pub security_context: Value,
+    #[schemars(with = "Option<BTreeMap<String, String>>")]
     pub node_selector: Option<Value>,
+    /// A podAntiAffinity replaces the preference for one member on each node.
+    #[schemars(with = "Option<schema::Affinity>")]
     pub affinity: Option<Value>,
-    #[serde(default)]
+    /// More volumes, such as one with the private CA of the backup store.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Value>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volume_mounts: Vec<Value>,
+    #[schemars(with = "Option<Vec<Value>>")]
     pub tolerations: Option<Value>,
+    #[schemars(with = "Option<Vec<schema::Reference>>")]
     pub image_pull_secrets: Option<Value>,
     pub priority_class_name: Option<String>,
+    /// A ServiceAccount whose workload identity may use the backup store.
     pub service_account_name: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterStatus {
+    #[schemars(with = "Vec<schema::Condition>", transform = keyed_by("type"))]
     pub conditions: Vec<Condition>,
+    /// Set once the cluster has formed.
     pub cluster_id: Option<String>,
+    /// The URL of the default keyspace.
     pub endpoint: Option<String>,
+    /// The image that all members last ran.
     pub image: Option<String>,
     pub ready_members: u32,
+    /// What needs attention although the cluster is healthy, such as a majority on one node.
     pub warnings: Vec<String>,
+    /// Whether the cluster has been asked to drain and remove members.
     pub scaling_down: bool,
+    /// The result of the latest spec.recover.
     pub recovery: Option<RecoveryStatus>,
+}
+
+fn default_security_context() -> Value {
+    json!({
+        "runAsNonRoot": true,
+        "runAsUser": 65532,
+        "runAsGroup": 65532,
+        "fsGroup": 65532,
+        "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": { "type": "RuntimeDefault" },
+    })
 }
 
 impl Spec for ClusterSpec {
@@ -144,83 +274,5 @@ impl Spec for ClusterSpec {
 
     fn conditions(status: &mut ClusterStatus) -> &mut Vec<Condition> {
         &mut status.conditions
-    }
-}
-
-/// The names of what belongs to a cluster.
-impl QuorateCluster {
-    pub fn pod_name(&self, ordinal: u32) -> String {
-        format!("{}-{ordinal}", self.name())
-    }
-
-    /// The inverse of [`pod_name`](Self::pod_name). Members are named after their pods.
-    pub fn ordinal(&self, pod_name: &str) -> Option<u32> {
-        pod_name.strip_prefix(self.name())?.strip_prefix('-')?.parse().ok()
-    }
-
-    /// The name that the StatefulSet controller gives the pod's volume claim.
-    pub fn claim_name(&self, ordinal: u32) -> String {
-        format!("data-{}", self.pod_name(ordinal))
-    }
-
-    pub fn peer_service(&self) -> String {
-        format!("{}-peers", self.name())
-    }
-
-    pub fn keyspace_service(&self) -> String {
-        format!("{}-keyspaces", self.name())
-    }
-
-    pub fn member_secret(&self) -> String {
-        format!("{}-member", self.name())
-    }
-
-    pub fn admin_secret(&self) -> String {
-        format!("{}-admin", self.name())
-    }
-
-    pub fn ca_secret(&self) -> String {
-        self.spec.tls.ca_secret.clone().unwrap_or_else(|| format!("{}-ca", self.name()))
-    }
-
-    /// The operator's copy of a CA that the user provides.
-    pub fn signer_secret(&self) -> String {
-        format!("{}-ca-in-use", self.name())
-    }
-
-    /// `None` without encryption.
-    pub fn key_secret(&self) -> Option<String> {
-        let encryption = &self.spec.encryption;
-        let name = encryption.key_secret.clone().unwrap_or_else(|| format!("{}-encryption", self.name()));
-        encryption.enabled.then_some(name)
-    }
-
-    /// The full DNS name of a Service in the cluster's namespace.
-    pub fn service_host(&self, service: &str) -> String {
-        format!("{service}.{}.svc.{}", self.namespace(), self.spec.cluster_domain)
-    }
-
-    pub fn endpoint(&self) -> String {
-        format!("https://{}:2379", self.service_host(self.name()))
-    }
-
-    pub fn peer_url(&self, pod_name: &str) -> String {
-        format!("https://{pod_name}.{}:2380", self.service_host(&self.peer_service()))
-    }
-
-    /// The TLS server name `NAME.DOMAIN` selects the keyspace `NAME`.
-    pub fn keyspace_domain(&self) -> String {
-        self.spec.keyspace_domain.clone().unwrap_or_else(|| self.service_host(&self.keyspace_service()))
-    }
-
-    /// The labels of the cluster's objects of one kind.
-    pub fn labels(&self, component: &str) -> BTreeMap<String, String> {
-        let labels = [
-            ("name", "quorate"),
-            ("instance", self.name()),
-            ("component", component),
-            ("managed-by", "quorate-operator"),
-        ];
-        labels.into_iter().map(|(key, value)| (format!("app.kubernetes.io/{key}"), value.to_owned())).collect()
     }
 }

@@ -1,10 +1,14 @@
 //! The custom resources.
 //!
-//! Their schemas, defaults and validation rules are in `deploy/helm/quorate-operator/crds`. The API server applies
-//! those, so the types here have no defaults of their own. A test checks that both have the same fields.
+//! The CRDs in `deploy/helm/quorate-operator/crds` are generated from these types, with
+//! `UPDATE_EXPECT=1 cargo test -p quorate-operator`. The API server applies their defaults and validation rules.
 
 mod cluster;
+#[cfg(test)]
+mod crd;
 mod keyspace;
+mod names;
+mod schema;
 #[cfg(test)]
 pub mod tests;
 
@@ -13,6 +17,7 @@ use std::fmt::Debug;
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
+use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -26,10 +31,10 @@ const GROUP: &str = "quorate.io";
 const VERSION: &str = "v1alpha1";
 
 /// The `spec` of a custom resource.
-pub trait Spec: Clone + Debug + DeserializeOwned + Send + Sync + 'static {
+pub trait Spec: Clone + Debug + DeserializeOwned + JsonSchema + Send + Sync + 'static {
     const KIND: &str;
     const PLURAL: &str;
-    type Status: Clone + Debug + Default + PartialEq + Serialize + DeserializeOwned + Send + Sync;
+    type Status: Clone + Debug + Default + PartialEq + Serialize + DeserializeOwned + JsonSchema + Send + Sync;
 
     fn deletion_policy(&self) -> DeletionPolicy;
     fn conditions(status: &mut Self::Status) -> &mut Vec<Condition>;
@@ -92,7 +97,7 @@ impl<S: Spec> kube::Resource for Object<S> {
 }
 
 /// What happens to the data when its resource is deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum DeletionPolicy {
     Retain,
     Delete,

@@ -5,8 +5,7 @@ use serde_json::{Map, Value, json};
 use super::*;
 
 fn crd<S: Spec>() -> Value {
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/quorate-operator/crds");
-    serde_saphyr::from_str(&std::fs::read_to_string(format!("{directory}/{}.yaml", S::PLURAL)).unwrap()).unwrap()
+    serde_saphyr::from_str(&std::fs::read_to_string(crd::path::<S>()).unwrap()).unwrap()
 }
 
 fn schema<S: Spec>(part: &str) -> Value {
