@@ -15,6 +15,7 @@ use serde_json::json;
 use crate::api::{DeletionPolicy, Object, Spec};
 use crate::conditions::{PROGRESSING, Report};
 use crate::error::Error;
+use crate::namespace;
 use crate::owner::{FIELD_MANAGER, Owner};
 
 /// Present only with `deletionPolicy: Delete`, so that other resources can be deleted while no operator runs.
@@ -76,20 +77,6 @@ impl<S: Spec> Pass<S> {
         Ok(())
     }
 
-    fn has_finalizer(&self) -> bool {
-        self.resource.finalizers().iter().any(|name| name == FINALIZER)
-    }
-
-    async fn set_finalizer(&self, is_wanted: bool) -> Result<(), Error> {
-        if self.has_finalizer() != is_wanted {
-            let others = self.resource.finalizers().iter().map(String::as_str).filter(|name| *name != FINALIZER);
-            let finalizers: Vec<&str> = others.chain(is_wanted.then_some(FINALIZER)).collect();
-            let metadata = json!({ "resourceVersion": self.resource.resource_version(), "finalizers": finalizers });
-            self.owner.merge::<Object<S>>(self.resource.name(), json!({ "metadata": metadata })).await?;
-        }
-        Ok(())
-    }
-
     /// Records how the pass ended, and publishes an event if that differs from the previous pass.
     async fn conclude(&mut self, outcome: Result<Progress, Error>) -> Result<(), Error> {
         let (type_, report) = match outcome {
@@ -106,6 +93,20 @@ impl<S: Spec> Pass<S> {
         self.report(report);
         self.save_status().await
     }
+}
+
+fn has_finalizer<S: Spec>(resource: &Object<S>) -> bool {
+    resource.finalizers().iter().any(|name| name == FINALIZER)
+}
+
+pub async fn set_finalizer<S: Spec>(api: &Api<Object<S>>, resource: &Object<S>, is_wanted: bool) -> Result<(), Error> {
+    if has_finalizer(resource) != is_wanted {
+        let others = resource.finalizers().iter().map(String::as_str).filter(|name| *name != FINALIZER);
+        let finalizers: Vec<&str> = others.chain(is_wanted.then_some(FINALIZER)).collect();
+        let metadata = json!({ "resourceVersion": resource.resource_version(), "finalizers": finalizers });
+        api.patch(resource.name(), &PatchParams::default(), &Patch::Merge(json!({ "metadata": metadata }))).await?;
+    }
+    Ok(())
 }
 
 /// Runs the resources of one kind, in one namespace or in all.
@@ -141,12 +142,13 @@ async fn pass<S: Reconcile>(client: Client, recorder: Recorder, cached: Arc<Obje
     let api = Api::<Object<S>>::namespaced(client.clone(), cached.namespace());
     let Some(resource) = api.get_opt(cached.name()).await? else { return Ok(Action::await_change()) };
     let mut pass = Pass { owner: Owner::new(client, recorder, &resource), status: resource.status.clone(), resource };
-    let deletes_data = pass.resource.spec.deletion_policy() == DeletionPolicy::Delete;
+    let deletes_data = pass.resource.spec.deletion_policy() == DeletionPolicy::Delete
+        && !namespace::is_terminating(pass.owner.cluster_api(), cached.namespace()).await;
 
     let outcome = if !pass.resource.is_being_deleted() {
-        pass.set_finalizer(deletes_data).await?;
+        set_finalizer(&api, &pass.resource, deletes_data).await?;
         tokio::time::timeout(PASS_TIMEOUT, S::reconcile(&mut pass)).await
-    } else if deletes_data && pass.has_finalizer() {
+    } else if deletes_data && has_finalizer(&pass.resource) {
         tokio::time::timeout(PASS_TIMEOUT, S::delete_data(&mut pass)).await
     } else {
         Ok(Ok(Progress::Done))
@@ -154,7 +156,7 @@ async fn pass<S: Reconcile>(client: Client, recorder: Recorder, cached: Arc<Obje
     let outcome = outcome.unwrap_or(Err(Error::TimedOut));
     let interval = match outcome {
         Ok(Progress::Done) if pass.resource.is_being_deleted() => {
-            pass.set_finalizer(false).await?;
+            set_finalizer(&api, &pass.resource, false).await?;
             return Ok(Action::await_change());
         }
         Ok(Progress::Done) => S::IDLE_INTERVAL,

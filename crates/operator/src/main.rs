@@ -14,6 +14,7 @@ mod health;
 mod job;
 mod keyspace;
 mod leader;
+mod namespace;
 mod owner;
 mod pki;
 mod pod;
@@ -77,9 +78,11 @@ async fn run(args: Args) -> Result<(), Error> {
         scopes.push(None);
     }
     let controllers = join_all(scopes.into_iter().map(|namespace| {
-        futures::future::join(
+        futures::future::join3(
             controller::run::<ClusterSpec>(client.clone(), namespace, &args.identity),
             controller::run::<KeyspaceSpec>(client.clone(), namespace, &args.identity),
+            // With a ClusterRole, only the deletion of its own namespace stops the operator.
+            namespace::release_on_deletion(&client, namespace.unwrap_or(client.default_namespace())),
         )
     }));
     // Dropping the controllers cancels their passes, which therefore end before the lease is released.

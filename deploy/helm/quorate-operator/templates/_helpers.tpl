@@ -29,7 +29,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 - {apiGroups: [""], resources: [secrets], verbs: [get, create, patch, delete]}
 - {apiGroups: [""], resources: [services, configmaps], verbs: [get, create, patch]}
 - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
-- {apiGroups: [""], resources: [pods/log], verbs: [get]}
+- {apiGroups: [""], resources: [namespaces, pods/log], verbs: [get]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, create, patch, delete]}
 - {apiGroups: [apps], resources: [statefulsets], verbs: [get, create, patch, delete]}
 - {apiGroups: [batch], resources: [jobs], verbs: [get, create, patch, delete]}
