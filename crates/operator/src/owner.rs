@@ -14,6 +14,7 @@ use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Client, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 use crate::conditions::shorten;
 use crate::error::Error;
@@ -56,6 +57,16 @@ impl Owner {
     /// For reading a kind that has no namespace.
     pub fn cluster_api<K: Resource<DynamicType = ()>>(&self) -> Api<K> {
         Api::all(self.client.clone())
+    }
+
+    /// OpenShift assigns each namespace its user IDs, and rejects pods that ask for others.
+    pub async fn assigns_user_ids(&self) -> Result<bool, Error> {
+        static IS_OPENSHIFT: OnceCell<bool> = OnceCell::const_new();
+        let detect = || async {
+            let groups = self.client.list_api_groups().await?.groups;
+            Ok(groups.iter().any(|group| group.name == "security.openshift.io"))
+        };
+        IS_OPENSHIFT.get_or_try_init(detect).await.copied()
     }
 
     pub async fn get<K: Kind>(&self, name: &str) -> Result<Option<K>, Error> {

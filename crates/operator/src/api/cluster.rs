@@ -252,6 +252,17 @@ pub struct ClusterStatus {
     pub recovery: Option<RecoveryStatus>,
 }
 
+impl PodSettings {
+    /// Leaves the user and the groups to the platform, unless the resource has its own security context.
+    pub fn omit_default_user(&mut self) {
+        if self.security_context == default_security_context()
+            && let Some(context) = self.security_context.as_object_mut()
+        {
+            context.retain(|key, _| !matches!(key.as_str(), "runAsUser" | "runAsGroup" | "fsGroup"));
+        }
+    }
+}
+
 fn default_security_context() -> Value {
     json!({
         "runAsNonRoot": true,

@@ -1,10 +1,12 @@
 //! The Kubernetes objects of a cluster, as functions of its spec.
 
+use quorate_client::KeyspaceStatus;
 use serde_json::{Value, json};
 
 use super::plan::Evictions;
 use crate::api::{ClusterRestore, QuorateCluster};
 use crate::job::point_args;
+use crate::owner::Labels;
 use crate::pod::{self, DATA_DIR_ARG, DATA_MOUNT, Template, ZONE_LABEL, flag};
 
 /// The component label of the members' pods and volume claims.
@@ -40,6 +42,17 @@ pub fn peer_service(cluster: &QuorateCluster) -> Value {
 /// Provides the DNS domain in which each `Keyspace` adds its name.
 pub fn keyspace_service() -> Value {
     json!({ "spec": { "clusterIP": "None", "ports": [{ "name": "client", "port": 2379 }] } })
+}
+
+/// The keyspaces' names for kube-dns, which does not read their EndpointSlices.
+pub fn keyspace_endpoints(cluster: &QuorateCluster, keyspaces: &[KeyspaceStatus], address: &str) -> (Labels, Value) {
+    let mut labels = cluster.labels("keyspaces");
+    // A mirrored slice would keep only one name for the address.
+    labels.insert("endpointslice.kubernetes.io/skip-mirror".into(), "true".into());
+    let addresses: Vec<Value> =
+        keyspaces.iter().map(|keyspace| json!({ "hostname": keyspace.name, "ip": address })).collect();
+    let subset = json!({ "addresses": addresses, "ports": [{ "name": "client", "port": 2379, "protocol": "TCP" }] });
+    (labels, if addresses.is_empty() { json!({}) } else { json!({ "subsets": [subset] }) })
 }
 
 pub fn disruption_budget(cluster: &QuorateCluster, evictions: &Evictions) -> Value {

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::runtime::events::EventType;
 use quorate_client::Client;
@@ -37,6 +37,9 @@ impl Reconcile for ClusterSpec {
     const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
     async fn reconcile(pass: &mut Pass<Self>) -> Result<Progress, Error> {
+        if pass.owner.assigns_user_ids().await? {
+            pass.resource.spec.pod.omit_default_user();
+        }
         let objects = Objects::read(&pass.owner, &pass.resource).await?;
         let keys = secrets::ensure_keys(&pass.owner, &pass.resource, &objects).await;
         let ca = secrets::ensure_ca(&pass.owner, &pass.resource).await;
@@ -66,7 +69,7 @@ impl Reconcile for ClusterSpec {
         }
 
         let has_formed = cluster.status.cluster_id.is_some() || cluster.spec.restore.is_some();
-        apply_surroundings(owner, cluster, has_formed).await?;
+        apply_surroundings(owner, cluster, has_formed, view.as_ref()).await?;
         let replicas = objects.replicas(cluster);
         let stateful_set = apply_stateful_set(owner, cluster, &objects, replicas).await?;
         let facts = Facts {
@@ -166,13 +169,25 @@ async fn ask(cluster: &QuorateCluster, ca: &Authority, addresses: &[IpAddr]) -> 
 }
 
 /// Everything that the pods need, apart from the Secrets.
-async fn apply_surroundings(owner: &Owner, cluster: &QuorateCluster, has_formed: bool) -> Result<(), Error> {
+async fn apply_surroundings(
+    owner: &Owner,
+    cluster: &QuorateCluster,
+    has_formed: bool,
+    view: Option<&View>,
+) -> Result<(), Error> {
+    let clients: Service =
+        owner.apply(cluster.name(), &cluster.labels("clients"), manifests::client_service(cluster)).await?;
     for (name, component, body) in [
-        (cluster.name().to_owned(), "clients", manifests::client_service(cluster)),
         (cluster.peer_service(), "peers", manifests::peer_service(cluster)),
         (cluster.keyspace_service(), "keyspaces", manifests::keyspace_service()),
     ] {
         owner.apply::<Service>(&name, &cluster.labels(component), body).await?;
+    }
+    if cluster.spec.keyspace_domain.is_none()
+        && let Some((view, address)) = view.zip(clients.spec.and_then(|spec| spec.cluster_ip))
+    {
+        let (labels, body) = manifests::keyspace_endpoints(cluster, view.named_keyspaces(), &address);
+        owner.apply::<Endpoints>(&cluster.keyspace_service(), &labels, body).await?;
     }
     let labels = cluster.labels(MEMBER);
     owner.apply::<ConfigMap>(&manifests::config_map_name(cluster), &labels, manifests::config_map(has_formed)).await?;

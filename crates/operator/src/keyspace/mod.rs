@@ -38,9 +38,12 @@ struct Host {
 
 impl Host {
     /// `None` if the cluster has not got that far.
-    async fn find(owner: &Owner, cluster: QuorateCluster) -> Result<Option<Self>, Error> {
+    async fn find(owner: &Owner, mut cluster: QuorateCluster) -> Result<Option<Self>, Error> {
         if cluster.status.cluster_id.is_none() {
             return Ok(None);
+        }
+        if owner.assigns_user_ids().await? {
+            cluster.spec.pod.omit_default_user();
         }
         let service = owner.get::<Service>(cluster.name()).await?;
         let Some(address) = service.and_then(|it| it.spec?.cluster_ip?.parse().ok()) else { return Ok(None) };

@@ -27,7 +27,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 - {apiGroups: [quorate.io], resources: [quorateclusters, keyspaces], verbs: [get, list, watch, patch]}
 - {apiGroups: [quorate.io], resources: [quorateclusters/status, keyspaces/status], verbs: [patch]}
 - {apiGroups: [""], resources: [secrets], verbs: [get, create, patch, delete]}
-- {apiGroups: [""], resources: [services, configmaps], verbs: [get, create, patch]}
+- {apiGroups: [""], resources: [services, endpoints, configmaps], verbs: [get, create, patch]}
 - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
 - {apiGroups: [""], resources: [namespaces, pods/log], verbs: [get]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, create, patch, delete]}
@@ -36,6 +36,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, patch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, create, patch]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
+{{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- /* OpenShift asks for these before an endpoint may have a Service's address, as a keyspace's DNS name does. */}}
+- {apiGroups: [""], resources: [endpoints/restricted], verbs: [create]}
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices/restricted], verbs: [create]}
+{{- end }}
 {{- end }}
 
 {{/* A role and its binding to the operator. Takes (list $ NAME NAMESPACE RULES). Without a namespace it applies to all. */}}
@@ -74,4 +79,13 @@ subjects:
 {{- define "operator.nodeRules" -}}
 - {apiGroups: [""], resources: [nodes], verbs: [list]}
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [get]}
+{{- end }}
+
+{{/* OpenShift assigns each namespace its user IDs, and rejects the default one. */}}
+{{- define "operator.podSecurityContext" -}}
+{{- $context := .Values.podSecurityContext | default dict }}
+{{- if and (.Capabilities.APIVersions.Has "security.openshift.io/v1") (eq (int $context.runAsUser) 65532) }}
+{{- $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}
+{{- end }}
+{{- toYaml $context }}
 {{- end }}

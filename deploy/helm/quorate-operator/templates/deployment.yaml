@@ -13,7 +13,7 @@ spec:
       labels: {{- include "operator.selector" . | nindent 8 }}
     spec:
       serviceAccountName: {{ include "operator.name" . }}
-      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      securityContext: {{- include "operator.podSecurityContext" . | nindent 8 }}
       {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
       {{- with get $.Values $key }}
       {{ $key }}: {{ toJson . }}

@@ -81,7 +81,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 automountServiceAccountToken: false
 # Service links would define QUORATE_* variables, which Quorate reads as flags.
 enableServiceLinks: false
-securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+securityContext: {{- include "quorate.podSecurityContext" . | nindent 2 }}
 {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- with get $.Values $key }}
 {{ $key }}: {{ toJson . }}
@@ -148,4 +148,13 @@ volumes:
       secretName: {{ include "quorate.clientSecret" .root | quote }}
       defaultMode: 0440
   {{- .volumes | default "" | nindent 2 }}
+{{- end }}
+
+{{/* OpenShift assigns each namespace its user IDs, and rejects the default one. */}}
+{{- define "quorate.podSecurityContext" -}}
+{{- $context := .Values.podSecurityContext | default dict }}
+{{- if and (.Capabilities.APIVersions.Has "security.openshift.io/v1") (eq (int $context.runAsUser) 65532) }}
+{{- $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}
+{{- end }}
+{{- toYaml $context }}
 {{- end }}
