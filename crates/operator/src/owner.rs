@@ -54,6 +54,10 @@ impl Owner {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
+    pub fn operator_namespace(&self) -> &str {
+        self.client.default_namespace()
+    }
+
     /// For reading a kind that has no namespace.
     pub fn cluster_api<K: Resource<DynamicType = ()>>(&self) -> Api<K> {
         Api::all(self.client.clone())

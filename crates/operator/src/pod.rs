@@ -1,9 +1,12 @@
 //! What the members' pods and the restore Jobs have in common. They meet the `restricted` Pod Security Standard.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::api::{ClusterSpec, QuorateCluster};
+use crate::error::Error;
 
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 pub const DATA_MOUNT: &str = "/var/lib/quorate";
@@ -115,6 +118,22 @@ impl Template {
     }
 }
 
+/// Rejects a `file://` URL that is not on a volume which outlives the pods.
+pub fn check_store(spec: &ClusterSpec, url: &str) -> Result<(), Error> {
+    let Some(path) = url.strip_prefix("file://").map(Path::new) else { return Ok(()) };
+    let mounts = spec.pod.volume_mounts.iter().filter_map(|mount| Some((mount["mountPath"].as_str()?, &mount["name"])));
+    let innermost = mounts.filter(|(point, _)| path.starts_with(point)).max_by_key(|(point, _)| point.len());
+    let volume = innermost.and_then(|(_, name)| spec.pod.volumes.iter().find(|volume| volume["name"] == *name));
+    let lasts = |volume: &Value| {
+        ["persistentVolumeClaim", "nfs", "csi", "hostPath"].iter().any(|kind| volume[kind].is_object())
+    };
+    if volume.is_some_and(lasts) && !path.iter().any(|part| part == "..") {
+        return Ok(());
+    }
+    let advice = "add a ReadWriteMany claim to the cluster's pod.volumes, and mount it there with pod.volumeMounts";
+    Err(Error::blocked("InvalidSpec", format!("{url} is not on a persistent volume; {advice}")))
+}
+
 /// The CRD rejects a `nodeAffinity` together with `zones`.
 fn affinity(spec: &ClusterSpec) -> Value {
     let mut affinity = json!(spec.pod.affinity);
@@ -144,4 +163,24 @@ pub fn digest(value: &Value) -> String {
     let mut value = value.clone();
     value.sort_all_objects();
     Sha256::digest(value.to_string())[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::tests::cluster;
+
+    #[test]
+    fn an_archive_must_outlive_the_pods() {
+        let cluster = cluster(json!({ "pod": {
+            "volumes": [{ "name": "a", "persistentVolumeClaim": {} }, { "name": "b", "emptyDir": {} }],
+            "volumeMounts": [{ "name": "a", "mountPath": "/backup/" }, { "name": "b", "mountPath": "/backup/tmp" }],
+        } }));
+        for url in ["s3://bucket", "file:///backup", "file:///backup/db"] {
+            check_store(&cluster.spec, url).unwrap();
+        }
+        for path in ["/backups", "/backup/tmp/db", "/backup/../tmp", DATA_MOUNT] {
+            assert!(check_store(&cluster.spec, &format!("file://{path}")).is_err(), "{path}");
+        }
+    }
 }

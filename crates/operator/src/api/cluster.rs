@@ -67,6 +67,33 @@ pub struct ClusterSpec {
     /// Settings of the members' pods and of restore Jobs. A change restarts the members.
     #[schemars(extend("default" = {}))]
     pub pod: PodSettings,
+    /// Lets only the members, the operator and the listed peers connect. Without it, there is no NetworkPolicy.
+    pub network_policy: Option<NetworkAccess>,
+    /// Lets the Prometheus Operator scrape the members. Without it, there is no ServiceMonitor.
+    pub service_monitor: Option<Scraping>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NetworkAccess {
+    #[schemars(extend("default" = true))]
+    pub enabled: bool,
+    /// The peers that may use the client port, as in the `from` of a NetworkPolicy. By default, this namespace's pods.
+    #[schemars(extend("default" = [{"podSelector": {}}]))]
+    pub clients: Vec<Value>,
+    /// The peers that may read the metrics. By default, the pods of every namespace.
+    #[schemars(extend("default" = [{"namespaceSelector": {}}]))]
+    pub monitoring: Vec<Value>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Scraping {
+    #[schemars(extend("default" = true))]
+    pub enabled: bool,
+    #[schemars(pattern("^[1-9][0-9]{0,3}[sm]$"), extend("default" = "15s"))]
+    pub interval: String,
+    /// The labels by which your Prometheus selects its ServiceMonitors.
+    #[schemars(extend("default" = {}))]
+    pub labels: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -142,7 +169,8 @@ pub struct Encryption {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
-    /// The archive of the continuous backup. Without one, there is no backup.
+    /// The archive of the continuous backup. Without one, there is no backup. A file URL must be on one of
+    /// pod.volumeMounts.
     #[schemars(pattern(STORE_URL))]
     pub url: Option<String>,
     /// How far back a restore can go. 0 keeps everything.
@@ -248,6 +276,8 @@ pub struct ClusterStatus {
     pub warnings: Vec<String>,
     /// Whether the cluster has been asked to drain and remove members.
     pub scaling_down: bool,
+    /// The kinds of the optional objects that the operator may have created.
+    pub optional_objects: Vec<String>,
     /// The result of the latest spec.recover.
     pub recovery: Option<RecoveryStatus>,
 }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 pub const OBJECT_NAME: &str = "^[a-z0-9][a-z0-9.-]*$";
-pub const STORE_URL: &str = r"^(s3|gs|az)://[^/@\s]+(/.*)?$";
+pub const STORE_URL: &str = r"^((s3|gs|az)://[^/@\s]+(/.*)?|file:///.+)$";
 pub const ZONE: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$";
 pub const SIZE: &str = "^[1-9][0-9]{0,6}[MGT]i?$";
 pub const RETENTION: &str = "^(0|([0-9]{1,6}[hms]){1,3})$";

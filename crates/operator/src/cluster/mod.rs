@@ -3,6 +3,7 @@
 mod manifests;
 mod nodes;
 mod observe;
+mod optional;
 mod plan;
 mod recover;
 mod restore;
@@ -28,6 +29,7 @@ use crate::error::Error;
 use crate::health;
 use crate::owner::Owner;
 use crate::pki::Authority;
+use crate::pod;
 use manifests::MEMBER;
 use observe::Objects;
 use plan::{Facts, Step};
@@ -46,6 +48,7 @@ impl Reconcile for ClusterSpec {
         let errors = [keys.as_ref().err(), ca.as_ref().err()];
         let mut problems: Vec<String> = errors.into_iter().flatten().map(Error::to_string).collect();
         problems.extend(objects.endangered_volumes());
+        problems.extend(optional::apply(pass).await);
         // Without the CA, the operator cannot ask the cluster.
         let (ca, ca_warning) = ca.inspect_err(|_| pass.report(Report::degraded(&problems)))?;
         if let Some(progress) = recover::advance(pass, &objects, &ca).await? {
@@ -61,6 +64,10 @@ impl Reconcile for ClusterSpec {
         let cluster = &pass.resource;
         secrets::ensure_certificates(owner, cluster, &ca).await?;
         keys?;
+        let source = cluster.spec.restore.as_ref().filter(|_| cluster.status.cluster_id.is_none());
+        for url in cluster.spec.backup.url.iter().chain(source.map(|restore| &restore.url)) {
+            pod::check_store(&cluster.spec, url)?;
+        }
         if objects.stateful_set.is_none() && cluster.status.cluster_id.is_none() {
             let progress = restore::advance(owner, cluster, &objects).await?;
             if let Progress::Working { .. } = progress {

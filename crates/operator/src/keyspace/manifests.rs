@@ -74,6 +74,7 @@ fn restore_args(
 ) -> Result<Vec<String>, Error> {
     let no_source = || Error::blocked("InvalidSpec", "the cluster has no backup.url, so restore.url is required");
     let url = restore.url.as_ref().or(cluster.spec.backup.url.as_ref()).ok_or_else(no_source)?;
+    pod::check_store(&cluster.spec, url)?;
     let mut args = vec!["keyspace".into(), "restore".into(), keyspace.name().into(), pod::literal(url)];
     // Without the flag, a cluster's archive that lacks the name would yield the default keyspace.
     let is_clusters_archive = Some(url) == cluster.spec.backup.url.as_ref();

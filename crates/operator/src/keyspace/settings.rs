@@ -8,6 +8,7 @@ use quorate_client::{KeyspaceOptions, KeyspaceSettings};
 
 use crate::api::{Keyspace, QuorateCluster};
 use crate::error::Error;
+use crate::pod;
 
 /// The default follows the cluster's spec and not its present size, which is smaller during a restore.
 pub fn replicas(keyspace: &Keyspace, cluster: &QuorateCluster) -> u32 {
@@ -31,6 +32,7 @@ pub struct Settings {
 impl Settings {
     pub fn wanted(keyspace: &Keyspace, cluster: &QuorateCluster) -> Result<Self, Error> {
         let spec = &keyspace.spec;
+        pod::check_store(&cluster.spec, spec.backup_url.as_deref().unwrap_or_default())?;
         let invalid = |field: &str| Error::blocked("InvalidSpec", format!("spec.{field} is out of range"));
         let seconds = |text: &str| u64::try_from(text.parse::<SignedDuration>().ok()?.as_secs()).ok();
         Ok(Self {

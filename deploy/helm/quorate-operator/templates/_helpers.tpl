@@ -35,6 +35,8 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 - {apiGroups: [batch], resources: [jobs], verbs: [get, create, patch, delete]}
 - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, patch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, create, patch]}
+- {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [get, create, patch, delete]}
+- {apiGroups: [monitoring.coreos.com], resources: [servicemonitors], verbs: [get, create, patch, delete]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
 {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
 {{- /* OpenShift asks for these before an endpoint may have a Service's address, as a keyspace's DNS name does. */}}
