@@ -77,10 +77,14 @@ impl Owner {
         Ok(self.api().get_opt(name).await?)
     }
 
+    pub fn owns(&self, object: &impl Kind, labels: &Labels) -> bool {
+        belongs_to(object.meta(), &self.reference.uid, labels)
+    }
+
     /// Like [`get`](Self::get), but fails if the object belongs to something else.
     pub async fn get_own<K: Kind>(&self, name: &str, labels: &Labels) -> Result<Option<K>, Error> {
         match self.get::<K>(name).await? {
-            Some(object) if !belongs_to(object.meta(), &self.reference.uid, labels) => Err(Error::blocked(
+            Some(object) if !self.owns(&object, labels) => Err(Error::blocked(
                 "NameTaken",
                 format!("{} {name} exists and belongs to something else; use another name", K::kind(&())),
             )),
@@ -113,7 +117,7 @@ impl Owner {
 
     /// Protects a retained object that an earlier release created.
     pub async fn keep_retained<K: Kind>(&self, object: &K, labels: &Labels) -> Result<(), Error> {
-        if belongs_to(object.meta(), &self.reference.uid, labels) && !object.annotations().contains_key(SYNC_OPTIONS) {
+        if self.owns(object, labels) && !object.annotations().contains_key(SYNC_OPTIONS) {
             let patch = json!({ "metadata": { "annotations": { SYNC_OPTIONS: NEVER_PRUNE } } });
             self.merge::<K>(&object.name_any(), patch).await?;
         }
@@ -143,7 +147,7 @@ impl Owner {
     /// Deletes the object if it exists and belongs to the resource.
     pub async fn delete_own<K: Kind>(&self, name: &str, labels: &Labels) -> Result<(), Error> {
         match self.get::<K>(name).await? {
-            Some(object) if belongs_to(object.meta(), &self.reference.uid, labels) => self.delete(&object).await,
+            Some(object) if self.owns(&object, labels) => self.delete(&object).await,
             Some(_) | None => Ok(()),
         }
     }

@@ -89,7 +89,8 @@ pub struct NetworkAccess {
 pub struct Scraping {
     #[schemars(extend("default" = true))]
     pub enabled: bool,
-    #[schemars(pattern("^[1-9][0-9]{0,3}[sm]$"), extend("default" = "15s"))]
+    /// The alert QuorateKeyspaceCannotCommit relies on the default.
+    #[schemars(pattern("^[1-9][0-9]{0,3}[sm]$"), extend("default" = "5s"))]
     pub interval: String,
     /// The labels by which your Prometheus selects its ServiceMonitors.
     #[schemars(extend("default" = {}))]

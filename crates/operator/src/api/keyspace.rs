@@ -64,6 +64,10 @@ pub struct KeyspaceSpec {
     /// The Secret to create with the endpoints and root's certificate. The default is NAME-keyspace.
     #[schemars(pattern(OBJECT_NAME), length(max = 253))]
     pub secret_name: Option<String>,
+    /// A Secret with a CA in tls.crt, whose client certificates are accepted for this keyspace only. If it does not
+    /// exist, the operator generates it.
+    #[schemars(pattern(OBJECT_NAME), length(max = 253))]
+    pub client_ca_secret: Option<String>,
     /// Whether deleting this resource deletes the keyspace and its data.
     #[schemars(extend("default" = "Retain"))]
     pub deletion_policy: DeletionPolicy,

@@ -6,6 +6,7 @@
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt as _;
 use kube::runtime::events::EventType;
 use quorate_tls::pki::{Days, Host};
 use serde_json::json;
@@ -65,7 +66,13 @@ async fn ensure_own_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<Author
         return Ok(ca);
     };
     owner.keep_retained(&secret, &labels).await?;
-    let ca = Authority::from_secret(&secret)?;
+    renew_ca(owner, &secret).await
+}
+
+/// Reads a CA that the operator has generated, and extends its life if that is due.
+pub async fn renew_ca(owner: &Owner, secret: &Secret) -> Result<Authority, Error> {
+    let name = secret.name_any();
+    let ca = Authority::from_secret(secret)?;
     let Some(renewed) = ca.renewed()? else { return Ok(ca) };
     owner.merge::<Secret>(&name, renewed.to_secret()).await?;
     owner.event(EventType::Normal, "CertificateIssued", format!("renewed the CA in Secret {name}")).await;

@@ -1,6 +1,7 @@
 //! Runs a `Keyspace`: creates or restores it, keeps its settings and users, and issues its clients' Secrets.
 
 mod access;
+mod client_ca;
 mod manifests;
 mod plan;
 mod settings;
@@ -97,7 +98,10 @@ impl Reconcile for KeyspaceSpec {
             return Ok(Progress::working("WaitingForCluster", "the cluster must be ready to delete the keyspace"));
         };
         match host.connect().await?.client.keyspace_delete(keyspace.name()).await {
-            Ok(()) | Err(quorate_client::Error::Rejected { code: Code::NotFound, .. }) => Ok(Progress::Done),
+            Ok(()) | Err(quorate_client::Error::Rejected { code: Code::NotFound, .. }) => {
+                client_ca::delete(owner, keyspace, &host).await?;
+                Ok(Progress::Done)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -198,10 +202,12 @@ async fn manage(
     }
     pass.report(Report::new(READY, true, "Serving", "the keyspace has a quorum"));
 
-    if Settings::actual(actual.settings.unwrap_or_default()) != *wanted {
+    let settings = actual.settings.unwrap_or_default();
+    if Settings::actual(settings.clone()) != *wanted {
         client.keyspace_update(&actual.name, wanted.options()).await?;
         pass.owner.event(EventType::Normal, "SettingsChanged", "changed the keyspace's settings").await;
     }
+    client_ca::apply(&pass.owner, &pass.resource, host, client, settings.client_ca()).await?;
     Ok(Progress::Done)
 }
 

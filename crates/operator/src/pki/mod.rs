@@ -78,6 +78,11 @@ impl Authority {
         Ok(Self { certificate, key: required_value(secret, "tls.key")?.to_vec() })
     }
 
+    /// In PEM.
+    pub fn certificates(&self) -> &[u8] {
+        &self.certificate
+    }
+
     pub fn to_secret(&self) -> Value {
         let data = json!({ "tls.crt": ByteString(self.certificate.clone()), "tls.key": ByteString(self.key.clone()) });
         json!({ "type": "kubernetes.io/tls", "data": data })

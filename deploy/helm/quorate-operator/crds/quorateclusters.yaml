@@ -1,368 +1,522 @@
-# A test in crates/operator checks that this schema and the operator's types have the same fields.
+# Generated from crates/operator/src/api by `UPDATE_EXPECT=1 cargo test -p quorate-operator`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: quorateclusters.quorate.io
 spec:
   group: quorate.io
-  scope: Namespaced
   names:
+    categories:
+    - quorate
     kind: QuorateCluster
     plural: quorateclusters
+    shortNames:
+    - qc
     singular: quoratecluster
-    shortNames: [qc]
-    categories: [quorate]
+  scope: Namespaced
   versions:
-    - name: v1alpha1
-      served: true
-      storage: true
-      subresources:
-        status: {}
-      additionalPrinterColumns:
-        - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status'}
-        - {name: Degraded, type: string, jsonPath: '.status.conditions[?(@.type=="Degraded")].status'}
-        - {name: Members, type: integer, jsonPath: .spec.members}
-        - {name: Up, type: integer, jsonPath: .status.readyMembers}
-        - {name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Progressing")].reason'}
-        - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
-        - {name: Detail, type: string, priority: 1, jsonPath: '.status.conditions[?(@.type=="Progressing")].message'}
-      schema:
-        openAPIV3Schema:
-          description: A Quorate cluster with mutual TLS.
-          type: object
-          required: [spec]
-          x-kubernetes-validations:
-            - rule: self.metadata.name.matches('^[a-z][a-z0-9-]{0,44}$')
-              message: the name must start with a letter, have no dots and be at most 45 characters long
-          properties:
-            spec:
-              type: object
-              required: [image]
-              x-kubernetes-validations:
-                - rule: "!has(self.restore) || has(oldSelf.restore)"
-                  message: restore applies only to a new cluster; create another QuorateCluster
-                - rule: size(self.zones) == 0 || !has(self.pod.affinity) || !has(self.pod.affinity.nodeAffinity)
-                  message: set only one of zones and pod.affinity.nodeAffinity
-              properties:
-                image:
-                  description: The image of the members. Changing it upgrades them one at a time.
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Degraded")].status
+      name: Degraded
+      type: string
+    - jsonPath: .spec.members
+      name: Members
+      type: integer
+    - jsonPath: .status.readyMembers
+      name: Up
+      type: integer
+    - jsonPath: .status.conditions[?(@.type=="Progressing")].reason
+      name: Status
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    - jsonPath: .status.conditions[?(@.type=="Progressing")].message
+      name: Detail
+      priority: 1
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: A Quorate cluster with mutual TLS.
+        properties:
+          spec:
+            properties:
+              auth:
+                default: {}
+                properties:
+                  enabled:
+                    default: true
+                    description: Without authentication, every certificate has full access to every keyspace.
+                    type: boolean
+                    x-kubernetes-validations:
+                    - message: authentication cannot be turned off again
+                      rule: self || !oldSelf
+                type: object
+              autoCompactionRetention:
+                default: 1h
+                description: How much history a keyspace without its own retention keeps.
+                pattern: ^(0|([0-9]{1,6}[hms]){1,3})$
+                type: string
+              backup:
+                default: {}
+                properties:
+                  credentialsSecret:
+                    description: >-
+                      A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. Restores use
+                      it too.
+                    maxLength: 253
+                    pattern: ^[a-z0-9][a-z0-9.-]*$
+                    type: string
+                  retention:
+                    default: 168h
+                    description: How far back a restore can go. 0 keeps everything.
+                    pattern: ^(0|([0-9]{1,6}[hms]){1,3})$
+                    type: string
+                  url:
+                    description: >-
+                      The archive of the continuous backup. Without one, there is no backup. A file
+                      URL must be on one of pod.volumeMounts.
+                    pattern: ^((s3|gs|az)://[^/@\s]+(/.*)?|file:///.+)$
+                    type: string
+                type: object
+              clusterDomain:
+                default: cluster.local
+                description: The DNS domain of the Kubernetes cluster.
+                maxLength: 63
+                pattern: ^[a-z0-9-]+(\.[a-z0-9-]+)*$
+                type: string
+                x-kubernetes-validations:
+                - message: clusterDomain cannot change
+                  rule: self == oldSelf
+              deletionPolicy:
+                default: Retain
+                description: Whether deleting this resource deletes the volumes and the generated CA.
+                enum:
+                - Retain
+                - Delete
+                type: string
+              encryption:
+                default: {}
+                properties:
+                  enabled:
+                    default: true
+                    description: Encrypts the volumes and the backup.
+                    type: boolean
+                    x-kubernetes-validations:
+                    - message: encryption cannot be turned off again
+                      rule: self || !oldSelf
+                  keySecret:
+                    description: >-
+                      A Secret with the master key in `key`. By default one is generated in
+                      NAME-encryption.
+                    maxLength: 253
+                    pattern: ^[a-z0-9][a-z0-9.-]*$
+                    type: string
+                  oldKeySecret:
+                    description: The Secret with the previous key, during and after a rotation.
+                    maxLength: 253
+                    pattern: ^[a-z0-9][a-z0-9.-]*$
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: keySecret and oldKeySecret need enabled to be true
+                  rule: self.enabled || (!has(self.keySecret) && !has(self.oldKeySecret))
+              extraArgs:
+                default: []
+                description: More flags for `quorate server`, each as --name=value.
+                items:
+                  pattern: ^--
                   type: string
-                  pattern: '^\S+$'
-                members:
-                  description: The number of members, all of which vote.
-                  type: integer
-                  enum: [1, 3, 5, 7]
-                  default: 3
-                zones:
-                  description: The zones to spread the members over. Without any, a spread over all zones is preferred.
-                  type: array
-                  x-kubernetes-list-type: set
-                  maxItems: 32
-                  items: {type: string, pattern: '^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$'}
-                  default: []
-                storage:
-                  type: object
-                  default: {}
-                  x-kubernetes-validations:
-                    - rule: >-
-                        has(self.storageClass) == has(oldSelf.storageClass) &&
-                        (!has(self.storageClass) || self.storageClass == oldSelf.storageClass)
-                      message: storageClass cannot change
-                  properties:
-                    size:
-                      description: The size of each member's volume. It can grow if the storage class allows that.
-                      type: string
-                      pattern: '^[1-9][0-9]{0,6}[MGT]i?$'
-                      maxLength: 9
-                      default: 8Gi
-                      x-kubernetes-validations:
-                        - rule: quantity(self).compareTo(quantity(oldSelf)) >= 0
-                          message: volumes cannot shrink
-                    storageClass:
-                      description: Without one, the default class applies.
-                      type: string
-                      maxLength: 253
-                    replaceUnreachableAfterMinutes:
-                      description: When to give up a volume that no node can attach. 0 means never.
-                      type: integer
-                      minimum: 0
-                      maximum: 525600
-                      default: 30
-                tls:
-                  type: object
-                  default: {}
-                  x-kubernetes-validations:
-                    - rule: >-
-                        has(self.caSecret) == has(oldSelf.caSecret) &&
-                        (!has(self.caSecret) || self.caSecret == oldSelf.caSecret)
-                      message: caSecret cannot change
-                  properties:
-                    caSecret:
-                      description: A Secret with your own CA in tls.crt and tls.key. By default one is generated in NAME-ca.
-                      type: string
-                      pattern: '^[a-z0-9][a-z0-9.-]*$'
-                      maxLength: 253
-                    caOverlapMinutes:
-                      description: >-
-                        How long a new key in caSecret is trusted before it signs, and the old one afterwards. By
-                        default, 30 days. It must leave Kubernetes time to update the mounted Secrets.
-                      type: integer
-                      minimum: 0
-                      maximum: 525600
-                    validityDays:
-                      description: How long certificates last. They are renewed when a third of that is left.
-                      type: integer
-                      minimum: 3
-                      maximum: 1000
-                      default: 365
-                    extraHosts:
-                      description: More DNS names and IP addresses for the members' certificate.
-                      type: array
-                      maxItems: 64
-                      items: {type: string, pattern: '^(\*\.)?[A-Za-z0-9.:_-]{1,250}$'}
-                      default: []
-                auth:
-                  type: object
-                  default: {}
-                  properties:
-                    enabled:
-                      description: Without authentication, every certificate has full access to every keyspace.
-                      type: boolean
-                      default: true
-                      x-kubernetes-validations:
-                        - rule: self || !oldSelf
-                          message: authentication cannot be turned off again
-                encryption:
-                  type: object
-                  default: {}
-                  x-kubernetes-validations:
-                    - rule: self.enabled || (!has(self.keySecret) && !has(self.oldKeySecret))
-                      message: keySecret and oldKeySecret need enabled to be true
-                  properties:
-                    enabled:
-                      description: Encrypts the volumes and the backup.
-                      type: boolean
-                      default: true
-                      x-kubernetes-validations:
-                        - rule: self || !oldSelf
-                          message: encryption cannot be turned off again
-                    keySecret:
-                      description: A Secret with the master key in `key`. By default one is generated in NAME-encryption.
-                      type: string
-                      pattern: '^[a-z0-9][a-z0-9.-]*$'
-                      maxLength: 253
-                    oldKeySecret:
-                      description: The Secret with the previous key, during and after a rotation.
-                      type: string
-                      pattern: '^[a-z0-9][a-z0-9.-]*$'
-                      maxLength: 253
-                backup:
-                  type: object
-                  default: {}
-                  properties:
-                    url:
-                      description: The archive of the continuous backup. Without one, there is no backup.
-                      type: string
-                      pattern: '^(s3|gs|az)://[^/@\s]+(/.*)?$'
-                    retention:
-                      description: How far back a restore can go. 0 keeps everything.
-                      type: string
-                      pattern: '^(0|([0-9]{1,6}[hms]){1,3})$'
-                      default: 168h
-                    credentialsSecret:
-                      description: A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. Restores use it too.
-                      type: string
-                      pattern: '^[a-z0-9][a-z0-9.-]*$'
-                      maxLength: 253
-                recover:
-                  description: Runs `quorate recover` once, which may lose writes. The result is in status.recovery.
-                  type: object
-                  required: [id]
-                  properties:
-                    id:
-                      description: Any text. Change it to recover again.
-                      type: string
-                      minLength: 1
-                      maxLength: 63
-                    dryRun:
-                      description: Only writes the plan to the status.
-                      type: boolean
-                      default: false
-                    keep:
-                      description: For each split brain, the timeline to keep. The other sides go to the trash.
-                      type: array
-                      default: []
-                      items:
-                        type: string
-                        pattern: '^[0-9a-f]+$'
-                restore:
-                  description: An archive from which the new cluster starts. It has no effect afterwards.
-                  type: object
-                  required: [url]
-                  x-kubernetes-validations:
-                    - rule: "!has(self.toTime) || !has(self.toRevision)"
-                      message: set only one of toTime and toRevision
-                  properties:
-                    url:
-                      type: string
-                      pattern: '^(s3|gs|az)://[^/@\s]+(/.*)?$'
-                    toTime:
-                      description: Restores the state at this time. By default, everything that is archived.
-                      type: string
-                      format: date-time
-                    toRevision:
-                      description: Restores the moment at which the default keyspace was at this revision.
-                      type: integer
-                      format: int64
-                      minimum: 1
-                    timeline:
-                      description: Chooses among the archive's timelines, as listed by `quorate backup list`.
-                      type: string
-                    skipKeyspaces:
-                      description: Keyspaces to leave out, such as one whose backup is damaged.
-                      type: array
-                      items: {type: string}
-                      default: []
-                deletionPolicy:
-                  description: Whether deleting this resource deletes the volumes and the generated CA.
-                  type: string
-                  enum: [Retain, Delete]
-                  default: Retain
-                keyspaceDomain:
-                  description: Your own DNS domain in which NAME.DOMAIN selects a keyspace, for clients outside Kubernetes.
-                  type: string
-                  pattern: '^[a-z0-9-]+(\.[a-z0-9-]+)+$'
-                  maxLength: 180
-                  x-kubernetes-validations:
-                    - rule: "!self.endsWith('cluster.local') && !self.matches('(^|[.])svc([.]|$)')"
-                      message: the domain must be separate from the names of Services
-                clusterDomain:
-                  description: The DNS domain of the Kubernetes cluster.
-                  type: string
-                  pattern: '^[a-z0-9-]+(\.[a-z0-9-]+)*$'
-                  maxLength: 63
-                  default: cluster.local
-                  x-kubernetes-validations:
-                    - rule: self == oldSelf
-                      message: clusterDomain cannot change
-                autoCompactionRetention:
-                  description: How much history a keyspace without its own retention keeps.
-                  type: string
-                  pattern: '^(0|([0-9]{1,6}[hms]){1,3})$'
-                  default: 1h
-                extraArgs:
-                  description: More flags for `quorate server`, each as --name=value.
-                  type: array
-                  items: {type: string, pattern: '^--'}
-                  default: []
-                pod:
-                  description: Settings of the members' pods and of restore Jobs. A change restarts the members.
-                  type: object
-                  default: {}
-                  properties:
-                    labels:
-                      type: object
-                      additionalProperties: {type: string}
-                      default: {}
-                    annotations:
-                      type: object
-                      additionalProperties: {type: string}
-                      default: {}
-                    resources:
+                type: array
+              image:
+                description: The image of the members. Changing it upgrades them one at a time.
+                pattern: ^\S+$
+                type: string
+              keyspaceDomain:
+                description: >-
+                  Your own DNS domain in which NAME.DOMAIN selects a keyspace, for clients
+                  outside Kubernetes.
+                maxLength: 180
+                pattern: ^[a-z0-9-]+(\.[a-z0-9-]+)+$
+                type: string
+                x-kubernetes-validations:
+                - message: the domain must be separate from the names of Services
+                  rule: "!self.endsWith('cluster.local') && !self.matches('(^|[.])svc([.]|$)')"
+              members:
+                default: 3
+                description: The number of members, all of which vote.
+                enum:
+                - 1
+                - 3
+                - 5
+                - 7
+                minimum: 0
+                type: integer
+              networkPolicy:
+                description: >-
+                  Lets only the members, the operator and the listed peers connect. Without it,
+                  there is no NetworkPolicy.
+                properties:
+                  clients:
+                    default:
+                    - podSelector: {}
+                    description: >-
+                      The peers that may use the client port, as in the `from` of a NetworkPolicy. By
+                      default, this namespace's pods.
+                    items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
-                      default:
-                        requests: {cpu: 250m, memory: 512Mi}
-                        limits: {memory: 2Gi}
-                    securityContext:
+                    type: array
+                  enabled:
+                    default: true
+                    type: boolean
+                  monitoring:
+                    default:
+                    - namespaceSelector: {}
+                    description: The peers that may read the metrics. By default, the pods of every namespace.
+                    items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
-                      default:
-                        runAsNonRoot: true
-                        runAsUser: 65532
-                        runAsGroup: 65532
-                        fsGroup: 65532
-                        fsGroupChangePolicy: OnRootMismatch
-                        seccompProfile: {type: RuntimeDefault}
-                    nodeSelector:
-                      type: object
-                      additionalProperties: {type: string}
-                    affinity:
-                      description: A podAntiAffinity replaces the preference for one member on each node.
-                      type: object
-                      properties:
-                        nodeAffinity: {type: object, x-kubernetes-preserve-unknown-fields: true}
-                        podAffinity: {type: object, x-kubernetes-preserve-unknown-fields: true}
-                        podAntiAffinity: {type: object, x-kubernetes-preserve-unknown-fields: true}
-                    volumes:
-                      description: More volumes, such as one with the private CA of the backup store.
-                      type: array
-                      items: {type: object, x-kubernetes-preserve-unknown-fields: true}
-                    volumeMounts:
-                      type: array
-                      items: {type: object, x-kubernetes-preserve-unknown-fields: true}
-                    tolerations:
-                      type: array
-                      items: {type: object, x-kubernetes-preserve-unknown-fields: true}
-                    imagePullSecrets:
-                      type: array
-                      items:
-                        type: object
-                        required: [name]
-                        properties:
-                          name: {type: string}
-                    priorityClassName:
-                      type: string
-                    serviceAccountName:
-                      description: A ServiceAccount whose workload identity may use the backup store.
-                      type: string
-            status:
-              type: object
-              properties:
-                clusterId:
-                  description: Set once the cluster has formed.
-                  type: string
-                endpoint:
-                  description: The URL of the default keyspace.
-                  type: string
-                image:
-                  description: The image that all members last ran.
-                  type: string
-                readyMembers:
-                  type: integer
-                recovery:
-                  description: The result of the latest spec.recover.
-                  type: object
-                  required: [id, phase, details]
-                  properties:
-                    id:
-                      type: string
-                    phase:
-                      type: string
-                      enum: [Planned, Running, Succeeded, Failed]
-                    details:
-                      description: What each keyspace keeps and may lose, or why the recovery failed.
-                      type: array
-                      items:
-                        type: string
-                warnings:
-                  description: What needs attention although the cluster is healthy, such as a majority on one node.
-                  type: array
-                  items: {type: string}
-                scalingDown:
-                  description: Whether the cluster has been asked to drain and remove members.
-                  type: boolean
-                conditions:
-                  type: array
-                  x-kubernetes-list-type: map
-                  x-kubernetes-list-map-keys: [type]
-                  items:
-                    type: object
-                    required: [type, status, reason, message, lastTransitionTime]
+                    type: array
+                type: object
+              pod:
+                default: {}
+                description: >-
+                  Settings of the members' pods and of restore Jobs. A change restarts the
+                  members.
+                properties:
+                  affinity:
+                    description: A podAntiAffinity replaces the preference for one member on each node.
                     properties:
-                      type: {type: string}
-                      status: {type: string}
-                      reason: {type: string}
-                      message: {type: string}
-                      observedGeneration: {type: integer, format: int64}
-                      lastTransitionTime: {type: string, format: date-time}
+                      nodeAffinity:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      podAffinity:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      podAntiAffinity:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                    type: object
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    type: object
+                  imagePullSecrets:
+                    items:
+                      properties:
+                        name:
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    type: array
+                  labels:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    type: object
+                  nodeSelector:
+                    additionalProperties:
+                      type: string
+                    type: object
+                  priorityClassName:
+                    type: string
+                  resources:
+                    default:
+                      limits:
+                        memory: 2Gi
+                      requests:
+                        cpu: 250m
+                        memory: 512Mi
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  securityContext:
+                    default:
+                      fsGroup: 65532
+                      fsGroupChangePolicy: OnRootMismatch
+                      runAsGroup: 65532
+                      runAsNonRoot: true
+                      runAsUser: 65532
+                      seccompProfile:
+                        type: RuntimeDefault
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  serviceAccountName:
+                    description: A ServiceAccount whose workload identity may use the backup store.
+                    type: string
+                  tolerations:
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                  volumeMounts:
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                  volumes:
+                    description: More volumes, such as one with the private CA of the backup store.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                type: object
+              recover:
+                description: >-
+                  Runs `quorate recover` once, which may lose writes. The result is in
+                  status.recovery.
+                properties:
+                  dryRun:
+                    default: false
+                    description: Only writes the plan to the status.
+                    type: boolean
+                  id:
+                    description: Any text. Change it to recover again.
+                    maxLength: 63
+                    minLength: 1
+                    type: string
+                  keep:
+                    default: []
+                    description: For each split brain, the timeline to keep. The other sides go to the trash.
+                    items:
+                      pattern: ^[0-9a-f]+$
+                      type: string
+                    type: array
+                required:
+                - id
+                type: object
+              restore:
+                description: An archive from which the new cluster starts. It has no effect afterwards.
+                properties:
+                  skipKeyspaces:
+                    default: []
+                    description: Keyspaces to leave out, such as one whose backup is damaged.
+                    items:
+                      type: string
+                    type: array
+                  timeline:
+                    description: Chooses among the archive's timelines, as listed by `quorate backup list`.
+                    type: string
+                  toRevision:
+                    description: Restores the moment at which the default keyspace was at this revision.
+                    format: int64
+                    minimum: 1
+                    type: integer
+                  toTime:
+                    description: Restores the state at this time. By default, everything that is archived.
+                    format: date-time
+                    type: string
+                  url:
+                    pattern: ^((s3|gs|az)://[^/@\s]+(/.*)?|file:///.+)$
+                    type: string
+                required:
+                - url
+                type: object
+                x-kubernetes-validations:
+                - message: set only one of toTime and toRevision
+                  rule: "!has(self.toTime) || !has(self.toRevision)"
+              serviceMonitor:
+                description: >-
+                  Lets the Prometheus Operator scrape the members. Without it, there is no
+                  ServiceMonitor.
+                properties:
+                  enabled:
+                    default: true
+                    type: boolean
+                  interval:
+                    default: 5s
+                    description: The alert QuorateKeyspaceCannotCommit relies on the default.
+                    pattern: ^[1-9][0-9]{0,3}[sm]$
+                    type: string
+                  labels:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    description: The labels by which your Prometheus selects its ServiceMonitors.
+                    type: object
+                type: object
+              storage:
+                default: {}
+                properties:
+                  replaceUnreachableAfterMinutes:
+                    default: 30
+                    description: When to give up a volume that no node can attach. 0 means never.
+                    maximum: 525600
+                    minimum: 0
+                    type: integer
+                  size:
+                    default: 8Gi
+                    description: The size of each member's volume. It can grow if the storage class allows that.
+                    maxLength: 9
+                    pattern: ^[1-9][0-9]{0,6}[MGT]i?$
+                    type: string
+                    x-kubernetes-validations:
+                    - message: volumes cannot shrink
+                      rule: quantity(self).compareTo(quantity(oldSelf)) >= 0
+                  storageClass:
+                    description: Without one, the default class applies.
+                    maxLength: 253
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: storageClass cannot change
+                  rule: >-
+                    has(self.storageClass) == has(oldSelf.storageClass) && (!has(self.storageClass)
+                    || self.storageClass == oldSelf.storageClass)
+              tls:
+                default: {}
+                properties:
+                  caOverlapMinutes:
+                    description: >-
+                      How long a new key in caSecret is trusted before it signs, and the old one
+                      afterwards. By default, 30 days. It must leave Kubernetes time to update the mounted
+                      Secrets.
+                    maximum: 525600
+                    minimum: 0
+                    type: integer
+                  caSecret:
+                    description: >-
+                      A Secret with your own CA in tls.crt and tls.key. By default one is generated
+                      in NAME-ca.
+                    maxLength: 253
+                    pattern: ^[a-z0-9][a-z0-9.-]*$
+                    type: string
+                  extraHosts:
+                    default: []
+                    description: More DNS names and IP addresses for the members' certificate.
+                    items:
+                      pattern: ^(\*\.)?[A-Za-z0-9.:_-]{1,250}$
+                      type: string
+                    maxItems: 64
+                    type: array
+                  validityDays:
+                    default: 365
+                    description: How long certificates last. They are renewed when a third of that is left.
+                    maximum: 1000
+                    minimum: 3
+                    type: integer
+                type: object
+                x-kubernetes-validations:
+                - message: caSecret cannot change
+                  rule: >-
+                    has(self.caSecret) == has(oldSelf.caSecret) && (!has(self.caSecret) ||
+                    self.caSecret == oldSelf.caSecret)
+              zones:
+                default: []
+                description: >-
+                  The zones to spread the members over. Without any, a spread over all zones is
+                  preferred.
+                items:
+                  pattern: ^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$
+                  type: string
+                maxItems: 32
+                type: array
+                x-kubernetes-list-type: set
+            required:
+            - image
+            type: object
+            x-kubernetes-validations:
+            - message: restore applies only to a new cluster; create another QuorateCluster
+              rule: "!has(self.restore) || has(oldSelf.restore)"
+            - message: set only one of zones and pod.affinity.nodeAffinity
+              rule: >-
+                size(self.zones) == 0 || !has(self.pod.affinity) ||
+                !has(self.pod.affinity.nodeAffinity)
+          status:
+            properties:
+              clusterId:
+                description: Set once the cluster has formed.
+                type: string
+              conditions:
+                items:
+                  properties:
+                    lastTransitionTime:
+                      format: date-time
+                      type: string
+                    message:
+                      type: string
+                    observedGeneration:
+                      format: int64
+                      type: integer
+                    reason:
+                      type: string
+                    status:
+                      type: string
+                    type:
+                      type: string
+                  required:
+                  - type
+                  - status
+                  - reason
+                  - message
+                  - lastTransitionTime
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              endpoint:
+                description: The URL of the default keyspace.
+                type: string
+              image:
+                description: The image that all members last ran.
+                type: string
+              optionalObjects:
+                description: The kinds of the optional objects that the operator may have created.
+                items:
+                  type: string
+                type: array
+              readyMembers:
+                minimum: 0
+                type: integer
+              recovery:
+                description: The result of the latest spec.recover.
+                properties:
+                  details:
+                    description: What each keyspace keeps and may lose, or why the recovery failed.
+                    items:
+                      type: string
+                    type: array
+                  id:
+                    type: string
+                  phase:
+                    enum:
+                    - Planned
+                    - Running
+                    - Succeeded
+                    - Failed
+                    type: string
+                required:
+                - id
+                - phase
+                - details
+                type: object
+              scalingDown:
+                description: Whether the cluster has been asked to drain and remove members.
+                type: boolean
+              warnings:
+                description: >-
+                  What needs attention although the cluster is healthy, such as a majority on one
+                  node.
+                items:
+                  type: string
+                type: array
+            type: object
+        required:
+        - spec
+        type: object
+        x-kubernetes-validations:
+        - message: >-
+            the name must start with a letter, have no dots and be at most 45 characters
+            long
+          rule: self.metadata.name.matches('^[a-z][a-z0-9-]{0,44}$')
+    served: true
+    storage: true
+    subresources:
+      status: {}
