@@ -25,6 +25,7 @@ pub mod client;
 pub mod clock;
 pub mod cluster;
 pub mod disk;
+pub mod dns;
 pub mod engines;
 pub mod history;
 pub mod http;

@@ -4,6 +4,7 @@
 //! Cutting a link points the sender's neighbour entry at an unused MAC address, which silently drops packets in one
 //! direction.
 
+use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsFd;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,6 +13,7 @@ use anyhow::{Context, Result, bail};
 use quorate_testkit::free_address;
 use quorate_testkit::relay::{Delay, Relay};
 
+use crate::dns::{self, NameServer};
 use crate::tools::wrap_command;
 
 const UNUSED_MAC: &str = "02:00:00:00:00:ff";
@@ -84,12 +86,7 @@ impl Network {
             return Relay::start(peer, free_address(), delay);
         };
         // The relay runs inside the member's namespace, so that cuts and packet loss still apply to peer traffic.
-        let namespace = std::fs::File::open(format!("/run/netns/{}", namespaces.name(index)))?;
-        let start = || {
-            rustix::thread::move_into_link_name_space(namespace.as_fd(), None)?;
-            Relay::start(peer, format!("127.0.0.1:{RELAYED_PEER_PORT}"), delay)
-        };
-        std::thread::scope(|scope| scope.spawn(start).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        namespaces.within(index, || Relay::start(peer, format!("127.0.0.1:{RELAYED_PEER_PORT}"), delay))
     }
 
     /// Wraps `command` to run in the network of member `index`.
@@ -188,14 +185,71 @@ impl Namespaces {
         ip(&["-n", &name, "addr", "add", &format!("{address}/24"), "dev", "eth0"])
     }
 
+    /// Runs `open` in a member's namespace, where the sockets that it opens stay.
+    fn within<T: Send>(&self, member: usize, open: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        let namespace = std::fs::File::open(format!("/run/netns/{}", self.name(member)))?;
+        let enter = || {
+            rustix::thread::move_into_link_name_space(namespace.as_fd(), None)?;
+            open()
+        };
+        std::thread::scope(|scope| scope.spawn(enter).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// Starts the name server that the member's lookups go to.
+    ///
+    /// # Errors
+    /// When the system command fails, or this machine resolves names in another way.
+    pub fn start_name_server(&self, member: usize) -> Result<NameServer> {
+        let address = dns::resolver_address()?;
+        if !address.is_loopback() {
+            ip(&["-n", &self.name(member), "addr", "add", &address.to_string(), "dev", "lo"])?;
+        }
+        NameServer::start(self.within(member, || Ok(UdpSocket::bind((address, 53))?))?)
+    }
+
+    /// Returns an address that silently drops the member's packets, until [`heal`](Self::heal).
+    ///
+    /// # Errors
+    /// When the system command fails.
+    pub fn dead_address(&self, member: usize) -> Result<Ipv4Addr> {
+        const DEAD: &str = "10.214.0.3";
+        // The C library sorts addresses by their distance from a local one, and this one must stay first.
+        ip(&["-n", &self.name(member), "addr", "replace", "10.214.0.2/24", "dev", "eth0"])?;
+        self.drop_packets(member, DEAD)?;
+        Ok(DEAD.parse()?)
+    }
+
+    /// Drops the packets for a member's peer port. Its own connections to the others still work.
+    ///
+    /// # Errors
+    /// When the system command fails.
+    pub fn add_firewall(&self, member: usize) -> Result<()> {
+        let rules = format!(
+            "add table inet wall
+             add chain inet wall in {{ type filter hook input priority 0; }}
+             add rule inet wall in iifname eth0 tcp dport {PEER_PORT} drop"
+        );
+        self.nft(member, &rules)
+    }
+
+    /// Undoes [`add_firewall`](Self::add_firewall).
+    ///
+    /// # Errors
+    /// When the system command fails.
+    pub fn remove_firewall(&self, member: usize) -> Result<()> {
+        self.nft(member, "delete table inet wall")
+    }
+
     /// Drops all packets from member `from` to member `to`.
     ///
     /// # Errors
     /// When the system command fails.
     pub fn cut(&self, from: usize, to: usize) -> Result<()> {
-        let name = self.name(from);
-        let to = self.address(to);
-        ip(&["-n", &name, "neigh", "replace", &to, "lladdr", UNUSED_MAC, "dev", "eth0", "nud", "permanent"])
+        self.drop_packets(from, &self.address(to))
+    }
+
+    fn drop_packets(&self, from: usize, to: &str) -> Result<()> {
+        ip(&["-n", &self.name(from), "neigh", "replace", to, "lladdr", UNUSED_MAC, "dev", "eth0", "nud", "permanent"])
     }
 
     /// Cuts both directions between every member of `left` and every member of `right`.

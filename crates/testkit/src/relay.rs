@@ -9,7 +9,7 @@ use anyhow::Result;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 const CHUNK_BYTES: usize = 16 << 10;
@@ -21,12 +21,19 @@ const CHUNKS_MAX: usize = 4096;
 #[derive(Clone, Debug, Default)]
 pub struct Delay {
     micros: Arc<AtomicU64>,
+    /// How long a new connection waits before anything is relayed. Each change closes the open ones.
+    set_up: watch::Sender<Duration>,
 }
 
 impl Delay {
     /// Applies to bytes sent from now on, on open connections too.
     pub fn set(&self, delay: Duration) {
         self.micros.store(delay.as_micros() as u64, Relaxed);
+    }
+
+    /// Closes all connections, and holds each new one up for `set_up`.
+    pub fn reconnect(&self, set_up: Duration) {
+        self.set_up.send_replace(set_up);
     }
 
     fn get(&self) -> Duration {
@@ -73,11 +80,21 @@ async fn accept(listener: std::net::TcpListener, target: String, delay: Delay) {
 }
 
 async fn relay(mut inbound: TcpStream, target: String, delay: Delay) -> io::Result<()> {
+    let mut set_up = delay.set_up.subscribe();
+    let wait = *set_up.borrow();
+    if !wait.is_zero() {
+        tokio::time::sleep(wait).await;
+    }
     let mut outbound = TcpStream::connect(target).await?;
     inbound.set_nodelay(true)?;
     outbound.set_nodelay(true)?;
     let ((from_client, to_client), (from_server, to_server)) = (inbound.split(), outbound.split());
-    tokio::try_join!(copy(from_client, to_server, &delay), copy(from_server, to_client, &delay)).map(drop)
+    let both_ways =
+        async { tokio::try_join!(copy(from_client, to_server, &delay), copy(from_server, to_client, &delay)) };
+    tokio::select! {
+        outcome = both_ways => outcome.map(drop),
+        _ = set_up.changed() => Ok(()),
+    }
 }
 
 async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: &Delay) -> io::Result<()> {

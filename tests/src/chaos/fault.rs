@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use anyhow::{Result, bail};
 
+use super::unkind::Obstacle;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::network::Namespaces;
@@ -58,6 +59,8 @@ pub enum Fault {
     Burst,
     /// A client asks for responses and watch events that do not fit in a member's memory.
     Oversized,
+    /// The members lose their connections, and something hinders the new ones.
+    Unkind(Obstacle),
 }
 
 /// All kinds, by name.
@@ -84,6 +87,11 @@ const NAMES: &[(&str, Fault)] = &[
     ("delayed-link", Fault::DelayedLink),
     ("burst", Fault::Burst),
     ("oversized", Fault::Oversized),
+    ("slow-dns", Fault::Unkind(Obstacle::SlowDns)),
+    ("failing-dns", Fault::Unkind(Obstacle::FailingDns)),
+    ("dead-address", Fault::Unkind(Obstacle::DeadAddress)),
+    ("slow-handshake", Fault::Unkind(Obstacle::SlowHandshake)),
+    ("firewall", Fault::Unkind(Obstacle::Firewall)),
 ];
 
 /// A requirement of a fault that this machine does not meet.
@@ -119,6 +127,7 @@ impl Fault {
             | Fault::Learner
             | Fault::Replace
             | Fault::DelayedLink
+            | Fault::Unkind(_)
             | Fault::RollingRestart => true,
             Fault::Kill
             | Fault::Pause
@@ -148,6 +157,7 @@ impl Fault {
             | Fault::SlowDisk
             | Fault::DelayedLink
             | Fault::PowerCut => true,
+            Fault::Unkind(obstacle) => !obstacle.blocks_victim(),
             Fault::Isolate
             | Fault::OneWay
             | Fault::Chain
@@ -173,12 +183,18 @@ impl Fault {
                 | Fault::SlowLink
                 | Fault::LossyLink
                 | Fault::JumbledLink
+                | Fault::Unkind(_)
         )
     }
 
     /// Whether peer traffic must go through relays that can delay it.
     pub fn needs_relays(self) -> bool {
-        matches!(self, Fault::DelayedLink | Fault::Burst)
+        matches!(self, Fault::DelayedLink | Fault::Burst | Fault::Unkind(_))
+    }
+
+    /// Whether members need a name server each.
+    pub fn needs_names(self) -> bool {
+        matches!(self, Fault::Unkind(Obstacle::SlowDns | Obstacle::FailingDns | Obstacle::DeadAddress))
     }
 
     /// Whether members need a disk each.
@@ -218,6 +234,11 @@ impl Fault {
         {
             return system("loop mounts of ext4 (root, Debian e2fsprogs, python3)", error);
         }
+        if self.needs_names()
+            && let Err(error) = crate::dns::resolver_address()
+        {
+            return system("lookups that go straight to a name server", error);
+        }
         if self.needs_clocks() && Clock::library().is_none() {
             return tool("libfaketime (Debian faketime)");
         }
@@ -227,10 +248,12 @@ impl Fault {
         if matches!(self, Fault::SlowLink | Fault::JumbledLink) && in_path("tc").is_none() {
             return tool("tc (Debian iproute2)");
         }
-        if matches!(self, Fault::LossyLink | Fault::JumbledLink) && in_path("nft").is_none() {
+        if matches!(self, Fault::LossyLink | Fault::JumbledLink | Fault::Unkind(Obstacle::Firewall))
+            && in_path("nft").is_none()
+        {
             return tool("nft (Debian nftables)");
         }
-        if self == Fault::LossyLink
+        if matches!(self, Fault::LossyLink | Fault::Unkind(Obstacle::Firewall))
             && let Err(error) = Namespaces::can(Namespaces::add_packet_loss)
         {
             return system("nf_tables in the kernel", error);

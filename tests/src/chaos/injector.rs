@@ -200,6 +200,10 @@ impl FaultInjector {
                 tokio::time::sleep(step.hold).await;
                 self.cluster.reset_peer_delay();
             }
+            Fault::Unkind(obstacle) => {
+                let took = obstacle.run(&self.cluster, &self.targets, victim, step.hold).await?;
+                self.timeline.log(&format!("  served despite it within {:.2} s", took.as_secs_f64()));
+            }
             Fault::Burst => {
                 self.cluster.set_peer_delay(Duration::from_millis([0, 10, 20][step.variant % 3]));
                 self.burst(step, victim).await?;

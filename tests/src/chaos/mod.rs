@@ -28,6 +28,7 @@ mod production;
 pub mod python;
 pub mod resources;
 pub mod timeline;
+pub mod unkind;
 pub mod watchers;
 mod workload;
 
@@ -183,6 +184,7 @@ async fn episode(seed: u64, plan: Plan, layout: Option<Layout>, kinds: &[Fault],
         let is_distant = options.seed.is_multiple_of(4);
         spec = spec.with_peer_delay(if is_distant { DISTANT_PEER_DELAY } else { Duration::ZERO });
     }
+    spec.peer_names = kinds.iter().any(|kind| kind.needs_names());
     if kinds.iter().any(|kind| kind.needs_disks()) {
         spec = spec.on_disks();
     }

@@ -140,14 +140,19 @@ impl Plan {
     pub fn add_operations(&mut self) {
         // A replacement may drain its member, and two drains at once would leave too few members.
         // A burst requires unbroken streams, and those end when their replica moves.
-        let steps = self.steps.iter_mut().filter(|step| !matches!(step.fault, Fault::Replace | Fault::Burst));
+        // A keyspace must serve without a blocked member, which it cannot with fewer than three replicas.
+        let blocks = |fault| matches!(fault, Fault::Unkind(obstacle) if obstacle.blocks_victim());
+        let steps = self
+            .steps
+            .iter_mut()
+            .filter(|step| !matches!(step.fault, Fault::Replace | Fault::Burst) && !blocks(step.fault));
         steps.zip(OPERATIONS.iter().cycle()).for_each(|(step, operation)| step.operation = *operation);
     }
 }
 
 fn generate_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
     let victim = match random.random_range(0..10) {
-        _ if fault == Fault::DelayedLink => Victim::All,
+        _ if matches!(fault, Fault::DelayedLink | Fault::Unkind(_)) && fault.can_hit_all() => Victim::All,
         0..4 => Victim::Leader,
         4..8 => Victim::Member(random.random_range(0..members)),
         _ if fault.can_hit_all() => Victim::All,
@@ -176,6 +181,7 @@ fn generate_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
             | Fault::DelayedLink
             | Fault::Burst
             | Fault::Oversized
+            | Fault::Unkind(_)
             | Fault::SlowDisk => between(random, 2000, 6000),
         },
         maintenance: random.random_range(0..4) == 0,

@@ -17,6 +17,7 @@ pub use self::spec::ClusterSpec;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::disk::Disk;
+use crate::dns::{self, NameServer};
 use crate::memory::MemoryGroup;
 use crate::network::{Namespaces, Network, NetworkKind};
 use crate::pki;
@@ -38,6 +39,7 @@ struct Machine {
     clock: Option<Clock>,
     memory: Option<MemoryGroup>,
     _relay: Option<Relay>,
+    name_server: Option<NameServer>,
     /// Overrides the cluster's server binary.
     server: Option<Server>,
 }
@@ -213,6 +215,10 @@ impl Cluster {
         let relay =
             self.spec.peer_delay.map(|_| self.network.relay(index, &peer, self.peer_delay.clone())).transpose()?;
         member.relay_target = relay.as_ref().map(|relay| relay.target().to_owned());
+        let name_server = self.spec.peer_names.then(|| self.links().start_name_server(index)).transpose()?;
+        if let Some((host, port)) = peer.rsplit_once(':').filter(|_| self.spec.peer_names) {
+            member.peer.address = format!("{}:{port}", dns::name_of(host));
+        }
         self.processes.add(member);
         self.machines.push(Machine {
             keyspace_addresses: self.network.extra_addresses(index, self.spec.keyspace_listeners.len()),
@@ -222,6 +228,7 @@ impl Cluster {
             clock,
             memory,
             _relay: relay,
+            name_server,
             server: None,
         });
         Ok(())
@@ -266,6 +273,19 @@ impl Cluster {
     pub fn set_peer_delay(&self, delay: Duration) {
         assert!(self.spec.peer_delay.is_some(), "a test that delays links needs `with_peer_delay`");
         self.peer_delay.set(delay);
+    }
+
+    /// Closes the relayed connections between members, and holds each new one up for `set_up`.
+    pub fn reconnect_peers(&self, set_up: Duration) {
+        self.peer_delay.reconnect(set_up);
+    }
+
+    /// The name server that a member asks.
+    ///
+    /// # Panics
+    /// Without [`ClusterSpec::peer_names`].
+    pub fn name_server(&self, member: usize) -> &NameServer {
+        self.machines[member].name_server.as_ref().expect("the test needs `peer_names`")
     }
 
     /// Restores the delay that the cluster was started with.

@@ -35,6 +35,8 @@ pub struct ClusterSpec {
     pub memory_mib: Option<u32>,
     /// The initial one-way delay between members. `None` connects them directly, without relays.
     pub peer_delay: Option<Duration>,
+    /// Whether members find each other through name servers. Needs namespaces and a peer delay.
+    pub peer_names: bool,
     /// The zones that members get in rotation. Quorate only.
     pub zones: Vec<String>,
     /// The keyspaces that have their own client port on every member. Quorate only.
@@ -57,6 +59,7 @@ impl ClusterSpec {
             clocks: false,
             memory_mib: None,
             peer_delay: None,
+            peer_names: false,
             zones: Vec::new(),
             keyspace_listeners: Vec::new(),
         }

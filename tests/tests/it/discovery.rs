@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_testkit::{Process, free_address};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
+use quorate_tests::dns::{NXDOMAIN, Question};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{Etcdctl, program, skip};
@@ -61,30 +62,16 @@ fn serve_tcp(mut stream: TcpStream, zone: &[(&str, Vec<u16>)]) -> std::io::Resul
 }
 
 fn reply(query: &[u8], zone: &[(&str, Vec<u16>)], bytes_max: usize) -> Vec<u8> {
-    let mut name = String::new();
-    let mut offset = 12;
-    while query[offset] != 0 {
-        let length = usize::from(query[offset]);
-        name.push_str(std::str::from_utf8(&query[offset + 1..offset + 1 + length]).expect("a label"));
-        name.push('.');
-        offset += 1 + length;
-    }
-    let ports = zone.iter().find(|(service, _)| name == format!("{service}.cluster.test.")).map(|(_, ports)| ports);
-    let mut reply = query[..offset + 5].to_vec();
-    reply[2] = 0x81;
-    // RCODE: no error, or NXDOMAIN.
-    reply[3] = if ports.is_some() { 0x80 } else { 0x83 };
-    reply[8..12].fill(0);
-    reply[6..8].copy_from_slice(&(ports.map_or(0, Vec::len) as u16).to_be_bytes());
-    for port in ports.into_iter().flatten() {
-        reply.extend_from_slice(&[0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 60, 0, 17, 0, 0, 0, 0]);
-        reply.extend_from_slice(&port.to_be_bytes());
-        reply.extend_from_slice(b"\x09localhost\0");
-    }
+    let question = Question::parse(query).expect("a query");
+    let Some((_, ports)) = zone.iter().find(|(service, _)| question.name == format!("{service}.cluster.test.")) else {
+        return question.reply(NXDOMAIN, &[]);
+    };
+    // The priority, the weight, the port and the target.
+    let record = |port: &u16| [&[0; 4][..], &port.to_be_bytes(), b"\x09localhost\0"].concat();
+    let mut reply = question.reply(0, &ports.iter().map(record).collect::<Vec<_>>());
     if reply.len() > bytes_max {
         // No records, and the "truncated" flag.
-        reply.truncate(offset + 5);
-        reply[6..8].fill(0);
+        reply = question.reply(0, &[]);
         reply[2] |= 0x02;
     }
     reply
