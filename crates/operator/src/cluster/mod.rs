@@ -33,6 +33,7 @@ use crate::pod;
 use manifests::MEMBER;
 use observe::Objects;
 use plan::{Facts, Step};
+use secrets::CurrentCa;
 use view::View;
 
 impl Reconcile for ClusterSpec {
@@ -50,7 +51,9 @@ impl Reconcile for ClusterSpec {
         problems.extend(objects.endangered_volumes());
         problems.extend(optional::apply(pass).await);
         // Without the CA, the operator cannot ask the cluster.
-        let (ca, ca_warning) = ca.inspect_err(|_| pass.report(Report::degraded(&problems)))?;
+        let CurrentCa { authority: ca, warning: ca_warning, problem: ca_problem } =
+            ca.inspect_err(|_| pass.report(Report::degraded(&problems)))?;
+        problems.extend(ca_problem);
         if let Some(progress) = recover::advance(pass, &objects, &ca).await? {
             return Ok(progress);
         }

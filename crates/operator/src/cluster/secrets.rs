@@ -34,21 +34,35 @@ pub async fn required_secret(owner: &Owner, name: &str, content: &str) -> Result
     owner.get(name).await?.ok_or_else(missing)
 }
 
-/// Returns the CA to issue certificates with, and a warning while clients must load a new one.
-pub async fn ensure_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<(Authority, Option<String>), Error> {
-    let Some(given) = &cluster.spec.tls.ca_secret else { return Ok((ensure_own_ca(owner, cluster).await?, None)) };
+pub struct CurrentCa {
+    /// Issues the certificates.
+    pub authority: Authority,
+    /// Set while clients must load a new CA.
+    pub warning: Option<String>,
+    /// Set if the user has not renewed their CA in time.
+    pub problem: Option<String>,
+}
+
+pub async fn ensure_ca(owner: &Owner, cluster: &QuorateCluster) -> Result<CurrentCa, Error> {
+    let Some(given) = &cluster.spec.tls.ca_secret else {
+        return Ok(CurrentCa { authority: ensure_own_ca(owner, cluster).await?, warning: None, problem: None });
+    };
+    let now = Timestamp::now().as_second();
     let wanted = Authority::from_secret(&required_secret(owner, given, "the CA").await?)?;
+    let problem =
+        wanted.overdue_expiry(now)?.map(|time| format!("the CA in Secret {given} expires at {time}; renew it"));
     let name = cluster.signer_secret();
     let labels = cluster.labels("signer");
     let stored = owner.get_own::<Secret>(&name, &labels).await?.as_ref().map(Rotation::from_secret).transpose()?;
     let mut rotation = stored.clone().unwrap_or_else(|| Rotation::new(wanted.clone()));
     let overlap_minutes = cluster.spec.tls.ca_overlap_minutes.unwrap_or(CA_OVERLAP_MINUTES);
-    let switch = rotation.advance(wanted, Timestamp::now().as_second(), i64::from(overlap_minutes) * 60)?;
+    let switch = rotation.advance(wanted, now, i64::from(overlap_minutes) * 60)?;
     if stored.as_ref() != Some(&rotation) {
         owner.apply::<Secret>(&name, &labels, rotation.to_secret()).await?;
     }
     let advice = "restart the clients that read ca.crt only at startup, such as kube-apiserver";
-    Ok((rotation.authority(), switch.map(|time| format!("the CA has a new key; before {time}, {advice}"))))
+    let warning = switch.map(|time| format!("the CA has a new key; before {time}, {advice}"));
+    Ok(CurrentCa { authority: rotation.authority(), warning, problem })
 }
 
 /// Generates or renews the CA.

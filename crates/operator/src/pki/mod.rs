@@ -7,10 +7,12 @@ pub mod rotation;
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::Timestamp;
 use kube::runtime::events::EventType;
 use quorate_tls::pki::{Days, Directory, Host, Summary};
 use serde_json::{Value, json};
@@ -22,6 +24,9 @@ use crate::owner::{Labels, Owner};
 
 /// A third of [`Days::CA`].
 const CA_RENEWAL_DAYS: i64 = 1216;
+
+/// A user's CA is not reported earlier than this before it expires.
+const CA_OVERDUE_SECONDS: i64 = 30 * 86_400;
 
 /// What a certificate must say.
 pub struct Subject {
@@ -96,6 +101,20 @@ impl Authority {
         }
         files.directory().renew(&["ca".parse()?], Some(Days::CA), None)?;
         Self::read(&files).map(Some)
+    }
+
+    /// Its expiry, if it should have been renewed by `now`. The rule is that of the alert `QuorateCertificateExpiring`.
+    pub fn overdue_expiry(&self, now: i64) -> Result<Option<Timestamp>, Error> {
+        let Range { start, end } = self.validity()?;
+        let is_overdue = end - now < CA_OVERDUE_SECONDS.min((end - start) / 4);
+        Ok(Timestamp::from_second(end).ok().filter(|_| is_overdue))
+    }
+
+    /// That of the certificate that signs, in seconds since 1970.
+    fn validity(&self) -> Result<Range<i64>, Error> {
+        let chain = self.write("ca")?.directory().list()?.certificates;
+        let seconds = |time: String| time.parse().map_or(0, Timestamp::as_second);
+        Ok(chain.first().map_or(0..0, |ca| seconds(ca.not_before.to_string())..seconds(ca.not_after.to_string())))
     }
 
     pub fn issue(&self, subject: &Subject, validity_days: u16) -> Result<Files, Error> {
@@ -227,6 +246,16 @@ mod tests {
             (damaged, Some("the old one is unusable")),
         ] {
             assert_eq!(ca.renewal_reason(&secret, &member("*.db"), 90).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn a_ca_is_overdue_in_its_last_month_or_quarter_whichever_is_shorter() {
+        for (lifetime, last_quiet_day) in [("365", 334), ("40", 29)] {
+            let ca = Authority::generate(lifetime.parse().unwrap()).unwrap();
+            let is_overdue =
+                |day: i64| ca.overdue_expiry(Timestamp::now().as_second() + day * 86_400).unwrap().is_some();
+            assert_eq!([0, last_quiet_day, last_quiet_day + 2].map(is_overdue), [false, false, true], "{lifetime}");
         }
     }
 

@@ -64,7 +64,7 @@ impl Rotation {
                 self.since = now;
             }
             // The second half of the old CA's remaining time is for replacing its certificates.
-            let switch = (self.since + overlap_seconds).min(self.since.midpoint(self.signer_expiry()?));
+            let switch = (self.since + overlap_seconds).min(self.since.midpoint(self.signer.validity()?.end));
             if now < switch {
                 return Ok(Timestamp::from_second(switch).ok());
             }
@@ -74,12 +74,6 @@ impl Rotation {
         self.signer = wanted;
         self.next.clear();
         Ok(None)
-    }
-
-    fn signer_expiry(&self) -> Result<i64, Error> {
-        let chain = self.signer.write("ca")?.directory().list()?.certificates;
-        let expiry = chain.first().and_then(|ca| ca.not_after.to_string().parse::<Timestamp>().ok());
-        Ok(expiry.map_or(0, Timestamp::as_second))
     }
 }
 
