@@ -13,7 +13,7 @@ from harness.image import IMAGE
 from harness.kubernetes import MEMBER_PODS, Kubernetes
 from harness.network import Network
 from harness.object_stores import MINIO
-from harness.operator import CHART, IMAGE_VALUES, Client, Operator, Writer
+from harness.operator import CHART, IMAGE_VALUES, Client, Operator, Tenant, Writer
 from harness.process import Arg, Daemons, run, wait_for
 from harness.protection import Protection
 from harness.sandbox import Sandbox
@@ -69,31 +69,6 @@ def operator(work: Path, network: Network, daemons: Daemons) -> Iterator[Operato
 
 def voters(admin: Client) -> dict[str, int]:
     return {it["name"]: it["ID"] for it in admin.json("member", "list")["members"] if not it.get("isLearner")}
-
-
-class Tenant:
-    """A second kube-apiserver, whose store is a keyspace."""
-
-    def __init__(self, cluster: Kubernetes, store: Client, work: Path) -> None:
-        self.cluster = cluster
-        self.login = ("--server=https://127.0.0.1:7443", "--insecure-skip-tls-verify", "--token=admin")
-        key = work / "service-accounts.key"
-        self.process = cluster.machine.start(
-            "tenant",
-            *("kube-apiserver", "--secure-port=7443", "--cert-dir", work / "tenant"),
-            *("--etcd-servers", store.endpoints, "--etcd-cafile", store.ca),
-            *("--etcd-certfile", store.certificate, "--etcd-keyfile", store.key),
-            *(f"--advertise-address={cluster.machine.host.address}", "--service-cluster-ip-range=10.80.0.0/24"),
-            *("--token-auth-file", work / "tokens.csv", "--service-account-issuer=https://tenant.example"),
-            *("--service-account-key-file", key, "--service-account-signing-key-file", key),
-        )
-        wait_for("the tenant", lambda: self.succeeds("get", "--raw=/readyz"), timeout=300)
-
-    def succeeds(self, *args: Arg) -> bool:
-        return (
-            self.cluster.machine.run("kubectl", "--kubeconfig=/dev/null", *self.login, *args, check=False).returncode
-            == 0
-        )
 
 
 def upgrade_with_one_member_down(operator: Operator) -> None:

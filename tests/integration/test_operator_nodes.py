@@ -1,4 +1,4 @@
-"""Runs the operator on four real nodes with local volumes and no zone labels, with every feature on."""
+"""Runs the operator and the chart on four real nodes with local volumes and no zone labels, with every feature on."""
 
 import json
 import time
@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from harness import QUORATE, kubernetes
+from harness import DEPLOY, QUORATE, kubernetes
 from harness.image import IMAGE
 from harness.kubernetes import MEMBER_PODS, Kubernetes
 from harness.network import Network
 from harness.object_stores import MINIO
-from harness.operator import Operator, Writer
+from harness.operator import IMAGE_VALUES, Client, Operator, Writer, save_secret
 from harness.process import Daemons, run, wait_for
 from harness.protection import Protection
 from harness.sandbox import Sandbox
@@ -42,18 +42,26 @@ def machines(network: Network, daemons: Daemons) -> Iterator[dict[str, Sandbox]]
 
 
 @pytest.fixture
-def operator(machines: dict[str, Sandbox], work: Path) -> Iterator[Operator]:
-    control, *workers = machines.values()
-    cluster = Kubernetes(control, work, zone=None)
-    operator = Operator(cluster, work)
+def cluster(machines: dict[str, Sandbox], work: Path) -> Iterator[Kubernetes]:
+    cluster = Kubernetes(machines["control"], work, zone=None)
+    yield cluster
+    cluster.print_state()
+
+
+def add_workers(cluster: Kubernetes, machines: dict[str, Sandbox]) -> None:
     cluster.kubectl("create", "--filename=-", stdin=json.dumps(LOCAL_CLASS))
-    for worker in workers:
+    for worker in list(machines.values())[1:]:
         cluster.add_node(worker)
         # Enough for the scheduler to put every member here.
         cluster.add_volumes(3, worker, "local")
+
+
+@pytest.fixture
+def operator(cluster: Kubernetes, machines: dict[str, Sandbox], work: Path) -> Iterator[Operator]:
+    operator = Operator(cluster, work)
+    add_workers(cluster, machines)
     yield operator
     print(cluster.get(CLUSTER).get("status"))
-    cluster.print_state()
 
 
 def set_ca(cluster: Kubernetes, directory: Path) -> None:
@@ -134,6 +142,44 @@ def test_drains_a_new_ca_and_a_dead_node_lose_nothing(
     operator.wait_settled(CLUSTER)
     assert len(volumes(cluster) - original) == 1
     assert "has a majority of the members" in warnings(cluster)
+    writer.assert_nothing_lost()
+    writer.stop()
+    print(f"{len(writer.acknowledged)} writes were acknowledged and {writer.failures} failed")
+
+
+def test_the_chart_survives_drains_and_a_dead_node(
+    protection: Protection, cluster: Kubernetes, machines: dict[str, Sandbox], work: Path
+) -> None:
+    add_workers(cluster, machines)
+    cluster.give_access(protection)
+    cluster.reach_services()
+    values = [
+        "persistence.storageClass=local,resources.requests.cpu=50m,extraArgs={--election-timeout=5000}",
+        f"backup.url={protection.url},backup.credentialsSecret=store,encryption.keySecret=master",
+    ]
+    install = ("helm", "install", "quorate", DEPLOY / "helm/quorate", *IMAGE_VALUES, "--wait")
+    cluster.machine.run(*install, f"--set={','.join(values)}", timeout=600)
+    assert nodes_of_members(cluster) == ["one", "three", "two"]
+    files = save_secret(cluster, "quorate-client", work)
+    (files / "endpoints").write_text("https://quorate.default.svc.cluster.local:2379")
+    writer = Writer(Client(cluster, files))
+    writer.client.json("keyspace", "create", "orders")
+
+    def states() -> list[str]:
+        return [keyspace["state"] for keyspace in writer.client.json("keyspace", "list")["keyspaces"]]
+
+    for node in ("one", "two", "three"):
+        cluster.kubectl("drain", node, "--delete-emptydir-data", "--timeout=5m")
+        writer.assert_nothing_lost()
+        assert states() == ["degraded"] * 2
+        cluster.kubectl("uncordon", node)
+    wait_for("the pods", lambda: len(cluster.ready_pods()) == 3, timeout=300)
+
+    [lost] = cluster.get("pods", MEMBER_PODS, "--field-selector=spec.nodeName=two")["items"]
+    machines["two"].close()
+    cluster.kubectl("delete", "node/two", f"pvc/data-{lost['metadata']['name']}")
+    wait_for("a pod on another node", lambda: len(cluster.ready_pods() - {lost["metadata"]["uid"]}) == 3, timeout=400)
+    wait_for("the keyspaces", lambda: states() == ["healthy"] * 2)
     writer.assert_nothing_lost()
     writer.stop()
     print(f"{len(writer.acknowledged)} writes were acknowledged and {writer.failures} failed")

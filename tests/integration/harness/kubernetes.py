@@ -93,6 +93,19 @@ class Kubernetes:
     def get(self, *args: Arg) -> Any:
         return json.loads(self.kubectl("get", "--output=json", *args))
 
+    def create(self, api_version: str, kind: str, name: str, spec: Mapping[str, object], *args: Arg) -> None:
+        resource = {"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec}
+        self.kubectl("create", "--filename=-", *args, stdin=json.dumps(resource))
+
+    def define(self, group: str, kind: str) -> None:
+        """Adds a kind that takes any fields, in place of another project's CRD."""
+        plural = f"{kind.lower()}s"
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        version = {"name": "v1", "served": True, "storage": True, "schema": schema}
+        spec = {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": [version]}
+        self.create("apiextensions.k8s.io/v1", "CustomResourceDefinition", f"{plural}.{group}", spec)
+        wait_for(kind, lambda: self.succeeds("get", plural))
+
     def add_volumes(self, count: int, node: Sandbox | None = None, storage_class: str = "") -> None:
         """Adds empty local volumes, owned by root like a new disk.
 
@@ -195,7 +208,9 @@ class Kubernetes:
             *("--authorization-mode=RBAC", "--service-account-issuer=https://kubernetes.example"),
             *("--service-account-key-file", key, "--service-account-signing-key-file", key),
             "--kubelet-preferred-address-types=InternalIP",
-            "--feature-gates=PodTopologyLabelsAdmission=true",
+            "--feature-gates=PodTopologyLabelsAdmission=true,MutatingAdmissionPolicy=true",
+            "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
+            "--enable-admission-plugins=OwnerReferencesPermissionEnforcement",
         )
 
     def _start_containerd(self, machine: Sandbox) -> None:

@@ -19,6 +19,14 @@ IMAGE_VALUES = ("--set=image.repository=localhost/quorate", "--set=image.tag=lat
 NAME = "quorate-operator"
 
 
+def save_secret(cluster: Kubernetes, secret: str, work: Path) -> Path:
+    directory = work / secret
+    directory.mkdir(exist_ok=True)
+    for name, content in cluster.get(f"secret/{secret}")["data"].items():
+        (directory / name).write_bytes(base64.b64decode(content))
+    return directory
+
+
 class Operator:
     """The chart's release in the default namespace."""
 
@@ -60,11 +68,11 @@ class Operator:
     def client(self, secret: str) -> "Client":
         """Waits for the Secret, and saves its files as a pod would mount them."""
         wait_for(f"Secret {secret}", lambda: self.cluster.succeeds("get", f"secret/{secret}"), timeout=300)
-        directory = self._work / secret
-        directory.mkdir(exist_ok=True)
-        for name, content in self.cluster.get(f"secret/{secret}")["data"].items():
-            (directory / name).write_bytes(base64.b64decode(content))
-        return Client(self.cluster, directory)
+        return Client(self.cluster, self.save(secret))
+
+    def save(self, secret: str) -> Path:
+        """Returns a directory with the Secret's files."""
+        return save_secret(self.cluster, secret, self._work)
 
     @contextmanager
     def killed_every_few_seconds(self) -> Iterator[None]:
@@ -148,3 +156,29 @@ class Writer:
                 self.acknowledged[key] = json.loads(result.stdout)["header"]["revision"]
             else:
                 self.failures += 1
+
+
+class Tenant:
+    """A second kube-apiserver, whose store is a keyspace."""
+
+    def __init__(self, cluster: Kubernetes, store: Client, work: Path, *flags: str) -> None:
+        self.cluster = cluster
+        self.login = ("--server=https://127.0.0.1:7443", "--insecure-skip-tls-verify", "--token=admin")
+        key = work / "service-accounts.key"
+        self.process = cluster.machine.start(
+            "tenant",
+            *("kube-apiserver", "--secure-port=7443", "--cert-dir", work / "tenant"),
+            *("--etcd-servers", store.endpoints, "--etcd-cafile", store.ca),
+            *("--etcd-certfile", store.certificate, "--etcd-keyfile", store.key),
+            *(f"--advertise-address={cluster.machine.host.address}", "--service-cluster-ip-range=10.80.0.0/24"),
+            *("--token-auth-file", work / "tokens.csv", "--service-account-issuer=https://tenant.example"),
+            *("--service-account-key-file", key, "--service-account-signing-key-file", key),
+            *flags,
+        )
+        wait_for("the tenant", lambda: self.succeeds("get", "--raw=/readyz"), timeout=300)
+
+    def succeeds(self, *args: Arg) -> bool:
+        return (
+            self.cluster.machine.run("kubectl", "--kubeconfig=/dev/null", *self.login, *args, check=False).returncode
+            == 0
+        )
