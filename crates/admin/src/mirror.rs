@@ -20,14 +20,18 @@ use std::convert::Infallible;
 use std::iter::Peekable;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message as _;
 use quorate_client::{Client, Event, EventKind, WatchOptions};
 use quorate_proto::Span;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, MemberListRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
+    TxnRequest,
+};
 
 use crate::report::{Reporter, Silent};
 use crate::requests::{put_op, successor};
@@ -39,6 +43,9 @@ const PAGE_KEYS: i64 = 1000;
 const TXN_BYTES_MAX: usize = 1535 << 10;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// After a longer pause, the destination's cluster ID is checked before the next write.
+const RECHECK_AFTER: Duration = Duration::from_millis(50);
 
 /// Why mirroring stopped.
 #[derive(Debug, thiserror::Error)]
@@ -61,13 +68,44 @@ pub enum Error {
         "cannot prune: the source has no keys with this prefix; check it, or delete the destination's keys yourself"
     )]
     EmptySource,
+    /// The "source" or the "destination" has another cluster ID than at the start, so the copy no longer matches.
+    #[error(
+        "the {0} is now another cluster or keyspace, as after a restore; check it, and start again with --prune to copy \
+         all keys"
+    )]
+    Replaced(&'static str),
+}
+
+/// The source or the destination.
+struct Side {
+    name: &'static str,
+    client: Client,
+    /// 0 until a response has stated it.
+    cluster_id: AtomicU64,
+    checked_at: Mutex<Instant>,
+}
+
+impl Side {
+    fn new(name: &'static str, client: Client) -> Self {
+        Self { name, client, cluster_id: AtomicU64::new(0), checked_at: Mutex::new(Instant::now()) }
+    }
+
+    /// Fails unless the response is from the same cluster as the earlier ones. A proxy may leave the ID out.
+    fn check(&self, header: Option<ResponseHeader>) -> Result<(), Error> {
+        *self.checked_at.lock() = Instant::now();
+        let Some(id) = header.map(|header| header.cluster_id).filter(|id| *id != 0) else { return Ok(()) };
+        match self.cluster_id.compare_exchange(0, id, Relaxed, Relaxed) {
+            Err(known) if known != id => Err(Error::Replaced(self.name)),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
 }
 
 /// A one-way copy between two clusters, as in `quorate make-mirror`.
 #[must_use]
 pub struct Mirroring {
-    from: Client,
-    to: Client,
+    from: Side,
+    to: Side,
     prefix: Bytes,
     destination_prefix: Option<Bytes>,
     start_revision: i64,
@@ -81,8 +119,8 @@ impl Mirroring {
     /// Mirrors all keys under their own names.
     pub fn new(from: Client, to: Client) -> Self {
         Mirroring {
-            from,
-            to,
+            from: Side::new("source", from),
+            to: Side::new("destination", to),
             prefix: Bytes::new(),
             destination_prefix: None,
             start_revision: 0,
@@ -138,8 +176,9 @@ impl Mirroring {
     /// Mirrors until the future is dropped. Once both clusters have responded, it waits out their outages.
     ///
     /// # Errors
-    /// A cluster is unavailable at the start, a request is rejected, or the watch fails.
+    /// A cluster is unavailable at the start, a request is rejected, the watch fails, or either side is replaced.
     pub async fn run(&self) -> Result<Infallible, Error> {
+        [&self.from, &self.to].iter().for_each(|side| side.cluster_id.store(0, Relaxed));
         self.check_clusters().await?;
         let mut start = self.start_revision;
         if start <= 0 {
@@ -150,10 +189,14 @@ impl Mirroring {
             start = revision + 1;
         }
         let (key, _) = self.range();
-        let options = WatchOptions::new().start_revision(start);
+        let options = WatchOptions::new().start_revision(start).bound_to_cluster();
         let options = if self.prefix.is_empty() { options.from_key() } else { options.prefix() };
-        let mut watch = self.from.watch(key, options).await?;
+        let mut watch = self.from.client.watch(key, options).await?;
+        self.check_source().await?;
         while let Some(batch) = watch.next().await {
+            if matches!(batch, Err(quorate_client::Error::WatchCompacted { .. })) {
+                self.check_source().await?;
+            }
             let events = batch.map_err(Error::Watch)?.events;
             // Apply each revision atomically, unless it exceeds the destination's transaction limits.
             for revision in events.chunk_by(|one, next| one.kv.mod_revision == next.kv.mod_revision) {
@@ -163,19 +206,27 @@ impl Mirroring {
         Err(Error::WatchEnded)
     }
 
+    /// Fails if the source has been replaced.
+    async fn check_source(&self) -> Result<(), Error> {
+        let (key, _) = self.range();
+        self.read(&self.from, RangeRequest { key, count_only: true, ..Default::default() }).await.map(drop)
+    }
+
     /// Makes a wrong address fail at once, instead of looking like an outage.
     async fn check_clusters(&self) -> Result<(), Error> {
         let probe = |prefix: &Bytes| {
             let (key, range_end) = Span::Prefix.bounds(prefix.clone());
             RangeRequest { key, range_end, count_only: true, ..Default::default() }
         };
-        let source = self.from.kv().range(probe(&self.prefix)).await?;
+        let source = self.from.client.kv().range(probe(&self.prefix)).await?;
+        self.from.check(source.header)?;
         let target = self.target_prefix();
-        let destination = match self.to.kv().range(probe(target)).await {
+        let destination = match self.to.client.kv().range(probe(target)).await {
             // Mirroring itself needs only the permission to write.
             Err(error) if error.is_permission_denied() && !self.prunes => return Ok(()),
             response => response?,
         };
+        self.to.check(destination.header)?;
         let is_one_keyspace =
             source.header.map(|header| header.cluster_id) == destination.header.map(|header| header.cluster_id);
         let are_nested =
@@ -213,8 +264,9 @@ impl Mirroring {
         }
     }
 
-    async fn read(&self, client: &Client, request: RangeRequest) -> Result<RangeResponse, Error> {
-        self.persist(|| async { client.kv().range(request.clone()).await }).await
+    async fn read(&self, side: &Side, request: RangeRequest) -> Result<RangeResponse, Error> {
+        let response = self.persist(|| async { side.client.kv().range(request.clone()).await }).await?;
+        side.check(response.header).map(|()| response)
     }
 
     /// Deletes the destination's keys that the source lacked at `revision`, which has been copied.
@@ -285,18 +337,31 @@ impl Mirroring {
         }
     }
 
+    /// Returns the header of the destination's response. If that has been replaced during a pause, nothing is written.
+    async fn write(&self, txn: &TxnRequest) -> Result<Option<ResponseHeader>, quorate_client::Error> {
+        let client = &self.to.client;
+        if self.to.checked_at.lock().elapsed() > RECHECK_AFTER {
+            // Unlike a read of the keys, this needs no permission.
+            match client.cluster().member_list(MemberListRequest { linearizable: false }).await {
+                Ok(list) if self.to.check(list.header).is_err() => return Ok(list.header),
+                Ok(_) | Err(quorate_client::Error::Rejected { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        // A put that just fits the request limit is too large inside a transaction.
+        if let [RequestOp { request: Some(Request::RequestPut(put)) }] = &txn.success[..] {
+            return Ok(client.kv().put(put.clone()).await?.header);
+        }
+        Ok(client.kv().txn(txn.clone()).await?.header)
+    }
+
     async fn apply(&self, operations: Vec<RequestOp>) -> Result<(), Error> {
         let mut operations = operations.into_iter().peekable();
         while operations.peek().is_some() {
             let success = next_batch(&mut operations, self.txn_ops_max);
             let count = success.len() as u64;
-            // A put that just fits the request limit is too large inside a transaction.
-            if let [RequestOp { request: Some(Request::RequestPut(put)) }] = &success[..] {
-                self.persist(|| async { self.to.kv().put(put.clone()).await }).await?;
-            } else {
-                let txn = TxnRequest { success, ..Default::default() };
-                self.persist(|| async { self.to.kv().txn(txn.clone()).await }).await?;
-            }
+            let txn = TxnRequest { success, ..Default::default() };
+            self.to.check(self.persist(|| self.write(&txn)).await?)?;
             self.copied.fetch_add(count, Relaxed);
         }
         Ok(())

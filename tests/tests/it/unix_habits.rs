@@ -131,6 +131,32 @@ fn a_mirror_waits_out_an_outage_and_prunes_what_it_missed() {
     home.wait_for(&list, &["[b/last unrelated]"]);
 }
 
+#[test]
+fn a_mirror_stops_when_either_side_is_replaced() {
+    let Some(mut home) = with_member() else { return };
+    start_member(&mut home, 2);
+    for (host, side) in [(1, "source"), (2, "destination")] {
+        home.run(&format!("quorate put {side}/old 1"));
+        home.start(&format!("quorate make-mirror 127.0.0.2:2379 --prefix {side}/ >{side} 2>&1 &"));
+        // The second key can only have come through the watch.
+        let copied = format!("quorate --endpoints 127.0.0.2:2379 get --prefix {side}/");
+        home.wait_for(&copied, &["old"]);
+        home.run(&format!("quorate put {side}/watched 1"));
+        home.wait_for(&copied, &["watched"]);
+
+        home.run(&format!(
+            "quorate --endpoints 127.0.0.{host}:2379 snapshot save saved{host}; kill -9 $(cat pid{host}); rm -r data{host}
+             url=http://127.0.0.{host}:2380
+             quorate snapshot restore saved{host} --data-dir data{host} --initial-cluster default=$url \
+                 --initial-advertise-peer-urls $url"
+        ));
+        start_member(&mut home, host);
+        home.run(&format!("quorate put {side}/new 1"));
+        home.wait_for(&format!("cat {side}"), &[&format!("the {side} is now another cluster")]);
+        assert!(!home.run(&copied).contains("new"));
+    }
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn ctrl_c_at_a_password_prompt_leaves_the_echo_on() {

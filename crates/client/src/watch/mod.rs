@@ -61,8 +61,9 @@ impl Client {
         options: impl Into<Option<WatchOptions>>,
     ) -> Result<Watch, Error> {
         // A migration from etcd changes the cluster ID and keeps the history. A named keyspace's ID changes only with its data.
-        let is_bound = self.transport.options.keyspace.is_some();
-        self.open_watch(options.into().unwrap_or_default().request(key.into()), is_bound).await
+        let options = options.into().unwrap_or_default();
+        let is_bound = options.is_bound || self.transport.options.keyspace.is_some();
+        self.open_watch(options.request(key.into()), is_bound).await
     }
 
     pub(crate) async fn open_watch(&self, request: WatchCreateRequest, is_bound: bool) -> Result<Watch, Error> {
@@ -104,6 +105,7 @@ pub(crate) fn unavailable(message: &str) -> Error {
 pub struct WatchOptions {
     span: Span,
     request: WatchCreateRequest,
+    is_bound: bool,
 }
 
 impl WatchOptions {
@@ -141,6 +143,13 @@ impl WatchOptions {
     /// Filters out deletes.
     pub fn no_deletes(mut self) -> Self {
         self.request.filters.push(FilterType::Nodelete.into());
+        self
+    }
+
+    /// Ends the watch, as a compaction would, instead of resuming it under another cluster ID.
+    #[doc(hidden)]
+    pub fn bound_to_cluster(mut self) -> Self {
+        self.is_bound = true;
         self
     }
 
