@@ -80,7 +80,7 @@ impl Evaluator<'_> {
 
     fn quorum(&mut self) {
         let voters = self.observation.members.iter().filter(|member| !member.is_learner);
-        let up = voters.clone().filter(|member| member.liveness == Liveness::Up).count();
+        let up = voters.clone().filter(|member| member.liveness == Liveness::Up && !member.is_cut_off).count();
         let total = voters.count();
         self.measurements.voters_up = up;
         self.measurements.voters = total;

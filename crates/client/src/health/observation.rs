@@ -58,6 +58,8 @@ pub struct MemberObservation {
     pub is_leader: bool,
     /// Whether it responds.
     pub liveness: Liveness,
+    /// Whether it answers clients, but not a leader that has a quorum. It then does not count among the voters that are up.
+    pub is_cut_off: bool,
     /// The last log index that it knows to be committed.
     pub committed_index: u64,
     /// The last log index that it has applied.

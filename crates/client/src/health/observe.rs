@@ -237,6 +237,7 @@ fn observe_member(member: &Member, best: &Probe, probes: &[Probe], failure: Opti
         observed.errors = without_alarms(&peer.errors);
     } else if let Some(Probe { status, .. }) = direct {
         observed.liveness = Liveness::Up;
+        observed.is_cut_off = as_peer.is_some() && best.is_leader() && best.read_error.is_none();
         observed.committed_index = status.raft_index;
         observed.applied_index = status.raft_applied_index;
         observed.errors = without_alarms(&status.errors);

@@ -125,7 +125,7 @@ impl Status {
         let Observation { quorum_error, members, failed_endpoints, foreign_endpoints, .. } = &self.observation;
         // A member that has just joined publishes its client URLs a moment later.
         let have_joined = self.keyspace.is_some() || members.iter().all(|member| !member.client_urls.is_empty());
-        let are_up = members.iter().all(|member| member.liveness == Liveness::Up);
+        let are_up = members.iter().all(|member| member.liveness == Liveness::Up && !member.is_cut_off);
         // After a restart, named keyspaces elect their leaders later than the default one.
         let have_leaders = self.observation.keyspaces.iter().flatten().all(|keyspace| !keyspace.is_unavailable());
         let endpoints_work = failed_endpoints.is_empty() && foreign_endpoints.is_empty();

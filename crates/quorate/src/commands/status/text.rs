@@ -103,6 +103,7 @@ fn members(status: &Status) -> Vec<String> {
 
 fn member_row(member: &MemberObservation, committed: Option<u64>) -> [String; 7] {
     let state = match member.liveness {
+        Liveness::Up if member.is_cut_off => "cut off",
         Liveness::Up => "up",
         Liveness::Down(_) => "down",
         _ => "unknown",
