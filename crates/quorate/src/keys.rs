@@ -36,6 +36,14 @@ pub struct KeyArgs {
 }
 
 impl KeyArgs {
+    /// Whether a flag names a key. Variables do not count.
+    pub fn are_given(&self) -> bool {
+        self.encryption_key_file.is_some()
+            || self.encryption_key_command.is_some()
+            || !self.encryption_old_key_file.is_empty()
+            || self.encryption_old_key_command.is_some()
+    }
+
     /// Loads the keys. Returns `None` if none is configured.
     pub fn keyring(&self) -> Result<Option<Keyring>, CliError> {
         let keyring = self.sources()?.load().map_err(CliError::failed)?;

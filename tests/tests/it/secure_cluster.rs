@@ -145,6 +145,8 @@ fn a_certificate_that_peers_will_reject_is_reported() {
     home.wait_for(status, &["WARNING", "cannot load a changed file"]);
     home.run("cp cluster/pki/other.crt own/member.crt");
     home.wait_for(status, &["WARNING", "peers will reject it"]);
+    let check_restart = "quorate --context cluster/admin check restart 127.0.0.1";
+    home.fails(check_restart, "would not rejoin");
     let scrape = "cd cluster/prometheus; curl -s --noproxy '*' --cacert ca.crt --cert monitor.crt --key monitor.key";
     home.wait_for(
         &format!("{scrape} https://127.0.0.1:2379/metrics"),
@@ -152,6 +154,28 @@ fn a_certificate_that_peers_will_reject_is_reported() {
     );
     assert!(home.run("quorate config check own/quorate.yaml").contains("peers will reject it"));
     assert!(!home.run(&format!("cp member.* own; {status}")).contains("TLS problem"));
+    assert!(home.run(check_restart).contains("keyspace default has fewer than three replicas"));
+}
+
+#[test]
+fn a_voter_that_only_clients_can_reach_does_not_count_as_up() {
+    let Some(mut home) = Home::new() else { return };
+    home.run("quorate init --hosts 127.0.0.1,127.0.0.2,127.0.0.3 --backup-url none");
+    let start = |host| {
+        format!(
+            "quorate server --config-file cluster/members/127.0.0.{host}/quorate.yaml >log{host} 2>&1 & echo $! >pid"
+        )
+    };
+    for host in 1..=3 {
+        home.start(&start(host));
+    }
+    let status = "quorate --context cluster/admin status";
+    home.run(&format!("{status} --wait 90s; quorate cert --dir cluster/pki member other --hosts 127.0.0.3"));
+    home.run("for kind in key crt; do cp cluster/pki/other.$kind cluster/members/127.0.0.3/member.$kind; done");
+    home.run("kill -9 $(cat pid)");
+    home.wait_for(status, &["2 of 3 voters up", "is down"]);
+    home.start(&start(3));
+    home.wait_for(status, &["2 of 3 voters up", "cut off"]);
 }
 
 #[test]

@@ -242,6 +242,7 @@ fn check_restart_protects_quorums_and_encrypted_data() {
     assert_fails(&cluster, &["--compare-keys"], "would not start again");
     let rotated = ["--compare-keys", "--encryption-key-file", &other, "--wait=90s", "--encryption-old-key-file", &used];
     assert_fails(&cluster, &rotated[..3], "would not start again");
+    assert_fails(&cluster, &rotated[1..3], "would not start again");
     assert!(check(&cluster, &rotated).status.success());
 
     cluster.kill9(0);

@@ -26,8 +26,8 @@ pub enum CheckCommand {
     )]
     Health(HealthArgs),
     /// Check that members can be restarted one at a time without costing any keyspace its quorum
-    #[command(after_help = "Fails only if waiting can help, so not for a keyspace that has one replica or no \
-                      quorum.\n\nExamples:\n  quorate check restart n3 n2 n1\n  quorate check restart --wait 10m")]
+    #[command(after_help = "A keyspace with one or two replicas gets only a warning, because waiting cannot \
+                      help.\n\nExamples:\n  quorate check restart n3 n2 n1\n  quorate check restart --wait 10m")]
     Restart(RestartArgs),
     /// Run a one-minute write load test at a fixed rate
     #[command(

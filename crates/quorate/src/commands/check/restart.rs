@@ -7,6 +7,7 @@ use dns_lookup::LookupErrorKind;
 use quorate_admin::restart::{Quorum, first_hazard, is_running};
 use quorate_client::{Client, Error, KeyspaceStatus, Member};
 use quorate_proto::etcdserverpb::MemberListRequest;
+use quorate_proto::quorate_v1::ClusterOverviewRequest;
 
 use crate::context::Context;
 use crate::error::{CliError, describe};
@@ -35,7 +36,7 @@ pub struct RestartArgs {
     #[arg(long, value_name = "HOST", requires = "wait")]
     while_resolves: Option<String>,
 
-    /// Also fail if a member's data needs an encryption key that is not among those given here
+    /// Also fail if a member's data needs an encryption key that is not among those given here; a key flag implies it
     #[arg(long)]
     compare_keys: bool,
 
@@ -65,6 +66,22 @@ impl Survey {
         first_hazard(&quorums, order).map(|hazard| printable(&hazard))
     }
 
+    /// The outages that no waiting can avoid, because a keyspace has too few replicas.
+    fn interruptions(&self, order: &[String]) -> Vec<String> {
+        let small = self.keyspaces.iter().filter(|keyspace| keyspace.replicas.len() < 3 && !keyspace.is_unavailable());
+        let quorums: Vec<_> = small.map(|keyspace| (&keyspace.name, Quorum::new(keyspace, &self.members))).collect();
+        let describe = |member: &String| {
+            let mut interrupted = quorums.iter().filter(|(_, quorum)| !quorum.can_lose_disk(member));
+            let (first, _) = interrupted.next()?;
+            let keyspaces = match interrupted.count() {
+                0 => format!("keyspace {first} has"),
+                more => format!("keyspace {first} and {more} more have"),
+            };
+            Some(format!("{keyspaces} fewer than three replicas, and will be unavailable while {member} is down"))
+        };
+        order.iter().filter_map(describe).collect()
+    }
+
     fn runs_a_replica(&self, member: &Member) -> bool {
         let mut replicas = self.keyspaces.iter().flat_map(|keyspace| &keyspace.replicas);
         replicas.any(|replica| replica.member_id == member.id && is_running(replica))
@@ -80,12 +97,15 @@ impl RestartArgs {
         let client = context.without_keyspace().client().await?;
         let survey = Survey::take(&client).await?;
         let order = self.order(&survey)?;
-        if self.compare_keys {
+        if self.compare_keys || self.keys.are_given() {
             compare_keys(&client, &survey, &self.keys).await?;
         }
         if let Some(hazard) = survey.hazard(&order) {
             self.wait_until_safe(&client, &order, hazard).await?;
         }
+        // After the wait, so that a hook that cannot prevent the stop still delays it.
+        check_tls(&client, &order).await?;
+        survey.interruptions(&order).iter().for_each(|warning| eprintln!("Warning: {}", printable(warning)));
         print_line(format_args!("Safe to restart: {}", printable(&order.join(", then "))))
     }
 
@@ -145,6 +165,23 @@ async fn has_no_address(host: String) -> bool {
     let lookup = tokio::task::spawn_blocking(move || dns_lookup::getaddrinfo(Some(&host), None, None).err());
     let error = lookup.await.ok().flatten();
     error.is_some_and(|error| matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData))
+}
+
+/// Fails if one of the members runs only because its connections are older than its TLS files.
+async fn check_tls(client: &Client, order: &[String]) -> Result<(), CliError> {
+    let overview = match client.overview().cluster_overview(ClusterOverviewRequest::default()).await {
+        Err(error) if error.is_unimplemented() => return Ok(()),
+        overview => overview?,
+    };
+    for member in overview.members {
+        let name = member.health.unwrap_or_default().name;
+        if let Some(problem) = member.report.unwrap_or_default().tls_problems.first().filter(|_| order.contains(&name))
+        {
+            let text = format!("{name} would not rejoin, because it has a TLS problem: {problem}");
+            return Err(CliError::failed(printable(&text)));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a running member could not open its data after a restart with `keys`.
