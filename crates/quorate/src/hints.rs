@@ -46,7 +46,8 @@ pub fn for_error(message: &str, context: &Context) -> Option<String> {
             }
         }
     } else if has("is not signed by a CA that it trusts") {
-        "--cert must come from this cluster's CA. Issue one with `quorate cert client NAME`"
+        "--cert must come from this cluster's CA. Issue one with `quorate cert client NAME`. A keyspace's own CA \
+         works only on that keyspace's port or host name, and only while `quorate keyspace status` lists it"
     } else if has("etcdserver: user name is empty") {
         "authentication is on. Log in with --user NAME, or with --cert and --key if the server has --client-cert-auth. \
          In a named keyspace, the certificate must be for USER@KEYSPACE"

@@ -47,6 +47,8 @@ fn a_client_ca_opens_its_keyspace_and_nothing_else() {
     home.run(&format!("{} get key", client("cluster/pki/root@a", 1, 2391)));
     home.fails(&format!("{} get key", client("cluster/admin/root", 1, 2391)), "user name is empty");
     home.fails(&format!("{ADMIN} keyspace update a --client-ca-file old/root.crt"), "is not a CA certificate");
+    home.fails(&format!("{ADMIN} keyspace create c --root-password-file - --client-ca-file -"), "only one of");
+    home.fails(&format!("{ADMIN} keyspace create c >/dev/full"), "keyspace c exists, but its root password");
 }
 
 #[test]

@@ -105,6 +105,7 @@ fn apply_reads_numbers_as_tools_write_them_and_its_errors_name_the_key() {
     home.fails(&apply("rate-limit: many"), "rate-limit must be a whole number");
     home.fails(&apply("replicas: 1.5"), "replicas must be a whole number");
     home.fails(&apply("auth: maybe"), "(in auth)");
+    home.fails(&apply("quota: true"), "(in quota)");
 }
 
 #[test]

@@ -206,7 +206,8 @@ impl<'a> Planner<'a> {
         };
         if scope.root_certificate.is_some() && caller.by_certificate.is_none() {
             return Err(Error::Invalid(format!(
-                "the root-cert-file of keyspace {keyspace} must have a common name such as root@{keyspace}"
+                "the root-cert-file of keyspace {keyspace} must come from the cluster's CA, and have a common name \
+                 such as root@{keyspace}"
             )));
         }
         AuthPlanner { keyspace, scope, observed, caller: &caller, prune: self.prune.auth, steps }.plan()

@@ -315,6 +315,9 @@ fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     if let Some(cause) = cause.filter(|cause| !text.contains(cause)) {
         text = format!("{text}: {cause}");
     }
+    if text.contains("URL scheme is not allowed") {
+        text.push_str("; an http:// endpoint needs AWS_ALLOW_HTTP=true, or the same variable of its cloud");
+    }
     let words = text.split_whitespace().map(|word| match word.split_once('?') {
         Some((url, _)) if url.contains("://") => url,
         _ => word,

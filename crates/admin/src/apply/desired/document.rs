@@ -123,7 +123,11 @@ pub(super) fn parse(text: &str, name: &str) -> Result<Document, String> {
     let mut documents = parsed.map_err(|error| match error.location() {
         Some(location) => {
             let line = location.line();
-            let key = key_before(text, line, location.column()).map(|key| format!(" (in {key})")).unwrap_or_default();
+            let is_wrong_type = matches!(error.without_snippet(), Error::SerdeInvalidType { .. });
+            let key = split_line(text, line, location.column()).and_then(|(before, after)| {
+                key_at_end(before).or_else(|| key_at_start(after).filter(|_| is_wrong_type))
+            });
+            let key = key.map(|key| format!(" (in {key})")).unwrap_or_default();
             format!("{name}:{line}: {}{key}{}", describe(&error), hint(text, line))
         }
         None => format!("{name}: {}", describe(&error)),
@@ -135,13 +139,27 @@ pub(super) fn parse(text: &str, name: &str) -> Result<Document, String> {
     }
 }
 
-/// The key whose value starts at this position, if it is on the same line. Lines and columns count from 1.
-fn key_before(text: &str, line: u64, column: u64) -> Option<String> {
+/// A line's text before and after a position. Lines and columns count from 1.
+fn split_line(text: &str, line: u64, column: u64) -> Option<(&str, &str)> {
     let line = text.lines().nth(usize::try_from(line).ok()?.checked_sub(1)?)?;
-    let before: String = line.chars().take(usize::try_from(column).ok()?.saturating_sub(1)).collect();
-    let before = before.trim_end().strip_suffix(':')?.trim_end_matches('"');
-    let key = before.rsplit(|c: char| !c.is_ascii_lowercase() && c != '-').next()?;
-    (!key.is_empty()).then(|| key.to_owned())
+    let position = line.char_indices().nth(usize::try_from(column).ok()?.saturating_sub(1));
+    Some(line.split_at(position.map_or(line.len(), |(offset, _)| offset)))
+}
+
+fn is_in_key(character: char) -> bool {
+    character.is_ascii_lowercase() || character == '-'
+}
+
+/// Most errors point to a value, which follows its key.
+fn key_at_end(text: &str) -> Option<&str> {
+    let text = text.trim_end().strip_suffix(':')?.trim_end_matches('"');
+    text.rsplit(|character| !is_in_key(character)).next().filter(|key| !key.is_empty())
+}
+
+/// The error for a [`Quantity`] of the wrong type points to its key.
+fn key_at_start(text: &str) -> Option<&str> {
+    let key = text.split_once(':')?.0.trim_matches('"');
+    key.chars().all(is_in_key).then_some(key)
 }
 
 /// Text copied from a web page may have spaces that YAML does not treat as such, and that no editor shows.

@@ -149,6 +149,10 @@ impl CreateArgs {
     }
 
     pub(super) fn root_password(&self) -> Result<Option<String>, CliError> {
+        let is_stdin = |file: &Option<PathBuf>| file.as_deref() == Some(Path::new("-"));
+        if is_stdin(&self.root_password_file) && is_stdin(&self.settings.client_ca_file) {
+            return Err(CliError::usage("only one of --root-password-file and --client-ca-file can be standard input"));
+        }
         self.root_password_file.as_deref().map(read_password).transpose()
     }
 

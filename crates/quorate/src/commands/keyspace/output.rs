@@ -46,6 +46,24 @@ impl Output {
 
     pub fn new_keyspace(self, keyspace: &KeyspaceStatus, event: &str, password: &str) -> Result<(), CliError> {
         let password = Some(password).filter(|password| !password.is_empty());
+        self.print_new_keyspace(keyspace, event, password).map_err(|error| {
+            let name = &keyspace.name;
+            match password {
+                Some(_) => CliError::failed(format!(
+                    "keyspace {name} exists, but its root password could not be printed. Delete it and try again, or \
+                     log in with a certificate for root@{name}"
+                )),
+                None => error,
+            }
+        })
+    }
+
+    fn print_new_keyspace(
+        self,
+        keyspace: &KeyspaceStatus,
+        event: &str,
+        password: Option<&str>,
+    ) -> Result<(), CliError> {
         if self == Self::Json {
             let mut json = to_json(keyspace);
             json["root_password"] = json!(password);

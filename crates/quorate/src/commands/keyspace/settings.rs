@@ -51,7 +51,7 @@ pub struct SettingArgs {
 
     /// File with CAs whose client certificates are accepted for this keyspace only; none to remove them
     #[arg(long, value_name = "FILE")]
-    client_ca_file: Option<PathBuf>,
+    pub(super) client_ca_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
