@@ -18,6 +18,8 @@ pub enum Fault {
     Kill,
     /// SIGSTOP, then SIGCONT.
     Pause,
+    /// The target runs for a tenth of each second, as under a CPU limit.
+    Starve,
     /// The target is partitioned from all other members.
     Isolate,
     /// An asymmetric partition that drops either the target's outgoing or its incoming traffic.
@@ -92,6 +94,7 @@ const NAMES: &[(&str, Fault)] = &[
     ("dead-address", Fault::Unkind(Obstacle::DeadAddress)),
     ("slow-handshake", Fault::Unkind(Obstacle::SlowHandshake)),
     ("firewall", Fault::Unkind(Obstacle::Firewall)),
+    ("starve", Fault::Starve),
 ];
 
 /// A requirement of a fault that this machine does not meet.
@@ -131,6 +134,7 @@ impl Fault {
             | Fault::RollingRestart => true,
             Fault::Kill
             | Fault::Pause
+            | Fault::Starve
             | Fault::ClockJump
             | Fault::ClockDrift
             | Fault::DiskFull
@@ -148,6 +152,7 @@ impl Fault {
         match self {
             Fault::Kill
             | Fault::Pause
+            | Fault::Starve
             | Fault::SlowLink
             | Fault::LossyLink
             | Fault::JumbledLink

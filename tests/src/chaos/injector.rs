@@ -181,6 +181,14 @@ impl FaultInjector {
                 tokio::time::sleep(step.hold).await;
                 victims.iter().for_each(|&member| self.cluster.cont(member));
             }
+            Fault::Starve => {
+                for _ in 0..step.hold.as_secs() {
+                    victims.iter().for_each(|&member| self.cluster.stop(member));
+                    tokio::time::sleep(Duration::from_millis(900)).await;
+                    victims.iter().for_each(|&member| self.cluster.cont(member));
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
             Fault::Isolate | Fault::OneWay | Fault::Chain | Fault::Split => self.cut(step, victim).await?,
             Fault::SlowLink => self.shape(victims, "tbf rate 2mbit burst 16kb latency 200ms", step.hold).await?,
             Fault::LossyLink => {

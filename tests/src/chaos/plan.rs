@@ -167,6 +167,7 @@ fn generate_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
             Fault::Kill | Fault::PowerCut => between(random, 0, 2000),
             Fault::Maintenance | Fault::Learner | Fault::Replace | Fault::RollingRestart => between(random, 500, 1500),
             Fault::Pause
+            | Fault::Starve
             | Fault::Isolate
             | Fault::OneWay
             | Fault::Chain
