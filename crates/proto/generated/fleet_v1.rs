@@ -536,25 +536,32 @@ pub struct Response {
     /// Missing if the member is starting or stopping.
     #[prost(message, optional, boxed, tag = "8")]
     pub call: ::core::option::Option<::prost::alloc::boxed::Box<CallReply>>,
+    /// For each group of a pulse. An earlier version sends only `accepted`.
+    #[prost(enumeration = "PulseAnswer", repeated, tag = "9")]
+    pub answers: ::prost::alloc::vec::Vec<i32>,
 }
-/// Replaces the heartbeats of all quiescent groups that the sender leads and the receiver follows.
+/// Vouches for all groups that the sender leads and the receiver has a replica of, in place of their heartbeats.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Pulse {
     #[prost(uint64, tag = "1")]
     pub leader_id: u64,
     #[prost(message, repeated, tag = "2")]
-    pub groups: ::prost::alloc::vec::Vec<IdleGroup>,
+    pub groups: ::prost::alloc::vec::Vec<LedGroup>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct IdleGroup {
+pub struct LedGroup {
     /// The receiver's replica.
     #[prost(uint32, tag = "1")]
     pub replica_id: u32,
+    /// 0 if the sender does not vouch for the group, and only asks whether the replica runs.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// The end of the log, which is committed.
+    /// The end of the log.
     #[prost(uint64, tag = "3")]
     pub index: u64,
+    /// An earlier version lists only quiescent groups.
+    #[prost(bool, tag = "4")]
+    pub is_awake: bool,
 }
 /// What one member has applied of the default keyspace, apart from its data.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -804,6 +811,42 @@ impl ReplicaState {
             "STAYING" => Some(Self::Staying),
             "LEAVING" => Some(Self::Leaving),
             "RETIRED" => Some(Self::Retired),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PulseAnswer {
+    /// The replica runs, but only heartbeats keep it from campaigning.
+    NeedsHeartbeat = 0,
+    /// The replica does not run, or is out of service.
+    Absent = 1,
+    /// It follows this leader in this term.
+    Following = 2,
+    /// It has also committed the leader's whole log.
+    UpToDate = 3,
+}
+impl PulseAnswer {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NeedsHeartbeat => "PULSE_ANSWER_NEEDS_HEARTBEAT",
+            Self::Absent => "PULSE_ANSWER_ABSENT",
+            Self::Following => "PULSE_ANSWER_FOLLOWING",
+            Self::UpToDate => "PULSE_ANSWER_UP_TO_DATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PULSE_ANSWER_NEEDS_HEARTBEAT" => Some(Self::NeedsHeartbeat),
+            "PULSE_ANSWER_ABSENT" => Some(Self::Absent),
+            "PULSE_ANSWER_FOLLOWING" => Some(Self::Following),
+            "PULSE_ANSWER_UP_TO_DATE" => Some(Self::UpToDate),
             _ => None,
         }
     }

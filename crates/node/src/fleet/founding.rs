@@ -12,6 +12,9 @@ use quorate_proto::fleet_v1::Replica;
 use quorate_wal::{GroupLog, LogEntry};
 use std::time::Duration;
 
+/// The pauses between the first founder's attempts double from this.
+const FIRST_PAUSE: Duration = Duration::from_millis(15);
+
 /// Writes the first membership if this replica is a founder with an empty log. Returns its rank among them if so.
 pub(super) async fn write_first_entry(log: &GroupLog, founders: &[Replica]) -> Result<Option<u32>, Error> {
     let rank = founders.iter().position(|founder| founder.id == log.id()).filter(|_| log.state().last.is_none());
@@ -25,11 +28,24 @@ pub(super) async fn write_first_entry(log: &GroupLog, founders: &[Replica]) -> R
     Ok(Some(rank as u32))
 }
 
-/// Founders campaign in turn, until there is a leader. The first waits only for the others to create their replicas.
+/// Founders campaign in turn, until there is a leader. The first keeps asking while the others create their replicas.
 pub(super) async fn wait_for_turn(group: &Group, rank: u32) {
     let timing = &group.options.raft;
+    let turn = async {
+        if rank > 0 {
+            return tokio::time::sleep(timing.heartbeat + timing.election * 2 * rank).await;
+        }
+        let mut pause = FIRST_PAUSE;
+        while pause < timing.election / 2 {
+            group.raft.campaign_as_founder().await;
+            tokio::time::sleep(pause).await;
+            pause *= 2;
+        }
+    };
     let mut role = group.raft.role();
-    let delay = if group.raft.is_sole_voter() { Duration::ZERO } else { timing.heartbeat + timing.election * 2 * rank };
-    // A timeout is this founder's turn.
-    let _ = tokio::time::timeout(delay, role.wait_for(|role| role.leader.is_some())).await;
+    tokio::select! {
+        biased;
+        _ = role.wait_for(|role| role.leader.is_some()) => {}
+        () = turn => {}
+    }
 }

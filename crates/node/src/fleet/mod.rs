@@ -49,6 +49,7 @@ use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::env::Env;
 use crate::keyspace::Group;
+use crate::raft::ElectionPermits;
 use crate::replica::{Replica, StartChecks};
 use crate::trash::Trash;
 use forwarded_calls::ForwardedCalls;
@@ -72,6 +73,7 @@ pub(crate) struct Fleet {
     /// See [`Generation::first_trusted_id`](crate::data_dir::generation::Generation::first_trusted_id).
     first_trusted_id: u32,
     start_checks: StartChecks,
+    elections: ElectionPermits,
     pub(crate) trash: Arc<Trash>,
     /// Whether a peer may be on another timeline, so that a replica has to be compared before it serves.
     pub(crate) is_contested: AtomicBool,
@@ -119,6 +121,7 @@ impl Fleet {
             uploads: Uploads::new(&config, default.group.state.env.as_ref()),
             archive: ArchiveAccess::default(),
             forwarded_calls: ForwardedCalls::new(default.group.state.member, config.waiting_max),
+            elections: ElectionPermits::default(),
             start_checks: StartChecks::new(config.clone()),
             config,
             wal,
@@ -189,7 +192,7 @@ impl Fleet {
     /// Those of them that are not quiescent. A replica that fails, or loses its leader, is soon among them.
     fn awake_replicas(&self) -> Vec<Arc<Replica>> {
         let replicas = self.replicas.read();
-        replicas.rows().filter(|row| !row.quiescence.is_quiescent()).map(|row| row.replica.clone()).collect()
+        replicas.rows().filter(|row| !row.liveness.is_quiescent()).map(|row| row.replica.clone()).collect()
     }
 
     /// The running replicas, starting with the default keyspace's.

@@ -7,6 +7,7 @@ use crate::env::blocking;
 use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild;
 use crate::keyspace::{Group, group_options};
+use crate::raft::ElectionPermits;
 use crate::replica::{Launch, MaintenancePool, Replica, StartChecks, open_engine};
 use crate::{Config, Error};
 use quorate_core::{ClusterId, GroupId};
@@ -40,7 +41,7 @@ pub(super) async fn start(
     let resources = fleet.default.resources.share();
     let mut options = group_options(&config, &fleet.config.options, env, &resources);
     options.cluster_store = Some(fleet.cluster().state.store.clone());
-    options.raft.ticks = Some(fleet.tick_grid());
+    options.raft.uses_pulses = true;
     let launch = Launch {
         keyspace: &record.name,
         keyspace_id: GroupId::new(record.id),
@@ -61,7 +62,7 @@ pub(super) async fn start(
     configure(fleet, &replica, record);
     pool.spawn(env.as_ref(), maintenance);
     let check = has_run.then(|| fleet.start_checks.clone());
-    replica.spawn(enable_elections_and_serving(Arc::downgrade(&replica), check, rank));
+    replica.spawn(enable_elections_and_serving(Arc::downgrade(&replica), check, rank, fleet.elections.clone()));
     replica.spawn(stop_raft_on_failure(Arc::downgrade(&replica.group), record.name.clone()));
     Ok(replica)
 }
@@ -104,7 +105,12 @@ async fn open(fleet: &Fleet, record: &KeyspaceRecord, config: &Config, log: &Gro
 }
 
 /// Lets the replica campaign and serve as soon as each is safe. It votes in any case.
-async fn enable_elections_and_serving(replica: Weak<Replica>, check: Option<StartChecks>, founder_rank: Option<u32>) {
+async fn enable_elections_and_serving(
+    replica: Weak<Replica>,
+    check: Option<StartChecks>,
+    founder_rank: Option<u32>,
+    permits: ElectionPermits,
+) {
     if let Some(check) = check
         && !check.passes(&replica).await
     {
@@ -116,7 +122,7 @@ async fn enable_elections_and_serving(replica: Weak<Replica>, check: Option<Star
     }
     let raft = group.raft.clone();
     drop(group);
-    tokio::join!(raft.enable_elections(id), Replica::catch_up(replica));
+    tokio::join!(raft.run_elections(id, permits), Replica::catch_up(replica));
 }
 
 /// A replica that cannot apply entries must not stay the leader. The other keyspaces keep running.

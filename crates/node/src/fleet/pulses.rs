@@ -1,80 +1,102 @@
-//! Sends each peer one pulse per tick for all [quiescent](crate::raft::Quiescence) groups that this member leads.
+//! Ticks the [`Liveness`] of every replica, and sends each peer one pulse for all groups that this member leads.
 
 use super::Fleet;
+use crate::Error;
 use crate::peer::fleet_call::{decode, encode};
 use crate::peer::{Peers, await_response};
-use crate::raft::Quiescence;
+use crate::raft::Liveness;
 use quorate_core::{GroupId, MemberId};
 use quorate_proto::fleet_v1::request::Kind;
-use quorate_proto::fleet_v1::{IdleGroup, Pulse};
+use quorate_proto::fleet_v1::{LedGroup, Pulse, PulseAnswer, Response};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+/// The most leases that one tick renews. A write to any other group first waits for a round of heartbeats.
+const RENEWALS_MAX: usize = 64;
+
+/// How long an answer still counts, in election timeouts. A late one shows that its member is busy, not down.
+const ANSWER_ELECTIONS: u32 = 3;
+
 /// The groups in the pulse for one member.
 #[derive(Default)]
 struct Batch {
-    groups: Vec<IdleGroup>,
+    groups: Vec<LedGroup>,
     /// The local leader of each.
-    leaders: Vec<Arc<Quiescence>>,
+    leaders: Vec<Arc<Liveness>>,
 }
 
 /// Runs until the fleet is dropped.
 pub(crate) async fn send_pulses(fleet: Weak<Fleet>) {
     let Some(period) = fleet.upgrade().map(|fleet| fleet.tick_period()) else { return };
-    // Each ends within an election timeout.
+    // Each has a timeout.
     let mut in_flight = JoinSet::new();
     loop {
-        tokio::time::sleep(period).await;
+        let due = Instant::now() + period;
+        tokio::time::sleep_until(due).await;
         while in_flight.try_join_next().is_some() {}
         let Some(fleet) = fleet.upgrade() else { return };
-        let now = Instant::now();
+        let is_overloaded = due.elapsed() > period / 4;
+        let mut renewals = if is_overloaded { 0 } else { RENEWALS_MAX };
         let mut batches = BTreeMap::<MemberId, Batch>::new();
         for row in fleet.replicas.read().rows() {
-            row.quiescence.collect_pulses(now, fleet.config.election_timeout, |member, group| {
+            if !row.liveness.is_quiescent() {
+                row.replica.group.raft.prepare_tick(&mut renewals);
+            }
+            row.liveness.tick(|member, group| {
                 let batch = batches.entry(member).or_default();
                 batch.groups.push(group);
-                batch.leaders.push(row.quiescence.clone());
+                batch.leaders.push(row.liveness.clone());
             });
         }
         for (member, batch) in batches {
             let peers = fleet.cluster().peers().clone();
-            in_flight.spawn(batch.send(peers, MemberId::new(fleet.me()), member, fleet.config.election_timeout));
+            in_flight.spawn(batch.send(
+                peers,
+                MemberId::new(fleet.me()),
+                member,
+                fleet.config.election_timeout * ANSWER_ELECTIONS,
+            ));
         }
     }
 }
 
 impl Batch {
-    /// An earlier version fails the request, so the groups that it has a replica of keep their heartbeats.
     async fn send(self, peers: Arc<Peers>, from: MemberId, to: MemberId, timeout: Duration) {
         let sent = Instant::now();
-        let request = encode(Kind::Pulse(Pulse { leader_id: from.get(), groups: self.groups }));
+        let request = encode(Kind::Pulse(Pulse { leader_id: from.get(), groups: self.groups.clone() }));
         let response = await_response(peers.send_heartbeat(to, GroupId::DEFAULT, request), timeout).await;
-        let accepted = decode(response).map(|response| response.accepted).unwrap_or_default();
-        for (position, leader) in self.leaders.iter().enumerate() {
-            if accepted.get(position) == Some(&true) {
-                leader.record_acknowledgement(to, sent);
-            } else {
-                leader.wake();
-            }
+        // Earlier versions accept only a group that is up to date, or know no pulses at all. They get heartbeats.
+        let from_earlier = |accepted| if accepted { PulseAnswer::UpToDate } else { PulseAnswer::NeedsHeartbeat };
+        let answers: Vec<PulseAnswer> = match decode(response) {
+            Ok(response) if response.answers.is_empty() => response.accepted.into_iter().map(from_earlier).collect(),
+            Ok(response) => response.answers.into_iter().map(|answer| answer.try_into().unwrap_or_default()).collect(),
+            Err(Error::NotCapable) => vec![from_earlier(false); self.groups.len()],
+            Err(_) => return,
+        };
+        for ((leader, group), answer) in self.leaders.iter().zip(&self.groups).zip(answers) {
+            leader.record_answer(to, group, answer, sent);
         }
     }
 }
 
 impl Fleet {
-    /// Returns, for each group in a peer's pulse, whether it may stay quiescent.
-    pub(super) fn accept_pulse(&self, pulse: &Pulse) -> Vec<bool> {
+    pub(super) fn answer_pulse(&self, pulse: &Pulse) -> Response {
         let replicas = self.replicas.read();
         let leader = MemberId::new(pulse.leader_id);
         let now = Instant::now();
-        let accepts = |group: &IdleGroup| {
-            replicas.get(group.replica_id).is_some_and(|row| {
-                row.quiescence.accept_repeated_pulse(leader, group, now)
-                    || row.replica.group.raft.accept_pulse(leader, group)
-            })
-        };
-        pulse.groups.iter().map(accepts).collect()
+        let mut response = Response::default();
+        for group in &pulse.groups {
+            let answer = match replicas.get(group.replica_id) {
+                Some(row) if row.liveness.accept_repeated_pulse(leader, group, now) => PulseAnswer::UpToDate,
+                Some(row) => row.replica.group.raft.answer_pulse(leader, group),
+                None => PulseAnswer::Absent,
+            };
+            response.accepted.push(answer == PulseAnswer::UpToDate);
+            response.push_answers(answer);
+        }
+        response
     }
 }

@@ -21,7 +21,7 @@ impl Fleet {
                 return Ok(pb::Response { report: Some(self.report(request.keyspace_id)?), ..Default::default() });
             }
             Kind::Pulse(pulse) => {
-                return Ok(pb::Response { accepted: self.accept_pulse(&pulse), ..Default::default() });
+                return Ok(self.answer_pulse(&pulse));
             }
             Kind::Call(call) => {
                 let reply = self.forwarded_calls.serve(*call).await;

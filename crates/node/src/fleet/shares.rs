@@ -1,8 +1,8 @@
-//! Divides a member's memory and timer ticks among the replicas of its named keyspaces.
+//! Divides a member's memory among the replicas of its named keyspaces.
 
 use super::Fleet;
 use crate::Config;
-use crate::raft::TickGrid;
+use crate::raft::TICKS_PER_ELECTION;
 use crate::replica::ReplicaFiles;
 use std::time::Duration;
 
@@ -12,12 +12,6 @@ const SHARES_MIN: usize = 4;
 /// Less than this makes an engine or the write path too slow.
 const CACHE_BYTES_MIN: usize = 128 << 10;
 const WRITE_BUFFER_BYTES_MIN: usize = 1 << 20;
-
-/// A quiet group's cost is mostly its ticks and heartbeats. With fewer, one lost heartbeat would end the leader's lease.
-const TICKS_PER_ELECTION: u32 = 5;
-
-/// Replicas that tick together share wake-ups and socket writes, but delay requests while they run.
-const REPLICAS_PER_TICK: usize = 64;
 
 /// An engine's cache cannot be resized, so a replica keeps the share that it started with.
 fn share(budget: usize, replicas: usize, bytes_min: usize) -> usize {
@@ -37,7 +31,7 @@ impl Fleet {
             record_cache_bytes: share(config.record_cache_bytes, replicas, CACHE_BYTES_MIN),
             tail_bytes_max: share(config.tail_bytes_max, replicas, WRITE_BUFFER_BYTES_MIN),
             flush_observer: None,
-            // Well below the period of the ticks, so that every tick finds a heartbeat due.
+            // Well below the period of the ticks, so that openraft suppresses no heartbeat that a tick asks for.
             heartbeat_interval: (self.tick_period() / 2).max(Duration::from_millis(1)),
             ..Config::clone(config)
         }
@@ -45,16 +39,6 @@ impl Fleet {
 
     pub(super) fn tick_period(&self) -> Duration {
         self.config.election_timeout / TICKS_PER_ELECTION
-    }
-
-    /// The ticks of a replica that is about to start.
-    pub(super) fn tick_grid(&self) -> TickGrid {
-        // Reversing the bits spreads any number of batches over the period. The member's ID gives each member another
-        // phase, so that members which start together do not tick together.
-        let batch = (self.named_replicas().len() / REPLICAS_PER_TICK) as u8;
-        let period = self.tick_period();
-        let phase = batch.reverse_bits().wrapping_add(self.me() as u8);
-        TickGrid { origin: self.started + period * u32::from(phase) / 256, period }
     }
 }
 

@@ -1,9 +1,9 @@
 //! [`ReplicaTable`]: the running replicas of a member's named keyspaces.
 //!
 //! An idle replica's memory is rarely in the processor's cache, so reaching it costs more than whatever is done with
-//! it. The table keeps each replica's [`Quiescence`] at hand, which is all that the frequent loops read of an idle one.
+//! it. The table keeps each replica's [`Liveness`] at hand, which is all that the frequent loops read of an idle one.
 
-use crate::raft::Quiescence;
+use crate::raft::Liveness;
 use crate::replica::Replica;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ pub(super) struct ReplicaTable {
 
 pub(super) struct Row {
     pub replica: Arc<Replica>,
-    pub quiescence: Arc<Quiescence>,
+    pub liveness: Arc<Liveness>,
 }
 
 impl ReplicaTable {
     pub fn insert(&mut self, replica: Arc<Replica>) {
         self.of_keyspace.insert(replica.group.state.group.get(), replica.id);
-        self.by_id.insert(replica.id, Row { quiescence: replica.group.raft.quiescence(), replica });
+        self.by_id.insert(replica.id, Row { liveness: replica.group.raft.liveness(), replica });
     }
 
     pub fn remove(&mut self, id: u32) {

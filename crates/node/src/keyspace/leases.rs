@@ -10,6 +10,7 @@ use crate::Error;
 use crate::keyspace::lease_clock::LeaseClock;
 use crate::keyspace::lease_time::LeaseTime;
 use crate::raft::Role;
+use futures::FutureExt as _;
 use parking_lot::MutexGuard;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
@@ -242,6 +243,7 @@ impl Driver {
             if role.stopped {
                 return;
             }
+            let is_new_leader = role.is_leader && self.state.applied().term < role.term;
             if role.leader.is_some() && role.leader != leader_seen {
                 leader_seen = role.leader;
                 self.state.metrics.leader_changes.fetch_add(1, Ordering::Relaxed);
@@ -255,7 +257,7 @@ impl Driver {
                     next_checkpoint = self.state.lease_now() + delay;
                 }
             }
-            self.sleep(&role).await;
+            self.sleep(&role, is_new_leader).await;
         }
     }
 
@@ -325,7 +327,8 @@ impl Driver {
         more
     }
 
-    async fn sleep(&mut self, role: &Role) {
+    /// A new leader wakes as soon as it has applied its first entry.
+    async fn sleep(&mut self, role: &Role, is_new_leader: bool) {
         let now = self.state.lease_now();
         let is_quiescent = self.group.upgrade().is_some_and(|group| group.raft.is_quiescent());
         let mut delay = if is_quiescent { self.tick * QUIESCENT_TICKS } else { self.tick };
@@ -334,10 +337,12 @@ impl Driver {
                 delay = self.tick.min(deadline.saturating_sub(now).max(Duration::from_millis(1)));
             }
         } else if role.is_leader {
-            // Waiting for the first entry of our term to be applied, or for a quorum.
-            delay = Duration::from_millis(10);
+            // Waiting for a quorum. Many groups do that at once, when their member is already overloaded.
+            delay = self.tick / 10;
         }
+        let mut applied = self.state.watch_applied();
         tokio::select! {
+            () = applied.wait_for(|applied| applied.term >= role.term).map(drop), if is_new_leader => {}
             () = tokio::time::sleep(delay) => {}
             changed = self.role.changed() => {
                 if changed.is_err() {

@@ -29,7 +29,7 @@ pub(crate) fn group_options(
             heartbeat: config.heartbeat_interval,
             election: config.election_timeout,
             pre_vote: config.pre_vote,
-            ticks: None,
+            uses_pulses: false,
         },
         // As in etcd, allow extra time to detect a dead leader and elect another.
         write_timeout: config.write_timeout + config.election_timeout * 2,

@@ -205,19 +205,34 @@ impl Space {
     }
 }
 
+/// How many election timeouts a named keyspace gets to quiesce after a restart.
+const QUIESCENCE_ROUNDS_MAX: u32 = 30;
+
 /// Takes ownership of this member's alarm if it is active once all proposals from before the restart are applied.
 ///
 /// The local log is not enough, because a member that stopped on a full disk probably lacks the alarm's entry. No other
 /// member would ever clear the alarm.
 pub(crate) async fn inherit_alarm(group: Weak<Group>) {
+    let mut rounds_with_leader = 0;
     while let Some(group) = group.upgrade() {
-        // Use a write as the barrier, because a read does not wait for the leader's uncommitted entries.
-        if let Ok(_) | Err(Error::Rejected(_)) = group.write(Command::LeaseCheckpoint { remaining: Vec::new() }).await {
+        let has_alarm = || group.state.store.alarms().contains(&group.no_space_alarm());
+        // A write to each of many keyspaces would overload a member that has just started. An idle one needs none.
+        let may_wait = group.options.raft.uses_pulses && rounds_with_leader < QUIESCENCE_ROUNDS_MAX && !has_alarm();
+        let has_applied_all = if may_wait {
+            rounds_with_leader += u32::from(group.has_leader());
+            group.raft.is_quiescent() && group.state.applied().index >= group.raft.commit_index()
+        } else {
+            // A read would not wait for the leader's uncommitted entries.
+            let barrier = group.write(Command::LeaseCheckpoint { remaining: Vec::new() }).await;
+            matches!(barrier, Ok(_) | Err(Error::Rejected(_)))
+        };
+        if has_applied_all {
             let _guard = group.space.changing.lock().await;
-            return group.space.record_alarm(group.state.store.alarms().contains(&group.no_space_alarm()), true);
+            return group.space.record_alarm(has_alarm(), true);
         }
+        let delay = if may_wait { group.options.raft.election } else { DISK_FULL_BACKOFF };
         drop(group);
-        tokio::time::sleep(DISK_FULL_BACKOFF).await;
+        tokio::time::sleep(delay).await;
     }
 }
 

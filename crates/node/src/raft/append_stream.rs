@@ -27,7 +27,7 @@ pub(super) async fn run<H: ApplyHooks>(
     mut requests: mpsc::Receiver<(u64, pb::Append)>,
     reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
 ) {
-    let RaftGroup { raft, contact, lineage, early_commit, .. } = group;
+    let RaftGroup { raft, contact, lineage, liveness, early_commit, .. } = group;
     let metrics = raft.server_metrics();
     let mut check = AppendCheck::new(lineage);
     loop {
@@ -87,6 +87,7 @@ pub(super) async fn run<H: ApplyHooks>(
                             // records contact with a new leader.
                             if append.vote == metrics.borrow_watched().vote {
                                 contact.record();
+                                liveness.record_append();
                                 contact.record_commit_index(commit_index);
                             }
                             inflight.push_back((id, Term::new(append.vote.leader_id().term)));

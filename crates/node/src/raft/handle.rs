@@ -7,14 +7,13 @@ use super::follower_acks::FollowerAcks;
 use super::follower_matches::FollowerMatches;
 use super::leader_contact::LeaderContact;
 use super::lineage::Lineage;
+use super::liveness::Liveness;
 use super::log_store::LogStore;
 use super::network::{NetworkFactory, SnapshotSource};
 use super::purge::PurgeTarget;
-use super::quiescence::Quiescence;
-use super::role::{Role, is_listed, watch_role};
+use super::role::{Role, watch_role};
 use super::standing::snapshot_standing;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
-use super::tick_grid::TickGrid;
 use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, StoredMembership, Types};
 use super::{append_stream, codec};
 use crate::common::error::{Context, FatalError};
@@ -23,7 +22,7 @@ use crate::data_dir::storage::wal_completion;
 use crate::peer::Peers;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
-use openraft::metrics::{RaftMetrics, RaftServerMetrics};
+use openraft::metrics::RaftMetrics;
 use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, Raft, Snapshot, SnapshotPolicy};
@@ -47,9 +46,8 @@ pub(crate) struct RaftOptions {
     pub heartbeat: Duration,
     pub election: Duration,
     pub pre_vote: bool,
-    /// With a grid, its period replaces `heartbeat` as the interval between heartbeats, and the group quiesces when
-    /// it is idle.
-    pub ticks: Option<TickGrid>,
+    /// Set for a named keyspace, which relies on its member's [pulses](super::liveness) in place of heartbeats.
+    pub uses_pulses: bool,
 }
 
 /// Why a proposal or a membership change failed.
@@ -74,7 +72,8 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     pub(super) role: watch::Receiver<Role>,
     pub(super) peers: Arc<Peers>,
     pub(super) contact: LeaderContact,
-    pub(super) quiescence: Arc<Quiescence>,
+    pub(super) liveness: Arc<Liveness>,
+    pub(super) uses_pulses: bool,
     purge_target: Arc<PurgeTarget>,
     pub(super) followers: Arc<FollowerAcks>,
     pub(super) matches: Arc<FollowerMatches>,
@@ -98,7 +97,8 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
             lineage: self.lineage.clone(),
             role: self.role.clone(),
             contact: self.contact.clone(),
-            quiescence: self.quiescence.clone(),
+            liveness: self.liveness.clone(),
+            uses_pulses: self.uses_pulses,
             purge_target: self.purge_target.clone(),
             followers: self.followers.clone(),
             matches: self.matches.clone(),
@@ -127,7 +127,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         hooks: Arc<H>,
         peers: Arc<Peers>,
     ) -> Result<Self, FatalError> {
-        // A replica of a named keyspace campaigns only after `enable_elections`.
+        // A replica of a named keyspace campaigns only through `run_elections`.
         let replica = log.id();
         let config = openraft::Config { enable_elect: group == GroupId::DEFAULT, ..raft_config(options) };
         let config = Arc::new(config.validate().map_err(io::Error::other)?);
@@ -141,7 +141,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
         network.lineage = Some(lineage.clone());
         let matches = network.matches.clone();
         let leadership_ended = network.leadership_ended.clone();
-        let is_muted = network.is_muted.clone();
+        let liveness = lineage.liveness.clone();
+        network.liveness = liveness.clone();
         let durable = DurableMarks::default();
         let mut state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
         state_machine.lineage = Some(lineage.clone());
@@ -152,14 +153,14 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let raft = Raft::new(id, config, network, log_store, state_machine);
         let raft = raft.await.context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
-        let quiescence = Arc::<Quiescence>::default();
-        let role = watch_role(&raft, group, replica, contact.clone(), quiescence.clone(), leadership_ended);
+        let role = watch_role(&raft, group, replica, contact.clone(), liveness.clone(), leadership_ended);
         let started = Self {
             raft,
             lineage,
             role,
             contact,
-            quiescence,
+            liveness,
+            uses_pulses: options.uses_pulses,
             purge_target,
             followers,
             matches,
@@ -174,9 +175,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
             election,
             last_index_at_start,
         };
-        if let Some(grid) = options.ticks {
-            tokio::spawn(grid.drive(started.clone(), is_muted));
-        }
         tokio::spawn(started.clone().run_early_commits());
         Ok(started)
     }
@@ -392,7 +390,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
         if !role.is_leader {
             return false;
         }
-        self.wake().await;
+        if self.uses_pulses {
+            self.liveness.wake();
+            // openraft skips an ordinary heartbeat just after an append, and no timer would send another.
+            self.renew_lease().await;
+        }
         // An error means that Raft has stopped, so no response arrives.
         let _ = self.raft.trigger().heartbeat().await;
         let transferee = [BTreeSet::from([to])];
@@ -439,7 +441,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// How long ago this member last heard from a leader, or became one; `None` if it never did.
     pub(crate) fn since_contact(&self) -> Option<Duration> {
-        self.contact.ago().into_iter().chain(self.quiescence.since_pulse()).min()
+        self.contact.ago().into_iter().chain(self.liveness.since_pulse()).min()
     }
 
     /// Whether the group has at most one voter, so that a leader is a quorum by itself.
@@ -450,7 +452,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// The time since a quorum last acknowledged this leader. `None` if none has, or if this member is not the leader.
     pub(crate) fn since_quorum_ack(&self) -> Option<Duration> {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked?;
-        Some(acked.elapsed().min(self.quiescence.since_quorum_ack().unwrap_or(Duration::MAX)))
+        Some(acked.elapsed().min(self.liveness.since_quorum_ack().unwrap_or(Duration::MAX)))
     }
 
     /// The time since each peer last responded, omitting peers that never have. Leader only.
@@ -458,7 +460,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let responses = metrics.heartbeat.iter().flatten();
-        let since_pulse = |id| self.quiescence.since_response(id).unwrap_or(Duration::MAX);
+        let since_pulse = |id| self.liveness.since_response(id).unwrap_or(Duration::MAX);
         responses.filter_map(|(id, at)| Some((*id, at.as_ref()?.elapsed().min(since_pulse(*id))))).collect()
     }
 
@@ -478,24 +480,6 @@ impl<H: ApplyHooks> RaftGroup<H> {
         wait.applied_index_at_least(committed(&metrics), "recovered log is applied").await.is_ok()
     }
 
-    /// Lets a named keyspace's replica campaign, once the membership lists it. No truncation can bring an earlier
-    /// replica on this member back, because its removal was committed before this one was added.
-    ///
-    /// It also campaigns while its removal is not committed, because it may be the only one that has that entry.
-    pub(crate) async fn enable_elections(self, replica: u32) {
-        let may_campaign = |metrics: &RaftServerMetrics<Types>| {
-            let committed = metrics.committed_membership_config.membership().get_node(&metrics.id);
-            is_listed(metrics, replica).unwrap_or(committed.is_some_and(|node| node.replica == replica))
-        };
-        let mut metrics = self.raft.server_metrics();
-        while !may_campaign(&metrics.borrow_watched()) {
-            if metrics.changed().await.is_err() {
-                return;
-            }
-        }
-        self.allow_campaigns();
-    }
-
     /// Stops Raft.
     pub(crate) async fn shutdown(&self) {
         if let Err(error) = self.raft.try_shutdown().await {
@@ -512,7 +496,7 @@ const ELECTION_MAX_PERCENT: u64 = 65;
 
 /// A leader without a quorum sends nothing for this many leases, then tries for as long, and so on. Otherwise its
 /// heartbeats could prevent a connected quorum from electing another.
-pub(super) const MUTED_LEASES: u32 = 3;
+const MUTED_LEASES: u32 = 3;
 
 /// How long after hearing from a leader a member refuses to support another.
 pub(super) fn leader_lease(election: Duration) -> Duration {
@@ -535,19 +519,18 @@ pub(super) fn raft_config(options: &RaftOptions) -> openraft::Config {
         heartbeat_min_interval: Some(heartbeat_ms / 2),
         max_payload_entries: 1024,
         api_batch_linger_ms: Some(0),
-        enable_tick: options.ticks.is_none(),
+        enable_tick: !options.uses_pulses,
         enable_pre_vote: Some(options.pre_vote),
         // A restarted leader would campaign at once, before its replica has been checked.
         enable_leader_restore: Some(false),
-        // openraft would take quiescence for a lost quorum, so the grid mutes its own groups.
-        quorum_loss_probe_interval: options.ticks.is_none().then_some(election_max_ms * u64::from(MUTED_LEASES)),
+        // openraft would take the lack of heartbeats for a lost quorum, so `Liveness` mutes the groups with pulses.
+        quorum_loss_probe_interval: (!options.uses_pulses).then_some(election_max_ms * u64::from(MUTED_LEASES)),
         // `purge` triggers snapshots, based on the log's size in bytes.
         snapshot_policy: SnapshotPolicy::Never,
         // A snapshot covers applied state, which is ahead of the engine's durable state. If taking one purged the log,
         // a crash would lose the entries in between. Only `purge` may drop entries.
         max_in_snapshot_log_to_keep: u64::MAX,
         install_snapshot_timeout: 600_000,
-        backoff: Some("50ms".into()),
         ..openraft::Config::default()
     }
 }

@@ -4,6 +4,7 @@
 //! can only be refused. The [watcher](crate::recovery) decides on holds, from what members at recorded addresses say.
 
 use super::codec::{self, last_of};
+use super::liveness::Liveness;
 use super::standing::Stored;
 use super::types::LogId;
 use crate::peer::Peers;
@@ -72,6 +73,8 @@ pub(crate) struct Lineage {
     state: Mutex<State>,
     /// Spares requests the lock.
     is_held: AtomicBool,
+    /// A replica that is held must stop sending and accepting pulses.
+    pub(super) liveness: Arc<Liveness>,
     /// Advances whenever a sender that was admitted might now be refused.
     epoch: AtomicU64,
     has_acknowledged_write: AtomicBool,
@@ -86,6 +89,7 @@ impl Lineage {
             peers,
             state: Mutex::default(),
             is_held: AtomicBool::new(false),
+            liveness: Arc::default(),
             epoch: AtomicU64::new(0),
             has_acknowledged_write: AtomicBool::new(false),
         };
@@ -131,6 +135,8 @@ impl Lineage {
             self.is_held.store(hold.is_some(), Ordering::Release);
             self.epoch.fetch_add(u64::from(state.hold != Some(Hold::Unchecked) || hold.is_some()), Ordering::AcqRel);
             state.hold = hold;
+            drop(state);
+            self.liveness.wake();
         }
     }
 

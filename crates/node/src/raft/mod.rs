@@ -14,12 +14,12 @@ mod fork;
 mod handle;
 mod leader_contact;
 mod lineage;
+mod liveness;
 mod log_store;
 mod membership;
 mod network;
 mod offline;
 mod purge;
-mod quiescence;
 mod read_quorum;
 mod reply;
 mod role;
@@ -29,7 +29,6 @@ mod standing;
 mod state_machine;
 #[cfg(test)]
 mod tests;
-mod tick_grid;
 mod types;
 
 pub(crate) use catalog_only::{filter_snapshot, is_catalog_only, is_on_user_data};
@@ -42,11 +41,10 @@ pub(crate) use fork::{
 };
 pub(crate) use handle::{ProposeError, RaftGroup, RaftOptions};
 pub(crate) use lineage::Hold;
+pub(crate) use liveness::{ElectionPermits, Liveness, TICKS_PER_ELECTION};
 pub(crate) use offline::{apply_whole_log, apply_whole_log_in_memory, raise_term, reset_log_after};
-pub(crate) use quiescence::Quiescence;
 pub(crate) use reply::{AppliedReply, DeferredReply};
 pub(crate) use role::Role;
 pub(crate) use standing::{Stored, is_client_write, log_continues, snapshot_standing};
 pub(crate) use state_machine::{AppliedBatch, AppliedCommand, ApplyHooks, ApplyTimes, copy_store};
-pub(crate) use tick_grid::TickGrid;
 pub(crate) use types::{LogId, MemberNode};

@@ -1,7 +1,7 @@
 //! [`Role`]: who leads a group, as published from openraft's metrics.
 
 use super::leader_contact::LeaderContact;
-use super::quiescence::Quiescence;
+use super::liveness::Liveness;
 use super::state_machine::{ApplyHooks, StateMachine};
 use super::types::Types;
 use openraft::metrics::RaftServerMetrics;
@@ -51,12 +51,14 @@ pub(super) fn watch_role<H: ApplyHooks>(
     group: GroupId,
     replica: u32,
     contact: LeaderContact,
-    quiescence: Arc<Quiescence>,
+    liveness: Arc<Liveness>,
     leadership_ended: watch::Sender<()>,
 ) -> watch::Receiver<Role> {
     let metrics = raft.server_metrics();
-    let (sender, receiver) = watch::channel(read_role(&metrics.borrow_watched(), replica));
-    let watcher = RoleWatcher { metrics, sender, group, replica, contact, quiescence, leadership_ended };
+    let role = read_role(&metrics.borrow_watched(), replica);
+    liveness.record_role_change(&role);
+    let (sender, receiver) = watch::channel(role);
+    let watcher = RoleWatcher { metrics, sender, group, replica, contact, liveness, leadership_ended };
     tokio::spawn(watcher.run().in_current_span());
     receiver
 }
@@ -68,7 +70,7 @@ struct RoleWatcher {
     group: GroupId,
     replica: u32,
     contact: LeaderContact,
-    quiescence: Arc<Quiescence>,
+    liveness: Arc<Liveness>,
     leadership_ended: watch::Sender<()>,
 }
 
@@ -84,19 +86,22 @@ impl RoleWatcher {
                 if current.is_leader && (!role.is_leader || role.term != current.term) {
                     self.leadership_ended.send_replace(());
                 }
+                if changed {
+                    self.liveness.record_role_change(&role);
+                }
                 log_role_change(self.group, current, &role, self.contact.is_transferring(current.term));
                 *current = role;
                 changed
             });
-            self.quiescence.record_role_change();
             if self.metrics.changed().await.is_err() {
                 self.leadership_ended.send_replace(());
                 self.sender.send_modify(|role| {
                     role.is_leader = false;
                     role.leader = None;
                     role.stopped = true;
+                    self.liveness.record_role_change(role);
                 });
-                return self.quiescence.record_stop();
+                return;
             }
         }
     }

@@ -121,7 +121,7 @@ async fn leader_contact_is_recorded_while_the_disk_stalls() {
         }
     });
     let election = Duration::from_secs(1);
-    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None };
+    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true, uses_pulses: false };
     let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
     let log = wal.group(0);
     let hooks = Arc::new(TestHooks::default());
@@ -170,7 +170,7 @@ async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHook
     log.save_vote(codec::vote_of(Term::new(1), MemberId::new(1)), Completion::none()).unwrap();
 
     let election = Duration::from_millis(100);
-    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: false, ticks: None };
+    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: false, uses_pulses: false };
     let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
     let store = Arc::new(store);
     let hooks = Arc::new(TestHooks::default());
@@ -178,15 +178,25 @@ async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHook
     RaftGroup::start(MemberId::new(1), GroupId::new(10), &options, log, store, hooks, peers).await.unwrap()
 }
 
+/// Does what the fleet does for a replica of a named keyspace.
+fn enable_elections(group: &RaftGroup<TestHooks>) {
+    tokio::spawn(group.clone().run_elections(11, super::ElectionPermits::default()));
+    let liveness = group.liveness();
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            liveness.tick(|_, _| {});
+        }
+    });
+}
+
 /// If the other voter lacks the last entry, it needs this replica's vote but cannot get it.
 #[tokio::test]
 async fn a_restarted_replica_campaigns_while_its_removal_is_uncommitted() {
     let dir = tempfile::tempdir().unwrap();
     let group = start_replica(dir.path(), &[&[1, 2], &[2]]).await;
-    let campaigned = async {
-        group.clone().enable_elections(11).await;
-        group.role().wait_for(|role| role.term.get() > 1).await.map(drop)
-    };
+    enable_elections(&group);
+    let campaigned = async { group.role().wait_for(|role| role.term.get() > 1).await.map(drop) };
     tokio::time::timeout(Duration::from_secs(20), campaigned).await.expect("it should campaign").unwrap();
 }
 
@@ -205,7 +215,7 @@ fn openraft_accepts_all_timings_that_the_server_does() {
         for election_ms in (heartbeat_ms * 5..heartbeat_ms * 5 + 50).chain([50_000]) {
             let heartbeat = Duration::from_millis(heartbeat_ms);
             let election = Duration::from_millis(election_ms);
-            let options = RaftOptions { heartbeat, election, pre_vote: true, ticks: None };
+            let options = RaftOptions { heartbeat, election, pre_vote: true, uses_pulses: false };
             assert_eq!(raft_config(&options).validate().err(), None, "{options:?}");
         }
     }
@@ -215,7 +225,7 @@ fn openraft_accepts_all_timings_that_the_server_does() {
 async fn leadership_is_not_transferred_to_a_member_that_does_not_respond() {
     let dir = tempfile::tempdir().unwrap();
     let group = start_replica(dir.path(), &[&[1]]).await;
-    group.clone().enable_elections(11).await;
+    enable_elections(&group);
     group.role().wait_for(|role| role.is_leader).await.unwrap();
     assert!(!group.transfer_leader(MemberId::new(2)).await);
     group.read_index(None).await.expect("it should still serve requests");
@@ -231,7 +241,7 @@ async fn a_snapshot_that_the_log_covers_is_acknowledged_only_once_the_log_is_dur
     // The writer runs only while this test polls it.
     let mut writing = std::pin::pin!(writer.run());
     let election = Duration::from_secs(1);
-    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None };
+    let options = RaftOptions { heartbeat: election / 10, election, pre_vote: true, uses_pulses: false };
     let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
     let store = Arc::new(store);
     let hooks = Arc::new(TestHooks::default());

@@ -5,6 +5,7 @@
 //! the other in this task, so no member is removed while it is being given a replica.
 
 pub(crate) mod completion;
+mod creations;
 mod observer;
 mod replica_steps;
 mod replicas;
@@ -53,16 +54,19 @@ impl Reconciler {
         loop {
             let delay = if is_busy { config.heartbeat_interval } else { config.election_timeout };
             let due = Instant::now() + delay;
-            loop {
+            let is_edited = loop {
                 let is_edited =
                     timeout_at(due.min(Instant::now() + completion::INTERVAL), edited.notified()).await.is_ok();
                 let Some(cluster) = self.fleet.upgrade().map(|fleet| fleet.cluster().clone()) else { return };
                 completion::run(cluster, &config).await;
                 if is_edited || Instant::now() >= due {
-                    break;
+                    break is_edited;
                 }
-            }
+            };
             let Some(fleet) = self.fleet.upgrade() else { return };
+            if is_edited && let Err(error) = creations::open_new_keyspaces(&fleet).await {
+                tracing::debug!(%error, "cannot open a new keyspace yet");
+            }
             is_busy = self.round(&fleet).await.unwrap_or_else(|error| {
                 tracing::info!(%error, "placement deferred");
                 false

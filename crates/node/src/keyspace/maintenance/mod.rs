@@ -17,7 +17,7 @@ pub(super) use write_back::WRITE_BACK_BYTES;
 use crate::common::DISK_FULL_BACKOFF;
 use crate::common::config::FsyncObserver;
 use crate::keyspace::{Group, GroupState};
-use crate::raft::{ApplyHooks, Quiescence, TickGrid};
+use crate::raft::{ApplyHooks, Liveness};
 use compactor::Compactor;
 use compressor::Compressor;
 use quorate_storage::StorageError;
@@ -59,7 +59,7 @@ pub(crate) struct MaintenanceOptions {
 pub(crate) struct Maintenance {
     group: Weak<Group>,
     state: Arc<GroupState>,
-    quiescence: Arc<Quiescence>,
+    liveness: Arc<Liveness>,
     write_back: WriteBack,
     compactor: Compactor,
     compressor: Compressor,
@@ -84,7 +84,7 @@ impl Maintenance {
         Self {
             group: Arc::downgrade(group),
             state: group.state.clone(),
-            quiescence: group.raft.quiescence(),
+            liveness: group.raft.liveness(),
             space: SpaceMonitor::new(group, wal.clone(), index_memory.share()),
             compactor: Compactor::new(group.state.store.clone(), &options, now),
             compressor: Compressor::new(group, wal),
@@ -143,22 +143,27 @@ impl Maintenance {
 
     /// Waits until the next step is due, if nothing is applied meanwhile.
     async fn sleep(&self) {
-        let Some(grid) = self.grid_if_resting() else { return tokio::time::sleep(self.compactor.delay()).await };
+        if let Some(deadline) = self.write_back.flush_deadline() {
+            return tokio::time::sleep_until(deadline.min(Instant::now() + self.compactor.delay())).await;
+        }
+        if !self.may_rest() {
+            return tokio::time::sleep(self.compactor.delay()).await;
+        }
+        // Replicas rest until the same instants, so that the thread wakes once for many.
+        let phase = Duration::from_millis(self.state.env.wall_clock_ms() % QUIESCENT_INTERVAL.as_millis() as u64);
         // A timeout is the normal case.
-        let _ = tokio::time::timeout_at(grid.next_after(Instant::now()), self.quiescence.wait_until_awake()).await;
+        let _ = tokio::time::timeout(QUIESCENT_INTERVAL - phase, self.liveness.wait_until_awake()).await;
     }
 
-    /// If this replica is quiescent and nothing waits for its maintenance, the instants at which to run it anyway.
-    /// Replicas share them, so that the thread wakes once for many.
-    fn grid_if_resting(&self) -> Option<TickGrid> {
-        let group = self.group.upgrade()?;
-        let grid = group.options.raft.ticks.filter(|_| group.raft.is_quiescent())?;
+    /// Whether this replica is quiescent, and nothing waits for its maintenance.
+    fn may_rest(&self) -> bool {
+        let Some(group) = self.group.upgrade().filter(|_| self.liveness.is_quiescent()) else { return false };
         let is_needed = self.compactor.has_work()
             || self.write_back.is_dirty()
             || self.space.is_low()
             || !self.state.store.alarms().is_empty()
             || group.log.last_pinning(self.wal_keep_bytes).is_some();
-        (!is_needed).then_some(TickGrid { period: QUIESCENT_INTERVAL, ..grid })
+        !is_needed
     }
 
     async fn step(&mut self) -> Result<(), StorageError> {

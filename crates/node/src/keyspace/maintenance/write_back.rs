@@ -62,6 +62,13 @@ impl WriteBack {
         self.dirty
     }
 
+    /// When the records in the write buffer are due for a flush, unless more are applied. `None` if it is empty.
+    pub(super) fn flush_deadline(&self) -> Option<Instant> {
+        let once_quiet = self.applied.1.max(self.last_flush) + self.options.quiet;
+        let at_latest = self.last_flush.checked_add(self.options.flush_interval).unwrap_or(once_quiet);
+        (self.store.write_buffer_bytes() > 0).then_some(once_quiet.min(at_latest))
+    }
+
     /// Writes back, and flushes if due. After a flush, returns the last log index that is durable in the engine.
     pub(super) fn step(&mut self, space: &SpaceMonitor) -> Result<Option<u64>, StorageError> {
         let applied = self.state.applied().index;
@@ -86,9 +93,6 @@ impl WriteBack {
             && !self.store.write_buffer_is_full()
             && !self.flush_is_due(space)
         {
-            if buffered_bytes > 0 {
-                self.state.write_back_wanted.notify_one();
-            }
             return Ok(());
         }
         loop {

@@ -144,7 +144,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Appends<'_, S> {
 
 impl Network {
     pub(super) fn encode_append(&self, request: &AppendEntriesRequest<Types>) -> RpcResult<pb::Append> {
-        if self.is_muted.load(Relaxed) {
+        if self.liveness.is_muted() {
             return Err(back_off("this leader has lost its quorum"));
         }
         // If a deposed leader paired its old entries with a newer leader's commit, the follower would apply entries

@@ -10,6 +10,7 @@ use super::follower_acks::FollowerAcks;
 use super::follower_matches::FollowerMatches;
 use super::handle::RaftOptions;
 use super::lineage::Lineage;
+use super::liveness::Liveness;
 use super::purge::PurgeTarget;
 use super::snapshot_sender::{END_TIMEOUT, SendError, SnapshotSender};
 use super::state_machine::{SmSnapshot, SnapshotHandle};
@@ -42,6 +43,11 @@ use tokio::sync::watch;
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The delay for a member that answers no pulses, in election timeouts. Its next answer normally ends that early.
+const SUSPENSION_ELECTIONS: u32 = 2;
+
 /// What snapshots are made from.
 #[derive(Clone)]
 pub(super) struct SnapshotSource {
@@ -61,8 +67,7 @@ pub(super) struct NetworkFactory {
     pub(super) matches: Arc<FollowerMatches>,
     /// Ends the streams that are open.
     pub(super) leadership_ended: watch::Sender<()>,
-    /// Fails all appends while it is set; see [`MUTED_LEASES`](super::handle::MUTED_LEASES).
-    pub(super) is_muted: Arc<AtomicBool>,
+    pub(super) liveness: Arc<Liveness>,
     /// Without it, messages are those of a version before timelines.
     pub(super) lineage: Option<Arc<Lineage>>,
 }
@@ -86,7 +91,7 @@ impl NetworkFactory {
             followers,
             matches: Arc::default(),
             leadership_ended: watch::Sender::default(),
-            is_muted: Arc::default(),
+            liveness: Arc::default(),
             lineage: None,
         }
     }
@@ -110,7 +115,7 @@ impl NetworkFactory {
             followers: self.followers.clone(),
             matches: self.matches.clone(),
             leadership_ended: self.leadership_ended.clone(),
-            is_muted: self.is_muted.clone(),
+            liveness: self.liveness.clone(),
             lineage: self.lineage.clone(),
             is_introduced: AtomicBool::new(false),
             is_heartbeat,
@@ -145,7 +150,7 @@ pub(super) struct Network {
     followers: Arc<FollowerAcks>,
     matches: Arc<FollowerMatches>,
     leadership_ended: watch::Sender<()>,
-    is_muted: Arc<AtomicBool>,
+    liveness: Arc<Liveness>,
     lineage: Option<Arc<Lineage>>,
     /// Whether the follower has accepted this leader's standing.
     is_introduced: AtomicBool,
@@ -278,7 +283,11 @@ impl RaftNetworkV2<Types> for Network {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        None
+        let liveness = self.liveness.clone();
+        let target = self.target;
+        let suspension = self.timeout * SUSPENSION_ELECTIONS;
+        let delay = move || if liveness.try_suspend_replication(target) { suspension } else { RETRY_DELAY };
+        Some(Backoff::new(std::iter::repeat_with(delay)))
     }
 }
 

@@ -10,7 +10,7 @@ use std::io;
 use tokio::sync::mpsc;
 
 fn options(election: Duration) -> RaftOptions {
-    RaftOptions { heartbeat: election / 10, election, pre_vote: true, ticks: None }
+    RaftOptions { heartbeat: election / 10, election, pre_vote: true, uses_pulses: false }
 }
 
 fn empty_source() -> SnapshotSource {

@@ -1,4 +1,4 @@
-//! Idle keyspaces stop their heartbeats, and still notice every failure as soon as they would with them.
+//! Named keyspaces rely on their members' pulses, and still notice every failure as soon as they would with heartbeats.
 
 use super::scripted::{assert_value, holders, put, start};
 use super::settings;
@@ -135,6 +135,68 @@ fn a_follower_that_restarts_between_two_pulses_serves_again() {
 }
 
 #[test]
+fn members_that_rarely_run_elect_nobody() {
+    let mut idle = Idle::start();
+    let term = idle.term();
+    put(&mut idle.fleet, NAME, "awake");
+    for _ in 0..10 {
+        let cluster = &mut idle.fleet.cluster;
+        cluster.machines.iter_mut().for_each(|machine| machine.pause(cluster.now, idle.election * 2));
+        cluster.run_for(idle.election * 21 / 10);
+    }
+    put(&mut idle.fleet, NAME, "second");
+    assert_eq!(idle.term(), term);
+}
+
+#[test]
+fn a_keyspace_quiesces_while_a_member_is_down_and_that_catches_up_when_it_returns() {
+    let mut idle = Idle::start();
+    let term = idle.term();
+    let [down, up] = idle.followers;
+    idle.fleet.cluster.machines[down].kill();
+    put(&mut idle.fleet, NAME, "second");
+    idle.fleet.cluster.run_for(idle.election * 6);
+    assert_eq!([idle.leader, up].map(|machine| idle.metric(machine, "is_quiescent")), [1; 2]);
+    idle.fleet.boot(&[down]);
+    idle.fleet.wait_healthy();
+    assert_eq!(idle.replica(down).header().revision, idle.replica(up).header().revision);
+    assert_eq!(idle.term(), term);
+}
+
+#[test]
+fn a_keyspace_in_recent_use_takes_a_write_in_one_round_trip() {
+    let mut idle = Idle::start();
+    let leader = idle.replica(idle.leader);
+    let mut timed_put = || {
+        idle.fleet.run_for(idle.election * 2);
+        let keyspace = leader.keyspace();
+        let began = idle.fleet.cluster.now;
+        idle.fleet.cluster.call(idle.leader, |_| async move { keyspace.put("k", "v").await }).unwrap();
+        idle.fleet.cluster.now - began
+    };
+    let with_renewal = timed_put();
+    for _ in 0..3 {
+        let took = timed_put();
+        assert!(took + ROUND_TRIP / 2 < with_renewal, "{took:?} against {with_renewal:?}");
+    }
+}
+
+#[test]
+fn a_new_keyspace_is_healthy_without_waiting_for_a_timer() {
+    const HEARTBEAT: Duration = Duration::from_secs(1);
+    let mut fleet = start("abc", 3, |config| {
+        config.heartbeat_interval = HEARTBEAT;
+        config.election_timeout = HEARTBEAT * 5;
+    });
+    fleet.create_keyspace("first", settings(3, ""));
+    let began = fleet.cluster.now;
+    let create = |node: Node| async move { node.create_keyspace("new", settings(3, ""), None).await };
+    assert_eq!(fleet.cluster.call(0, create).unwrap().state, "healthy");
+    let took = fleet.cluster.now - began;
+    assert!(took < HEARTBEAT, "{took:?} of simulated time");
+}
+
+#[test]
 fn leadership_moves_without_waiting_for_an_election_timeout() {
     let mut idle = Idle::start();
     let leader = idle.replica(idle.leader);
@@ -156,5 +218,27 @@ fn a_resting_reconciler_acts_at_once_on_a_change_to_the_catalog() {
         fleet.cluster.call(0, update).unwrap();
         fleet.run_for(Duration::from_millis(1500));
         assert_eq!(holders(&fleet, "k0").len(), replicas);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn more_keyspaces_than_may_campaign_at_once_all_elect_a_leader() {
+        const KEYSPACES: usize = 80;
+        let mut fleet = start("abc", 3, |_| {});
+        (0..KEYSPACES).for_each(|number| fleet.create_keyspace(&format!("k{number}"), settings(3, "")));
+        fleet.wait_healthy();
+        // Without a quorum, their attempts fail and they back off.
+        fleet.cluster.partition(&[0]);
+        fleet.cluster.machines[1].kill();
+        fleet.cluster.run_for(Duration::from_secs(5));
+        fleet.boot(&[1]);
+        fleet.cluster.run_for(Duration::from_secs(12));
+        let replicas =
+            [1, 2].into_iter().flat_map(|machine| fleet.cluster.handles[machine].node().unwrap().local_replicas());
+        let leaders = replicas.filter(|(id, replica)| *id != 0 && replica.leads());
+        assert_eq!(leaders.count(), KEYSPACES);
     }
 }
