@@ -107,7 +107,7 @@ pub enum Network {
 
 /// A running cluster. Dropping it kills the members; their data stays in the directory.
 pub struct Cluster {
-    members: ProcessCluster,
+    pub(crate) members: ProcessCluster,
     client_ports: Vec<u16>,
     _relays: Vec<Relay>,
     /// What clients need to connect, if the cluster uses TLS.

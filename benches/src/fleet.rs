@@ -19,13 +19,13 @@ use crate::cpu_limit::CpuLimit;
 
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Long enough for the flushes after the last write.
-const SETTLE: Duration = Duration::from_secs(8);
-const CREATIONS_MAX: usize = 16;
+pub(crate) const SETTLE: Duration = Duration::from_secs(8);
+pub(crate) const CREATIONS_MAX: usize = 16;
 const VALUE: Bytes = Bytes::from_static(&[7; 256]);
 
 /// A cluster with a connection to each member.
 pub struct Fleet {
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
     connections: Vec<Connection>,
 }
 
@@ -67,9 +67,9 @@ impl Fleet {
         Ok(())
     }
 
-    async fn create_many(&self, count: usize) -> Result<()> {
+    pub(crate) async fn create_many(&self, count: usize, at_once: usize) -> Result<()> {
         let creations = stream::iter(0..count).map(|n| self.create(format!("k{n}"), 0));
-        creations.buffer_unordered(CREATIONS_MAX).try_collect().await
+        creations.buffer_unordered(at_once).try_collect().await
     }
 
     /// Waits until all are healthy, and returns a connection to the leader of each named keyspace, ordered by name.
@@ -111,7 +111,7 @@ impl Fleet {
     pub async fn measure_idle(&self, count: usize, length: Duration) -> Result<()> {
         let before = self.idle_usage(length).await?;
         let began = Instant::now();
-        self.create_many(count).await?;
+        self.create_many(count, CREATIONS_MAX).await?;
         let took = began.elapsed();
         for leader in self.leaders().await? {
             leader.kv().put(PutRequest { key: "k".into(), value: VALUE, ..PutRequest::default() }).await?;

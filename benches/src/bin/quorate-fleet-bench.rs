@@ -8,6 +8,7 @@ use clap::{Parser, Subcommand};
 use quorate_benches::cluster::System;
 use quorate_benches::fleet::Fleet;
 use quorate_benches::floods::Flood;
+use quorate_benches::{overload, spread};
 use quorate_testkit::scratch_dir;
 
 /// Measure named keyspaces.
@@ -35,6 +36,14 @@ enum Measurement {
         #[arg(default_value_t = 32)]
         clients_per_keyspace: usize,
     },
+    /// How soon all keyspaces serve after a burst, kills and a lack of CPU
+    Overload { keyspaces: usize },
+    /// The cost of a steady rate of puts in one keyspace and spread over many, and then three times what those can take
+    Spread {
+        keyspaces: usize,
+        #[arg(default_value_t = 500)]
+        puts_per_second: u32,
+    },
     /// A quiet keyspace's latency beside one that has no rate limit
     Flood { kind: Flood },
     /// A quiet keyspace's latency beside one that is over its rate limit
@@ -60,6 +69,10 @@ async fn main() -> Result<()> {
             let nine = start(9).await?.measure_writes(clients_per_keyspace, cpu_percent, length).await?;
             println!("9 members sustain {:.2} times the writes of 3", nine / three);
             Ok(())
+        }
+        Measurement::Overload { keyspaces } => overload::measure(start(3).await?, keyspaces).await,
+        Measurement::Spread { keyspaces, puts_per_second } => {
+            spread::measure(&start(3).await?, keyspaces, puts_per_second.into(), length).await
         }
         Measurement::Flood { kind } => kind.measure(&start(3).await?, length).await,
         Measurement::Neighbour { rate_limit, clients } => {

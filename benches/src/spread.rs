@@ -1,0 +1,106 @@
+//! Measures puts that are spread over many keyspaces, at a steady rate and beyond what the cluster can carry.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use hdrhistogram::Histogram;
+use quorate_proto::etcdserverpb::PutRequest;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::connection::Connection;
+use crate::fleet::{CREATIONS_MAX, Fleet, SETTLE};
+
+const VALUE: Bytes = Bytes::from_static(&[7; 500]);
+/// The calls in flight with which the best throughput is looked for.
+const CLIENT_COUNTS: [usize; 2] = [256, 1024];
+const OPEN_CALLS_MAX: usize = 50_000;
+
+struct Outcome {
+    /// Counts the puts that succeeded before the end of the measurement.
+    per_second: f64,
+    /// Latencies in milliseconds.
+    accepted: Histogram<u64>,
+    rejected: Histogram<u64>,
+    cpu: Duration,
+    /// The terms in the responses, each with the position of its keyspace.
+    terms: BTreeSet<(usize, u64)>,
+}
+
+/// Prints the cost of `rate` puts a second in one keyspace and in `count`, and then how those take an overload.
+pub async fn measure(fleet: &Fleet, count: usize, rate: f64, length: Duration) -> Result<()> {
+    fleet.create_many(count, CREATIONS_MAX).await?;
+    sleep(SETTLE).await;
+    let leaders = fleet.leaders().await?;
+    for used in [1, count] {
+        let Outcome { accepted, rejected, cpu, .. } =
+            offer(fleet, &leaders[..used], Some(rate), OPEN_CALLS_MAX, length).await?;
+        println!(
+            "{rate} puts/s over {used:>4}: {:.0} µs of CPU each, p99 {} ms, {} errors",
+            cpu.as_micros() as f64 / accepted.len() as f64,
+            accepted.value_at_quantile(0.99),
+            rejected.len()
+        );
+    }
+    let mut best = 0.0_f64;
+    for clients in CLIENT_COUNTS {
+        best = best.max(offer(fleet, &leaders, None, clients, length).await?.per_second);
+    }
+    let overload = offer(fleet, &leaders, Some(best * 3.0), OPEN_CALLS_MAX, length).await?;
+    let keyspaces: BTreeSet<_> = overload.terms.iter().map(|(keyspace, _)| keyspace).collect();
+    println!("best throughput: {best:.0} puts/s");
+    println!(
+        "three times that: {:.0}% of it accepted (p99 {} ms), {} rejected (p99 {} ms), {} new terms",
+        overload.per_second / best * 100.0,
+        overload.accepted.value_at_quantile(0.99),
+        overload.rejected.len(),
+        overload.rejected.value_at_quantile(0.99),
+        overload.terms.len() - keyspaces.len()
+    );
+    Ok(())
+}
+
+/// Sends puts to the keyspaces in turn. Without a `rate`, each of `calls_max` clients sends one after the other.
+async fn offer(
+    fleet: &Fleet,
+    keyspaces: &[Connection],
+    rate: Option<f64>,
+    calls_max: usize,
+    length: Duration,
+) -> Result<Outcome> {
+    let before = fleet.cluster.cpu_time()?;
+    let began = Instant::now();
+    let schedule = stream::iter(0_u32..).then(|number| async move {
+        let Some(rate) = rate else { return (number as usize, Instant::now()) };
+        let due = began + Duration::from_secs_f64(f64::from(number) / rate);
+        if due > Instant::now() {
+            sleep_until(due).await;
+        }
+        (number as usize, due)
+    });
+    let calls = schedule.take_while(|_| std::future::ready(began.elapsed() < length)).map(|(number, due)| {
+        let position = number % keyspaces.len();
+        let key = format!("key-{}", rand::random_range(0..10_000)).into();
+        let mut kv = keyspaces[position].kv();
+        async move { (position, due, kv.put(PutRequest { key, value: VALUE, ..PutRequest::default() }).await) }
+    });
+    let mut calls = std::pin::pin!(calls.buffer_unordered(calls_max));
+    let mut accepted = Histogram::new(2)?;
+    let mut rejected = Histogram::new(2)?;
+    let mut terms = BTreeSet::new();
+    let mut in_time = 0_u32;
+    while let Some((position, due, response)) = calls.next().await {
+        let millis = due.elapsed().as_millis() as u64;
+        let Ok(response) = response else {
+            rejected += millis;
+            continue;
+        };
+        accepted += millis;
+        in_time += u32::from(began.elapsed() < length);
+        terms.insert((position, response.into_inner().header.unwrap_or_default().raft_term));
+    }
+    let cpu = fleet.cluster.cpu_time()?.since(before);
+    Ok(Outcome { per_second: f64::from(in_time) / length.as_secs_f64(), accepted, rejected, cpu, terms })
+}
