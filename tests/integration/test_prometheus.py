@@ -190,6 +190,10 @@ def test_every_dashboard_query_and_rule_selector_returns_data(
     add_targets(config, {}, f"{STAGING}:2379")
     backup = ("--backup-url", (work / "orders-archive").as_uri())
     production.cli("keyspace", "create", "orders", *backup, "--command-timeout=60s")
+    # A backup that fails, because a health finding has a series only while it lasts.
+    (work / "not-a-directory").touch()
+    failing = ("--backup-url", (work / "not-a-directory/archive").as_uri())
+    production.cli("keyspace", "create", "unsaved", *failing, "--command-timeout=60s")
     start_prometheus(daemons, config)
 
     queries = {
