@@ -9,6 +9,7 @@ use crate::keys::{self, Keys, RowKey, Table};
 use crate::rows::{self, Format, GroupState, TableDigest};
 use crate::system_tables::{SystemKey, SystemTables};
 use crate::view::GapDetector;
+use crate::write_buffer::StoredRecord;
 use crate::{Result, StorageError};
 use bytes::Bytes;
 use quorate_core::{GroupId, Record, Rev, Revision};
@@ -201,7 +202,7 @@ impl Check<'_> {
         self.seen.records += 1;
         group.newest_record = rev.main;
         // An undecodable record may or may not end its revision, so resume gap detection at the next revision.
-        let Ok((record, last)) = decoded else {
+        let Ok(StoredRecord { record, last, .. }) = decoded else {
             group.gaps = GapDetector::new(rev.main.next(), rev.main);
             return decoded.map(drop);
         };
@@ -252,7 +253,9 @@ impl Check<'_> {
                 return Err(rows::corrupt(key, &what));
             };
             // A corrupt record is reported separately.
-            let Ok((record, _)) = group.dictionaries.decode_record(&name, version.rev(), &row) else { continue };
+            let Ok(StoredRecord { record, .. }) = group.dictionaries.decode_record(&name, version.rev(), &row) else {
+                continue;
+            };
             if user_key.as_deref() != Some(&record.key) || crate::index::Version::of(&record) != *version {
                 let what = format!("the index row does not match the record at revision {}", version.rev().main);
                 return Err(rows::corrupt(key, &what));

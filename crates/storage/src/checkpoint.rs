@@ -9,7 +9,6 @@
 
 use crate::engine::{Batch, stored_name, stored_order};
 use crate::index::{KeyQueue, RowUpdate};
-use crate::low_priority::yield_if_due;
 use crate::maintenance::Persistence;
 use crate::rows::{self, TableDigest};
 use crate::store::Generation;
@@ -164,6 +163,10 @@ impl Store {
         let mut written = Vec::new();
         let mut replaced = Vec::new();
         let keys = round.next_keys(keys_max);
+        // Otherwise a deleted key would get a row now, and lose it right after the compaction.
+        if state.compaction.done < persistence.compaction_target {
+            generation.index.prune(keys.iter().map(AsRef::as_ref), persistence.compaction_target);
+        }
         generation.index.visit_row_updates(&keys, state.revision, |key, update| {
             if batch.bytes() >= BYTES_PER_STEP {
                 return ControlFlow::Break(());
@@ -175,11 +178,8 @@ impl Store {
             ControlFlow::Continue(())
         });
         // Outside the index lock, because this may read from disk (though only pages that the write needs anyway).
-        for key in replaced {
-            yield_if_due();
-            if !generation.remove_from_digest(&key, &mut state.index)? {
-                return Err(rows::corrupt(&key, "the index row is missing"));
-            }
+        if let Some(key) = generation.remove_from_digest(&replaced, &mut state.index)? {
+            return Err(rows::corrupt(&key, "the index row is missing"));
         }
         left -= written.len();
         if left == 0 {
@@ -279,9 +279,7 @@ fn write_row(
     }
     let has_row = !versions.is_empty();
     if has_row {
-        let row = rows::seal(&row_key, &rows::encode_history(versions));
-        digest.add(&row);
-        batch.put(row_key, row);
+        digest.add(rows::put(batch, &row_key, &rows::encode_history(versions)));
     } else if had_row {
         batch.delete(row_key);
     }

@@ -15,7 +15,6 @@ use crate::write_buffer::BULK_DELETE_KEYS;
 use crate::{Progress, Result, Store};
 use quorate_core::{Change, Rev, Revision};
 use quorate_sabotage::rarely;
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 /// Checkpoint keys that a step may write per record of its budget. Keys are cheaper than records because they are
@@ -23,6 +22,12 @@ use std::sync::atomic::Ordering;
 const CHECKPOINT_KEYS_PER_RECORD: usize = 4;
 /// Records that a step may read per record of its budget.
 const READS_PER_RECORD: usize = 16;
+/// However large its budget, a step does not delay write-back with more than this.
+const CHECKPOINT_KEYS_MAX: usize = 8192;
+const READS_MAX: usize = 32_768;
+const DELETED_PAGES_MAX: usize = 2000;
+/// The size of an engine's page, for estimates.
+const PAGE_BYTES: usize = 4096;
 /// Bytes of keys and values after which a step stops reading.
 const READ_BYTES_MAX: usize = 16 << 20;
 /// Steps that a sweep may search for, so that space is freed soon even in a very long history.
@@ -80,9 +85,10 @@ impl Sweep {
         while records < records_max && bytes < READ_BYTES_MAX && self.garbage.len() < GARBAGE_MAX && !is_last {
             let chunk = generation.read_engine_chunk(self.next, self.target)?;
             is_last = chunk.is_empty();
-            let mut keys = BTreeSet::new();
-            for record in chunk.iter().take(records_max - records).map(|entry| &entry.record) {
-                generation.digest_record(record);
+            let chunk = &chunk[..chunk.len().min(records_max - records)];
+            generation.digest_records(chunk);
+            let mut keys = Vec::new();
+            for record in chunk.iter().map(|entry| &entry.record) {
                 self.garbage.extend(record.replaces);
                 let is_tombstone = record.change == Change::Delete;
                 if is_tombstone && record.rev.main < self.target {
@@ -90,15 +96,15 @@ impl Sweep {
                 }
                 self.tombstones += usize::from(is_tombstone);
                 if is_tombstone || record.replaces.is_some() {
-                    keys.insert(&record.key);
+                    keys.push(&record.key[..]);
                 }
                 self.next = Rev::new(record.rev.main, record.rev.sub + 1);
                 records += 1;
                 bytes += record.payload_bytes();
             }
-            for key in keys {
-                generation.index.prune(key, self.target);
-            }
+            keys.sort_unstable();
+            keys.dedup();
+            generation.index.prune(keys, self.target);
         }
         self.phase = if is_last || steps + 1 >= SEARCH_STEPS_MAX || self.garbage.len() >= GARBAGE_MAX {
             self.garbage.sort_unstable();
@@ -109,6 +115,20 @@ impl Sweep {
             Phase::Searching { steps: steps + 1 }
         };
         Ok(())
+    }
+
+    /// The garbage for one step, after the first `deleted`. A record that follows the previous one closely costs only
+    /// its share of a page, which follows from the average `record_bytes`.
+    fn next_garbage(&self, deleted: usize, records_max: usize, record_bytes: usize) -> impl Iterator<Item = Rev> {
+        let mut previous = Rev::default();
+        let mut cost_bytes = 0;
+        self.garbage[deleted..].iter().copied().take(records_max).take_while(move |rev| {
+            let is_close = rev.main.get() - previous.main.get() <= 2
+                && rev.sub <= if rev.main == previous.main { previous.sub.saturating_add(2) } else { 0 };
+            previous = *rev;
+            cost_bytes += if is_close { record_bytes.min(PAGE_BYTES) } else { PAGE_BYTES };
+            cost_bytes <= DELETED_PAGES_MAX * PAGE_BYTES
+        })
     }
 
     /// The revision to report as progress. The search and the deletion each count for half of the range.
@@ -149,13 +169,15 @@ impl Store {
             self.write_back_locked(&mut persistence, &generation, WRITE_BACK_BYTES)?;
             return Ok(Progress::Working);
         }
+        persistence.compaction_target = target;
         // INVARIANT(compaction-behind-checkpoint): every record above the checkpoint exists. Removing a tombstone that
         // the checkpoint lacks would resurrect its key at the next startup.
         if persistence.state.checkpoint < target {
             if rarely!(FlushBeforeCheckpoint) {
                 self.engine.flush()?;
             }
-            self.checkpoint_locked(&mut persistence, &generation, records_max * CHECKPOINT_KEYS_PER_RECORD)?;
+            let keys_max = records_max.saturating_mul(CHECKPOINT_KEYS_PER_RECORD).min(CHECKPOINT_KEYS_MAX);
+            self.checkpoint_locked(&mut persistence, &generation, keys_max)?;
             return Ok(Progress::Working);
         }
         self.compact_records(&mut persistence, &generation, target, records_max)
@@ -171,7 +193,7 @@ impl Store {
         let mut state = persistence.state.clone();
         // The sweep stays in `persistence` throughout, so that a step that fails can be repeated.
         let sweep = persistence.sweep.get_or_insert_with(|| Sweep::new(state.compaction, target));
-        sweep.search(generation, records_max.saturating_mul(READS_PER_RECORD))?;
+        sweep.search(generation, records_max.saturating_mul(READS_PER_RECORD).min(READS_MAX))?;
         let Phase::Deleting { deleted, is_last } = sweep.phase else {
             self.publish_compaction(persistence);
             return Ok(Progress::Working);
@@ -179,11 +201,13 @@ impl Store {
         let is_bulk = sweep.tombstones >= BULK_DELETE_KEYS;
         // Even a batch that deletes nothing must get through on a full disk, so that later ones can free space.
         let mut batch = Batch::reclaiming();
-        for rev in sweep.garbage[deleted..].iter().take(records_max.saturating_mul(2)) {
-            let key = generation.keys.record(*rev);
-            generation.remove_from_ledger(&key, &mut state.compression)?;
-            batch.delete(key);
-        }
+        // The index no longer has the garbage.
+        let records = generation.index.stats().versions + (sweep.garbage.len() - deleted) as u64;
+        let record_bytes = self.last_engine_usage().used_bytes / records.max(1);
+        let garbage = sweep.next_garbage(deleted, records_max.saturating_mul(2), record_bytes as usize);
+        let keys: Vec<_> = garbage.map(|rev| generation.keys.record(rev)).collect();
+        generation.remove_from_ledger(&keys, &mut state.compression)?;
+        keys.into_iter().for_each(|key| batch.delete(key));
         let removed = batch.len();
         let ends_sweep = deleted + removed == sweep.garbage.len();
         let finished = ends_sweep && is_last;

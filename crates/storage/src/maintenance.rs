@@ -7,7 +7,7 @@
 use crate::checkpoint::{Lag, Round};
 use crate::compaction::Sweep;
 use crate::compression::{Ledger, RecordWriter, Trainer};
-use crate::engine::{Batch, stored_name};
+use crate::engine::{Batch, get_each, stored_name};
 use crate::keys;
 use crate::low_priority::yield_if_due;
 use crate::rows::{self, Format, GroupState, TableDigest};
@@ -25,6 +25,9 @@ use std::sync::{Arc, Weak};
 
 /// Bytes of records per write-back during a flush or compaction. The engine needs twice this much free space.
 pub(crate) const WRITE_BACK_BYTES: usize = 4 << 20;
+
+/// Bytes of rows after which a step of the cleanup deletes no more from a range.
+const CLEANUP_BYTES_MAX: usize = 8 << 20;
 
 /// Keys per checkpoint step before a revision bump.
 const BUMP_KEYS_PER_STEP: usize = 4096;
@@ -60,12 +63,16 @@ pub(crate) struct Persistence {
     /// The version in the format row. The first write upgrades it, not startup, which must work on a full disk.
     pub format: Format,
     pub trainer: Trainer,
+    /// The threads that compress records.
+    pub compression_threads: usize,
     /// The checkpoint round in progress.
     pub round: Option<Round>,
     /// The records that are newer than the checkpoint.
     pub lag: Lag,
     /// The number of keys that [`Store::deferred_checkpoint_step`] may still write.
     deferred_keys: usize,
+    /// The target of the latest compaction that has begun. No view reads an older revision.
+    pub compaction_target: Revision,
     /// The part of a compaction that is in progress.
     pub sweep: Option<Sweep>,
     /// The generations that snapshot installs are writing.
@@ -82,9 +89,11 @@ impl Persistence {
             state,
             format,
             trainer,
+            compression_threads: 1,
             round: None,
             lag,
             deferred_keys: 0,
+            compaction_target: Revision::ZERO,
             sweep: None,
             installing: BTreeSet::new(),
             retired: Vec::new(),
@@ -120,6 +129,7 @@ impl Store {
         persistence.format = persistence.format.max(needed);
         self.saved_bytes.store(state.compression.net_saved_bytes(), Ordering::Relaxed);
         if state.generation != persistence.state.generation {
+            persistence.compaction_target = Revision::ZERO;
             persistence.sweep = None;
             persistence.deferred_keys = 0;
         }
@@ -169,8 +179,7 @@ impl Store {
         let reclaims_space = puts * 2 < records.max(1);
         let mut batch = if reclaims_space { Batch::reclaiming() } else { Batch::default() };
         let mut state = persistence.state.clone();
-        let tombstone_bytes =
-            write_records(&pending, generation, &mut state.compression, &mut persistence.trainer, &mut batch);
+        let tombstone_bytes = write_records(&pending, generation, persistence, &mut state.compression, &mut batch);
         let saved_bytes = (state.compression.saved_bytes - persistence.state.compression.saved_bytes) as usize;
         write_system_changes(&pending, generation, &mut state.system, &mut batch)?;
         state.applied = newest.applied;
@@ -291,23 +300,32 @@ impl Store {
         if batch.len() >= rows_max {
             return Ok(());
         }
-        self.engine.scan(from, until, &mut |key, _| {
+        let mut bytes = 0;
+        self.engine.scan(from, until, &mut |key, row| {
             batch.delete(key.to_vec());
-            if batch.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            bytes += row.len();
+            if batch.len() < rows_max && bytes < CLEANUP_BYTES_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         })?;
         Ok(())
     }
 }
 
 impl Generation {
-    /// Subtracts a row that is about to be replaced or deleted from `digest`. Returns whether the row exists.
-    pub(crate) fn remove_from_digest(&self, key: &[u8], digest: &mut TableDigest) -> Result<bool> {
-        let Some(row) = self.engine.get(key)? else { return Ok(false) };
-        // A corrupt old row does not affect the new one. But a corrupt checksum leaves the digest wrong, and the next
-        // startup fails. Record the corruption now, while a snapshot can still be taken.
-        let _ = self.track_corruption(rows::open(key, &row));
-        digest.remove(&row);
-        Ok(true)
+    /// Subtracts rows that are about to be replaced or deleted from `digest`. Returns the key of one that is missing.
+    pub(crate) fn remove_from_digest(&self, keys: &[Vec<u8>], digest: &mut TableDigest) -> Result<Option<Vec<u8>>> {
+        let mut missing = None;
+        get_each(self.engine.as_ref(), keys, &mut |key, row| {
+            let Some(row) = row else { return missing = Some(key.to_vec()) };
+            // A corrupt old row does not affect the new one. But a corrupt checksum leaves the digest wrong, and the
+            // next startup fails. Record the corruption now, while a snapshot can still be taken.
+            let _ = self.track_corruption(rows::open(key, row));
+            digest.remove(row);
+        })?;
+        Ok(missing)
     }
 }
 
@@ -315,21 +333,19 @@ impl Generation {
 fn write_records(
     pending: &WriteBackBatch,
     generation: &Generation,
+    persistence: &mut Persistence,
     ledger: &mut Ledger,
-    trainer: &mut Trainer,
     batch: &mut Batch,
 ) -> usize {
     let dictionaries = &generation.dictionaries.read();
-    let mut writer = RecordWriter { keys: generation.keys, dictionaries, ledger, trainer };
+    let mut writer = RecordWriter { keys: generation.keys, dictionaries, ledger, trainer: &mut persistence.trainer };
     let mut tombstone_bytes = 0;
-    for (record, last) in pending.records() {
+    writer.put_all(pending.records(), persistence.compression_threads, batch, |record, bytes| {
         yield_if_due();
-        let bytes_before = batch.bytes();
-        writer.put(record.rev, &rows::encode_record(record, last), batch);
         if record.change == Change::Delete {
-            tombstone_bytes += batch.bytes() - bytes_before;
+            tombstone_bytes += bytes;
         }
-    }
+    });
     tombstone_bytes
 }
 
@@ -348,13 +364,9 @@ fn write_system_changes(
     );
     for (name, content) in changes {
         let key = generation.keys.system(&stored_name(generation.engine.as_ref(), &name.encode()));
-        generation.remove_from_digest(&key, digest)?;
+        generation.remove_from_digest(std::slice::from_ref(&key), digest)?;
         match content {
-            Some(content) => {
-                let row = rows::seal(&key, &content);
-                digest.add(&row);
-                batch.put(key, row);
-            }
+            Some(content) => digest.add(rows::put(batch, &key, &content)),
             None => batch.delete(key),
         }
     }

@@ -108,6 +108,11 @@ pub(crate) fn seal(key: &[u8], content: &[u8]) -> Vec<u8> {
     row
 }
 
+/// Adds the row with this content to `batch`, and returns the row.
+pub(crate) fn put<'a>(batch: &'a mut Batch, key: &[u8], content: &[u8]) -> &'a [u8] {
+    batch.put_parts(key, &[&checksum(key, content).to_le_bytes(), content])
+}
+
 /// Verifies a row's checksum and returns its content.
 pub(crate) fn open<'a>(key: &[u8], row: &'a [u8]) -> Result<&'a [u8]> {
     if row.is_empty() {
@@ -138,12 +143,13 @@ pub(crate) fn decode_format(row: &[u8]) -> Result<u32> {
     version.map_err(|_| corrupt(&FORMAT_KEY, "the format version cannot be decoded"))
 }
 
-/// Encodes the content of a record row.
-pub(crate) fn encode_record(record: &Record, last: bool) -> Vec<u8> {
-    let mut row = Vec::with_capacity(64 + record.payload_bytes());
-    row.push(last.into());
-    codec::encode_record(record, &mut row);
-    row
+/// Encodes the content of a record row. It replaces what `buffer` had.
+pub(crate) fn encode_record<'a>(record: &Record, last: bool, buffer: &'a mut Vec<u8>) -> &'a [u8] {
+    buffer.clear();
+    buffer.reserve_exact(64 + record.payload_bytes());
+    buffer.push(last.into());
+    codec::encode_record(record, buffer);
+    buffer
 }
 
 /// Returns the record and whether it is the last of its revision. The key and value share the content's buffer.
@@ -394,7 +400,7 @@ mod tests {
     #[test]
     fn row_encoding_is_stable() {
         assert_eq!(hex(&seal(b"key", b"content")), "d4455d8d636f6e74656e74");
-        assert_eq!(hex(&encode_record(&record(), true)), "0102ac02010500016b0203070176");
+        assert_eq!(hex(encode_record(&record(), true, &mut Vec::new())), "0102ac02010500016b0203070176");
         assert_eq!(
             hex(&encode_history(&[Version::of(&record())])),
             "012c0100000000000001000000020000000000000003000000000000000700000000000000"
@@ -417,8 +423,10 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(GroupState::decode(b"key", &flipped).is_err());
         }
-        let row = Bytes::from(seal(b"key", &encode_record(&record(), true)));
-        let decode_record = |key: &[u8], rev, row| Dictionaries::default().decode_record(key, rev, row);
+        let row = Bytes::from(seal(b"key", encode_record(&record(), true, &mut Vec::new())));
+        let decode_record = |key: &[u8], rev, row| {
+            Dictionaries::default().decode_record(key, rev, row).map(|stored| (stored.record, stored.last))
+        };
         assert_eq!(decode_record(b"key", record().rev, &row).expect("it decodes"), (record(), true));
         assert!(decode_record(b"another", record().rev, &row).is_err());
         assert!(decode_record(b"key", Rev::default(), &row).is_err());

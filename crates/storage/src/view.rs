@@ -203,7 +203,7 @@ impl Generation {
         let key = self.keys.record(rev);
         let dictionaries = self.dictionaries.read();
         let Some(row) = self.track_corruption(self.engine.get(&key).map_err(Into::into))? else { return Ok(None) };
-        let (record, _) = self.track_corruption(dictionaries.decode_record(&key, rev, &row))?;
+        let record = self.track_corruption(dictionaries.decode_record(&key, rev, &row))?.record;
         on_miss(&record);
         Ok(Some(record))
     }
@@ -221,7 +221,7 @@ impl Generation {
         while cursor.main <= to {
             let chunk = self.read_chunk(cursor, to)?;
             let Some(end) = chunk.last().map(|entry| entry.record.rev) else { break };
-            for StoredRecord { record, last } in chunk {
+            for StoredRecord { record, last, .. } in chunk {
                 if !gaps.step(record.rev, last) {
                     return self.track_corruption(Err(self.gap_error(record.rev)));
                 }
@@ -276,9 +276,9 @@ impl Generation {
                 return ControlFlow::Break(());
             };
             match dictionaries.decode_record(key, rev, &Bytes::copy_from_slice(row)) {
-                Ok((record, last)) => {
-                    bytes += record.payload_bytes();
-                    chunk.push(StoredRecord { record, last });
+                Ok(stored) => {
+                    bytes += stored.record.payload_bytes();
+                    chunk.push(stored);
                 }
                 Err(error) => {
                     failure = Some(error);

@@ -6,13 +6,14 @@
 //! writes until it reaches the engine would save nothing. The largest one therefore does not count towards the limit.
 
 use crate::Applied;
+use crate::compression::CompressedRecord;
 use bytes::Bytes;
 use quorate_core::{Change, Record, Rev, Revision, SystemChange};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Estimated memory per record, excluding its key and value.
-const RECORD_BYTES: usize = size_of::<StoredRecord>() + 32;
+const RECORD_BYTES: usize = size_of::<(Record, bool)>() + 32;
 /// Estimated memory per entry.
 const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 /// The number of keys from which a delete counts as a bulk delete. No write-back batch of small commands has as many.
@@ -21,11 +22,13 @@ pub(crate) const BULK_DELETE_KEYS: usize = 1 << 15;
 /// The records of one command, in order. Clones share them.
 pub type SharedRecords = Arc<Vec<Record>>;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct StoredRecord {
     pub record: Record,
     /// Whether this is the last record of its revision.
     pub last: bool,
+    /// Set if it was read from a compressed row.
+    pub compressed: Option<CompressedRecord>,
 }
 
 /// The effects of one command or membership change, excluding its records.
@@ -67,12 +70,12 @@ pub(crate) struct WriteBackBatch {
 
 impl WriteBackBatch {
     /// The records, each with whether it is the last of its revision.
-    pub fn records(&self) -> impl Iterator<Item = (&Record, bool)> {
+    pub fn records(&self) -> impl Iterator<Item = (&Record, bool)> + Clone {
         self.revisions.iter().flat_map(|records| with_last(records))
     }
 }
 
-fn with_last(records: &[Record]) -> impl Iterator<Item = (&Record, bool)> {
+fn with_last(records: &[Record]) -> impl Iterator<Item = (&Record, bool)> + Clone {
     records.iter().enumerate().map(|(index, record)| (record, index + 1 == records.len()))
 }
 
@@ -143,7 +146,10 @@ impl WriteBuffer {
         let start = self.index_of(from.main).unwrap_or(0).min(self.revisions.len());
         let revisions = self.revisions.range(start..).take_while(|records| records[0].rev.main <= to);
         let records = revisions.flat_map(|records| with_last(&records[records.partition_point(|it| it.rev < from)..]));
-        records.take(count).map(|(record, last)| StoredRecord { record: record.clone(), last }).collect()
+        records
+            .take(count)
+            .map(|(record, last)| StoredRecord { record: record.clone(), last, compressed: None })
+            .collect()
     }
 
     /// Returns as many of the oldest log entries as fit in `bytes_max`, but at least one unless the buffer is empty.

@@ -7,7 +7,8 @@ use common::Model;
 use quorate_core::{Change, GroupId};
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{
-    Batch, Engine, EngineConfig, EngineKind, Progress, Scrubber, Store, StoreConfig, check_engine, open_engine,
+    Batch, Engine, EngineConfig, EngineKind, Exporter, Installer, Progress, Scrubber, Store, StoreConfig, check_engine,
+    open_engine,
 };
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -155,6 +156,127 @@ fn a_snapshot_is_compressed_as_it_is_installed_even_if_that_is_turned_on_meanwhi
     target.reopen_and_check();
     target.settle();
     assert!(target.sizes().0 < source.sizes().0 / 15);
+}
+
+/// Sends the rest of `export` in small chunks, for as long as `proceeds`. Returns their size.
+fn transfer(export: &mut Exporter, installer: &mut Installer, mut proceeds: impl FnMut() -> bool) -> u64 {
+    let mut bytes = 0;
+    while proceeds()
+        && let items = export.next_encoded(2000, true).unwrap()
+        && !items.is_empty()
+    {
+        items.iter().for_each(|item| installer.push_encoded(item).unwrap());
+        bytes += items.iter().map(|item| item.len() as u64).sum::<u64>();
+    }
+    bytes
+}
+
+#[test]
+fn records_travel_as_they_are_stored_also_if_the_transfer_is_resumed() {
+    let mut source = Fixture::in_memory(true);
+    (0..12).for_each(|round| source.put(round / 6 + 1));
+    for is_compressing in [true, false] {
+        let mut target = Fixture::in_memory(is_compressing);
+        let mut export = source.store.export();
+        let mut installer = target.store.begin_install().unwrap();
+        let mut chunks = 0..5;
+        let mut bytes = transfer(&mut export, &mut installer, || chunks.next().is_some());
+        let received = export.position();
+        assert_eq!(received.records(), installer.records());
+        // The connection loses the rest, with the second dictionary.
+        export.next_encoded(usize::MAX, true).unwrap();
+        export.seek(received);
+        bytes += transfer(&mut export, &mut installer, || true);
+        installer.finish(export.meta()).unwrap();
+        target.model = source.model.clone();
+        target.reopen_and_check();
+        let (stored, uncompressed) = source.sizes();
+        assert!(bytes < stored && stored < uncompressed / 10, "{bytes} of {stored}");
+        assert!(target.sizes().0.abs_diff(if is_compressing { stored } else { uncompressed }) < 200);
+        assert_eq!(target.store.dictionary_count(), if is_compressing { source.store.dictionary_count() } else { 0 });
+        // The records of each dictionary were counted, so the old one goes with its last record.
+        target.compact();
+        assert_eq!(target.store.dictionary_count(), usize::from(is_compressing));
+        target.reopen_and_check();
+    }
+}
+
+#[test]
+fn an_earlier_version_receives_plain_records() {
+    let mut source = Fixture::in_memory(true);
+    (0..3).for_each(|_| source.put(1));
+    let items = source.store.export().next_encoded(usize::MAX, false).unwrap();
+    let records: Vec<_> = items.into_iter().map(|item| quorate_core::codec::decode_record(item).unwrap()).collect();
+    assert!(records == source.model.records);
+}
+
+#[test]
+fn a_transfer_survives_the_ids_of_dictionaries_being_used_again() {
+    let [mut source, mut target] = [true, true].map(Fixture::in_memory);
+    // The exporter reads about 250 of these records at once.
+    (0..30).for_each(|_| source.put(1));
+    let mut export = source.store.export();
+    let mut installer = target.store.begin_install().unwrap();
+    target.model = source.model.clone();
+    let mut dictionaries = std::collections::BTreeSet::new();
+    while installer.records() < export.meta().records {
+        let records = installer.records();
+        let mut chunks = 0..2;
+        transfer(&mut export, &mut installer, || chunks.next().is_some());
+        if records / 250 != installer.records() / 250 {
+            for is_enabled in [false, true] {
+                source.store.set_compression(is_enabled).unwrap();
+                while source.store.compression_step().unwrap() == Progress::Working {}
+            }
+            // Other samples give another dictionary.
+            (0..6).for_each(|_| source.put(records as i64));
+            dictionaries.extend(source.dictionary_rows());
+        }
+    }
+    let ids: std::collections::BTreeSet<_> = dictionaries.iter().map(|(key, _)| key).collect();
+    assert!(ids.len() < dictionaries.len());
+    installer.finish(export.meta()).unwrap();
+    assert_eq!(target.faults(), [""; 0]);
+    assert!(target.store.export().next(usize::MAX).unwrap() == target.model.records);
+}
+
+#[test]
+fn records_whose_dictionary_does_not_fit_are_compressed_again() {
+    let [mut source, mut target] = [true, true].map(Fixture::in_memory);
+    (0..3).for_each(|_| source.put(1));
+    let mut export = source.store.export();
+    let mut installer = target.store.begin_install().unwrap();
+    let items = export.next_encoded(usize::MAX, true).unwrap();
+    let is_dictionary = |item: &&Bytes| item[0] == 128;
+    let dictionary = items.iter().find(is_dictionary).unwrap();
+    // Each record gets the same dictionary under an ID of its own.
+    for (id, record) in (1_u32..).zip(items.iter().filter(|item| !is_dictionary(item))) {
+        let id = &id.to_le_bytes()[..];
+        installer.push_encoded(&[&dictionary[..1], id, &dictionary[5..]].concat().into()).unwrap();
+        installer.push_encoded(&[&record[..2], id, &record[6..]].concat().into()).unwrap();
+    }
+    installer.finish(export.meta()).unwrap();
+    assert_eq!(target.store.dictionary_count(), 16);
+    target.model = source.model.clone();
+    target.reopen_and_check();
+}
+
+#[test]
+fn compressing_on_all_cores_stores_the_same_data() {
+    let mut source = Fixture::in_memory(false);
+    (0..30).for_each(|_| source.put(1));
+    let dir = tempfile::tempdir().unwrap();
+    let mut target = Fixture::new(open_engine(EngineKind::Redb, dir.path(), EngineConfig::default()).unwrap(), true);
+    target.store.compress_on_all_cores();
+    let mut export = source.store.export();
+    let mut installer = target.store.begin_install().unwrap();
+    transfer(&mut export, &mut installer, || true);
+    installer.finish(export.meta()).unwrap();
+    target.model = source.model.clone();
+    target.settle();
+    target.reopen_and_check();
+    let (stored, uncompressed) = target.sizes();
+    assert!(uncompressed.abs_diff(source.sizes().0) < 100 && stored < uncompressed / 15, "{stored} of {uncompressed}");
 }
 
 #[test]

@@ -3,16 +3,27 @@
 use super::Ledger;
 use crate::keys::Keys;
 use crate::rows::{self, Compressed, NO_DICTIONARY};
+use crate::write_buffer::StoredRecord;
 use crate::{Engine, Result};
 use bytes::Bytes;
 use quorate_compression::Dictionary;
-use quorate_core::{Record, Rev};
+use quorate_core::Rev;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-pub(super) const LEVEL: i32 = 3;
+pub(crate) const LEVEL: i32 = 3;
 
 #[derive(Default)]
-pub(crate) struct Dictionaries(BTreeMap<u32, Dictionary>);
+pub(crate) struct Dictionaries(BTreeMap<u32, Arc<Dictionary>>);
+
+/// A record as the engine has it, with all that is needed to decompress it.
+#[derive(Clone)]
+pub(crate) struct CompressedRecord {
+    /// See [`Compressed`].
+    pub content: Bytes,
+    /// With its ID.
+    pub dictionary: Option<(u32, Arc<Dictionary>)>,
+}
 
 impl Dictionaries {
     /// Reads those that `ledger` lists. Fails if one is missing or corrupt.
@@ -31,9 +42,9 @@ impl Dictionaries {
         Ok(())
     }
 
-    pub fn insert(&mut self, id: u32, dictionary: Dictionary) {
-        self.0.values_mut().for_each(Dictionary::shrink);
-        self.0.insert(id, dictionary);
+    pub fn insert(&mut self, id: u32, dictionary: impl Into<Arc<Dictionary>>) {
+        self.0.values_mut().filter_map(Arc::get_mut).for_each(Dictionary::shrink);
+        self.0.insert(id, dictionary.into());
     }
 
     pub fn remove(&mut self, id: u32) {
@@ -50,21 +61,30 @@ impl Dictionaries {
 
     /// Verifies a record row, and returns its uncompressed content.
     pub fn open(&self, key: &[u8], row: &Bytes) -> Result<Bytes> {
-        let content = rows::open(key, row)?;
-        let Some(Compressed { dictionary: id, plain_bytes, frame }) = Compressed::parse(content) else {
-            return Ok(row.slice_ref(content));
+        Ok(self.open_both(key, row)?.0)
+    }
+
+    /// As [`Self::open`], and also returns the compressed form if the row has that.
+    fn open_both(&self, key: &[u8], row: &Bytes) -> Result<(Bytes, Option<CompressedRecord>)> {
+        let content = row.slice_ref(rows::open(key, row)?);
+        let Some(Compressed { dictionary: id, plain_bytes, frame }) = Compressed::parse(&content) else {
+            return Ok((content, None));
         };
         let bad = |what: &str| rows::corrupt(key, &format!("the record cannot be decompressed: {what}"));
         let dictionary = self.0.get(&id);
         if dictionary.is_none() && id != NO_DICTIONARY {
             return Err(bad(&format!("dictionary {id} is missing or corrupt")));
         }
-        let plain = quorate_compression::decompress(frame, plain_bytes, dictionary);
-        Ok(plain.map_err(|error| bad(&error.to_string()))?.into())
+        let plain = quorate_compression::decompress(frame, plain_bytes, dictionary.map(Arc::as_ref));
+        let plain = plain.map_err(|error| bad(&error.to_string()))?;
+        let dictionary = dictionary.map(|dictionary| (id, dictionary.clone()));
+        Ok((plain.into(), Some(CompressedRecord { content, dictionary })))
     }
 
-    /// Returns a row's record, and whether it is the last of its revision.
-    pub fn decode_record(&self, key: &[u8], rev: Rev, row: &Bytes) -> Result<(Record, bool)> {
-        rows::decode_record(key, rev, &self.open(key, row)?)
+    /// Verifies and decodes a record row.
+    pub fn decode_record(&self, key: &[u8], rev: Rev, row: &Bytes) -> Result<StoredRecord> {
+        let (content, compressed) = self.open_both(key, row)?;
+        let (record, last) = rows::decode_record(key, rev, &content)?;
+        Ok(StoredRecord { record, last, compressed })
     }
 }

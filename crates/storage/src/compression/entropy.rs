@@ -3,9 +3,7 @@
 //! Random-looking bytes can still repeat, so such records are skipped only after several have failed to compress, and a
 //! few are still tried. Other records are never skipped, however they are mixed with those.
 
-/// This many random bytes have about 160 distinct values, and text or protobuf has fewer than 100.
-const SAMPLE_BYTES: usize = 256;
-const RANDOM_DISTINCT_MIN: usize = 128;
+use quorate_compression::looks_random;
 
 /// After this many failures in a row, only one in this many records is tried.
 const FAILURES_MAX: u32 = 32;
@@ -27,14 +25,6 @@ impl EntropyFilter {
         self.uncompressed = if compressed.is_some() { 0 } else { self.uncompressed.wrapping_add(1) };
         compressed
     }
-}
-
-fn looks_random(content: &[u8]) -> bool {
-    let mut is_seen = [false; 256];
-    for byte in content.iter().rev().step_by((content.len() / SAMPLE_BYTES).max(1)).take(SAMPLE_BYTES) {
-        is_seen[usize::from(*byte)] = true;
-    }
-    is_seen.iter().filter(|is_seen| **is_seen).count() >= RANDOM_DISTINCT_MIN
 }
 
 #[cfg(test)]

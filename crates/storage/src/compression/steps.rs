@@ -3,6 +3,8 @@
 use super::ledger::Conversion;
 use super::trainer::Training;
 use super::{Ledger, RecordWriter};
+use crate::engine::bulk::useful_threads;
+use crate::engine::get_each;
 use crate::keys::Keys;
 use crate::maintenance::Persistence;
 use crate::rows::{self, Compressed, Format, GroupState};
@@ -37,6 +39,12 @@ impl Store {
     /// The last setting of [`Store::set_compression`], which is false for a new store. Never blocks.
     pub fn is_compressing(&self) -> bool {
         self.is_compressing.load(Ordering::Acquire)
+    }
+
+    /// Lets write-back and installs compress on all cores, for a store that serves nothing yet.
+    #[doc(hidden)]
+    pub fn compress_on_all_cores(&self) {
+        self.persistence.lock().compression_threads = useful_threads(self.engine.as_ref());
     }
 
     /// Whether compression has ever been on. Waits for the running maintenance step.
@@ -155,14 +163,15 @@ impl Generation {
         Ok(found)
     }
 
-    /// Subtracts a record that is about to be deleted from `ledger`. A corrupt one stays counted, which is harmless.
-    pub(crate) fn remove_from_ledger(&self, key: &[u8], ledger: &mut Ledger) -> Result<()> {
-        if ledger.saved_bytes > 0
-            && let Some(row) = self.engine.get(key)?
-            && let Ok(content) = rows::open(key, &row)
-        {
-            ledger.remove_row(content);
+    /// Subtracts records that are about to be deleted from `ledger`. A corrupt one stays counted, which is harmless.
+    pub(crate) fn remove_from_ledger(&self, keys: &[Vec<u8>], ledger: &mut Ledger) -> Result<()> {
+        if ledger.saved_bytes == 0 {
+            return Ok(());
         }
-        Ok(())
+        Ok(get_each(self.engine.as_ref(), keys, &mut |key, row| {
+            if let Some(Ok(content)) = row.map(|row| rows::open(key, row)) {
+                ledger.remove_row(content);
+            }
+        })?)
     }
 }

@@ -68,11 +68,11 @@ impl Engine for EncryptedEngine {
     }
 
     fn write(&self, batch: &Batch) -> Result<(), EngineError> {
-        let mut sealed = Batch { operations: Vec::with_capacity(batch.len()), bytes: 0, deletes: 0, ..*batch };
+        let mut sealed = batch.empty_copy();
         for (key, value) in batch.operations() {
             match value {
                 Some(value) if key == FORMAT_KEY => sealed.put(key.to_vec(), value.to_vec()),
-                Some(value) => sealed.put(key.to_vec(), self.cipher.seal_value(key, value)),
+                Some(value) => _ = sealed.put_parts(key, &[&self.cipher.seal_value(key, value)]),
                 None => sealed.delete(key.to_vec()),
             }
         }

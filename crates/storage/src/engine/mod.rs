@@ -5,8 +5,10 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "engines manage their own files")]
 
+mod batch;
 pub(crate) mod bulk;
 mod encrypted;
+mod lookup;
 mod memory;
 #[cfg(feature = "redb")]
 mod overlay;
@@ -17,8 +19,10 @@ mod redb;
 mod sled;
 mod space;
 
+pub use self::batch::Batch;
 pub use self::encrypted::{EncryptedEngine, RowCipher};
 pub(crate) use self::encrypted::{plain_name, stored_name, stored_order};
+pub(crate) use self::lookup::get_each;
 pub use self::memory::MemoryEngine;
 pub use self::panic_guard::is_panic_guarded;
 #[cfg(feature = "redb")]
@@ -140,71 +144,6 @@ impl DiskSpace {
     /// The free space beyond the [reserve](Self::reserve_bytes).
     pub fn spare_bytes(self) -> u64 {
         self.free_bytes.saturating_sub(self.reserve_bytes())
-    }
-}
-
-/// Puts and deletes that are written atomically. The last operation on a key wins.
-#[derive(Clone, Debug, Default)]
-pub struct Batch {
-    operations: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    bytes: usize,
-    deletes: usize,
-    /// Whether writing this batch allows space to be freed later.
-    reclaims_space: bool,
-    /// See [`Batch::allow_split_records`].
-    allows_split_records: bool,
-    /// Whether it is one of many that append rows, so that its pages are consecutive and cheap to sync.
-    is_bulk: bool,
-}
-
-impl Batch {
-    /// Creates a batch that allows space to be freed later. Like one that mostly deletes, it may use the last free
-    /// space.
-    pub(crate) fn reclaiming() -> Self {
-        Self { reclaims_space: true, ..Self::default() }
-    }
-
-    /// From this batch on, lets the engine store a record in parts. The batch must also write a format version that
-    /// keeps out the releases which cannot join them.
-    pub(crate) fn allow_split_records(&mut self) {
-        self.allows_split_records = true;
-    }
-
-    /// Sets `key` to `value`.
-    pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.bytes += key.len() + value.len();
-        self.operations.push((key, Some(value)));
-    }
-
-    /// Deletes `key` if it exists.
-    pub fn delete(&mut self, key: Vec<u8>) {
-        self.bytes += key.len();
-        self.deletes += 1;
-        self.operations.push((key, None));
-    }
-
-    /// The size of all keys and values.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// The number of operations.
-    pub fn len(&self) -> usize {
-        self.operations.len()
-    }
-
-    /// Whether the batch has no operations.
-    pub fn is_empty(&self) -> bool {
-        self.operations.is_empty()
-    }
-
-    fn frees_space(&self) -> bool {
-        self.reclaims_space || self.deletes * 2 > self.operations.len()
-    }
-
-    /// The operations in insertion order. A value of `None` is a delete.
-    pub fn operations(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        self.operations.iter().map(|(key, value)| (key.as_slice(), value.as_deref()))
     }
 }
 

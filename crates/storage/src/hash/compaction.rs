@@ -6,8 +6,9 @@
 
 use super::encode;
 use crate::store::Generation;
+use crate::write_buffer::StoredRecord;
 use crate::{Result, StorageError};
-use quorate_core::{Record, Rejection, Rev, Revision};
+use quorate_core::{Rejection, Rev, Revision};
 
 /// A running CRC-32C of the records in `(previous, target]`.
 ///
@@ -33,15 +34,19 @@ impl CompactionDigest {
 }
 
 impl Generation {
-    /// Adds a record to the digest unless it is already there. Callers pass records in order and skip none.
-    pub(crate) fn digest_record(&self, record: &Record) {
-        let mut digest = self.compaction_digest.lock();
-        let Some(digest) = digest.as_mut().filter(|digest| digest.wants(record.rev)) else { return };
-        let mut entry = Vec::with_capacity(64 + record.payload_bytes());
-        encode(record, &mut entry);
-        digest.crc = crc32c::crc32c_append(digest.crc, &entry);
-        digest.bytes += entry.len();
-        digest.next = Rev::new(record.rev.main, record.rev.sub + 1);
+    /// Adds the records to the digest that are not there yet. Callers pass records in order and skip none.
+    pub(crate) fn digest_records(&self, records: &[StoredRecord]) {
+        let Some(digest) = &mut *self.compaction_digest.lock() else { return };
+        let mut entry = Vec::new();
+        for StoredRecord { record, .. } in records {
+            if digest.wants(record.rev) {
+                entry.clear();
+                encode(record, &mut entry);
+                digest.crc = crc32c::crc32c_append(digest.crc, &entry);
+                digest.bytes += entry.len();
+                digest.next = Rev::new(record.rev.main, record.rev.sub + 1);
+            }
+        }
     }
 
     /// Adds the next records that compaction has not reached. Once none are left, returns `prefix_crc` extended by the
@@ -52,7 +57,7 @@ impl Generation {
             digest.ok_or(StorageError::Rejected(Rejection::Compacted))
         };
         let chunk = self.read_chunk(current()?.next, target)?;
-        chunk.iter().for_each(|entry| self.digest_record(&entry.record));
+        self.digest_records(&chunk);
         let digest = current()?;
         Ok(chunk.is_empty().then(|| crc32c::crc32c_combine(prefix_crc, digest.crc, digest.bytes)))
     }

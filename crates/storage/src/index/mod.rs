@@ -14,13 +14,13 @@ mod tests;
 mod tree;
 
 pub(crate) use history::{History, Kind, Version};
-pub(crate) use pages::{Entry, NEWEST};
+pub(crate) use pages::Entry;
 pub(crate) use queue::KeyQueue;
 pub(crate) use tree::IndexTree;
 
 use crate::low_priority::yield_if_due;
 use dirty::RowState;
-use pages::{Order, Span};
+use pages::{NEWEST, Order, Span};
 use parking_lot::RwLock;
 use quorate_core::{KeyMeta, KeyRange, LeaseId, Record, Rev, Revision};
 use std::ops::ControlFlow;
@@ -264,10 +264,12 @@ impl KeyIndex {
         }
     }
 
-    /// Removes the versions of `key` that a compaction to `compacted` removes.
-    pub fn prune(&self, key: &[u8], compacted: Revision) {
-        yield_if_due();
-        self.tree.write().prune(key, compacted);
+    /// Removes the versions of `keys` that a compaction to `compacted` removes.
+    pub fn prune<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>, compacted: Revision) {
+        for key in keys {
+            yield_if_due();
+            self.tree.write().prune(key, compacted);
+        }
     }
 }
 

@@ -60,7 +60,7 @@ impl Fixture {
 
     fn compact(&mut self, revision: Revision) {
         self.compacted = self.compacted.max(revision);
-        self.model.keys().for_each(|key| self.index.prune(key, self.compacted));
+        self.index.prune(self.model.keys().map(|key| &key[..]), self.compacted);
     }
 
     fn checkpoint(&self) {

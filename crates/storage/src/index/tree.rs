@@ -84,11 +84,14 @@ impl IndexTree {
     }
 
     /// Adds a change without marking the key dirty. For snapshot installs, which write the whole checkpoint themselves.
-    pub fn load(&mut self, record: &Record) {
+    /// Returns the key's previous metadata.
+    pub fn load(&mut self, record: &Record) -> Option<KeyMeta> {
         self.update(&record.key, |history, _| {
+            let before = history.versions().last().and_then(Version::meta);
             history.push(Version::of(record));
             history.row = RowState::Clean;
-        });
+            before
+        })
     }
 
     /// Iterates over all keys, in order.

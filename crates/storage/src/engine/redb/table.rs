@@ -31,6 +31,13 @@ const LEAF_BYTES_MAX: usize = 64 << 10;
 const SPLIT_ROW_BYTES_MIN: usize = 512;
 const GAP_BYTES_MIN: usize = 96;
 
+/// The deletes that are considered together. A run of them ends at more than [`OTHER_ENTRIES_MAX`] entries that stay.
+const DELETES_PER_RUN_MAX: usize = 1024;
+const OTHER_ENTRIES_MAX: usize = 4;
+/// After a shorter run, [`SINGLE_KEYS`] keys are removed one by one before the next attempt.
+const RUN_KEYS_MIN: usize = 4;
+const SINGLE_KEYS: usize = 16;
+
 type WritableRows<'a> = Table<'a, &'static [u8], &'static [u8]>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,19 +145,25 @@ pub(super) fn apply<'a>(
             if expects_new {
                 bytes += insert_run(&mut table, layout, &mut operations)?;
             }
-            let Some((key, value)) = operations.next() else { break };
-            let mut old_bytes = match value {
-                Some(value) => table.insert(key, value)?.map(|old| old.value().len()),
-                None => table.remove(key)?.map(|old| old.value().len()),
-            };
-            if old_bytes.is_none() && layout.may_split(key) {
-                old_bytes = remove_parts(&mut table, key)?;
+            match operations.next() {
+                Some((key, Some(value))) => {
+                    let old_bytes = table.insert(key, value)?.map(|old| old.value().len());
+                    let old_bytes = or_remove_parts(old_bytes, &mut table, layout, key)?;
+                    expects_new = old_bytes == 0;
+                    bytes = (bytes + (key.len() + value.len()) as u64).saturating_sub(old_bytes);
+                }
+                Some((first, None)) => {
+                    let mut keys = vec![first];
+                    while keys.len() < DELETES_PER_RUN_MAX
+                        && let Some((key, _)) =
+                            operations.next_if(|(key, value)| value.is_none() && keys.last() < Some(key))
+                    {
+                        keys.push(key);
+                    }
+                    bytes = bytes.saturating_sub(remove_all(&mut table, layout, &keys)?);
+                }
+                None => break,
             }
-            if let Some(value) = value {
-                bytes += (key.len() + value.len()) as u64;
-                expects_new = old_bytes.is_none();
-            }
-            bytes = bytes.saturating_sub(old_bytes.map_or(0, |old| key.len() + old) as u64);
         }
         bytes_table.insert((), bytes)?;
     }
@@ -158,16 +171,81 @@ pub(super) fn apply<'a>(
     Ok(())
 }
 
-/// Returns the size of the row's value if it had parts.
-fn remove_parts(table: &mut WritableRows<'_>, key: &[u8]) -> Result<Option<usize>, redb::Error> {
-    let mut cursor = table.lower_bound_mut(Bound::Excluded(key))?;
-    let mut bytes = None;
-    while cursor.peek_next()?.is_some_and(|(next, _)| next.value().starts_with(key)) {
-        let Some((_, part)) = cursor.remove_next()? else { break };
-        *bytes.get_or_insert(0) += part.value().len();
+/// Returns the size of a row that was replaced or removed, or 0 if there was none. `whole_bytes` is the size of its
+/// value if that was one entry. Otherwise this removes its parts.
+fn or_remove_parts(
+    whole_bytes: Option<usize>,
+    table: &mut WritableRows<'_>,
+    layout: Layout,
+    key: &[u8],
+) -> Result<u64, redb::Error> {
+    let mut bytes = whole_bytes;
+    if bytes.is_none() && layout.may_split(key) {
+        let mut cursor = table.lower_bound_mut(Bound::Excluded(key))?;
+        while cursor.peek_next()?.is_some_and(|(next, _)| next.value().starts_with(key)) {
+            let Some((_, part)) = cursor.remove_next()? else { break };
+            *bytes.get_or_insert(0) += part.value().len();
+        }
+        cursor.close()?;
     }
-    cursor.close()?;
+    Ok(bytes.map_or(0, |bytes| (key.len() + bytes) as u64))
+}
+
+/// Removes the rows of ascending keys, and returns their size. Removing a single entry rewrites its leaf, so rows that
+/// lie close together are removed in one pass.
+fn remove_all(table: &mut WritableRows<'_>, layout: Layout, mut keys: &[&[u8]]) -> Result<u64, redb::Error> {
+    let mut bytes = 0;
+    while !keys.is_empty() {
+        yield_if_due();
+        let run = if keys.len() < RUN_KEYS_MIN { 0 } else { run_length(table, layout, keys)? };
+        let count = if run >= RUN_KEYS_MIN { run } else { SINGLE_KEYS.min(keys.len()) };
+        let (next, rest) = keys.split_at(count);
+        keys = rest;
+        if run >= RUN_KEYS_MIN {
+            bytes += remove_run(table, layout, next)?;
+            continue;
+        }
+        for key in next {
+            yield_if_due();
+            let whole_bytes = table.remove(*key)?.map(|old| old.value().len());
+            bytes += or_remove_parts(whole_bytes, table, layout, key)?;
+        }
+    }
     Ok(bytes)
+}
+
+/// How many of the first keys have few other entries between their rows.
+fn run_length(table: &WritableRows<'_>, layout: Layout, keys: &[&[u8]]) -> Result<usize, StorageError> {
+    let mut passed = 0;
+    let mut others = 0;
+    for entry in table.range::<&[u8]>(keys[0]..)? {
+        let (entry_key, _) = entry?;
+        let (row_key, _) = layout.parse(entry_key.value());
+        passed += keys[passed..].iter().take_while(|key| **key <= row_key).count();
+        others = if keys[..passed].last() == Some(&row_key) { 0 } else { others + 1 };
+        if passed == keys.len() || others > OTHER_ENTRIES_MAX {
+            break;
+        }
+    }
+    Ok(passed)
+}
+
+/// As [`remove_all`], in one pass over all entries from the first key to the last.
+fn remove_run(table: &mut WritableRows<'_>, layout: Layout, mut keys: &[&[u8]]) -> Result<u64, StorageError> {
+    let (Some(&first), Some(&last)) = (keys.first(), keys.last()) else { return Ok(0) };
+    let last_entry = if layout.may_split(last) { [last, &[u8::MAX; SUFFIX_BYTES]].concat() } else { last.to_vec() };
+    let mut bytes = 0;
+    table.retain_in::<&[u8], _>(first..=last_entry.as_slice(), |entry_key, value| {
+        yield_if_due();
+        let (row_key, bytes_left) = layout.parse(entry_key);
+        keys = &keys[keys.iter().take_while(|key| **key < row_key).count()..];
+        let is_removed = keys.first().is_some_and(|key| *key == row_key);
+        if is_removed {
+            bytes += value.len() + if bytes_left == 0 { row_key.len() } else { 0 };
+        }
+        !is_removed
+    })?;
+    Ok(bytes as u64)
 }
 
 /// Inserts rows through a cursor for as long as they are new and ascending, as records are, and returns their size. A
@@ -297,6 +375,30 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn a_run_of_deletes_removes_exactly_its_rows(
+            sizes in prop::collection::btree_map(0..120_i64, prop::sample::select(vec![0, 40, 700, 9000]), 0..110),
+            deleted in prop::collection::btree_set(0..125_i64, 0..120),
+            is_split: bool,
+        ) {
+            let engine = RedbEngine::with_backend("test", redb::backends::InMemoryBackend::new(), CONFIG).unwrap();
+            let mut puts = if is_split { splitting_batch() } else { Batch::default() };
+            sizes.iter().for_each(|(revision, bytes)| puts.put(key(*revision), vec![7; *bytes]));
+            engine.write(&puts).unwrap();
+            let mut deletes = Batch::default();
+            deleted.iter().for_each(|revision| deletes.delete(key(*revision)));
+            engine.write(&deletes).unwrap();
+            let mut left = Vec::new();
+            engine.scan(&[], &[u8::MAX], &mut |key, value| {
+                left.push((key.to_vec(), value.len()));
+                ControlFlow::Continue(())
+            }).unwrap();
+            let kept = sizes.iter().filter(|(revision, _)| !deleted.contains(revision));
+            prop_assert_eq!(&left, &kept.map(|(revision, bytes)| (key(*revision), *bytes)).collect::<Vec<_>>());
+            let bytes: usize = left.iter().map(|(key, bytes)| key.len() + bytes).sum();
+            prop_assert_eq!(engine.usage().unwrap().used_bytes, bytes as u64);
+        }
 
         #[test]
         fn split_records_behave_like_a_map(

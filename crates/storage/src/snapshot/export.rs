@@ -1,0 +1,171 @@
+//! Reads a store's state as a snapshot.
+
+use super::SnapshotMeta;
+use super::item::Items;
+use crate::compression::CompressedRecord;
+use crate::store::Generation;
+use crate::write_buffer::StoredRecord;
+use crate::{ReadView, Result, Store, rows};
+use bytes::Bytes;
+use quorate_compression::Dictionary;
+use quorate_core::{Record, Rev, Revision};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A chunk stands for at most this many times its size in records, which the receiver decompresses.
+const EXPANSION_MAX: usize = 16;
+
+/// Streams a snapshot's header and records. Holds back compaction until it is dropped.
+pub struct Exporter {
+    view: ReadView,
+    meta: SnapshotMeta,
+    position: ExportPosition,
+    /// The records after `position` that have already been read.
+    read_ahead: std::vec::IntoIter<StoredRecord>,
+    /// The dictionaries that were returned since the last seek, by ID.
+    sent: BTreeMap<u32, Arc<Dictionary>>,
+}
+
+/// How far an [`Exporter`] has come. The default is its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ExportPosition {
+    next: Rev,
+    records: u64,
+}
+
+impl ExportPosition {
+    /// The number of records before this position.
+    pub fn records(&self) -> u64 {
+        self.records
+    }
+}
+
+impl Exporter {
+    /// The header.
+    pub fn meta(&self) -> &SnapshotMeta {
+        &self.meta
+    }
+
+    /// Leaves out all records and leases. The snapshot then has the revision of an empty store, and the other system
+    /// tables. Call it before [`Exporter::next`].
+    pub fn drop_keys_and_leases(&mut self) {
+        self.meta.revision = Revision::INITIAL;
+        self.meta.compacted = Revision::ZERO;
+        self.meta.records = 0;
+        self.meta.tables.leases.clear();
+        self.position.next = Rev::new(Revision::INITIAL.next(), 0);
+    }
+
+    /// Restarts from the first record.
+    pub fn rewind(&mut self) {
+        self.seek(ExportPosition::default());
+    }
+
+    /// The position after the records that were returned so far.
+    pub fn position(&self) -> ExportPosition {
+        self.position
+    }
+
+    /// Continues from a position of this exporter.
+    pub fn seek(&mut self, position: ExportPosition) {
+        self.position = position;
+        self.read_ahead = Vec::new().into_iter();
+        self.sent.clear();
+    }
+
+    /// Returns about `bytes_max` bytes of the next records in order, or none at the end. Fails if any record is
+    /// missing. Blocks on disk I/O.
+    pub fn next(&mut self, bytes_max: usize) -> Result<Vec<Record>> {
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && let Some(StoredRecord { record, .. }) = self.next_record()?
+        {
+            bytes += record.payload_bytes();
+            records.push(record);
+        }
+        self.check_complete_if(records.is_empty()).map(|()| records)
+    }
+
+    /// Like [`Exporter::next`], as items for [`Installer::push_encoded`](crate::Installer::push_encoded). With
+    /// `keeps_compressed`, they include dictionaries and compressed records, which version 0.2.0 cannot read.
+    #[doc(hidden)]
+    pub fn next_encoded(&mut self, bytes_max: usize, keeps_compressed: bool) -> Result<Vec<Bytes>> {
+        let mut items = Items::default();
+        let mut plain_bytes = 0;
+        while items.bytes().max(plain_bytes / EXPANSION_MAX) < bytes_max
+            && let Some(StoredRecord { record, compressed, .. }) = self.next_record()?
+        {
+            plain_bytes += record.payload_bytes();
+            let Some(CompressedRecord { content, dictionary }) = compressed.filter(|_| keeps_compressed) else {
+                items.push_record(&record);
+                continue;
+            };
+            // An ID is used again after compression was turned off and on.
+            if let Some((id, dictionary)) = dictionary
+                && self.sent.get(&id).is_none_or(|sent| !Arc::ptr_eq(sent, &dictionary))
+            {
+                items.push_dictionary(id, dictionary.content());
+                self.sent.insert(id, dictionary);
+            }
+            items.push_compressed(&content);
+        }
+        self.check_complete_if(items.bytes() == 0).map(|()| items.finish())
+    }
+
+    fn next_record(&mut self) -> Result<Option<StoredRecord>> {
+        let generation = self.view.generation();
+        loop {
+            if self.read_ahead.len() == 0 {
+                self.read_ahead = generation.read_chunk(self.position.next, self.meta.revision)?.into_iter();
+            }
+            let Some(stored) = self.read_ahead.next() else { return Ok(None) };
+            self.position.next = Rev::new(stored.record.rev.main, stored.record.rev.sub + 1);
+            if generation.retains(&stored.record, self.meta.compacted) {
+                self.position.records += 1;
+                return Ok(Some(stored));
+            }
+        }
+    }
+
+    fn check_complete_if(&self, has_ended: bool) -> Result<()> {
+        if has_ended && self.position.records != self.meta.records {
+            let key = self.view.generation().keys.record(Rev::default());
+            let what =
+                format!("the history is incomplete: found {} of {} records", self.position.records, self.meta.records);
+            return Err(rows::corrupt(&key, &what));
+        }
+        Ok(())
+    }
+}
+
+impl Generation {
+    /// Whether the record survives a compaction to `compacted`.
+    fn retains(&self, record: &Record, compacted: Revision) -> bool {
+        record.rev.main > compacted || self.index.retains(record, compacted, compacted)
+    }
+}
+
+impl Store {
+    /// Starts exporting the committed state. Waits for any active writer, then scans the index to count the records.
+    pub fn export(&self) -> Exporter {
+        let (view, mut meta) = {
+            let newest = self.newest.lock();
+            let generation = self.generation();
+            generation.pin(newest.compacted);
+            let meta = SnapshotMeta {
+                applied: newest.applied,
+                revision: newest.revision,
+                compacted: newest.compacted,
+                membership: newest.membership.clone(),
+                records: 0,
+                compacting: false,
+                tables: generation.system.read().tables.clone(),
+            };
+            (ReadView::new(generation, newest.revision, newest.compacted), meta)
+        };
+        meta.records = view.generation().index.count_retained(meta.compacted, meta.revision);
+        let read_ahead = Vec::new().into_iter();
+        Exporter { view, meta, position: ExportPosition::default(), read_ahead, sent: BTreeMap::new() }
+    }
+}

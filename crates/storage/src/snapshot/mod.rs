@@ -1,0 +1,11 @@
+//! Exports a store as a header plus its records in order, and installs such a snapshot while the store keeps serving.
+
+mod export;
+mod install;
+mod item;
+mod meta;
+
+pub use export::{ExportPosition, Exporter};
+pub use install::Installer;
+pub(crate) use meta::bumped;
+pub use meta::{NewCluster, REVISION_BUMP, SnapshotMeta, bump_amount, bump_to};
