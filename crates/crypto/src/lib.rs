@@ -31,6 +31,7 @@ mod keyring;
 mod master_key;
 #[cfg(feature = "ciphers")]
 mod record;
+mod sha256;
 mod stored;
 #[cfg(feature = "ciphers")]
 mod stream;
@@ -46,6 +47,8 @@ pub use keyring::Keyring;
 pub use master_key::MasterKey;
 #[cfg(feature = "ciphers")]
 pub use record::{NameCipher, RecordCipher};
+#[doc(hidden)]
+pub use sha256::Sha256;
 pub use stored::{KeyId, MAGIC, WrappedKey, is_encrypted};
 #[cfg(feature = "ciphers")]
 pub use stream::{CHUNK_BYTES, Decryptor, Encryptor, HEADER_BYTES, STORED_CHUNK_BYTES, StreamKey};

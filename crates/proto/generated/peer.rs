@@ -493,6 +493,7 @@ pub struct SnapshotBegin {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotChunk {
     /// Records in revision order, in the core crate's encoding. The frame carries the checksum.
+    /// If the receiver accepts them, these may also be dictionaries and compressed records.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
@@ -509,6 +510,9 @@ pub struct SnapshotReply {
     /// In the response to SnapshotBegin, how many records the receiver already has.
     #[prost(uint64, tag = "2")]
     pub records: u64,
+    /// In the response to SnapshotBegin, whether chunks may hold records as they are stored.
+    #[prost(bool, tag = "3")]
+    pub accepts_compressed: bool,
 }
 /// Requests a hash of the history up to a revision, like etcd's HashKV.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -552,6 +556,9 @@ pub struct PullBegin {
     /// The sender, which gets no keys or leases if it is catalog-only.
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
+    /// As in SnapshotReply.
+    #[prost(bool, tag = "3")]
+    pub accepts_compressed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PullBeginReply {

@@ -416,6 +416,7 @@ pub struct SnapshotBegin {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotChunk {
     /// Records in revision order, in the core crate's encoding. The frame carries the checksum.
+    /// If the receiver accepts them, these may also be dictionaries and compressed records.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }

@@ -75,6 +75,8 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("Hello", "tunnel"),
     ("SnapshotBegin", "resume"),
     ("SnapshotReply", "records"),
+    ("SnapshotReply", "accepts_compressed"),
+    ("PullBegin", "accepts_compressed"),
     ("Request", "fleet"),
     ("Response", "fleet"),
     ("Node", "replica"),

@@ -12,6 +12,8 @@ use bytes::Bytes;
 
 const ENTRY_VERSION: u8 = 1;
 const BATCH_VERSION: u8 = 1;
+/// The longest encoding of a 64-bit number.
+const NUMBER_BYTES_MAX: usize = 10;
 
 /// One entry of the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +121,10 @@ pub struct EntryEncoder {
 impl EntryEncoder {
     /// Starts an entry. `time_ms` is the proposer's wall-clock time, in milliseconds since the Unix epoch.
     pub fn new(time_ms: u64) -> Self {
-        let mut out = Vec::new();
+        Self::after(Vec::new(), time_ms)
+    }
+
+    fn after(mut out: Vec<u8>, time_ms: u64) -> Self {
         out.push(ENTRY_VERSION);
         write_number(time_ms, &mut out);
         Self { out }
@@ -143,7 +148,16 @@ impl EntryEncoder {
 
 /// Encodes an entry from encoded batches.
 pub fn encode_entry(time_ms: u64, batches: &[Bytes]) -> Bytes {
-    let mut encoder = EntryEncoder::new(time_ms);
+    encode_entry_after(&[], time_ms, batches)
+}
+
+/// As [`encode_entry`], in one buffer with `prefix` before it.
+#[doc(hidden)]
+pub fn encode_entry_after(prefix: &[u8], time_ms: u64, batches: &[Bytes]) -> Bytes {
+    let batch_bytes: usize = batches.iter().map(|batch| NUMBER_BYTES_MAX + batch.len()).sum();
+    let mut out = Vec::with_capacity(prefix.len() + 1 + NUMBER_BYTES_MAX + batch_bytes);
+    out.extend_from_slice(prefix);
+    let mut encoder = EntryEncoder::after(out, time_ms);
     batches.iter().for_each(|batch| encoder.push(batch));
     encoder.finish()
 }

@@ -54,6 +54,8 @@ mod record;
 mod system;
 
 pub use auth::{decode_auth, decode_role, decode_user, encode_auth, encode_role, encode_user};
+#[doc(hidden)]
+pub use entry::encode_entry_after;
 pub use entry::{
     Batch, BatchEncoder, Entry, EntryEncoder, decode_batch, decode_entry, decode_entry_time, encode_batch, encode_entry,
 };

@@ -16,6 +16,7 @@ use quorate_storage::{Exporter, SnapshotMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use crate::fleet::ClusterReplay;
@@ -69,6 +70,16 @@ pub struct Position {
     pub next_index: u64,
     /// The revision after the entries before it.
     pub revision: Revision,
+}
+
+/// An amount of data.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Volume {
+    /// Puts and deletes.
+    pub records: u64,
+    /// Their size without compression.
+    pub bytes: u64,
 }
 
 /// Where a keyspace's data came from, according to its replica. All of it is empty if that is not known.
@@ -220,6 +231,21 @@ impl ArchiveSource {
     pub fn revisions(&self) -> RangeInclusive<Revision> {
         let store = &self.group().state.store;
         store.compacted()..=store.revision()
+    }
+
+    /// What a base would hold now. Does not block.
+    #[doc(hidden)]
+    pub fn stored(&self) -> Volume {
+        let store = &self.group().state.store;
+        Volume { records: store.metrics().versions, bytes: store.last_uncompressed_bytes() }
+    }
+
+    /// The revisions that this run of the replica has applied, and what they wrote.
+    #[doc(hidden)]
+    pub fn written(&self) -> (u64, Volume) {
+        let metrics = &self.group().state.metrics;
+        let records = metrics.puts.load(Relaxed) + metrics.deletes.load(Relaxed);
+        (metrics.revisions.load(Relaxed), Volume { records, bytes: metrics.put_bytes.load(Relaxed) })
     }
 
     /// The node's master keys, if it encrypts its data.

@@ -83,7 +83,8 @@ pub struct Config {
     /// Capacity of the write buffer, which holds records not yet written to the engine. Apply waits while it is full.
     pub tail_bytes_max: usize,
     /// How often the engine is flushed. Writes are always durable in the log before they are acknowledged. Each flush
-    /// briefly delays writes, and a restart replays the log since the last one.
+    /// briefly delays writes, and a restart replays the log since the last one. Named keyspaces take turns, so with
+    /// dozens of busy ones, each is flushed less often.
     pub flush_interval: Duration,
     /// Size of a write-ahead log segment.
     pub wal_segment_bytes: u64,
@@ -126,7 +127,7 @@ pub struct Config {
     pub watch_queue_events_max: usize,
     /// Maximum total size of events queued for all watchers. A watcher that would exceed it catches up from history.
     pub watch_queues_bytes_max: usize,
-    /// Maximum keys deleted in one step of background compaction.
+    /// Maximum keys deleted in one step of background compaction. A step deletes fewer if they are large or scattered.
     pub compaction_batch: usize,
     /// Time from the start of one step of background compaction to the start of the next.
     pub compaction_pause: Duration,
@@ -249,7 +250,7 @@ impl Default for Config {
             watchers_max: 1_000_000,
             watch_queue_events_max: 1024,
             watch_queues_bytes_max: 256 << 20,
-            compaction_batch: 1000,
+            compaction_batch: 10_000,
             compaction_pause: Duration::from_millis(10),
             auth_token_ttl: Duration::from_secs(300),
             auth_tokens_max: 65_536,

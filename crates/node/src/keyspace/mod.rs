@@ -356,13 +356,13 @@ impl Group {
         for command in commands {
             encoder.push(&Caller::System, command);
         }
-        let entry = quorate_core::codec::encode_entry(self.state.env.wall_clock_ms(), &[encoder.finish()]);
+        let entry = entry_body(self.state.env.wall_clock_ms(), &[encoder.finish()]);
         let (done, result) = oneshot::channel();
         let report = move |outcome| {
             // The caller may have timed out.
             let _ = done.send(outcome);
         };
-        self.raft.propose(entry_body(&entry), term, report).await;
+        self.raft.propose(entry, term, report).await;
         matches!(tokio::time::timeout(self.options.write_timeout, result).await, Ok(Ok(Ok(()))))
     }
 

@@ -57,10 +57,11 @@ pub(crate) fn group_options(
     }
 }
 
-pub(crate) fn maintenance_options(config: &Config) -> MaintenanceOptions {
+pub(crate) fn maintenance_options(config: &Config, resources: &Resources) -> MaintenanceOptions {
     MaintenanceOptions {
         flush_interval: config.flush_interval,
         flush_bytes: FLUSH_BYTES,
+        flush_turns: resources.flush_turns.clone(),
         write_back_bytes_min: config.tail_bytes_max / WRITE_BACK_FRACTION,
         wal_keep_bytes: config.wal_keep_bytes,
         quiet: config.flush_interval.min(IDLE_FLUSH_DELAY),

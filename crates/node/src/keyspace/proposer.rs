@@ -239,7 +239,7 @@ impl Proposer {
             self.raft.expect_early_commits();
         }
         let time_ms = self.state.env.wall_clock_ms();
-        let entry = large_values::run(next.bytes, || entry_body(&quorate_core::codec::encode_entry(time_ms, &bodies)));
+        let entry = large_values::run(next.bytes, || entry_body(time_ms, &bodies));
         let retries = Retry { sender: self.retry_sender.clone(), batches: Vec::new(), slot };
         let state = self.state.clone();
         self.raft

@@ -1,7 +1,7 @@
 //! The limits that a member's keyspaces share.
 
 use super::long_read::LongReads;
-use super::maintenance::IndexMemory;
+use super::maintenance::{FlushTurns, IndexMemory};
 use super::watch::WatchMemory;
 use crate::Config;
 use crate::common::fair_share::Share;
@@ -16,6 +16,9 @@ pub(crate) struct Resources {
     pub long_reads: Arc<LongReads>,
     pub watch_memory: WatchMemory,
     pub index_memory: Arc<IndexMemory>,
+    pub flush_turns: FlushTurns,
+    /// The default keyspace has turns of its own, so it never waits for these.
+    named_flush_turns: FlushTurns,
 }
 
 impl Resources {
@@ -31,6 +34,8 @@ impl Resources {
             },
             long_reads,
             index_memory: IndexMemory::new(if config.quota_bytes < 0 { u64::MAX } else { config.index_bytes_max }),
+            flush_turns: FlushTurns::default(),
+            named_flush_turns: FlushTurns::default(),
         }
     }
 
@@ -42,6 +47,8 @@ impl Resources {
             long_reads: self.long_reads.share(),
             watch_memory: self.watch_memory.clone(),
             index_memory: self.index_memory.clone(),
+            flush_turns: self.named_flush_turns.clone(),
+            named_flush_turns: self.named_flush_turns.clone(),
         }
     }
 }

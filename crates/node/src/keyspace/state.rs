@@ -103,6 +103,7 @@ pub(crate) struct GroupMetrics {
     pub(crate) lease_revoked: AtomicU64,
     pub(crate) lease_renewed: AtomicU64,
     pub(crate) lease_expired: AtomicU64,
+    pub(crate) revisions: AtomicU64,
     pub(crate) puts: AtomicU64,
     /// The total size of the keys and values written by puts.
     pub(crate) put_bytes: AtomicU64,
@@ -431,6 +432,7 @@ impl GroupState {
             }
         }
         self.share.record(cost_bytes(records.len(), put_bytes as usize));
+        self.metrics.revisions.fetch_add(1, Ordering::Relaxed);
         self.metrics.puts.fetch_add(puts, Ordering::Relaxed);
         self.metrics.put_bytes.fetch_add(put_bytes, Ordering::Relaxed);
         self.metrics.deletes.fetch_add(records.len() as u64 - puts, Ordering::Relaxed);

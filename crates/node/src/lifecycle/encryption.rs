@@ -233,18 +233,16 @@ async fn copy_store(
     let copy = create_replacement(config, env, Some(ciphers))?;
     copy.set_compression(store.is_compressing()).map_err(CopyError::of_copy)?;
     let mut installer = copy.begin_install().map_err(CopyError::of_copy)?;
-    let mut copied = 0;
     let mut reported = Instant::now();
     loop {
-        let records = export.next(STEP_BYTES).map_err(CopyError::of_original)?;
-        if records.is_empty() {
+        let items = export.next_encoded(STEP_BYTES, true).map_err(CopyError::of_original)?;
+        if items.is_empty() {
             break;
         }
-        copied += records.len();
-        records.into_iter().try_for_each(|record| installer.push(record)).map_err(CopyError::of_copy)?;
+        items.iter().try_for_each(|item| installer.push_encoded(item)).map_err(CopyError::of_copy)?;
         if reported.elapsed() >= PROGRESS_INTERVAL {
             reported = Instant::now();
-            tracing::info!(keyspace, copied, total = export.meta().records, "encrypting records");
+            tracing::info!(keyspace, copied = installer.records(), total = export.meta().records, "encrypting records");
         }
         // Let a signal cancel the start.
         tokio::task::yield_now().await;

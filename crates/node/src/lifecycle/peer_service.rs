@@ -336,7 +336,7 @@ impl PeerService for Service {
         match (request, incoming) {
             (PeerRequest::SnapshotBegin(begin), _) => {
                 let (incoming, records) = self.snapshots.begin(group, begin).map_err(|e| failure(&e))?;
-                Ok((Some(incoming), pb::SnapshotReply { vote: None, records }))
+                Ok((Some(incoming), pb::SnapshotReply { vote: None, records, accepts_compressed: true }))
             }
             (PeerRequest::SnapshotChunk(chunk), Some(incoming)) => {
                 blocking(|| incoming.push_chunk(chunk)).map_err(|e| failure(&e))?;
@@ -344,7 +344,7 @@ impl PeerService for Service {
             }
             (PeerRequest::SnapshotEnd(end), Some(incoming)) => {
                 let vote = incoming.end(group, end).await.map_err(|e| failure(&e))?;
-                Ok((None, pb::SnapshotReply { vote: Some(vote), records: 0 }))
+                Ok((None, pb::SnapshotReply { vote: Some(vote), ..pb::SnapshotReply::default() }))
             }
             (PeerRequest::SnapshotChunk(_) | PeerRequest::SnapshotEnd(_), None) => {
                 Err(failure(&ProtocolError::SnapshotNotBegun.into()))

@@ -7,8 +7,8 @@ use crate::Error;
 use crate::common::rare_path;
 use crate::env::blocking;
 use crate::keyspace::{Group, GroupState};
+use crate::peer::SNAPSHOT_RESUME_TIMEOUT;
 use crate::peer::error::ProtocolError;
-use crate::peer::{SNAPSHOT_RESUME_TIMEOUT, decode_record};
 use parking_lot::Mutex;
 use quorate_core::GroupId;
 use quorate_proto::peer as pb;
@@ -25,7 +25,6 @@ struct Transfer {
     begin: pb::SnapshotBegin,
     meta: SnapshotMeta,
     installer: Installer,
-    records: u64,
 }
 
 /// The latest transfer to each replica.
@@ -43,7 +42,7 @@ impl SnapshotReceiver {
     pub(super) fn begin(&self, group: &Group, begin: pb::SnapshotBegin) -> Result<(Incoming, u64), Error> {
         let state = &group.state;
         let transfer = blocking(|| if begin.resume { self.resume(state, &begin) } else { start(group, begin) })?;
-        let records = transfer.records;
+        let records = transfer.installer.records();
         let slot = Arc::new(Mutex::new(Some(transfer)));
         let (is_latest, replaced) = oneshot::channel();
         let (is_connected, disconnected) = oneshot::channel();
@@ -76,7 +75,7 @@ impl SnapshotReceiver {
         let slot = self.0.lock().get(&state.group).and_then(|it| it.slot.upgrade());
         let is_same = |it: &mut Transfer| it.begin.vote == begin.vote && it.begin.meta == begin.meta;
         let transfer = slot.and_then(|slot| slot.lock().take_if(is_same)).ok_or_else(no_transfer)?;
-        let records = transfer.records;
+        let records = transfer.installer.records();
         tracing::info!(parent: &state.span, records, total = transfer.meta.records, "resuming a snapshot transfer");
         Ok(transfer)
     }
@@ -89,7 +88,7 @@ fn start(group: &Group, begin: pb::SnapshotBegin) -> Result<Transfer, Error> {
     let installer = state.store.begin_install().map_err(|error| install_error(state, error))?;
     tracing::info!(parent: &state.span, index = meta.applied.index, "receiving a snapshot from the leader");
     rare_path::reached("incoming snapshot");
-    Ok(Transfer { begin, meta, installer, records: 0 })
+    Ok(Transfer { begin, meta, installer })
 }
 
 /// A connection's hold on a transfer. Counts in the metrics until it is dropped.
@@ -104,9 +103,8 @@ impl Incoming {
     pub(super) fn push_chunk(&self, chunk: pb::SnapshotChunk) -> Result<(), Error> {
         let mut slot = self.slot.lock();
         let mut transfer = slot.take().ok_or_else(no_transfer)?;
-        for record in chunk.records {
-            transfer.installer.push(decode_record(record)?).map_err(|error| install_error(&self.state, error))?;
-            transfer.records += 1;
+        for item in &chunk.records {
+            transfer.installer.push_encoded(item).map_err(|error| install_error(&self.state, error))?;
         }
         *slot = Some(transfer);
         Ok(())
@@ -114,7 +112,8 @@ impl Incoming {
 
     /// Installs the snapshot, and returns this replica's vote.
     pub(super) async fn end(self, group: &Group, end: pb::SnapshotEnd) -> Result<pb::Vote, Error> {
-        let Transfer { begin, meta, mut installer, records } = self.slot.lock().take().ok_or_else(no_transfer)?;
+        let Transfer { begin, meta, mut installer } = self.slot.lock().take().ok_or_else(no_transfer)?;
+        let records = installer.records();
         if records != end.records {
             return Err(ProtocolError::SnapshotIncomplete { sent: end.records, records }.into());
         }

@@ -5,6 +5,7 @@
 //! so in its handshakes, which tells a new member before it receives any data.
 
 use crate::common::settings::Settings;
+use quorate_compression::looks_random;
 use quorate_proto::peer as pb;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -28,8 +29,13 @@ pub(super) enum CompressedFrames {
 }
 
 impl CompressedFrames {
-    pub fn includes(self, is_snapshot: bool) -> bool {
-        self == Self::All || self == Self::Snapshots && is_snapshot
+    /// Whether to compress a frame, given its chunk of a snapshot if it has one.
+    pub fn includes(self, chunk: Option<&pb::SnapshotChunk>) -> bool {
+        // Most records that would compress well already travel compressed.
+        let may_shrink = |chunk: &pb::SnapshotChunk| {
+            chunk.records.iter().max_by_key(|item| item.len()).is_some_and(|largest| !looks_random(largest))
+        };
+        self == Self::All || self == Self::Snapshots && chunk.is_some_and(may_shrink)
     }
 }
 

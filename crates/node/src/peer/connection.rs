@@ -245,7 +245,8 @@ async fn write_requests(
                 continue;
             }
             let wal_position = std::mem::take(&mut wal_position);
-            let may_compress = compressed.includes(matches!(request, PeerRequest::SnapshotChunk(_)));
+            let chunk = if let PeerRequest::SnapshotChunk(chunk) = &request { Some(chunk) } else { None };
+            let may_compress = compressed.includes(chunk);
             let request = pb::Request { id: next_id, group: group.get(), kind: Some(request), wal_position };
             let before = out.len();
             frame::encode_compressed(&request, may_compress, &mut out);

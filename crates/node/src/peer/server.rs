@@ -468,7 +468,8 @@ async fn write_responses(
         batch[0].wal_position = positions.own();
         for mut response in batch.drain(..) {
             response.cannot_dial_back = traffic.cannot_be_dialled.load(Relaxed);
-            let may_compress = compressed.includes(matches!(response.kind, Some(PeerResponse::PullChunk(_))));
+            let chunk = if let Some(PeerResponse::PullChunk(chunk)) = &response.kind { Some(chunk) } else { None };
+            let may_compress = compressed.includes(chunk);
             frame::encode_compressed(&response, may_compress, &mut out);
         }
         if frame::send(&mut write, &out).await.is_err() {

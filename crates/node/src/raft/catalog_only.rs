@@ -9,7 +9,7 @@
 
 use super::codec;
 use bytes::Bytes;
-use quorate_core::codec::{BatchEncoder, decode_entry, encode_entry};
+use quorate_core::codec::{BatchEncoder, decode_entry};
 use quorate_core::{Caller, Command, MemberId};
 use quorate_proto::peer as pb;
 use quorate_storage::{Exporter, Store};
@@ -80,7 +80,7 @@ fn filter_entry(body: &Bytes, member: MemberId) -> io::Result<Bytes> {
             batches.push(encoder.finish());
         }
     }
-    Ok(if batches.is_empty() { codec::blank_body() } else { codec::entry_body(&encode_entry(entry.time_ms, &batches)) })
+    Ok(if batches.is_empty() { codec::blank_body() } else { codec::entry_body(entry.time_ms, &batches) })
 }
 
 /// One member's flag in the applied membership, which is decoded only when it changes.

@@ -92,12 +92,9 @@ pub(super) fn stamp_of(body: &Bytes) -> Option<io::Result<Stamp>> {
     Some(Stamp::decode(body.strip_prefix(&[BLANK]).filter(|stamp| !stamp.is_empty())?).map_err(invalid))
 }
 
-/// Prepends the kind byte to an encoded entry.
-pub(crate) fn entry_body(encoded: &[u8]) -> Bytes {
-    let mut body = BytesMut::with_capacity(1 + encoded.len());
-    body.put_u8(NORMAL);
-    body.extend_from_slice(encoded);
-    body.freeze()
+/// The log body of a normal entry with these encoded batches.
+pub(crate) fn entry_body(time_ms: u64, batches: &[Bytes]) -> Bytes {
+    quorate_core::codec::encode_entry_after(&[NORMAL], time_ms, batches)
 }
 
 /// The log body of an entry. For a normal entry, these are the bytes that the proposer encoded.

@@ -6,7 +6,7 @@
 use super::codec;
 use super::types::Vote;
 use crate::env::blocking;
-use crate::peer::{Connection, PeerError, Peers, SNAPSHOT_RESUME_TIMEOUT, await_response, encode_record};
+use crate::peer::{Connection, PeerError, Peers, SNAPSHOT_RESUME_TIMEOUT, await_response};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{GroupId, MemberId};
@@ -96,14 +96,14 @@ impl<'a> SnapshotSender<'a> {
     async fn attempt(&mut self, connection: Connection, begin: &pb::SnapshotBegin) -> Result<Vote, SendError> {
         let response = connection.call(self.group, PeerRequest::SnapshotBegin(begin.clone()), CHUNK_TIMEOUT).await?;
         // An earlier version always starts again, and reports no records.
-        let received = snapshot_reply(response)?.records;
+        let pb::SnapshotReply { records: received, accepts_compressed, .. } = snapshot_reply(response)?;
         self.positions.retain(|position| position.records() == received);
         self.export.seek(*self.positions.front().ok_or(SendError::NotResumable)?);
 
         let mut acknowledgements = VecDeque::new();
         loop {
             while acknowledgements.len() < CHUNKS_INFLIGHT_MAX
-                && let Some(chunk) = blocking(|| self.next_chunk())?
+                && let Some(chunk) = blocking(|| self.next_chunk(accepts_compressed))?
             {
                 acknowledgements.push_back(connection.send(self.group, PeerRequest::SnapshotChunk(chunk)));
                 self.positions.push_back(self.export.position());
@@ -120,9 +120,10 @@ impl<'a> SnapshotSender<'a> {
     }
 
     /// Blocks on the disk.
-    fn next_chunk(&mut self) -> Result<Option<pb::SnapshotChunk>, StorageError> {
-        let records = self.export.next(if rarely!(SmallSnapshotChunk) { 1 } else { CHUNK_BYTES })?;
-        Ok((!records.is_empty()).then(|| pb::SnapshotChunk { records: records.iter().map(encode_record).collect() }))
+    fn next_chunk(&mut self, keeps_compressed: bool) -> Result<Option<pb::SnapshotChunk>, StorageError> {
+        let bytes_max = if rarely!(SmallSnapshotChunk) { 1 } else { CHUNK_BYTES };
+        let records = self.export.next_encoded(bytes_max, keeps_compressed)?;
+        Ok((!records.is_empty()).then_some(pb::SnapshotChunk { records }))
     }
 }
 

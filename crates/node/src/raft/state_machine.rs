@@ -314,13 +314,11 @@ pub(super) fn copy_records(
     let mut export = from.export();
     let mut installer = to.begin_install()?;
     loop {
-        let records = export.next(COPY_BYTES)?;
-        if records.is_empty() {
+        let items = export.next_encoded(COPY_BYTES, true)?;
+        if items.is_empty() {
             return Ok((installer, export.meta().clone()));
         }
-        for record in records {
-            installer.push(record)?;
-        }
+        items.iter().try_for_each(|item| installer.push_encoded(item))?;
     }
 }
 

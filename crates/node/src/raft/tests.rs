@@ -11,7 +11,7 @@ use futures::FutureExt;
 use openraft::StorageError;
 use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
-use quorate_core::codec::{BatchEncoder, encode_entry};
+use quorate_core::codec::BatchEncoder;
 use quorate_core::{Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op, Revision, SystemChange, Term, Txn};
 use quorate_proto::peer as pb;
 use quorate_storage::engine::MemoryEngine;
@@ -94,7 +94,7 @@ async fn range_delete_does_not_block_other_tasks() {
     let delete = Command::Txn(Txn::of(Op::DeleteRange(DeleteRange { range, prev_kv: false })));
     let mut batch = BatchEncoder::new(MemberId::new(1), 1);
     batch.push(&Caller::System, &delete);
-    let entry = codec::entry_from_body(1, 1, entry_body(&encode_entry(0, &[batch.finish()]))).unwrap();
+    let entry = codec::entry_from_body(1, 1, entry_body(0, &[batch.finish()])).unwrap();
     let (sender, other_task) = mpsc::channel();
     let mut machine = state_machine(TestHooks { other_task: Some(Mutex::new(other_task)) });
     let applying = tokio::spawn(async move {

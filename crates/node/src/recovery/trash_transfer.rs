@@ -11,7 +11,6 @@ use crate::common::rare_path;
 use crate::env::blocking;
 use crate::fleet::settings::allows_zone;
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError};
-use crate::peer::{decode_record, encode_record};
 use crate::timeline::relation::{Relation, relation};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -76,9 +75,7 @@ impl Recovery {
     /// Blocks on the disk.
     pub(super) fn read_offer(&self, id: u64) -> Result<Vec<Bytes>, Error> {
         match &mut *self.transfers.offered.lock() {
-            Some((current, export)) if *current == id => {
-                Ok(export.next(CHUNK_BYTES)?.iter().map(encode_record).collect())
-            }
+            Some((current, export)) if *current == id => Ok(export.next_encoded(CHUNK_BYTES, true)?),
             Some(_) | None => Err(Error::fatal("it no longer offers that entry of its trash")),
         }
     }
@@ -106,9 +103,7 @@ impl Recovery {
             if records.is_empty() {
                 break;
             }
-            blocking(|| {
-                records.into_iter().try_for_each(|record| installer.push(decode_record(record)?).map_err(Error::from))
-            })?;
+            blocking(|| records.iter().try_for_each(|item| installer.push_encoded(item))).map_err(Error::from)?;
         }
         blocking(move || installer.finish(&meta)).map_err(Error::from)?;
         rare_path::reached("trash transfer");

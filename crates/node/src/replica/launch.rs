@@ -47,7 +47,7 @@ impl Launch<'_> {
                 .await?;
         let stop_maintenance = Arc::new(Notify::new());
         let (done, maintenance_done) = watch::channel(false);
-        let options = maintenance_options(self.config);
+        let options = maintenance_options(self.config, &self.resources);
         let maintenance =
             Maintenance::new(&group, self.wal.clone(), &self.resources.index_memory, options, stop_maintenance.clone());
         let maintenance = async move {

@@ -15,11 +15,11 @@ use super::etcd;
 use super::file::{HashCheck, InputFile, SECTOR_BYTES, SnapshotStatus};
 use super::live_keys::LiveKeys;
 use crate::Error;
-use crate::peer::decode_record;
 use bytes::{Buf, Bytes};
 use quorate_core::Record;
+use quorate_core::codec::decode_record;
+use quorate_crypto::Sha256;
 use quorate_storage::SnapshotMeta;
-use sha2::{Digest, Sha256};
 
 /// The first bytes of a snapshot file in the legacy format.
 pub const SNAPSHOT_MAGIC: &[u8; 8] = b"QRTSNAP1";
@@ -44,7 +44,7 @@ impl BlockFile {
     /// Reads the header.
     pub(super) fn open(input: InputFile) -> Result<Self, Error> {
         let mut reader =
-            Self { input, offset: 0, records: 0, sha: Sha256::new(), crc: 0, meta: SnapshotMeta::default() };
+            Self { input, offset: 0, records: 0, sha: Sha256::default(), crc: 0, meta: SnapshotMeta::default() };
         if !reader.input.has_hash() && reader.input.hash != HashCheck::Skipped {
             return Err(reader.input.missing_hash());
         }
@@ -100,8 +100,8 @@ impl BlockFile {
             if length > block.len() {
                 return Err(truncated());
             }
-            let record = decode_record(block.split_to(length)).map_err(|error| self.input.reject(at, error))?;
-            records.push(record);
+            let invalid = |error| self.input.reject(at, format_args!("cannot decode a snapshot record: {error}"));
+            records.push(decode_record(block.split_to(length)).map_err(invalid)?);
         }
         self.records += records.len() as u64;
         Ok(records)
@@ -127,7 +127,7 @@ impl BlockFile {
         if self.input.hash != HashCheck::Skipped && padding_end != body_end {
             return Err(self.input.reject(body_end, format!("the padding should end at {padding_end}")));
         }
-        let sha256: [u8; 32] = self.sha.finalize().into();
+        let sha256 = self.sha.finish();
         self.input.check_hash(sha256)?;
         Ok((self.meta, self.crc, sha256))
     }

@@ -5,17 +5,18 @@
 //! etcd has written to the file, it is treated as an etcd snapshot.
 
 use super::etcd::{self, Elements, Entry, Imported};
-use super::file::{HashCheck, InputFile, SnapshotStatus};
+use super::file::{FileHash, HashCheck, InputFile, SnapshotStatus};
 use super::live_keys::LiveKeys;
 use super::{REGION_BYTES, RegionSums};
 use crate::Error;
 use crate::common::error::Context;
+use crate::env::Env;
 use bytes::{Buf, BufMut, Bytes};
 use quorate_bolt::{Bucket, Cursor, Database, ReadError, Source};
 use quorate_core::{Record, Rev, Revision};
+use quorate_crypto::Sha256;
 use quorate_storage::SnapshotMeta;
 use quorate_wal::{Disk, DiskFile};
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -76,8 +77,30 @@ pub fn etcd_members(disk: &dyn Disk, path: &Path) -> Result<Vec<Bytes>, Error> {
 pub(crate) struct Scan {
     input: InputFile,
     offset: u64,
-    sha: Sha256,
+    hashing: Hashing,
     sums: RegionSums,
+}
+
+enum Hashing {
+    InThisPass(Box<Sha256>),
+    InBackground(FileHash),
+}
+
+impl Hashing {
+    fn check(self, input: &InputFile) -> Result<FileHash, Error> {
+        match self {
+            Self::InThisPass(sha) => {
+                let sha256 = sha.finish();
+                input.check_hash(sha256).map(|()| FileHash::Verified(sha256))
+            }
+            Self::InBackground(hash) => Ok(hash),
+        }
+    }
+}
+
+/// Quorate's bucket, if it can be trusted.
+fn own_bucket<'a>(database: &Database<File>, buckets: &'a [Bucket]) -> Option<&'a Bucket> {
+    buckets.iter().find(|bucket| bucket.name() == OWN).filter(|_| database.is_unmodified())
 }
 
 impl Scan {
@@ -85,7 +108,16 @@ impl Scan {
         if !input.has_hash() && input.hash == HashCheck::Required {
             return Err(input.missing_hash());
         }
-        Ok(Self { input, offset: 0, sha: Sha256::new(), sums: RegionSums::default() })
+        Ok(Self { input, offset: 0, hashing: Hashing::InThisPass(Box::default()), sums: RegionSums::default() })
+    }
+
+    /// See [`Opened::hash_in_background`](super::Opened::hash_in_background).
+    pub(super) fn hash_in_background(&mut self, env: &dyn Env) {
+        let Ok(database) = Database::open(File(self.input.file.clone())) else { return };
+        let has_checksums = database.buckets().is_ok_and(|buckets| own_bucket(&database, &buckets).is_some());
+        if has_checksums && database.size() == self.input.body_end {
+            self.hashing = Hashing::InBackground(self.input.verify_hash_in_background(env));
+        }
     }
 
     /// The total is twice the length, because the file is read twice.
@@ -96,7 +128,9 @@ impl Scan {
     pub(super) fn step(&mut self) -> Result<bool, Error> {
         let mut bytes = vec![0; CHUNK_BYTES.min(self.input.body_end - self.offset) as usize];
         self.input.read(self.offset, &mut bytes)?;
-        self.sha.update(&bytes);
+        if let Hashing::InThisPass(sha) = &mut self.hashing {
+            sha.update(&bytes);
+        }
         self.sums.update(&bytes);
         self.offset += bytes.len() as u64;
         Ok(!bytes.is_empty())
@@ -104,24 +138,22 @@ impl Scan {
 
     /// Checks the hashes and opens the database.
     pub(super) fn finish(self) -> Result<DatabaseFile, Error> {
-        let Self { input, sha, sums, .. } = self;
-        let sha256: [u8; 32] = sha.finalize().into();
+        let Self { input, hashing, sums, .. } = self;
         let read_error = |error| read_error(&input, error);
         let database = Database::open(File(input.file.clone())).map_err(read_error)?;
         let buckets = database.buckets().map_err(read_error)?;
-        let own = buckets.iter().find(|bucket| bucket.name() == OWN).filter(|_| database.is_unmodified());
-        let Some(own) = own else {
+        let Some(own) = own_bucket(&database, &buckets) else {
             if database.is_unmodified() && !buckets.is_empty() {
                 return Err(input.reject(0, "the checksum bucket is missing"));
             }
-            input.check_hash(sha256)?;
+            let sha256 = hashing.check(&input)?;
             return DatabaseFile::from_etcd(input, database, buckets, sha256);
         };
         if !input.has_hash() && input.hash != HashCheck::Skipped {
             return Err(input.missing_hash());
         }
         let meta = check_own(&input, &database, own, &sums)?;
-        input.check_hash(sha256)?;
+        let sha256 = hashing.check(&input)?;
         if input.hash != HashCheck::Skipped && input.body_end != database.size() {
             return Err(input.reject(database.size(), "unexpected data after the end of the snapshot"));
         }
@@ -180,13 +212,13 @@ fn check_own(
     SnapshotMeta::decode(state).map_err(|error| input.reject(at, error))
 }
 
-/// A database whose hashes have been verified.
+/// A database whose checksums or hash have been verified.
 pub(crate) struct DatabaseFile {
     input: InputFile,
     database: Database<File>,
     buckets: Vec<Bucket>,
     /// Covers everything before the trailing hash.
-    pub(super) sha256: [u8; 32],
+    sha256: FileHash,
     content: Content,
     keys: Option<Cursor>,
     /// The offset of the last page read.
@@ -208,7 +240,7 @@ impl DatabaseFile {
         input: InputFile,
         database: Database<File>,
         buckets: Vec<Bucket>,
-        sha256: [u8; 32],
+        sha256: FileHash,
         content: Content,
     ) -> Self {
         let keys = buckets.iter().find(|bucket| bucket.name() == etcd::KEY).map(Bucket::cursor);
@@ -232,7 +264,7 @@ impl DatabaseFile {
         input: InputFile,
         database: Database<File>,
         buckets: Vec<Bucket>,
-        sha256: [u8; 32],
+        sha256: FileHash,
     ) -> Result<Self, Error> {
         if !buckets.iter().any(|bucket| bucket.name() == etcd::KEY) {
             return Err(input.reject(0, "not an etcd database: the `key` bucket is missing"));
@@ -310,10 +342,10 @@ impl DatabaseFile {
         Ok(Some(record))
     }
 
-    /// Returns the metadata. Call this after reading all records.
-    pub(super) fn finish(self) -> Result<SnapshotMeta, Error> {
+    /// Call this after reading all records.
+    pub(super) fn finish(self) -> Result<(SnapshotMeta, FileHash), Error> {
         match self.content {
-            Content::Own(meta) if meta.records == self.records => Ok(*meta),
+            Content::Own(meta) if meta.records == self.records => Ok((*meta, self.sha256)),
             Content::Own(meta) => {
                 let reason =
                     format!("the snapshot has {} records, but its metadata declares {}", self.records, meta.records);
@@ -323,7 +355,10 @@ impl DatabaseFile {
                 let compacted = imported.compacted();
                 let revision = self.newest.max(compacted).max(Revision::INITIAL);
                 let compacting = imported.scheduled > imported.finished;
-                Ok(SnapshotMeta::foreign(revision, compacted, compacting, self.records, &imported.changes))
+                Ok((
+                    SnapshotMeta::foreign(revision, compacted, compacting, self.records, &imported.changes),
+                    self.sha256,
+                ))
             }
         }
     }
@@ -357,7 +392,7 @@ impl DatabaseFile {
         let revision = self.newest;
         let total_bytes = self.database.size();
         let total = self.input.length * 2;
-        let meta = self.finish()?;
+        let (meta, _) = self.finish()?;
         progress(total, total);
         Ok(SnapshotStatus { hash, revision, compacted: meta.compacted, total_keys: live.count(), total_bytes, version })
     }

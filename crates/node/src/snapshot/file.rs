@@ -6,16 +6,17 @@ use super::database::{DatabaseFile, Scan};
 use super::encrypted::decrypted;
 use crate::Error;
 use crate::common::error::Context;
+use crate::env::Env;
 use crate::snapshot::SNAPSHOT_MAGIC;
 use crate::snapshot::error::SnapshotError;
 use quorate_core::{Record, Revision};
-use quorate_crypto::Keyring;
+use quorate_crypto::{Keyring, Sha256};
 use quorate_storage::{Installer, SnapshotMeta};
 use quorate_wal::{Disk, DiskFile};
-use sha2::{Digest, Sha256};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// Size of the trailing SHA-256.
 pub(super) const HASH_BYTES: u64 = 32;
@@ -87,6 +88,7 @@ pub fn snapshot_status_with(
 }
 
 /// An open snapshot file, with helpers that build errors for it.
+#[derive(Clone)]
 pub(super) struct InputFile {
     path: PathBuf,
     pub file: Arc<dyn DiskFile>,
@@ -121,18 +123,35 @@ impl InputFile {
         Ok(())
     }
 
-    fn body_hash(&self) -> Result<[u8; HASH_BYTES as usize], Error> {
-        let mut sha = Sha256::new();
+    /// Hashes the body and compares the result with the trailing hash, in a pass of its own.
+    fn verify_hash(&self, is_canceled: impl Fn() -> bool) -> Result<[u8; HASH_BYTES as usize], Error> {
+        let mut sha = Sha256::default();
         let mut offset = 0;
         let mut bytes = vec![0; HASH_CHUNK_BYTES];
         while offset < self.body_end {
+            if is_canceled() {
+                return Err(Error::Stopped);
+            }
             let remaining = usize::try_from(self.body_end - offset).unwrap_or(usize::MAX);
             let bytes = &mut bytes[..remaining.min(HASH_CHUNK_BYTES)];
             self.read(offset, bytes)?;
-            sha.update(&*bytes);
+            sha.update(bytes);
             offset += bytes.len() as u64;
         }
-        Ok(sha.finalize().into())
+        let sha256 = sha.finish();
+        self.check_hash(sha256).map(|()| sha256)
+    }
+
+    /// Runs [`Self::verify_hash`] on another thread, for as long as the result is wanted.
+    pub fn verify_hash_in_background(&self, env: &dyn Env) -> FileHash {
+        let (sender, receiver) = oneshot::channel();
+        let input = self.clone();
+        let verify = async move {
+            let outcome = input.verify_hash(|| sender.is_closed());
+            let _ = sender.send(outcome);
+        };
+        env.spawn_dedicated("quorate-hash", Box::pin(verify));
+        FileHash::Pending(receiver)
     }
 
     /// Compares the trailing hash with the computed one, unless it is absent or the check is skipped.
@@ -146,6 +165,23 @@ impl InputFile {
             return Ok(());
         }
         Err(self.reject(self.body_end, format!("expected sha256 {expected:?}, got {found:?}")))
+    }
+}
+
+/// The computed SHA-256 of a file, which may have none of its own.
+pub(crate) enum FileHash {
+    Verified([u8; 32]),
+    /// Only after [`Opened::hash_in_background`].
+    Pending(oneshot::Receiver<Result<[u8; 32], Error>>),
+}
+
+impl FileHash {
+    /// Fails if it differs from the file's trailing hash.
+    pub(crate) async fn verified(self) -> Result<[u8; 32], Error> {
+        match self {
+            Self::Verified(sha256) => Ok(sha256),
+            Self::Pending(outcome) => outcome.await.unwrap_or(Err(Error::Stopped)),
+        }
     }
 }
 
@@ -177,9 +213,17 @@ impl Opened {
         }
         if input.has_hash() {
             // This looks like a snapshot with a corrupt header, so report the hash mismatch as etcd does.
-            input.check_hash(input.body_hash()?)?;
+            input.verify_hash(|| false)?;
         }
         Err(input.reject(0, "this is not a snapshot from `quorate snapshot save` or `etcdctl snapshot save`"))
+    }
+
+    /// Lets the SHA-256 be computed while the records are read, if the file's own checksums protect them meanwhile.
+    /// Call it before the first step, and [wait for the result](FileHash::verified) before trusting the file.
+    pub(crate) fn hash_in_background(&mut self, env: &dyn Env) {
+        if let Self::Database(scan) = self {
+            scan.hash_in_background(env);
+        }
     }
 
     /// Scans the next chunk for validation. Returns whether there is more to scan.
@@ -245,15 +289,11 @@ impl SnapshotFile {
         }
     }
 
-    /// Call this after reading all records. Returns the metadata and the computed SHA-256, since the file may have
-    /// none.
-    pub(crate) fn finish(self) -> Result<(SnapshotMeta, [u8; 32]), Error> {
+    /// Call this after reading all records.
+    pub(crate) fn finish(self) -> Result<(SnapshotMeta, FileHash), Error> {
         match self {
-            Self::Blocks(file) => file.finish().map(|(meta, _, sha256)| (meta, sha256)),
-            Self::Database(file) => {
-                let sha256 = file.sha256;
-                Ok((file.finish()?, sha256))
-            }
+            Self::Blocks(file) => file.finish().map(|(meta, _, sha256)| (meta, FileHash::Verified(sha256))),
+            Self::Database(file) => file.finish(),
         }
     }
 }

@@ -16,10 +16,9 @@ use crate::snapshot::error::SnapshotError;
 use crate::{EngineKind, Error};
 use bytes::Bytes;
 use quorate_core::{GroupId, MemberId, Revision};
-use quorate_crypto::Keyring;
+use quorate_crypto::{Keyring, Sha256};
 use quorate_storage::{Store, StoreConfig, open_for_check};
 use quorate_wal::{GroupLog, WalOptions};
-use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -73,7 +72,7 @@ impl ReplicaSnapshot {
             reject_catalog_only(&store, identity.member_id).context(context())?;
         }
         let reader = SnapshotReader::new(store.export(), &|| false).context(context())?;
-        Ok(Self { reader, hash: Some(Sha256::new()), revision: store.revision(), last, _locks: [lock, wal_lock] })
+        Ok(Self { reader, hash: Some(Sha256::default()), revision: store.revision(), last, _locks: [lock, wal_lock] })
     }
 
     /// The revision of the snapshot.
@@ -103,7 +102,7 @@ impl ReplicaSnapshot {
     /// [`Error::Fatal`] if the disk fails.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let Some(chunk) = self.reader.next().await? else {
-            return Ok(self.hash.take().map(|hash| Bytes::copy_from_slice(&hash.finalize())));
+            return Ok(self.hash.take().map(|hash| Bytes::copy_from_slice(&hash.finish())));
         };
         if let Some(hash) = &mut self.hash {
             hash.update(&chunk);

@@ -103,7 +103,7 @@ pub async fn restore_with(
     let members = configured_members(config)?;
     let me = local_member(config, &members)?;
     let members_id = identity::cluster_id(members.keys().copied());
-    // Validate the file before writing anything.
+    // Verify the file's checksums before writing anything.
     let hash = if restore.check_hash { HashCheck::Required } else { HashCheck::Skipped };
     let file = open_and_validate(env.as_ref(), &restore.snapshot, keyring, hash, &mut progress).await?;
     let target = create_store(config, env.as_ref(), keyring)?;
@@ -195,6 +195,7 @@ impl NewStore {
         let store = open_store(config, env, ciphers.as_ref())?;
         // The data may not fit on the disk otherwise. A member that has compression off converts it back.
         store.set_compression(true)?;
+        store.compress_on_all_cores();
         Ok(Self { store, ciphers })
     }
 
@@ -269,6 +270,7 @@ async fn open_and_validate(
     progress: &mut (impl FnMut(u64, u64) + Send),
 ) -> Result<SnapshotFile, Error> {
     let mut opened = Opened::open(env.disk().as_ref(), path, keyring, hash)?;
+    opened.hash_in_background(env);
     while opened.scan_step()? {
         let (done, total) = opened.progress();
         progress(done, total);
@@ -298,7 +300,7 @@ async fn install(
     let (_, total) = file.progress();
     progress(total, total);
     let (meta, sha256) = file.finish()?;
-    Ok((installer, meta, sha256))
+    Ok((installer, meta, sha256.verified().await?))
 }
 
 /// Computes the `HashKV` that a member holding this snapshot would report at `revision` (0 for the newest).

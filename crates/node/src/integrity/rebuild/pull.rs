@@ -11,7 +11,7 @@ use crate::env::{Env, blocking};
 use crate::integrity::rebuild::RebuildMarker;
 use crate::keyspace::Group;
 use crate::peer::error::ProtocolError;
-use crate::peer::{self, Compression, Connection, Identity, PeerError, Peers, fleet_call};
+use crate::peer::{Compression, Connection, Identity, PeerError, Peers, fleet_call};
 use crate::raft::{self, Stored};
 use crate::timeline::relation::is_contained;
 use crate::trash::Trash;
@@ -46,6 +46,7 @@ pub(crate) struct PullServer(Arc<Semaphore>);
 /// An outgoing state transfer.
 pub(crate) struct Outgoing {
     export: Exporter,
+    keeps_compressed: bool,
     _log: Box<dyn Send + Sync>,
     _permit: OwnedSemaphorePermit,
 }
@@ -69,9 +70,8 @@ impl PullServer {
                 Ok((Some(outgoing), PeerResponse::PullBegin(pb::PullBeginReply { meta })))
             }
             (_, Some(mut outgoing)) => {
-                let records = outgoing.export.next(CHUNK_BYTES)?;
+                let records = outgoing.export.next_encoded(CHUNK_BYTES, outgoing.keeps_compressed)?;
                 let done = records.is_empty();
-                let records = records.iter().map(peer::encode_record).collect();
                 Ok(((!done).then_some(outgoing), PeerResponse::PullChunk(pb::SnapshotChunk { records })))
             }
             (_, None) => Err(ProtocolError::PullNotBegun.into()),
@@ -110,7 +110,7 @@ impl PullServer {
             return reject("this member's state is older than the start of the requester's log");
         }
         tracing::info!(index, "sending state to a rebuilding member");
-        Ok(Outgoing { export, _log: log, _permit: permit })
+        Ok(Outgoing { export, keeps_compressed: begin.accepts_compressed, _log: log, _permit: permit })
     }
 }
 
@@ -205,7 +205,11 @@ async fn attempt(
                 error => Error::fatal(error),
             })?;
             let barrier = if is_rolled_back { commit_barrier(&connection).await? } else { 0 };
-            let begin = pb::PullBegin { purged_index: purged.max(barrier), member_id: identity.member_id.get() };
+            let begin = pb::PullBegin {
+                purged_index: purged.max(barrier),
+                member_id: identity.member_id.get(),
+                accepts_compressed: true,
+            };
             receive(puller, &me.compression, &connection, begin).await
         };
         match outcome.await {
@@ -249,9 +253,7 @@ async fn receive(
         if chunk.records.is_empty() {
             break;
         }
-        for record in chunk.records {
-            installer.push(peer::decode_record(record)?)?;
-        }
+        chunk.records.iter().try_for_each(|item| installer.push_encoded(item))?;
     }
     installer.finish(&meta)?;
     Ok(meta)

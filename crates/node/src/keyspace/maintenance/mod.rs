@@ -7,10 +7,12 @@ mod compactor;
 mod compressor;
 mod defragmenter;
 mod disk_capacity;
+mod flush_turns;
 mod index_memory;
 mod space_monitor;
 mod write_back;
 
+pub(crate) use flush_turns::FlushTurns;
 pub(crate) use index_memory::IndexMemory;
 pub(super) use write_back::WRITE_BACK_BYTES;
 
@@ -44,6 +46,7 @@ const QUIESCENT_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) struct MaintenanceOptions {
     pub flush_interval: Duration,
     pub flush_bytes: usize,
+    pub flush_turns: FlushTurns,
     /// Unflushed changes are also flushed once nothing has been applied for this long.
     pub quiet: Duration,
     /// A write buffer smaller than this waits for the next flush. Large batches cost the engine less, and buffered
@@ -143,23 +146,23 @@ impl Maintenance {
 
     /// Waits until the next step is due, if nothing is applied meanwhile.
     async fn sleep(&self) {
-        if let Some(deadline) = self.write_back.flush_deadline() {
-            return tokio::time::sleep_until(deadline.min(Instant::now() + self.compactor.delay())).await;
-        }
+        let at_latest = |delay: Duration| {
+            let until = Instant::now() + delay;
+            self.write_back.flush_deadline().map_or(until, |deadline| deadline.min(until))
+        };
         if !self.may_rest() {
-            return tokio::time::sleep(self.compactor.delay()).await;
+            return tokio::time::sleep_until(at_latest(self.compactor.delay())).await;
         }
         // Replicas rest until the same instants, so that the thread wakes once for many.
         let phase = Duration::from_millis(self.state.env.wall_clock_ms() % QUIESCENT_INTERVAL.as_millis() as u64);
         // A timeout is the normal case.
-        let _ = tokio::time::timeout(QUIESCENT_INTERVAL - phase, self.liveness.wait_until_awake()).await;
+        let _ = tokio::time::timeout_at(at_latest(QUIESCENT_INTERVAL - phase), self.liveness.wait_until_awake()).await;
     }
 
     /// Whether this replica is quiescent, and nothing waits for its maintenance.
     fn may_rest(&self) -> bool {
         let Some(group) = self.group.upgrade().filter(|_| self.liveness.is_quiescent()) else { return false };
         let is_needed = self.compactor.has_work()
-            || self.write_back.is_dirty()
             || self.space.is_low()
             || !self.state.store.alarms().is_empty()
             || group.log.last_pinning(self.wal_keep_bytes).is_some();

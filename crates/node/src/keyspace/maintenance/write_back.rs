@@ -23,11 +23,16 @@ const CHECKPOINT_STEPS_MAX: usize = 32;
 /// once delays the fsyncs of the WAL.
 const UNFLUSHED_WORK_MAX: Duration = Duration::from_millis(100);
 
+/// How many periodic flushes may begin in the time after which a keyspace counts as quiet.
+const TURNS_PER_QUIET_PERIOD: u32 = 10;
+
 pub(super) struct WriteBack {
     state: Arc<GroupState>,
     store: Arc<Store>,
     options: MaintenanceOptions,
     last_flush: Instant,
+    /// When the periodic flush that is due may begin.
+    turn: Option<Instant>,
     /// The last applied log index, and when it was first observed.
     applied: (u64, Instant),
     unflushed_bytes: usize,
@@ -45,6 +50,7 @@ impl WriteBack {
             store,
             options,
             last_flush: now,
+            turn: None,
             applied,
             unflushed_bytes: 0,
             unflushed_work: Duration::ZERO,
@@ -58,15 +64,18 @@ impl WriteBack {
         self.unflushed_work += took;
     }
 
-    pub(super) fn is_dirty(&self) -> bool {
-        self.dirty
+    /// When the changes so far are flushed, unless more are applied. `None` if there are none.
+    pub(super) fn flush_deadline(&self) -> Option<Instant> {
+        self.turn.or_else(|| self.has_changes().then(|| self.next_periodic_flush()))
     }
 
-    /// When the records in the write buffer are due for a flush, unless more are applied. `None` if it is empty.
-    pub(super) fn flush_deadline(&self) -> Option<Instant> {
+    fn has_changes(&self) -> bool {
+        self.dirty || self.store.write_buffer_bytes() > 0
+    }
+
+    fn next_periodic_flush(&self) -> Instant {
         let once_quiet = self.applied.1.max(self.last_flush) + self.options.quiet;
-        let at_latest = self.last_flush.checked_add(self.options.flush_interval).unwrap_or(once_quiet);
-        (self.store.write_buffer_bytes() > 0).then_some(once_quiet.min(at_latest))
+        once_quiet.min(self.last_flush.checked_add(self.options.flush_interval).unwrap_or(once_quiet))
     }
 
     /// Writes back, and flushes if due. After a flush, returns the last log index that is durable in the engine.
@@ -75,11 +84,21 @@ impl WriteBack {
         if applied != self.applied.0 {
             self.applied = (applied, Instant::now());
         }
-        self.write_back(space)?;
-        if self.flush_is_due(space) && (self.dirty || self.checkpoint()?) {
-            return self.flush().map(Some);
+        let is_time = self.turn.is_none() && Instant::now() >= self.next_periodic_flush();
+        if is_time && (self.has_changes() || self.wants_checkpoint()) {
+            self.turn = Some(self.options.flush_turns.take(self.options.quiet / TURNS_PER_QUIET_PERIOD));
         }
-        Ok(None)
+        self.write_back(space)?;
+        if !self.flush_is_due(space) {
+            return Ok(None);
+        }
+        // A small checkpoint saves a quiet keyspace its second flush. A large one must not delay the first.
+        let is_small = || !space.is_low() && self.store.metrics().checkpoint_keys <= CHECKPOINT_KEYS as u64;
+        let is_quiet = self.applied.1.elapsed() >= self.options.quiet;
+        if (!self.dirty || is_quiet && is_small()) && self.wants_checkpoint() {
+            self.checkpoint()?;
+        }
+        self.flush().map(Some)
     }
 
     /// Writes the buffer to the engine if it is large enough or a flush is due.
@@ -114,32 +133,28 @@ impl WriteBack {
         }
     }
 
-    /// Advances the index checkpoint while there are no writes, until a restart would need to read nothing else. Under
-    /// load, write-back limits the checkpoint's lag; keeping it closer would cost a page write per key. Returns whether
-    /// there was work to do.
-    fn checkpoint(&self) -> Result<bool, StorageError> {
+    fn wants_checkpoint(&self) -> bool {
         let metrics = self.store.metrics();
-        if metrics.checkpoint_keys == 0 && metrics.checkpoint_lag_records == 0 || !self.store.checkpoint_is_worthwhile()
-        {
-            return Ok(false);
-        }
+        (metrics.checkpoint_keys > 0 || metrics.checkpoint_lag_records > 0) && self.store.checkpoint_is_worthwhile()
+    }
+
+    /// Advances the index checkpoint while there are no writes, until a restart would need to read nothing else. Under
+    /// load, write-back limits the checkpoint's lag; keeping it closer would cost a page write per key.
+    fn checkpoint(&self) -> Result<(), StorageError> {
         for _ in 0..CHECKPOINT_STEPS_MAX {
             if self.state.run_bulk_work(|| self.store.checkpoint_step(CHECKPOINT_KEYS))? == Progress::Idle {
                 break;
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     fn flush_is_due(&self, space: &SpaceMonitor) -> bool {
-        let since = self.last_flush.elapsed();
-        let is_quiet = self.applied.1.elapsed() >= self.options.quiet;
-        since >= self.options.flush_interval
+        self.turn.is_some_and(|turn| Instant::now() >= turn)
             || self.unflushed_bytes >= self.options.flush_bytes
             || self.unflushed_work >= UNFLUSHED_WORK_MAX
             // Flush sooner on a low disk, so that the log can be purged.
-            || space.is_low() && self.unflushed_bytes >= self.options.flush_bytes / 4
-            || is_quiet && since >= self.options.quiet
+            || space.is_low() && (self.turn.is_some() || self.unflushed_bytes >= self.options.flush_bytes / 4)
     }
 
     /// Returns the log index up to which everything is durable in the engine.
@@ -147,6 +162,7 @@ impl WriteBack {
         let began = Instant::now();
         let durable = self.state.run_bulk_work(|| self.store.flush())?;
         self.last_flush = Instant::now();
+        self.turn = None;
         if let Some(FsyncObserver(observe)) = &self.options.flush_observer {
             observe(self.last_flush - began);
         }

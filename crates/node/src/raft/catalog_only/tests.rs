@@ -48,7 +48,7 @@ fn body(batches: &[(u64, &[Command])]) -> Bytes {
         commands.iter().for_each(|command| encoder.push(&Caller::System, command));
         encoder.finish()
     };
-    codec::entry_body(&encode_entry(5, &batches.iter().map(encode).collect::<Vec<_>>()))
+    codec::entry_body(5, &batches.iter().map(encode).collect::<Vec<_>>())
 }
 
 #[test]
