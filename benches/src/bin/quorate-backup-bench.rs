@@ -1,23 +1,26 @@
 //! `quorate-backup-bench`: measures the lag of a continuous backup under load, and the time and memory of a restore.
 
-use std::path::{Path, PathBuf};
+use std::ops::Range;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use quorate_benches::command::measure;
 use quorate_benches::connection::Connection;
-use quorate_benches::data::ValuePool;
-use quorate_proto::etcdserverpb::PutRequest;
+use quorate_benches::data::{Data, Layout, ValuePool};
+use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
 use quorate_proto::quorate_v1::diagnostics_client::DiagnosticsClient;
 use quorate_proto::quorate_v1::{BackupReport, MemberReportRequest};
-use quorate_testkit::{Member, Process, Server, Signal, scratch_dir};
+use quorate_testkit::{Member, Process, Server, Signal, program, scratch_dir};
 
 const CLIENTS: u64 = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Kubernetes with 5,000 nodes writes about this much between two compactions.
+const PUTS_PER_COMPACTION: u64 = 180_000;
 
-/// Fill one member that has a file:// backup, then restore it from the log and from a base. Needs free space for seven
-/// times the data.
+/// Fill one member that has a file:// backup, and restore it from a base. Then overwrite its keys in rounds, and restore
+/// the latest point after each. Needs free space for seven times the stored data.
 #[derive(Parser)]
 #[command(version)]
 struct Args {
@@ -30,81 +33,137 @@ struct Args {
     /// Size of one value
     #[arg(long, default_value_t = 4096)]
     value_bytes: usize,
+    /// Write generated pods of about 10 KB instead of random values
+    #[arg(long, conflicts_with = "value_bytes")]
+    pods: bool,
+    /// Rounds of overwrites
+    #[arg(long, default_value_t = 4)]
+    rounds: u64,
+    /// Overwrites in each round, in MB. Default: an eighth of the values
+    #[arg(long)]
+    round_megabytes: Option<u64>,
+}
+
+struct Bench {
+    binary: PathBuf,
+    dir: PathBuf,
+    url: String,
+    member: Member,
+    data: Data,
+    values: ValuePool,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let args = Args::parse();
     let dir = scratch_dir()?;
-    let binary = std::fs::canonicalize(&args.bin)?;
-    let member = Member::new(dir.path(), "m0")?;
-    let url = format!("file://{}/archive", dir.path().display());
-    let start = |base_interval: &str| {
-        let mut command = Server::at(&binary).command();
-        command.args(member.flags()).args(["--backup-url", &url, "--backup-base-interval", base_interval]);
-        Process::start(command, member.log_path())
+    let values = if args.pods { ValuePool::pods(u64::MAX) } else { ValuePool::random(args.value_bytes) };
+    let value_bytes = (0..1000).map(|number| values.get(number).len()).sum::<usize>() / 1000;
+    let puts_of = |megabytes: u64| (megabytes * 1_000_000 / value_bytes as u64).max(1);
+    let keys = puts_of(args.megabytes);
+    let bench = Bench {
+        binary: std::fs::canonicalize(&args.bin)?,
+        dir: dir.path().to_owned(),
+        url: format!("file://{}/archive", dir.path().display()),
+        member: Member::new(dir.path(), "m0")?,
+        data: Data { keys, value_bytes, layout: Layout::Kubernetes },
+        values,
     };
 
-    let server = start("24h")?;
-    let first_base = wait_for_base(member.client.port(), 0).await;
-    let keys = args.megabytes * 1_000_000 / args.value_bytes as u64;
-    let began = Instant::now();
-    let mut lag_millis = 0;
-    let mut fill = std::pin::pin!(fill(member.client.port(), keys, args.value_bytes));
-    while tokio::time::timeout(POLL_INTERVAL, &mut fill).await.ok().transpose()?.is_none() {
-        lag_millis = lag_millis.max(report(member.client.port()).await?.lag_millis);
+    let server = bench.start("24h")?;
+    bench.wait_for_base(0).await;
+    bench.write_and_report(0..keys).await?;
+    let last_base = bench.report().await?.last_base;
+    stop(server);
+    let server = bench.start("1s")?;
+    bench.wait_for_base(last_base).await;
+    stop(server);
+    bench.restore("the base")?;
+
+    let puts = puts_of(args.round_megabytes.unwrap_or(args.megabytes / 8));
+    for round in 0..args.rounds {
+        let server = bench.start("24h")?;
+        bench.wait_for_base(0).await;
+        bench.write_and_report(keys + round * puts..keys + (round + 1) * puts).await?;
+        stop(server);
+        bench.restore(&format!("the latest point after {} overwrites", (round + 1) * puts))?;
     }
-    let rate = keys as f64 / began.elapsed().as_secs_f64();
-    println!("{keys} puts at {rate:.0} a second; the oldest write not archived was {lag_millis} ms old");
-    stop(server);
-    restore(&binary, dir.path(), &url, "log")?;
-
-    let server = start("1s")?;
-    wait_for_base(member.client.port(), first_base).await;
-    stop(server);
-    restore(&binary, dir.path(), &url, "base")
+    Ok(())
 }
 
-async fn fill(port: u16, keys: u64, value_bytes: usize) -> Result<()> {
-    let connection = Connection::open(port).await?;
-    let values = &ValuePool::random(value_bytes);
-    let clients = (0..CLIENTS).map(|first| {
-        let mut kv = connection.kv();
-        async move {
-            for number in (first..keys).step_by(CLIENTS as usize) {
-                // Multiplying by an odd number scatters the keys.
-                let key = format!("/data/{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into();
-                kv.put(PutRequest { key, value: values.get(number), ..PutRequest::default() }).await?;
+impl Bench {
+    fn start(&self, base_interval: &str) -> Result<Process> {
+        let mut command = Server::at(&self.binary).command();
+        command.args(self.member.flags()).args(["--backup-url", &self.url, "--backup-base-interval", base_interval]);
+        Ok(Process::start(command, self.member.log_path())?)
+    }
+
+    async fn write_and_report(&self, puts: Range<u64>) -> Result<()> {
+        let began = Instant::now();
+        let count = puts.end - puts.start;
+        let mut lag_millis = 0;
+        let mut write = std::pin::pin!(self.write(puts));
+        while tokio::time::timeout(POLL_INTERVAL, &mut write).await.ok().transpose()?.is_none() {
+            lag_millis = lag_millis.max(self.report().await?.lag_millis);
+        }
+        let rate = count as f64 / began.elapsed().as_secs_f64();
+        println!("{count} puts at {rate:.0} a second; the oldest write not archived was {lag_millis} ms old");
+        Ok(())
+    }
+
+    /// Makes the puts with these numbers. Those beyond the number of keys overwrite.
+    async fn write(&self, puts: Range<u64>) -> Result<()> {
+        let connection = Connection::open(self.member.client.port()).await?;
+        let clients = (0..CLIENTS).map(|client| {
+            let mut kv = connection.kv();
+            let numbers = (puts.start + client..puts.end).step_by(CLIENTS as usize);
+            async move {
+                for number in numbers {
+                    let (key, value) = (self.data.key(number % self.data.keys), self.values.get(number));
+                    let header = kv.put(PutRequest { key, value, ..PutRequest::default() }).await?.into_inner().header;
+                    if (number + 1).is_multiple_of(PUTS_PER_COMPACTION.min(self.data.keys).max(1000)) {
+                        let revision = header.context("no header")?.revision;
+                        kv.compact(CompactionRequest { revision, physical: false }).await?;
+                    }
+                }
+                anyhow::Ok(())
             }
-            anyhow::Ok(())
-        }
-    });
-    futures::future::try_join_all(clients).await.map(drop)
-}
+        });
+        futures::future::try_join_all(clients).await.map(drop)
+    }
 
-async fn report(port: u16) -> Result<BackupReport> {
-    let connection = Connection::open(port).await?;
-    let mut diagnostics = DiagnosticsClient::with_origin(connection.clone(), connection.origin());
-    diagnostics.member_report(MemberReportRequest::default()).await?.into_inner().backup.context("no backup report")
-}
+    async fn report(&self) -> Result<BackupReport> {
+        let connection = Connection::open(self.member.client.port()).await?;
+        let mut diagnostics = DiagnosticsClient::with_origin(connection.clone(), connection.origin());
+        diagnostics.member_report(MemberReportRequest::default()).await?.into_inner().backup.context("no backup report")
+    }
 
-/// Waits for a base that is newer than `after`, and returns its time.
-async fn wait_for_base(port: u16, after: i64) -> i64 {
-    loop {
-        match report(port).await {
-            Ok(report) if report.last_base > after => return report.last_base,
-            Ok(_) | Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+    /// Waits for a base that is newer than `after`.
+    async fn wait_for_base(&self, after: i64) {
+        while !self.report().await.is_ok_and(|report| report.last_base > after) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    fn restore(&self, what: &str) -> Result<()> {
+        let list = program(&self.binary).args(["backup", "list", &self.url, "-w", "json"]).output()?;
+        ensure!(list.status.success(), "backup list: {}", String::from_utf8_lossy(&list.stderr));
+        let timelines: serde_json::Value = serde_json::from_slice(&list.stdout)?;
+        let window = &timelines["timelines"][0]["windows"][0];
+        let line = format!("backup restore {} --data-dir restored", self.url);
+        let (elapsed, peak_kib) = measure(&self.binary, &self.dir, &line)?;
+        println!(
+            "restore of {what}: {:.1} s, {} MiB peak; `backup list` shows {} bases and estimates {} s",
+            elapsed.as_secs_f64(),
+            peak_kib >> 10,
+            window["bases"],
+            window["restore_seconds"],
+        );
+        Ok(std::fs::remove_dir_all(self.dir.join("restored"))?)
     }
 }
 
 fn stop(server: Process) {
     server.signal(Signal::TERM);
     server.wait_exit();
-}
-
-fn restore(binary: &Path, dir: &Path, url: &str, source: &str) -> Result<()> {
-    let (elapsed, peak_kib) = measure(binary, dir, &format!("backup restore {url} --data-dir restored"))?;
-    println!("restore from the {source}: {:.1} s, {} MiB peak", elapsed.as_secs_f64(), peak_kib >> 10);
-    Ok(std::fs::remove_dir_all(dir.join("restored"))?)
 }

@@ -27,8 +27,10 @@ mod catalog;
 mod error;
 mod format;
 mod released;
+mod restore_time;
 mod shared;
 mod store;
+mod thinning;
 mod times;
 
 pub use archive::{

@@ -3,14 +3,16 @@
 //! Members delete objects while these functions run, so one that has disappeared since the listing is not an error.
 
 use crate::Location;
-use crate::catalog::{Stored, list};
+use crate::catalog::{Catalog, Stored, list};
 use crate::error::{BackupError, Result};
 use crate::format::{
-    CatalogVersion, Index, Listed, Mark, MemberHead, Name, Pack, Part, Row, TimelineId, decode_rows, unseal,
+    CatalogVersion, Home, Index, Listed, Mark, MemberHead, Name, Pack, Part, Row, SharedBase, TimelineId, Track,
+    decode_rows, unseal,
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate_core::GroupId;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const REQUESTS_MAX: usize = 12;
 
@@ -138,6 +140,51 @@ impl Packs {
         tables.problems.extend(problems);
         Ok(tables)
     }
+}
+
+/// Gives each track the listing that it would have in a directory of its own. Also returns the corrupt tables.
+pub(crate) async fn load_tracks(
+    location: &Location,
+    timeline: TimelineId,
+) -> Result<(BTreeMap<Track, Catalog>, Vec<String>)> {
+    // A base is uploaded after its segments and deleted before them. Only one that is in both listings is therefore
+    // sure to have them in the listing in between.
+    let heads = heads(location, timeline).await?;
+    let bases_before = list::<SharedBase>(location, timeline, None).await?;
+    let packs = Packs::list(location, timeline).await?.tables(location, timeline).await?;
+    let mut bases = list::<SharedBase>(location, timeline, None).await?;
+    bases.retain(|base| bases_before.binary_search(base).is_ok());
+
+    let mut tracks = BTreeMap::new();
+    let new = |track: &Track| Catalog::empty(Home::Shared(timeline, *track));
+    for (SharedBase(track, base), bytes) in bases {
+        tracks.entry(track).or_insert_with_key(new).bases.push((base, bytes));
+    }
+    for (pack, parts) in packs.found {
+        let mut offset = pack.table_bytes;
+        for part in parts {
+            let catalog = tracks.entry(part.track).or_insert_with_key(new);
+            if part.bytes == 0 {
+                catalog.heads.push(part.head());
+                continue;
+            }
+            // An upload whose response was lost is repeated in another pack.
+            if Arc::make_mut(&mut catalog.places).insert(part.segment, (pack, offset)).is_none() {
+                catalog.segments.push((part.segment, part.bytes));
+            }
+            offset = offset.saturating_add(part.bytes);
+        }
+    }
+    for mark in heads.found.into_iter().flat_map(|(_, marks)| marks) {
+        let catalog = tracks.entry(mark.track).or_insert_with_key(new);
+        catalog.heads.push(mark.part().head());
+        catalog.announced_base = catalog.announced_base.take().max(mark.base);
+    }
+    for catalog in tracks.values_mut() {
+        catalog.segments.sort();
+        catalog.heads.sort();
+    }
+    Ok((tracks, [heads.problems, packs.problems].concat()))
 }
 
 /// Each frame is a line with a pack's name, and then that pack's table.

@@ -5,15 +5,12 @@ use super::summary::{KeyspaceBackup, Point, Timeline, Window, system_time};
 use crate::Location;
 use crate::catalog::{Catalog, Span, list};
 use crate::error::{BackupError, Result};
-use crate::format::{
-    CatalogVersion, Home, IncludesKeyspaces, Listed, Name, Origin, SharedBase, TimelineId, Track, unseal,
-};
-use crate::shared::{self, Packs};
+use crate::format::{CatalogVersion, IncludesKeyspaces, Listed, Name, Origin, TimelineId, Track, unseal};
+use crate::shared;
 use bytes::Bytes;
 use quorate_core::{GroupId, Revision};
 use quorate_crypto::Keyring;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// An idle keyspace extends its window every 30 s. One that is further behind the others was not being archived.
 const IDLE_LAG_MAX_MS: u64 = 45_000;
@@ -49,7 +46,7 @@ impl Keyspaces {
         let timeline = default.home.timeline();
         // First, because it is uploaded after the catalog.
         let had_catalog = !list::<IncludesKeyspaces>(location, timeline, None).await?.is_empty();
-        let (tracks, mut problems) = load_tracks(location, timeline).await?;
+        let (tracks, mut problems) = shared::load_tracks(location, timeline).await?;
         // After the tracks, because a keyspace is listed before it has data.
         let (versions, version_bytes) = shared::catalog_versions(location, timeline).await?;
         problems.extend(versions.problems);
@@ -197,48 +194,6 @@ fn assign_tracks(
         }
     }
     (known, unlisted)
-}
-
-/// Gives each track the listing that it would have in a directory of its own. Also returns the corrupt tables.
-async fn load_tracks(location: &Location, timeline: TimelineId) -> Result<(BTreeMap<Track, Catalog>, Vec<String>)> {
-    // A base is uploaded after its segments and deleted before them. Only one that is in both listings is therefore
-    // sure to have them in the listing in between.
-    let heads = shared::heads(location, timeline).await?;
-    let bases_before = list::<SharedBase>(location, timeline, None).await?;
-    let packs = Packs::list(location, timeline).await?.tables(location, timeline).await?;
-    let mut bases = list::<SharedBase>(location, timeline, None).await?;
-    bases.retain(|base| bases_before.binary_search(base).is_ok());
-
-    let mut tracks = BTreeMap::new();
-    let new = |track: &Track| Catalog::empty(Home::Shared(timeline, *track));
-    for (SharedBase(track, base), bytes) in bases {
-        tracks.entry(track).or_insert_with_key(new).bases.push((base, bytes));
-    }
-    for (pack, parts) in packs.found {
-        let mut offset = pack.table_bytes;
-        for part in parts {
-            let catalog = tracks.entry(part.track).or_insert_with_key(new);
-            if part.bytes == 0 {
-                catalog.heads.push(part.head());
-                continue;
-            }
-            // An upload whose response was lost is repeated in another pack.
-            if Arc::make_mut(&mut catalog.places).insert(part.segment, (pack, offset)).is_none() {
-                catalog.segments.push((part.segment, part.bytes));
-            }
-            offset = offset.saturating_add(part.bytes);
-        }
-    }
-    for mark in heads.found.into_iter().flat_map(|(_, marks)| marks) {
-        let catalog = tracks.entry(mark.track).or_insert_with_key(new);
-        catalog.heads.push(mark.part().head());
-        catalog.announced_base = catalog.announced_base.take().max(mark.base);
-    }
-    for catalog in tracks.values_mut() {
-        catalog.segments.sort();
-        catalog.heads.sort();
-    }
-    Ok((tracks, [heads.problems, packs.problems].concat()))
 }
 
 #[cfg(test)]

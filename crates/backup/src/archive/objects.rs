@@ -44,6 +44,13 @@ impl<'a> Objects<'a> {
         Self { names, downloads, keyring, reader: None, frames, is_ending: false, done_bytes: 0, progress }
     }
 
+    /// Reads another object in between, and counts it in the same progress.
+    pub(super) fn interleave(&mut self, location: &Location, object: Extent) -> Objects<'_> {
+        let done_bytes = self.done_bytes;
+        self.done_bytes += object.range.end - object.range.start;
+        Objects { done_bytes, ..Objects::new(location, vec![object], self.keyring, &mut *self.progress) }
+    }
+
     /// Returns the next frame of the current object. `None` ends it, and the next call starts the following object.
     pub(super) async fn next_frame(&mut self) -> Result<Option<Bytes>> {
         // The caller's work blocks, so give the downloads and a cancellation their turn.

@@ -71,15 +71,17 @@ impl Replayer {
     /// The size of the objects to read.
     pub(super) fn bytes(&self) -> u64 {
         let span = self.span_from(self.starts().end - 1);
-        self.objects(&span).iter().map(|extent| extent.range.end - extent.range.start).sum()
+        let later_bases: u64 = span.bases[1..].iter().map(|(_, bytes)| bytes).sum();
+        later_bases + self.objects(&span).iter().map(|extent| extent.range.end - extent.range.start).sum::<u64>()
     }
 
-    /// The objects in the order in which they are read. A later base follows the segment that reaches it.
+    fn base_extent(&self, (base, bytes): &Stored<Base>) -> Extent {
+        whole(self.home.path(base), *bytes)
+    }
+
+    /// The first base and the segments, in the order in which they are read.
     fn objects(&self, span: &Span) -> Vec<Extent> {
-        let whole = |name: String, bytes| Extent { object: name.clone(), name, range: 0..bytes };
-        let base = |(base, bytes): &Stored<Base>| whole(self.home.path(base), *bytes);
-        let mut objects = vec![base(&span.bases[0])];
-        let mut later = span.bases[1..].iter().peekable();
+        let mut objects = vec![self.base_extent(&span.bases[0])];
         for (segment, bytes) in &span.segments {
             let name = self.home.path(segment);
             objects.push(match self.places.get(segment) {
@@ -90,7 +92,6 @@ impl Replayer {
                 },
                 None => whole(name, *bytes),
             });
-            objects.extend(std::iter::from_fn(|| later.next_if(|(base, _)| base.next <= segment.next)).map(base));
         }
         objects
     }
@@ -167,7 +168,7 @@ impl Replayer {
             let first_late = if is_last { self.first_late_index(segment, &entries) } else { None };
             for (index, (term, commands)) in (segment.first..).zip(entries) {
                 observe(term, index, &commands);
-                while let Some((base, _)) = later.next_if(|(base, _)| base.next <= index) {
+                while let Some(base) = later.next_if(|(base, _)| base.next <= index) {
                     self.compare(objects, &replay, base).await?;
                 }
                 let time_ms = entry_time_ms(&commands);
@@ -176,7 +177,7 @@ impl Replayer {
                     return Ok((replay, time_ms));
                 }
             }
-            while let Some((base, _)) = later.next_if(|(base, _)| base.next <= segment.next) {
+            while let Some(base) = later.next_if(|(base, _)| base.next <= segment.next) {
                 self.compare(objects, &replay, base).await?;
             }
             if segment.revision != Revision::ZERO && segment.revision != replay.revision() {
@@ -221,17 +222,29 @@ impl Replayer {
         Ok(entries)
     }
 
-    async fn compare(&self, objects: &mut Objects<'_>, replay: &Replay, base: &Base) -> Result<()> {
-        let name = self.home.path(base);
-        let mut comparison = replay.compare(&header(objects, &name).await?)?;
-        while let Some(records) = next_records(objects, &name).await? {
-            records.iter().try_for_each(|record| comparison.push(record))?;
-        }
-        if comparison.is_equal() {
-            return Ok(());
-        }
-        Err(BackupError::corrupt(&name, "it differs from the result of replaying the log before it"))
+    /// Passes over a base that has been [thinned out](crate::thinning) since the listing. No point needs it.
+    async fn compare(&self, objects: &mut Objects<'_>, replay: &Replay, base: &Stored<Base>) -> Result<()> {
+        let mut object = objects.interleave(&self.location, self.base_extent(base));
+        let name = self.home.path(&base.0);
+        let outcome = compare_base(&mut object, &name, replay).await;
+        let may_be_thinned = outcome.is_err() && self.span.bases.last() != Some(base);
+        if may_be_thinned && matches!(self.location.get_start(&name, 1).await, Ok(None)) { Ok(()) } else { outcome }
     }
+}
+
+fn whole(name: String, bytes: u64) -> Extent {
+    Extent { object: name.clone(), name, range: 0..bytes }
+}
+
+async fn compare_base(objects: &mut Objects<'_>, name: &str, replay: &Replay) -> Result<()> {
+    let mut comparison = replay.compare(&header(objects, name).await?)?;
+    while let Some(records) = next_records(objects, name).await? {
+        records.iter().try_for_each(|record| comparison.push(record))?;
+    }
+    if comparison.is_equal() {
+        return Ok(());
+    }
+    Err(BackupError::corrupt(name, "it differs from the result of replaying the log before it"))
 }
 
 /// After an error, `install` keeps the store for the next attempt.

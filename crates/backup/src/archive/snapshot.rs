@@ -4,11 +4,10 @@ use super::Plan;
 use super::replay::Replayed;
 use crate::error::{BackupError, Result};
 use bytes::Bytes;
-use quorate_crypto::{Keyring, MasterKey};
+use quorate_crypto::{Keyring, MasterKey, Sha256};
 use quorate_node::archive::{BaseInstall, Replay};
 use quorate_node::env::{Env, OsEnv};
 use quorate_node::{Config, SnapshotReader};
-use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -46,7 +45,7 @@ impl Plan {
         let Replayed { replay, damaged_bases, .. } = self.replayer.run(begin, keyring, &mut progress).await?;
         Ok(PointSnapshot {
             reader: replay.snapshot()?,
-            sha256: Some(Sha256::new()),
+            sha256: Some(Sha256::default()),
             damaged_bases,
             replay,
             _scratch: scratch,
@@ -67,7 +66,7 @@ impl PointSnapshot {
 
     /// The bytes that have not been returned yet.
     pub fn remaining_bytes(&self) -> u64 {
-        self.reader.remaining_bytes() + self.sha256.as_ref().map_or(0, |_| Sha256::output_size() as u64)
+        self.reader.remaining_bytes() + self.sha256.as_ref().map_or(0, |_| Sha256::BYTES as u64)
     }
 
     /// The next chunk, or `None` at the end.
@@ -76,7 +75,7 @@ impl PointSnapshot {
     /// The disk fails.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         let Some(chunk) = self.reader.next().await? else {
-            return Ok(self.sha256.take().map(|sha256| sha256.finalize().to_vec().into()));
+            return Ok(self.sha256.take().map(|sha256| sha256.finish().to_vec().into()));
         };
         self.sha256.iter_mut().for_each(|sha256| sha256.update(&chunk));
         Ok(Some(chunk))

@@ -2,6 +2,7 @@
 
 use crate::catalog::{Catalog, Span};
 use crate::format::Cause;
+use crate::restore_time;
 use quorate_core::Revision;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -100,6 +101,8 @@ pub struct Window {
     pub end: Point,
     /// The number of base snapshots.
     pub bases: usize,
+    /// A rough estimate of how long restoring the latest point takes on two cores, from the sizes of its objects.
+    pub restore_time: Duration,
 }
 
 /// A point in a cluster's history.
@@ -149,7 +152,7 @@ impl Window {
         let base = &span.bases[0].0;
         let start = point(span.start_time_ms, base.revision);
         let end = point(span.end_time_ms, span.end_revision);
-        Self { start, end, bases: span.bases.len() }
+        Self { start, end, bases: span.bases.len(), restore_time: restore_time::of_latest_point(span) }
     }
 }
 

@@ -5,15 +5,15 @@ use super::encryption;
 use super::log::confirmed_time_ms;
 use super::status::Task;
 use super::until;
-use crate::Upload;
 use crate::catalog::Catalog;
 use crate::error::{BackupError, Result};
 use crate::format::{Base, FrameWriter, Home, TimelineId, encode_records, entry_time_ms};
+use crate::{Upload, thinning};
 use quorate_node::archive::{ArchiveSource, BaseExport};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const FRAME_BYTES: usize = 1 << 20;
 /// The time between checks, each of which lists the whole timeline.
@@ -47,7 +47,7 @@ impl Backoff {
     }
 }
 
-/// Checks the timeline periodically, and whenever `runs` announces it.
+/// Checks the timeline periodically, whenever `runs` announces it, and once the log has grown long.
 pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> Infallible {
     let mut backoff = Backoff::default();
     loop {
@@ -56,10 +56,24 @@ pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<Time
             Some(timeline) => maintain(context, timeline).await,
             None => Ok(()),
         };
-        let delay = backoff.after(outcome.is_ok()).unwrap_or_else(|| check_interval(context));
+        let retry = backoff.after(outcome.is_ok());
         context.status.report(Task::Base, outcome);
-        // The sender outlives this future, so an early return is always an announcement.
-        let _ = timeout(delay, runs.changed()).await;
+        tokio::select! {
+            biased;
+            // The sender outlives this future, so this is always an announcement.
+            _ = runs.changed() => {}
+            () = sleep(retry.unwrap_or_else(|| check_interval(context))) => {}
+            () = wait_for_long_log(context), if retry.is_none() && timeline.is_some() => {}
+        }
+    }
+}
+
+async fn wait_for_long_log(context: &Context) {
+    loop {
+        sleep(CHECK_INTERVAL_MIN).await;
+        if context.has_long_log() {
+            return;
+        }
     }
 }
 
@@ -89,7 +103,7 @@ async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
     for names in catalog.expired(context.cutoff_ms(), now_ms()) {
         context.location.delete(names).await?;
     }
-    Ok(())
+    context.location.delete(thinning::superfluous(&catalog, &context.options, now_ms())).await
 }
 
 /// `run_without_base` is the first index of the newest consecutive segments, if no base makes them restorable. The
@@ -99,9 +113,11 @@ pub(super) fn due(context: &Context, run_without_base: Option<u64>, newest: Opti
         // A base from a clock that was ahead must not delay the next one.
         let age = Duration::from_millis(now_ms().abs_diff(base.time_ms));
         age >= context.options.base_interval && base.next < context.source.next_index()
+            || context.has_long_log()
             // After a rotation, the newest points must not depend on the old key.
             || base.key != key_name(&context.source)
     };
+    context.set_newest_base(newest);
     context.status.set_needs_base(run_without_base.is_some());
     match run_without_base {
         Some(0) => Some(BaseKind::Empty),
@@ -168,6 +184,7 @@ pub(super) async fn upload(
     let keyspace = context.node.keyspace_name();
     tracing::info!(keyspace, object = name, revision = position.revision.get(), "archived a base snapshot");
     context.status.base_taken(Some(time_ms));
+    context.set_newest_base(Some(&base));
     context.status.set_needs_base(false);
     Ok(Some(base))
 }

@@ -2,10 +2,11 @@
 
 use super::audit::Expected;
 use super::clock::RetentionClock;
+use super::volume::LogSinceBase;
 use super::{BackupOptions, StatusReader};
 use crate::Location;
 use crate::error::Result;
-use crate::format::{TimelineId, entry_hash};
+use crate::format::{Base, TimelineId, entry_hash};
 use parking_lot::Mutex;
 use quorate_node::archive::ArchiveSource;
 use quorate_node::env::bulkhead;
@@ -28,6 +29,7 @@ pub(super) struct Context {
     /// Remembered because the log entry that gives one away is purged sooner or later.
     pub timelines_of_copies: Mutex<BTreeSet<TimelineId>>,
     clock: Mutex<RetentionClock>,
+    log_since_base: Mutex<Option<LogSinceBase>>,
 }
 
 impl Context {
@@ -44,6 +46,7 @@ impl Context {
             suspicion: Notify::new(),
             timelines_of_copies: Mutex::default(),
             clock,
+            log_since_base: Mutex::default(),
         }
     }
 
@@ -57,6 +60,19 @@ impl Context {
         if let Some(expected) = self.expected.lock().as_mut().filter(|expected| expected.timeline == timeline) {
             change(expected);
         }
+    }
+
+    /// Counts the log from this base on, unless it does so already.
+    pub(super) fn set_newest_base(&self, newest: Option<&Base>) {
+        let mut log = self.log_since_base.lock();
+        if log.map(|log| log.base_next) != newest.map(|base| base.next) {
+            *log = newest.map(|base| LogSinceBase::new(base, &self.source));
+        }
+    }
+
+    /// Whether replaying the log since the newest base would take too long.
+    pub(super) fn has_long_log(&self) -> bool {
+        self.log_since_base.lock().is_some_and(|log| log.needs_base(&self.source))
     }
 
     /// Points before this time have expired.

@@ -16,6 +16,7 @@ mod reader;
 mod resume;
 mod status;
 mod tip;
+mod volume;
 
 pub use status::{BackupStatus, StatusReader};
 
@@ -55,7 +56,8 @@ pub struct BackupOptions {
     pub url: BackupUrl,
     /// How far back a restore can go. Zero keeps everything.
     pub retention: Duration,
-    /// The time between base snapshots, which limits how much log a restore replays. At least one second.
+    /// The longest time between base snapshots. A busy keyspace gets them sooner, so that a restore replays a limited
+    /// amount of log. At least one second.
     pub base_interval: Duration,
 }
 

@@ -5,8 +5,7 @@
 
 use crate::error::{BackupError, Result};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_crypto::{CryptoError, Decryptor, Encryptor, Keyring};
-use sha2::{Digest, Sha256};
+use quorate_crypto::{CryptoError, Decryptor, Encryptor, Keyring, Sha256};
 
 const MAGIC: &[u8] = b"QUORATE-BACKUP\n";
 const VERSION_PLAIN: u8 = 1;
@@ -20,7 +19,7 @@ const HASH_BYTES: usize = 32;
 type Hash = [u8; HASH_BYTES];
 
 fn chain(previous: &[u8], content: &[u8]) -> Hash {
-    Sha256::new().chain_update(previous).chain_update(content).finalize().into()
+    Sha256::of(&[previous, content])
 }
 
 pub(crate) struct FrameWriter {

@@ -3,13 +3,12 @@
 use bytes::{Buf, BufMut, Bytes};
 use quorate_core::codec::{decode_entry_time, decode_record, encode_record};
 use quorate_core::{Record, Term};
+use quorate_crypto::Sha256;
 use quorate_node::archive::CommittedEntry;
-use sha2::{Digest, Sha256};
 
 /// Identifies an entry. Never 0. Commands include a time and a random sequence number, so those of two clusters differ.
 pub(crate) fn entry_hash(term: Term, index: u64, commands: &[u8]) -> u64 {
-    let hash = Sha256::new().chain_update(term.get().to_be_bytes()).chain_update(index.to_be_bytes());
-    (&hash.chain_update(commands).finalize()[..]).get_u64().max(1)
+    Sha256::of(&[&term.get().to_be_bytes(), &index.to_be_bytes(), commands]).as_slice().get_u64().max(1)
 }
 
 /// When the entry was proposed. Raft's own entries have no time.

@@ -291,7 +291,14 @@ fn print(timelines: &[Timeline], context: &Context) -> Result<(), CliError> {
 
 fn to_json(timeline: &Timeline) -> serde_json::Value {
     let point = |point: &Point| json!({ "time": point.rfc3339(), "revision": point.revision.get() });
-    let window = |it: &Window| json!({ "start": point(&it.start), "end": point(&it.end), "bases": it.bases });
+    let window = |window: &Window| {
+        json!({
+            "start": point(&window.start),
+            "end": point(&window.end),
+            "bases": window.bases,
+            "restore_seconds": restore_seconds(window),
+        })
+    };
     let windows = |windows: &[Window]| windows.iter().map(window).collect::<Vec<_>>();
     let keyspace = |keyspace: &KeyspaceBackup| {
         json!({
@@ -338,12 +345,25 @@ fn print_simple(timeline: &Timeline) -> Result<(), CliError> {
     Ok(())
 }
 
+fn restore_seconds(window: &Window) -> u64 {
+    window.restore_time.as_secs() + 1
+}
+
+/// In whole minutes if that is long.
+fn restore_time(window: &Window) -> String {
+    match restore_seconds(window) {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds.div_ceil(60)),
+    }
+}
+
 fn print_windows(indent: &str, windows: &[Window], problems: &[String]) -> Result<(), CliError> {
     for (index, window) in windows.iter().enumerate() {
         if index > 0 {
             print_line(format_args!("{indent}gap"))?;
         }
         print_line(format_args!("{indent}restorable from {window}"))?;
+        print_line(format_args!("{indent}  restoring its end takes roughly {}", restore_time(window)))?;
     }
     problems.iter().try_for_each(|problem| print_line(format_args!("{indent}warning: {}", printable(problem))))
 }
@@ -352,7 +372,7 @@ fn print_table(timelines: &[Timeline]) -> Result<(), CliError> {
     let mut rows = Vec::new();
     for timeline in timelines {
         let mut add = |keyspace: &str, windows: &[Window]| {
-            rows.extend(windows.iter().map(|Window { start, end, .. }| {
+            rows.extend(windows.iter().map(|window @ Window { start, end, .. }| {
                 let id = timeline.id.clone();
                 [
                     id,
@@ -361,6 +381,7 @@ fn print_table(timelines: &[Timeline]) -> Result<(), CliError> {
                     start.revision.to_string(),
                     end.revision.to_string(),
                     keyspace.into(),
+                    restore_time(window),
                 ]
             }));
         };
@@ -373,6 +394,10 @@ fn print_table(timelines: &[Timeline]) -> Result<(), CliError> {
         }
     }
     let mut out = Vec::new();
-    table::draw(&["timeline", "from", "to", "first revision", "last revision", "keyspace"], &rows, &mut out);
+    table::draw(
+        &["timeline", "from", "to", "first revision", "last revision", "keyspace", "restore time"],
+        &rows,
+        &mut out,
+    );
     write(&out, std::io::stdout().lock())
 }

@@ -1,6 +1,7 @@
 //! Continuous backup to a `file://` archive, with real processes. `tests/integration` covers the cloud stores.
 
 mod audit;
+mod bases;
 mod clock;
 mod faults;
 mod keyspaces;

@@ -10,7 +10,7 @@ use crate::catalog::{list, origin, point_order};
 use crate::error::Result;
 use crate::format::{Base, CatalogVersion, Listed, Mark, Name, Origin, Part, SharedBase, TimelineId, Track};
 use crate::shared::{self, Packs};
-use crate::times;
+use crate::{thinning, times};
 use quorate_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -86,7 +86,23 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
         !covered.contains(&keyspace) || newest.get(&keyspace).is_some_and(|it| it.progress() >= mark.progress())
     };
     let replaced = old_heads.into_iter().filter(|(_, marks)| marks.iter().all(is_replaced));
-    location.delete(replaced.map(|(head, _)| head.path(timeline)).collect()).await
+    location.delete(replaced.map(|(head, _)| head.path(timeline)).collect()).await?;
+    thin(context, timeline, &bases).await
+}
+
+/// Deletes superfluous bases. The tables of the packs show whether the log between them is complete, and are read only
+/// if the names of the sorted `bases` suggest that there are any.
+async fn thin(context: &Context, timeline: TimelineId, bases: &[SharedBase]) -> Result<()> {
+    let Context { location, options, .. } = context;
+    let has_any = |track: &[SharedBase]| {
+        let bases: Vec<_> = track.iter().map(|SharedBase(_, base)| base).collect();
+        !thinning::superfluous_among(&bases, options, now_ms()).is_empty()
+    };
+    if !bases.chunk_by(|a, b| a.0 == b.0).any(has_any) {
+        return Ok(());
+    }
+    let (tracks, _) = shared::load_tracks(location, timeline).await?;
+    location.delete(tracks.values().flat_map(|track| thinning::superfluous(track, options, now_ms())).collect()).await
 }
 
 /// Adds the keyspaces that exist and still have a mark. If the backup covers one again, its leader continues from that

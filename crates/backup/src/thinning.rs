@@ -1,0 +1,99 @@
+//! Chooses the bases that only shorten the restore of older points, and are no longer worth their space.
+//!
+//! A busy keyspace gets many bases a day. The log stays whole, so every point can still be restored from the base before
+//! a deleted one. Bases end up at most half of their age apart, and never further than the base interval.
+
+use crate::BackupOptions;
+use crate::catalog::Catalog;
+use crate::format::Base;
+use std::time::Duration;
+
+/// The names of the bases that may be deleted.
+pub(crate) fn superfluous(catalog: &Catalog, options: &BackupOptions, now_ms: u64) -> Vec<String> {
+    let mut names = Vec::new();
+    for span in catalog.spans() {
+        let bases: Vec<_> = span.bases.iter().map(|(base, _)| base).collect();
+        names.extend(superfluous_among(&bases, options, now_ms).into_iter().map(|base| catalog.home.path(base)));
+    }
+    names
+}
+
+/// As [`superfluous`], provided that the log between `bases` is complete.
+pub(crate) fn superfluous_among<'a>(bases: &[&'a Base], options: &BackupOptions, now_ms: u64) -> Vec<&'a Base> {
+    let age = |base: &Base| Duration::from_millis(now_ms.saturating_sub(base.time_ms));
+    let Some((mut kept, later)) = bases.split_first() else { return Vec::new() };
+    let mut superfluous = Vec::new();
+    for pair in later.windows(2) {
+        let (base, next) = (pair[0], pair[1]);
+        let is_in_order = [kept.time_ms, base.time_ms, next.time_ms].is_sorted();
+        // INVARIANT(thinning-before-expiry): retention may be about to delete the log before the last base that has
+        // expired. That base, and the one after it, are therefore not touched here.
+        let is_clear_of_expiry = age(kept) < options.retention;
+        let gap = Duration::from_millis(next.time_ms.saturating_sub(kept.time_ms));
+        let is_close = gap <= options.base_interval.min(age(next) / 2);
+        // After a rotation, later points must not come to depend on the old key.
+        if is_in_order && is_clear_of_expiry && is_close && base.key == kept.key {
+            superfluous.push(base);
+        } else {
+            kept = &pair[0];
+        }
+    }
+    superfluous
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::catalog;
+    use quorate_core::Revision;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn options(retention_hours: u64) -> BackupOptions {
+        let url = "file:///archive".parse().unwrap();
+        BackupOptions { retention: Duration::from_hours(retention_hours), ..BackupOptions::new(url) }
+    }
+
+    fn base(hour: u64, key: &str) -> Base {
+        Base { next: hour, time_ms: hour * HOUR_MS, revision: Revision::INITIAL, last_hash: 0, key: key.into() }
+    }
+
+    /// Takes a base every `interval` hours for six days, and thins after each. Returns the hours of the rest.
+    fn remaining(interval: usize, options: &BackupOptions, key_at: impl Fn(u64) -> &'static str) -> Vec<u64> {
+        let mut bases = Vec::new();
+        for hour in (0..=144).step_by(interval) {
+            bases.push(base(hour, key_at(hour)));
+            let all = bases.clone();
+            let superfluous = superfluous_among(&all.iter().collect::<Vec<_>>(), options, hour * HOUR_MS);
+            bases.retain(|base| !superfluous.contains(&base));
+        }
+        bases.iter().map(|base| base.next).collect()
+    }
+
+    #[test]
+    fn hourly_bases_thin_out_with_age_and_daily_ones_stay() {
+        let hours = remaining(1, &options(168), |_| "plain");
+        assert!(hours.len() < 24 && hours.starts_with(&[0]) && hours.ends_with(&[142, 143, 144]), "{hours:?}");
+        for pair in hours.windows(2) {
+            assert!(pair[1] - pair[0] <= ((144 - pair[1]) / 2).clamp(1, 24), "{hours:?}");
+        }
+        assert_eq!(remaining(24, &options(168), |_| "plain").len(), 7);
+        assert_eq!(remaining(1, &options(0), |_| "plain").len(), 145, "a retention of zero keeps everything");
+    }
+
+    #[test]
+    fn the_first_base_with_a_new_key_stays() {
+        assert!(remaining(1, &options(168), |hour| if hour < 37 { "old" } else { "new" }).contains(&37));
+    }
+
+    #[test]
+    fn no_base_goes_that_expiry_or_a_gap_in_the_log_needs() {
+        let deleted = |objects: &str, retention_ms: u64| {
+            let options = BackupOptions { retention: Duration::from_millis(retention_ms), ..options(0) };
+            superfluous(&catalog(objects), &options, 100).len()
+        };
+        let whole = "b0 !0-2 b2 2-4 b4 4-6 b6";
+        assert_eq!([101, 99, 97].map(|retention_ms| deleted(whole, retention_ms)), [2, 1, 0]);
+        assert_eq!(deleted("b0 !0-1 b2 2-4 b4", 101), 0);
+    }
+}
