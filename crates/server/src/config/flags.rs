@@ -489,7 +489,7 @@ pub const FLAGS: &[Flag] = &[
         "Continuously archive all keyspaces to this s3://, gs://, az:// or file:// URL",
     ),
     used("backup-retention", "168h", Duration, Backup, "How far back a restore can go; 0 keeps everything"),
-    used("backup-base-interval", "24h", Duration, Backup, "Time between base snapshots in the archive"),
+    used("backup-base-interval", "24h", Duration, Backup, "Longest time between base snapshots in the archive"),
     used(
         "backup-buffer-bytes",
         "1073741824",
@@ -593,10 +593,10 @@ pub const FLAGS: &[Flag] = &[
     ),
     used(
         "compaction-batch-limit",
-        "1000",
+        "10000",
         Integer,
         Features,
-        "Maximum number of keys deleted in each compaction batch",
+        "Maximum number of keys deleted in each compaction batch; fewer if they are large or scattered",
     ),
     used("compaction-sleep-interval", "10ms", Duration, Features, "Interval between compaction batches"),
     used("max-learners", "1", Integer, Features, "Maximum number of learners in the cluster"),

@@ -2,7 +2,7 @@
 
 use crate::auth::Passwords;
 use crate::config::Limits;
-use crate::limits::Limiter;
+use crate::limits::{Backlog, Limiter};
 use crate::telemetry::activity::{self, Activity};
 use crate::telemetry::metrics::Traffic;
 use parking_lot::RwLock;
@@ -22,6 +22,8 @@ pub struct Budget {
     pub inflight: Arc<Limiter>,
     /// Bytes of large responses waiting to be sent.
     pub response_bytes: Arc<Limiter>,
+    /// Writes that have not finished.
+    pub backlog: Backlog,
     /// Hashes and verifies passwords.
     pub passwords: Passwords,
     /// The calls that this member has served, if the budget is a named keyspace's.
@@ -37,6 +39,7 @@ impl Budget {
             requests: self.requests.share(),
             inflight: self.inflight.share(),
             response_bytes: self.response_bytes.share(),
+            backlog: self.backlog.share(),
             passwords: self.passwords.share(),
             traffic: Traffic::default(),
             activity: Activity::default(),
@@ -60,6 +63,7 @@ impl Budgets {
             requests: Arc::new(Limiter::new(limits.requests_max)),
             inflight: Arc::new(Limiter::new(limits.inflight_bytes_max)),
             response_bytes: Arc::new(Limiter::new(limits.answer_bytes_max)),
+            backlog: Backlog::new(),
             passwords,
             traffic: Traffic::default(),
             activity: Activity::default(),

@@ -1,10 +1,8 @@
 //! Serves gRPC. A call is [routed](routing) to its keyspace, and passes through the tower layers in [`layer`]. A
-//! unary call then reaches one of tonic's generated services, implemented in [`service`], and a streaming call reaches
-//! its handler through [`stream`].
+//! unary call then reaches its handler in [`service`] directly, and a streaming call through [`stream`].
 
 mod budget;
 mod call;
-mod codec;
 mod context;
 pub mod convert;
 mod early;
@@ -102,6 +100,7 @@ async fn dispatch(call: Box<Call>) -> Result<Body, Status> {
                 .layer_fn(layer::receive)
                 .layer_fn(layer::audit)
                 .layer_fn(layer::size_limits)
+                .layer_fn(layer::backlog)
                 .layer_fn(layer::offload)
                 .service(service_fn(|call: UnaryCall| service::call(call)));
             service.oneshot(call).await.map(Body::Unary)

@@ -1,8 +1,10 @@
 //! Admission control: limits the number and total size of in-flight requests. A request over a limit is rejected before
 //! any of it is retained. The limiters are independent of the protocol.
 
+mod backlog;
 mod limiter;
 
+pub use backlog::Backlog;
 pub use limiter::{Limiter, Reservation};
 
 use tonic::Status;
@@ -48,11 +50,13 @@ pub enum Limit {
     Watchers,
     /// Watchers on one stream.
     WatchersPerStream,
+    /// Writes beyond what the member can finish soon. It adapts by itself, so it has no flag.
+    Backlog,
 }
 
 impl Limit {
     /// All limits, in discriminant order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Requests,
         Self::InflightBytes,
         Self::ResponseBytes,
@@ -65,9 +69,10 @@ impl Limit {
         Self::LoginQueue,
         Self::Watchers,
         Self::WatchersPerStream,
+        Self::Backlog,
     ];
 
-    /// The flag that sets this limit.
+    /// The flag that sets this limit, or the name of [`Self::Backlog`].
     pub const fn flag(self) -> &'static str {
         match self {
             Self::Requests => "max-concurrent-requests",
@@ -82,6 +87,7 @@ impl Limit {
             Self::LoginQueue => "max-login-queue",
             Self::Watchers => "max-watchers",
             Self::WatchersPerStream => "max-watchers-per-stream",
+            Self::Backlog => "backlog",
         }
     }
 
@@ -134,8 +140,8 @@ mod tests {
             assert_eq!(rejection.message(), "etcdserver: too many requests");
             assert_eq!(rejection.metadata().get("quorate-limit").unwrap(), limit.label());
             assert_eq!(Limit::of(&rejection), Some(limit));
-            assert!(crate::config::flags::find(limit.flag()).is_some());
-            assert!(crate::config::flags::find(limit.label()).is_some());
+            assert_eq!(crate::config::flags::find(limit.flag()).is_some(), limit != Limit::Backlog);
+            assert_eq!(crate::config::flags::find(limit.label()).is_some(), limit != Limit::Backlog);
         }
         assert_eq!(Limit::of(&Status::unavailable("etcdserver: no leader")), None);
         let reason = "etcdserver: too many requests: too many watchers on this stream (--max-watchers-per-stream)";

@@ -234,7 +234,12 @@ impl Metrics {
         let counter = &self.rejected[limit as usize];
         counter.increment();
         // Log only the first rejection, to name the flag. The metric counts the rest.
-        if counter.get() == 1 {
+        if counter.get() != 1 {
+            return;
+        }
+        if limit == Limit::Backlog {
+            tracing::warn!("writes arrive faster than this member finishes them; rejecting the excess");
+        } else {
             tracing::warn!(option = limit.flag(), "limit reached, rejecting requests; see --{}", limit.flag());
         }
     }

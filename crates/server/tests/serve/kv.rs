@@ -162,7 +162,7 @@ async fn a_range_stream_equals_the_range_and_has_its_totals_with_the_last_keys()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compaction_reports_progress() {
     const TXNS: usize = 100;
-    let server = start(&[]).await;
+    let server = start(&["--compaction-batch-limit=1000"]).await;
     let mut kv = server.kv().await;
     for txn in 0..TXNS {
         let op = |op: usize| pb::RequestOp {

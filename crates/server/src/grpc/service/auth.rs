@@ -1,7 +1,6 @@
 //! The Auth service: users, roles, permissions, tokens.
 
 use super::Rpc;
-use super::stubs::auth_server::Auth;
 use crate::auth::imported;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
@@ -10,7 +9,7 @@ use quorate_core::auth::PasswordHash;
 use quorate_core::{AuthCommand, Rejection};
 use quorate_node::{Error, Header};
 use quorate_proto::etcdserverpb as pb;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 /// Maximum login attempts. A login is retried if the password changes during verification.
 const LOGIN_ATTEMPTS: usize = 3;
@@ -20,174 +19,154 @@ async fn change(ctx: &RequestContext, command: AuthCommand) -> Result<Option<pb:
     Ok(Some(convert::header(reply.header)))
 }
 
-#[tonic::async_trait]
-impl Auth for RequestContext {
-    async fn auth_enable(&self, _: Request<pb::AuthEnableRequest>) -> Rpc<pb::AuthEnableResponse> {
-        Ok(Response::new(pb::AuthEnableResponse { header: change(self, AuthCommand::Enable).await? }))
-    }
+pub async fn auth_enable(ctx: &RequestContext, _: pb::AuthEnableRequest) -> Rpc<pb::AuthEnableResponse> {
+    Ok(pb::AuthEnableResponse { header: change(ctx, AuthCommand::Enable).await? })
+}
 
-    async fn auth_disable(&self, _: Request<pb::AuthDisableRequest>) -> Rpc<pb::AuthDisableResponse> {
-        Ok(Response::new(pb::AuthDisableResponse { header: change(self, AuthCommand::Disable).await? }))
-    }
+pub async fn auth_disable(ctx: &RequestContext, _: pb::AuthDisableRequest) -> Rpc<pb::AuthDisableResponse> {
+    Ok(pb::AuthDisableResponse { header: change(ctx, AuthCommand::Disable).await? })
+}
 
-    async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> Rpc<pb::AuthStatusResponse> {
-        let reply = self.system.auth_linearizable().await.map_err(status)?;
-        Ok(Response::new(pb::AuthStatusResponse {
+pub async fn auth_status(ctx: &RequestContext, _: pb::AuthStatusRequest) -> Rpc<pb::AuthStatusResponse> {
+    let reply = ctx.system.auth_linearizable().await.map_err(status)?;
+    Ok(pb::AuthStatusResponse {
+        header: Some(convert::header(reply.header)),
+        enabled: reply.body.enabled(),
+        auth_revision: reply.body.revision(),
+    })
+}
+
+pub async fn authenticate(ctx: &RequestContext, request: pb::AuthenticateRequest) -> Rpc<pb::AuthenticateResponse> {
+    // Linearizable, so that a client that just enabled authentication through another member can log in here.
+    let auth = ctx.system.auth_linearizable().await.map_err(status)?;
+    if !auth.body.enabled() {
+        return Err(rejected(Rejection::AuthNotEnabled));
+    }
+    let mut outcome = Err(Error::Rejected(Rejection::AuthOldRevision));
+    for _ in 0..LOGIN_ATTEMPTS {
+        outcome = login(ctx, &request).await?;
+        if !matches!(outcome, Err(Error::Rejected(Rejection::AuthOldRevision))) {
+            break;
+        }
+    }
+    match outcome {
+        Ok((header, token)) => {
+            ctx.metrics.logins.increment();
+            Ok(pb::AuthenticateResponse { header: Some(convert::header(header)), token })
+        }
+        Err(error) => {
+            ctx.metrics.logins_failed.increment();
+            Err(status(error))
+        }
+    }
+}
+
+pub async fn user_add(ctx: &RequestContext, request: pb::AuthUserAddRequest) -> Rpc<pb::AuthUserAddResponse> {
+    if request.name.is_empty() {
+        return Err(rejected(Rejection::UserEmpty));
+    }
+    let no_password = request.options.is_some_and(|options| options.no_password);
+    let password =
+        if no_password { None } else { Some(password(ctx, request.password, &request.hashed_password).await?) };
+    Ok(pb::AuthUserAddResponse { header: change(ctx, AuthCommand::UserAdd { user: request.name, password }).await? })
+}
+
+pub async fn user_delete(ctx: &RequestContext, request: pb::AuthUserDeleteRequest) -> Rpc<pb::AuthUserDeleteResponse> {
+    Ok(pb::AuthUserDeleteResponse { header: change(ctx, AuthCommand::UserDelete { user: request.name }).await? })
+}
+
+pub async fn user_change_password(
+    ctx: &RequestContext,
+    request: pb::AuthUserChangePasswordRequest,
+) -> Rpc<pb::AuthUserChangePasswordResponse> {
+    let password = password(ctx, request.password, &request.hashed_password).await?;
+    let command = AuthCommand::UserChangePassword { user: request.name, password };
+    Ok(pb::AuthUserChangePasswordResponse { header: change(ctx, command).await? })
+}
+
+pub async fn user_grant_role(
+    ctx: &RequestContext,
+    request: pb::AuthUserGrantRoleRequest,
+) -> Rpc<pb::AuthUserGrantRoleResponse> {
+    let command = AuthCommand::UserGrantRole { user: request.user, role: request.role };
+    Ok(pb::AuthUserGrantRoleResponse { header: change(ctx, command).await? })
+}
+
+pub async fn user_revoke_role(
+    ctx: &RequestContext,
+    request: pb::AuthUserRevokeRoleRequest,
+) -> Rpc<pb::AuthUserRevokeRoleResponse> {
+    let command = AuthCommand::UserRevokeRole { user: request.name, role: request.role };
+    Ok(pb::AuthUserRevokeRoleResponse { header: change(ctx, command).await? })
+}
+
+pub async fn user_get(ctx: &RequestContext, request: pb::AuthUserGetRequest) -> Rpc<pb::AuthUserGetResponse> {
+    let reply = ctx.node.auth_linearizable().await.map_err(status)?;
+    reply.body.check_user_get(ctx.node.caller(), &request.name).map_err(rejected)?;
+    match reply.body.users().get(&request.name) {
+        Some(user) => Ok(pb::AuthUserGetResponse {
             header: Some(convert::header(reply.header)),
-            enabled: reply.body.enabled(),
-            auth_revision: reply.body.revision(),
-        }))
+            roles: user.roles.iter().cloned().collect(),
+        }),
+        None => Err(rejected(Rejection::UserNotFound)),
     }
+}
 
-    async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Rpc<pb::AuthenticateResponse> {
-        let request = request.into_inner();
-        // Linearizable, so that a client that just enabled authentication through another member can log in here.
-        let auth = self.system.auth_linearizable().await.map_err(status)?;
-        if !auth.body.enabled() {
-            return Err(rejected(Rejection::AuthNotEnabled));
-        }
-        let mut outcome = Err(Error::Rejected(Rejection::AuthOldRevision));
-        for _ in 0..LOGIN_ATTEMPTS {
-            outcome = login(self, &request).await?;
-            if !matches!(outcome, Err(Error::Rejected(Rejection::AuthOldRevision))) {
-                break;
-            }
-        }
-        match outcome {
-            Ok((header, token)) => {
-                self.metrics.logins.increment();
-                Ok(Response::new(pb::AuthenticateResponse { header: Some(convert::header(header)), token }))
-            }
-            Err(error) => {
-                self.metrics.logins_failed.increment();
-                Err(status(error))
-            }
-        }
-    }
+pub async fn user_list(ctx: &RequestContext, _: pb::AuthUserListRequest) -> Rpc<pb::AuthUserListResponse> {
+    let reply = ctx.node.auth_linearizable().await.map_err(status)?;
+    reply.body.check_root(ctx.node.caller()).map_err(rejected)?;
+    Ok(pb::AuthUserListResponse {
+        header: Some(convert::header(reply.header)),
+        users: reply.body.users().keys().cloned().collect(),
+    })
+}
 
-    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Rpc<pb::AuthUserAddResponse> {
-        let request = request.into_inner();
-        if request.name.is_empty() {
-            return Err(rejected(Rejection::UserEmpty));
-        }
-        let no_password = request.options.is_some_and(|options| options.no_password);
-        let password =
-            if no_password { None } else { Some(password(self, request.password, &request.hashed_password).await?) };
-        Ok(Response::new(pb::AuthUserAddResponse {
-            header: change(self, AuthCommand::UserAdd { user: request.name, password }).await?,
-        }))
-    }
+pub async fn role_add(ctx: &RequestContext, request: pb::AuthRoleAddRequest) -> Rpc<pb::AuthRoleAddResponse> {
+    Ok(pb::AuthRoleAddResponse { header: change(ctx, AuthCommand::RoleAdd { role: request.name }).await? })
+}
 
-    async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> Rpc<pb::AuthUserDeleteResponse> {
-        Ok(Response::new(pb::AuthUserDeleteResponse {
-            header: change(self, AuthCommand::UserDelete { user: request.into_inner().name }).await?,
-        }))
-    }
+pub async fn role_delete(ctx: &RequestContext, request: pb::AuthRoleDeleteRequest) -> Rpc<pb::AuthRoleDeleteResponse> {
+    Ok(pb::AuthRoleDeleteResponse { header: change(ctx, AuthCommand::RoleDelete { role: request.role }).await? })
+}
 
-    async fn user_change_password(
-        &self,
-        request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Rpc<pb::AuthUserChangePasswordResponse> {
-        let request = request.into_inner();
-        let password = password(self, request.password, &request.hashed_password).await?;
-        let command = AuthCommand::UserChangePassword { user: request.name, password };
-        Ok(Response::new(pb::AuthUserChangePasswordResponse { header: change(self, command).await? }))
-    }
-
-    async fn user_grant_role(
-        &self,
-        request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Rpc<pb::AuthUserGrantRoleResponse> {
-        let request = request.into_inner();
-        let command = AuthCommand::UserGrantRole { user: request.user, role: request.role };
-        Ok(Response::new(pb::AuthUserGrantRoleResponse { header: change(self, command).await? }))
-    }
-
-    async fn user_revoke_role(
-        &self,
-        request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Rpc<pb::AuthUserRevokeRoleResponse> {
-        let request = request.into_inner();
-        let command = AuthCommand::UserRevokeRole { user: request.name, role: request.role };
-        Ok(Response::new(pb::AuthUserRevokeRoleResponse { header: change(self, command).await? }))
-    }
-
-    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Rpc<pb::AuthUserGetResponse> {
-        let request = request.into_inner();
-        let reply = self.node.auth_linearizable().await.map_err(status)?;
-        reply.body.check_user_get(self.node.caller(), &request.name).map_err(rejected)?;
-        match reply.body.users().get(&request.name) {
-            Some(user) => Ok(Response::new(pb::AuthUserGetResponse {
-                header: Some(convert::header(reply.header)),
-                roles: user.roles.iter().cloned().collect(),
-            })),
-            None => Err(rejected(Rejection::UserNotFound)),
-        }
-    }
-
-    async fn user_list(&self, _: Request<pb::AuthUserListRequest>) -> Rpc<pb::AuthUserListResponse> {
-        let reply = self.node.auth_linearizable().await.map_err(status)?;
-        reply.body.check_root(self.node.caller()).map_err(rejected)?;
-        Ok(Response::new(pb::AuthUserListResponse {
+pub async fn role_get(ctx: &RequestContext, request: pb::AuthRoleGetRequest) -> Rpc<pb::AuthRoleGetResponse> {
+    let reply = ctx.node.auth_linearizable().await.map_err(status)?;
+    reply.body.check_role_get(ctx.node.caller(), &request.role).map_err(rejected)?;
+    match reply.body.roles().get(&request.role) {
+        Some(role) => Ok(pb::AuthRoleGetResponse {
             header: Some(convert::header(reply.header)),
-            users: reply.body.users().keys().cloned().collect(),
-        }))
+            perm: convert::permissions(&request.role, role),
+        }),
+        None => Err(rejected(Rejection::RoleNotFound)),
     }
+}
 
-    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> Rpc<pb::AuthRoleAddResponse> {
-        Ok(Response::new(pb::AuthRoleAddResponse {
-            header: change(self, AuthCommand::RoleAdd { role: request.into_inner().name }).await?,
-        }))
-    }
+pub async fn role_list(ctx: &RequestContext, _: pb::AuthRoleListRequest) -> Rpc<pb::AuthRoleListResponse> {
+    let reply = ctx.node.auth_linearizable().await.map_err(status)?;
+    reply.body.check_root(ctx.node.caller()).map_err(rejected)?;
+    Ok(pb::AuthRoleListResponse {
+        header: Some(convert::header(reply.header)),
+        roles: reply.body.roles().keys().cloned().collect(),
+    })
+}
 
-    async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> Rpc<pb::AuthRoleDeleteResponse> {
-        Ok(Response::new(pb::AuthRoleDeleteResponse {
-            header: change(self, AuthCommand::RoleDelete { role: request.into_inner().role }).await?,
-        }))
-    }
+pub async fn role_grant_permission(
+    ctx: &RequestContext,
+    request: pb::AuthRoleGrantPermissionRequest,
+) -> Rpc<pb::AuthRoleGrantPermissionResponse> {
+    let permission = request.perm.ok_or_else(|| rejected(Rejection::PermissionNotGiven))?;
+    let permission = convert::permission(permission)?;
+    let command = AuthCommand::RoleGrantPermission { role: request.name, permission };
+    Ok(pb::AuthRoleGrantPermissionResponse { header: change(ctx, command).await? })
+}
 
-    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Rpc<pb::AuthRoleGetResponse> {
-        let request = request.into_inner();
-        let reply = self.node.auth_linearizable().await.map_err(status)?;
-        reply.body.check_role_get(self.node.caller(), &request.role).map_err(rejected)?;
-        match reply.body.roles().get(&request.role) {
-            Some(role) => Ok(Response::new(pb::AuthRoleGetResponse {
-                header: Some(convert::header(reply.header)),
-                perm: convert::permissions(&request.role, role),
-            })),
-            None => Err(rejected(Rejection::RoleNotFound)),
-        }
-    }
-
-    async fn role_list(&self, _: Request<pb::AuthRoleListRequest>) -> Rpc<pb::AuthRoleListResponse> {
-        let reply = self.node.auth_linearizable().await.map_err(status)?;
-        reply.body.check_root(self.node.caller()).map_err(rejected)?;
-        Ok(Response::new(pb::AuthRoleListResponse {
-            header: Some(convert::header(reply.header)),
-            roles: reply.body.roles().keys().cloned().collect(),
-        }))
-    }
-
-    async fn role_grant_permission(
-        &self,
-        request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Rpc<pb::AuthRoleGrantPermissionResponse> {
-        let request = request.into_inner();
-        let permission = request.perm.ok_or_else(|| rejected(Rejection::PermissionNotGiven))?;
-        let permission = convert::permission(permission)?;
-        let command = AuthCommand::RoleGrantPermission { role: request.name, permission };
-        Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header: change(self, command).await? }))
-    }
-
-    async fn role_revoke_permission(
-        &self,
-        request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Rpc<pb::AuthRoleRevokePermissionResponse> {
-        let request = request.into_inner();
-        let range = quorate_core::KeyRange::from_wire(request.key, request.range_end);
-        let command = AuthCommand::RoleRevokePermission { role: request.role, range };
-        Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header: change(self, command).await? }))
-    }
+pub async fn role_revoke_permission(
+    ctx: &RequestContext,
+    request: pb::AuthRoleRevokePermissionRequest,
+) -> Rpc<pb::AuthRoleRevokePermissionResponse> {
+    let range = quorate_core::KeyRange::from_wire(request.key, request.range_end);
+    let command = AuthCommand::RoleRevokePermission { role: request.role, range };
+    Ok(pb::AuthRoleRevokePermissionResponse { header: change(ctx, command).await? })
 }
 
 /// Verifies the password, even for an unknown user, and issues a token.

@@ -1,7 +1,6 @@
 //! The `quorate.v1.Browse` service: list, history, diff, usage and put with a TTL.
 
 use super::Rpc;
-use super::stubs::browse_server::Browse;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert::{header, key_value};
 use crate::limits::Limit;
@@ -12,7 +11,7 @@ use quorate_node::kv::{BrowseOptions, KeyChange, KeyVersion, ListEntry, PrefixUs
 use quorate_proto::mvccpb::{self, event::EventType};
 use quorate_proto::quorate_v1 as pb;
 use std::time::Duration;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 /// The options of a request. All four reads have these fields.
 macro_rules! options {
@@ -31,86 +30,77 @@ macro_rules! response {
         response.revision = $page.revision.get();
         response.$field = $page.items.into_iter().map($convert).collect();
         response.next = $page.next.map(|next| next.start).unwrap_or_default();
-        Ok(Response::new(response))
+        Ok(response)
     }};
 }
 
-#[tonic::async_trait]
-impl Browse for RequestContext {
-    async fn list(&self, request: Request<pb::ListRequest>) -> Rpc<pb::ListResponse> {
-        let request = request.into_inner();
-        let call = (request.prefix, options!(request).separator(request.separator).start(request.start));
-        let page =
-            self.execute(call, |node, (prefix, options)| async move { node.keyspace().list(prefix, options).await });
-        let page = page.await?;
-        response!(ListResponse, page, entries = entry)
-    }
+pub async fn list(ctx: &RequestContext, request: pb::ListRequest) -> Rpc<pb::ListResponse> {
+    let call = (request.prefix, options!(request).separator(request.separator).start(request.start));
+    let page = ctx.execute(call, |node, (prefix, options)| async move { node.keyspace().list(prefix, options).await });
+    let page = page.await?;
+    response!(ListResponse, page, entries = entry)
+}
 
-    async fn history(&self, request: Request<pb::HistoryRequest>) -> Rpc<pb::HistoryResponse> {
-        let request = request.into_inner();
-        if request.key.is_empty() {
-            return Err(rejected(Rejection::EmptyKey));
-        }
-        let call = (request.key.clone(), options!(request));
-        let page =
-            self.execute(call, |node, (key, options)| async move { node.keyspace().history(key, options).await });
-        let page = page.await?;
-        let mut response = pb::HistoryResponse::default();
-        response.header = Some(header(page.header));
-        response.revision = page.revision.get();
-        response.events = page.items.into_iter().map(|version| event(&request.key, version)).collect();
-        response.next = page.next.map_or(0, |next| next.revision.get());
-        response.compact_revision = page.compacted.get();
-        Ok(Response::new(response))
+pub async fn history(ctx: &RequestContext, request: pb::HistoryRequest) -> Rpc<pb::HistoryResponse> {
+    if request.key.is_empty() {
+        return Err(rejected(Rejection::EmptyKey));
     }
+    let call = (request.key.clone(), options!(request));
+    let page = ctx.execute(call, |node, (key, options)| async move { node.keyspace().history(key, options).await });
+    let page = page.await?;
+    let mut response = pb::HistoryResponse::default();
+    response.header = Some(header(page.header));
+    response.revision = page.revision.get();
+    response.events = page.items.into_iter().map(|version| event(&request.key, version)).collect();
+    response.next = page.next.map_or(0, |next| next.revision.get());
+    response.compact_revision = page.compacted.get();
+    Ok(response)
+}
 
-    async fn diff(&self, request: Request<pb::DiffRequest>) -> Rpc<pb::DiffResponse> {
-        let request = request.into_inner();
-        let from = Revision::new(request.from_revision);
-        let call = (request.prefix, options!(request).start(request.start));
-        let page = self
-            .execute(call, |node, (prefix, options)| async move { node.keyspace().diff(prefix, from, options).await })
-            .await?;
-        response!(DiffResponse, page, changes = change)
-    }
+pub async fn diff(ctx: &RequestContext, request: pb::DiffRequest) -> Rpc<pb::DiffResponse> {
+    let from = Revision::new(request.from_revision);
+    let call = (request.prefix, options!(request).start(request.start));
+    let page = ctx
+        .execute(call, |node, (prefix, options)| async move { node.keyspace().diff(prefix, from, options).await })
+        .await?;
+    response!(DiffResponse, page, changes = change)
+}
 
-    async fn usage(&self, request: Request<pb::UsageRequest>) -> Rpc<pb::UsageResponse> {
-        let request = request.into_inner();
-        let call = (request.prefix, options!(request).separator(request.separator).start(request.start));
-        let page = self
-            .execute(call, |node, (prefix, options)| async move { node.keyspace().usage_page(prefix, options).await })
-            .await?;
-        response!(UsageResponse, page, prefixes = usage)
-    }
+pub async fn usage(ctx: &RequestContext, request: pb::UsageRequest) -> Rpc<pb::UsageResponse> {
+    let call = (request.prefix, options!(request).separator(request.separator).start(request.start));
+    let page = ctx
+        .execute(call, |node, (prefix, options)| async move { node.keyspace().usage_page(prefix, options).await })
+        .await?;
+    response!(UsageResponse, page, prefixes = prefix_usage)
+}
 
-    async fn put_with_ttl(&self, request: Request<pb::PutWithTtlRequest>) -> Rpc<pb::PutWithTtlResponse> {
-        let pb::PutWithTtlRequest { key, value, ttl_seconds, prev_kv, ignore_value, .. } = request.into_inner();
-        if key.is_empty() {
-            return Err(rejected(Rejection::EmptyKey));
-        }
-        let Ok(seconds @ 1..) = u64::try_from(ttl_seconds) else {
-            return Err(Status::invalid_argument("the TTL must be positive"));
-        };
-        if self.node.lease_count() >= self.leases_max {
-            return Err(Limit::Leases.rejection());
-        }
-        if prev_kv && self.budget.response_bytes.is_full() {
-            return Err(Limit::ResponseBytes.rejection());
-        }
-        let options = if prev_kv { PutOptions::new().prev_kv() } else { PutOptions::new() };
-        let options = if ignore_value { options.keep_value() } else { options };
-        let written = self
-            .execute((key, value, options), |node, (key, value, options)| async move {
-                node.keyspace().put_with_ttl(key, value, Duration::from_secs(seconds), options).await
-            })
-            .await?;
-        let mut response = pb::PutWithTtlResponse::default();
-        response.header = Some(header(self.node.header_at(written.put.revision)));
-        response.prev_kv = written.put.prev_kv.map(key_value);
-        response.lease = written.lease.get();
-        response.ttl_seconds = written.ttl_seconds;
-        Ok(Response::new(response))
+pub async fn put_with_ttl(ctx: &RequestContext, request: pb::PutWithTtlRequest) -> Rpc<pb::PutWithTtlResponse> {
+    let pb::PutWithTtlRequest { key, value, ttl_seconds, prev_kv, ignore_value, .. } = request;
+    if key.is_empty() {
+        return Err(rejected(Rejection::EmptyKey));
     }
+    let Ok(seconds @ 1..) = u64::try_from(ttl_seconds) else {
+        return Err(Status::invalid_argument("the TTL must be positive"));
+    };
+    if ctx.node.lease_count() >= ctx.leases_max {
+        return Err(Limit::Leases.rejection());
+    }
+    if prev_kv && ctx.budget.response_bytes.is_full() {
+        return Err(Limit::ResponseBytes.rejection());
+    }
+    let options = if prev_kv { PutOptions::new().prev_kv() } else { PutOptions::new() };
+    let options = if ignore_value { options.keep_value() } else { options };
+    let written = ctx
+        .execute((key, value, options), |node, (key, value, options)| async move {
+            node.keyspace().put_with_ttl(key, value, Duration::from_secs(seconds), options).await
+        })
+        .await?;
+    let mut response = pb::PutWithTtlResponse::default();
+    response.header = Some(header(ctx.node.header_at(written.put.revision)));
+    response.prev_kv = written.put.prev_kv.map(key_value);
+    response.lease = written.lease.get();
+    response.ttl_seconds = written.ttl_seconds;
+    Ok(response)
 }
 
 fn entry(entry: ListEntry) -> pb::ListEntry {
@@ -139,7 +129,7 @@ fn change(change: KeyChange) -> pb::KeyChange {
     converted
 }
 
-fn usage(usage: PrefixUsage) -> pb::PrefixUsage {
+fn prefix_usage(usage: PrefixUsage) -> pb::PrefixUsage {
     let mut converted = pb::PrefixUsage::default();
     converted.prefix = usage.prefix;
     converted.keys = usage.keys;

@@ -9,7 +9,6 @@
 //! The key of a canceled waiter is removed; see [`CleanupGuard`].
 
 use super::kv;
-use super::stubs::lease_server::Lease;
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::StreamEnd;
 use crate::limits::{Limit, Limiter, Reservation};
@@ -128,7 +127,7 @@ pub async fn session(ctx: &RequestContext, lease: i64) -> Result<Session, Status
         return Ok(Session { lease, is_implicit: false });
     }
     let request = pb::LeaseGrantRequest { ttl: LEASE_TTL_SECONDS, id: 0 };
-    let granted = ctx.lease_grant(tonic::Request::new(request)).await?.into_inner();
+    let granted = super::lease::lease_grant(ctx, request).await?;
     Ok(Session { lease: granted.id, is_implicit: true })
 }
 

@@ -4,7 +4,6 @@
 use super::Rpc;
 use super::concurrency::{Waiter, Watch, created_at, oldest, op, range_of, rewrite, session};
 use super::kv;
-use super::stubs::election_server::Election;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
 use crate::grpc::session::Session;
@@ -23,61 +22,56 @@ use quorate_proto::v3electionpb::{
 };
 use std::future::ready;
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 fn leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
-#[tonic::async_trait]
-impl Election for RequestContext {
-    async fn campaign(&self, request: Request<CampaignRequest>) -> Rpc<CampaignResponse> {
-        let CampaignRequest { name, lease, value } = request.into_inner();
-        let waiter = Waiter::join(self, name.clone(), lease, value).await.map_err(unknown)?;
-        match waiter.wait(self).await.map_err(unknown)? {
-            Some(_) => {
-                let key = waiter.key.clone();
-                let leader = LeaderKey { name, key, rev: waiter.revision, lease: waiter.lease };
-                let header = Some(waiter.header);
-                waiter.keep();
-                Ok(Response::new(CampaignResponse { header, leader: Some(leader) }))
-            }
-            // The key was deleted with its lease. etcd wrongly reports a won election in this case.
-            None => Err(Status::unknown(Rejection::LeaseNotFound.to_string())),
+pub async fn campaign(ctx: &RequestContext, request: CampaignRequest) -> Rpc<CampaignResponse> {
+    let CampaignRequest { name, lease, value } = request;
+    let waiter = Waiter::join(ctx, name.clone(), lease, value).await.map_err(unknown)?;
+    match waiter.wait(ctx).await.map_err(unknown)? {
+        Some(_) => {
+            let key = waiter.key.clone();
+            let leader = LeaderKey { name, key, rev: waiter.revision, lease: waiter.lease };
+            let header = Some(waiter.header);
+            waiter.keep();
+            Ok(CampaignResponse { header, leader: Some(leader) })
         }
+        // The key was deleted with its lease. etcd wrongly reports a won election in this case.
+        None => Err(Status::unknown(Rejection::LeaseNotFound.to_string())),
     }
+}
 
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Rpc<ProclaimResponse> {
-        let request = request.into_inner();
-        let leader = leader_key(request.leader)?;
-        let lease = session(self, leader.lease).await.map_err(unknown)?.lease;
-        match rewrite(self, &leader.key, leader.rev, lease, request.value).await.map_err(unknown)? {
-            Some(header) => Ok(Response::new(ProclaimResponse { header: Some(header) })),
-            None => Err(Status::unknown("election: not leader")),
-        }
+pub async fn proclaim(ctx: &RequestContext, request: ProclaimRequest) -> Rpc<ProclaimResponse> {
+    let leader = leader_key(request.leader)?;
+    let lease = session(ctx, leader.lease).await.map_err(unknown)?.lease;
+    match rewrite(ctx, &leader.key, leader.rev, lease, request.value).await.map_err(unknown)? {
+        Some(header) => Ok(ProclaimResponse { header: Some(header) }),
+        None => Err(Status::unknown("election: not leader")),
     }
+}
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Rpc<LeaderResponse> {
-        let response = kv::range(self, oldest(&request.into_inner().name)).await.map_err(unknown)?;
-        match response.kvs.into_iter().next() {
-            Some(kv) => Ok(Response::new(LeaderResponse { header: response.header, kv: Some(kv) })),
-            None => Err(Status::unknown("election: no leader")),
-        }
+pub async fn leader(ctx: &RequestContext, request: LeaderRequest) -> Rpc<LeaderResponse> {
+    let response = kv::range(ctx, oldest(&request.name)).await.map_err(unknown)?;
+    match response.kvs.into_iter().next() {
+        Some(kv) => Ok(LeaderResponse { header: response.header, kv: Some(kv) }),
+        None => Err(Status::unknown("election: no leader")),
     }
+}
 
-    /// As in etcd, this succeeds even if the caller is not the leader.
-    async fn resign(&self, request: Request<ResignRequest>) -> Rpc<ResignResponse> {
-        let request = request.into_inner();
-        let leader = leader_key(request.leader)?;
-        let delete = pb::DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
-        let request = pb::TxnRequest {
-            compare: vec![created_at(&leader.key, leader.rev)],
-            success: vec![op(RequestDeleteRange(delete))],
-            failure: Vec::new(),
-        };
-        let response = kv::txn(self, request).await.map_err(unknown)?;
-        Ok(Response::new(ResignResponse { header: response.header }))
-    }
+/// As in etcd, this succeeds even if the caller is not the leader.
+pub async fn resign(ctx: &RequestContext, request: ResignRequest) -> Rpc<ResignResponse> {
+    let leader = leader_key(request.leader)?;
+    let delete = pb::DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
+    let request = pb::TxnRequest {
+        compare: vec![created_at(&leader.key, leader.rev)],
+        success: vec![op(RequestDeleteRange(delete))],
+        failure: Vec::new(),
+    };
+    let response = kv::txn(ctx, request).await.map_err(unknown)?;
+    Ok(ResignResponse { header: response.header })
 }
 
 /// Streams the current leader and every later change.

@@ -8,7 +8,6 @@
 //! `SERVICE_UNKNOWN`.
 
 use super::Rpc;
-use super::stubs::health_server::Health;
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
@@ -19,21 +18,18 @@ use quorate_node::DEFAULT_KEYSPACE;
 use quorate_proto::health as pb;
 use quorate_proto::health::health_check_response::ServingStatus;
 use std::time::Duration;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 /// How often `Watch` checks a named keyspace.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
-#[tonic::async_trait]
-impl Health for RequestContext {
-    async fn check(&self, request: Request<pb::HealthCheckRequest>) -> Rpc<pb::HealthCheckResponse> {
-        let status = match request.into_inner().service.as_str() {
-            VOTER_SERVICE if self.system.rejects_as_learner() => ServingStatus::NotServing,
-            "" | VOTER_SERVICE => serving_status(self)?,
-            _ => return Err(Status::not_found("unknown service")),
-        };
-        Ok(Response::new(pb::HealthCheckResponse { status: status as i32 }))
-    }
+pub async fn check(ctx: &RequestContext, request: pb::HealthCheckRequest) -> Rpc<pb::HealthCheckResponse> {
+    let status = match request.service.as_str() {
+        VOTER_SERVICE if ctx.system.rejects_as_learner() => ServingStatus::NotServing,
+        "" | VOTER_SERVICE => serving_status(ctx)?,
+        _ => return Err(Status::not_found("unknown service")),
+    };
+    Ok(pb::HealthCheckResponse { status: status as i32 })
 }
 
 /// Fails once the replica has stopped serving, so that the client's next call is routed to another.

@@ -1,7 +1,6 @@
 //! The `quorate.v1.Keyspaces` service.
 
 use super::Rpc;
-use super::stubs::keyspaces_server::Keyspaces;
 use crate::grpc::context::RequestContext;
 use crate::status::{keyspace_status, rejected};
 use quorate_core::auth::PasswordHash;
@@ -9,51 +8,55 @@ use quorate_core::{MemberId, Rejection};
 use quorate_node::DEFAULT_KEYSPACE;
 use quorate_proto::quorate_v1 as pb;
 use rand::distr::{Alphanumeric, SampleString};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 /// The length of a generated password, which gives 142 bits of entropy.
 const PASSWORD_CHARS: usize = 24;
 
-#[tonic::async_trait]
-impl Keyspaces for RequestContext {
-    async fn keyspace_create(&self, request: Request<pb::KeyspaceCreateRequest>) -> Rpc<pb::KeyspaceCreateResponse> {
-        let pb::KeyspaceCreateRequest { name, settings, root_password, .. } = request.into_inner();
-        let settings = self.checked(settings)?;
-        let mut response = pb::KeyspaceCreateResponse::default();
-        let (hash, generated) = self.root_password(root_password).await?;
-        response.root_password = generated;
-        response.keyspace = Some(self.node.create_keyspace(&name, settings, hash).await.map_err(keyspace_status)?);
-        Ok(Response::new(response))
-    }
+pub async fn keyspace_create(
+    ctx: &RequestContext,
+    request: pb::KeyspaceCreateRequest,
+) -> Rpc<pb::KeyspaceCreateResponse> {
+    let pb::KeyspaceCreateRequest { name, settings, root_password, .. } = request;
+    let settings = ctx.checked(settings)?;
+    let mut response = pb::KeyspaceCreateResponse::default();
+    let (hash, generated) = ctx.root_password(root_password).await?;
+    response.root_password = generated;
+    response.keyspace = Some(ctx.node.create_keyspace(&name, settings, hash).await.map_err(keyspace_status)?);
+    Ok(response)
+}
 
-    async fn keyspace_update(&self, request: Request<pb::KeyspaceUpdateRequest>) -> Rpc<pb::KeyspaceUpdateResponse> {
-        let request = request.into_inner();
-        let updated = self.node.update_keyspace(&request.name, self.checked(request.settings)?).await;
-        let mut response = pb::KeyspaceUpdateResponse::default();
-        response.keyspace = Some(updated.map_err(keyspace_status)?);
-        Ok(Response::new(response))
-    }
+pub async fn keyspace_update(
+    ctx: &RequestContext,
+    request: pb::KeyspaceUpdateRequest,
+) -> Rpc<pb::KeyspaceUpdateResponse> {
+    let updated = ctx.node.update_keyspace(&request.name, ctx.checked(request.settings)?).await;
+    let mut response = pb::KeyspaceUpdateResponse::default();
+    response.keyspace = Some(updated.map_err(keyspace_status)?);
+    Ok(response)
+}
 
-    async fn keyspace_delete(&self, request: Request<pb::KeyspaceDeleteRequest>) -> Rpc<pb::KeyspaceDeleteResponse> {
-        self.node.delete_keyspace(&request.into_inner().name).await.map_err(keyspace_status)?;
-        Ok(Response::new(pb::KeyspaceDeleteResponse::default()))
-    }
+pub async fn keyspace_delete(
+    ctx: &RequestContext,
+    request: pb::KeyspaceDeleteRequest,
+) -> Rpc<pb::KeyspaceDeleteResponse> {
+    ctx.node.delete_keyspace(&request.name).await.map_err(keyspace_status)?;
+    Ok(pb::KeyspaceDeleteResponse::default())
+}
 
-    async fn keyspace_list(&self, request: Request<pb::KeyspaceListRequest>) -> Rpc<pb::KeyspaceListResponse> {
-        let keyspaces = match request.into_inner().name.as_str() {
-            "" => self.node.keyspaces().await,
-            name => self.node.keyspace_status(name).await.map(|status| vec![status]),
-        };
-        let mut response = pb::KeyspaceListResponse::default();
-        response.keyspaces = keyspaces.map_err(keyspace_status)?;
-        Ok(Response::new(response))
-    }
+pub async fn keyspace_list(ctx: &RequestContext, request: pb::KeyspaceListRequest) -> Rpc<pb::KeyspaceListResponse> {
+    let keyspaces = match request.name.as_str() {
+        "" => ctx.node.keyspaces().await,
+        name => ctx.node.keyspace_status(name).await.map(|status| vec![status]),
+    };
+    let mut response = pb::KeyspaceListResponse::default();
+    response.keyspaces = keyspaces.map_err(keyspace_status)?;
+    Ok(response)
+}
 
-    async fn member_drain(&self, request: Request<pb::MemberDrainRequest>) -> Rpc<pb::MemberDrainResponse> {
-        let request = request.into_inner();
-        let progress = self.node.set_draining(MemberId::new(request.member_id), !request.cancel).await;
-        progress.map(Response::new).map_err(keyspace_status)
-    }
+pub async fn member_drain(ctx: &RequestContext, request: pb::MemberDrainRequest) -> Rpc<pb::MemberDrainResponse> {
+    let progress = ctx.node.set_draining(MemberId::new(request.member_id), !request.cancel).await;
+    progress.map_err(keyspace_status)
 }
 
 impl RequestContext {

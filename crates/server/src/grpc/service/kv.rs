@@ -1,53 +1,24 @@
-//! The KV service: range, put, delete, txn and compact. Locks and elections call the free functions.
+//! The KV service: range, put, delete, txn and compact. Locks and elections use it too.
 
-use super::stubs::kv_server::Kv;
-use super::{Rpc, Unchanged};
+use super::Rpc;
 use crate::grpc::context::RequestContext;
-use crate::grpc::{convert, prefix};
+use crate::grpc::convert;
 use crate::limits::Limit;
-use crate::status::{rejected, response_dropped, status, unknown, write_too_large};
-use prost::Message;
+use crate::status::{rejected, response_dropped, status, write_too_large};
 use quorate_core::{Op, Revision, Txn, TxnReply, check_delete, check_put};
 use quorate_node::{Error, Node, WithHeader};
 use quorate_proto::etcdserverpb as pb;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-#[tonic::async_trait]
-impl Kv for RequestContext {
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Rpc<pb::RangeResponse> {
-        check_size(range(self, request.into_inner()).await?)
-    }
-
-    async fn put(&self, request: Request<pb::PutRequest>) -> Rpc<pb::PutResponse> {
-        let put = convert::put_request(request.into_inner());
-        check_put(&put).map_err(rejected)?;
-        convert::to_put_response(execute_txn(self, single_op_txn(Op::Put(put))).await?).map(Response::new)
-    }
-
-    async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Rpc<pb::DeleteRangeResponse> {
-        check_size(delete_range(self, request.into_inner()).await?).map_err(unknown)
-    }
-
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Rpc<pb::TxnResponse> {
-        let response = txn(self, request.into_inner()).await?;
-        if has_changed(&response) {
-            return check_size(response).map_err(unknown);
-        }
-        let mut response = check_size(response)?;
-        response.extensions_mut().insert(Unchanged);
-        Ok(response)
-    }
-
-    async fn compact(&self, request: Request<pb::CompactionRequest>) -> Rpc<pb::CompactionResponse> {
-        let pb::CompactionRequest { revision, physical } = request.into_inner();
-        let reply = self.node.compact(Revision::new(revision), physical).await.map_err(status)?;
-        Ok(Response::new(pb::CompactionResponse { header: Some(convert::header(reply.header)) }))
-    }
+pub async fn put(ctx: &RequestContext, request: pb::PutRequest) -> Rpc<pb::PutResponse> {
+    let put = convert::put_request(request);
+    check_put(&put).map_err(rejected)?;
+    convert::to_put_response(execute_txn(ctx, single_op_txn(Op::Put(put))).await?)
 }
 
-/// Rejects a response that gRPC cannot frame. After a write, the caller must report an unknown outcome instead.
-fn check_size<M: Message>(response: M) -> Rpc<M> {
-    prefix(response.encoded_len()).map(|_| Response::new(response))
+pub async fn compact(ctx: &RequestContext, request: pb::CompactionRequest) -> Rpc<pb::CompactionResponse> {
+    let reply = ctx.node.compact(Revision::new(request.revision), request.physical).await.map_err(status)?;
+    Ok(pb::CompactionResponse { header: Some(convert::header(reply.header)) })
 }
 
 /// Reads a range.
@@ -120,7 +91,7 @@ fn returns_values(op: &Op) -> bool {
 
 /// Whether the transaction modified anything. One that only read, for example because its compare failed, had no
 /// effect.
-fn has_changed(response: &pb::TxnResponse) -> bool {
+pub fn has_changed(response: &pb::TxnResponse) -> bool {
     use pb::response_op::Response;
     response.responses.iter().any(|op| match &op.response {
         None | Some(Response::ResponseRange(_)) => false,

@@ -1,6 +1,5 @@
 //! The `quorate.v1.Overview` service: the health check of the whole cluster, run by one member.
 
-use super::stubs::overview_server::Overview;
 use super::{Rpc, extension};
 use crate::grpc::context::RequestContext;
 use crate::grpc::report;
@@ -12,16 +11,16 @@ use quorate_proto::quorate_v1 as pb;
 use quorate_proto::state::without_alarms;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 /// How long to wait for the quorum and for this member's disks. The node waits as long for each peer.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-#[tonic::async_trait]
-impl Overview for RequestContext {
-    async fn cluster_overview(&self, request: Request<pb::ClusterOverviewRequest>) -> Rpc<pb::ClusterOverviewResponse> {
-        assess(self, request.into_inner().with_keyspaces).await.map(Response::new)
-    }
+pub async fn cluster_overview(
+    ctx: &RequestContext,
+    request: pb::ClusterOverviewRequest,
+) -> Rpc<pb::ClusterOverviewResponse> {
+    assess(ctx, request.with_keyspaces).await
 }
 
 pub async fn assess(ctx: &RequestContext, with_keyspaces: bool) -> Result<pb::ClusterOverviewResponse, Status> {

@@ -12,9 +12,9 @@ use crate::transport::Body;
 use crate::version;
 use bytes::Bytes;
 use quorate_core::Revision;
+use quorate_crypto::Sha256;
 use quorate_node::{Error, SnapshotReader};
 use quorate_proto::etcdserverpb as pb;
-use sha2::{Digest, Sha256};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -45,7 +45,7 @@ pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, 
     };
     let (sender, chunks) = mpsc::channel(1);
     let reading = Some(session.ctx.spawn_list(download.run(sender)));
-    Ok(body(SnapshotResponses { session, chunks, reading, hash: Sha256::new(), start: Instant::now() }))
+    Ok(body(SnapshotResponses { session, chunks, reading, hash: Sha256::default(), start: Instant::now() }))
 }
 
 /// Converts a snapshot error. A read failure is permanent, so it maps to `DataLoss`; with a retryable code, clients
@@ -141,7 +141,7 @@ impl ResponseStream for SnapshotResponses {
             let Some(reading) = self.reading.take() else { return Ok(false) };
             reading.await.map_err(|_| status(Error::Stopped))??;
             self.session.ctx.metrics.snapshots.observe(self.start.elapsed());
-            Chunk { blob: Bytes::copy_from_slice(&self.hash.finalize_reset()), remaining_bytes: 0 }
+            Chunk { blob: Bytes::copy_from_slice(&std::mem::take(&mut self.hash).finish()), remaining_bytes: 0 }
         };
         out.push(&pb::SnapshotResponse {
             header: None,
