@@ -31,9 +31,10 @@ struct Args {
     /// Storage engine: redb, sled or mixed. Default: derived from the seed.
     #[arg(long)]
     engine: Option<Engines>,
-    /// Add N named keyspaces (1 to 8) on five members in three zones, and move their replicas during the faults.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8), conflicts_with = "members")]
-    keyspaces: Option<u8>,
+    /// Add N named keyspaces on five members in three zones, and move their replicas during the faults. The first eight
+    /// have workloads. Any more add the fault `overload`.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4000), conflicts_with = "members")]
+    keyspaces: Option<u16>,
     /// Turn on TLS, authentication, autopilot, encryption and backup, with two named keyspaces unless --keyspaces is
     /// set.
     #[arg(long, conflicts_with_all = ["members", "count_kills", "count_power_cuts"])]

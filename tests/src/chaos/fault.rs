@@ -63,6 +63,8 @@ pub enum Fault {
     Oversized,
     /// The members lose their connections, and something hinders the new ones.
     Unkind(Obstacle),
+    /// Clients send far more writes than the cluster can finish, to all keyspaces.
+    Overload,
 }
 
 /// All kinds, by name.
@@ -95,6 +97,7 @@ const NAMES: &[(&str, Fault)] = &[
     ("slow-handshake", Fault::Unkind(Obstacle::SlowHandshake)),
     ("firewall", Fault::Unkind(Obstacle::Firewall)),
     ("starve", Fault::Starve),
+    ("overload", Fault::Overload),
 ];
 
 /// A requirement of a fault that this machine does not meet.
@@ -107,9 +110,10 @@ pub struct MissingRequirement {
 }
 
 impl Fault {
-    /// Every kind but [`Fault::Oversized`], which comes with a memory limit.
+    /// Every kind but [`Fault::Oversized`], which comes with a memory limit, and [`Fault::Overload`], which comes with
+    /// many keyspaces.
     pub fn all() -> impl Iterator<Item = Fault> {
-        NAMES.iter().map(|(_, fault)| *fault).filter(|fault| *fault != Fault::Oversized)
+        NAMES.iter().map(|(_, fault)| *fault).filter(|fault| !matches!(fault, Fault::Oversized | Fault::Overload))
     }
 
     /// The name used by `--faults`.
@@ -143,6 +147,7 @@ impl Fault {
             | Fault::PowerCut
             | Fault::Burst
             | Fault::Oversized
+            | Fault::Overload
             | Fault::Maintenance => false,
         }
     }
@@ -161,6 +166,7 @@ impl Fault {
             | Fault::DiskFull
             | Fault::SlowDisk
             | Fault::DelayedLink
+            | Fault::Overload
             | Fault::PowerCut => true,
             Fault::Unkind(obstacle) => !obstacle.blocks_victim(),
             Fault::Isolate

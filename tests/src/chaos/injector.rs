@@ -13,12 +13,12 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use super::fault::Fault;
-use super::keyspaces::Operator;
+use super::keyspaces::{Crowd, Operator};
 use super::plan::{Step, Victim};
 use super::resources::Pids;
 use super::timeline::Timeline;
 use super::workload::dedicated_endpoint;
-use super::{bursts, probes};
+use super::{bursts, overload, probes};
 use crate::client::{Client, Target};
 use crate::cluster::Cluster;
 use crate::syncs;
@@ -90,6 +90,10 @@ impl FaultInjector {
     /// The operator of the named keyspaces, if there are any.
     pub fn operator(&self) -> Option<&Operator> {
         self.operator.as_ref()
+    }
+
+    fn crowd(&self) -> Crowd {
+        self.operator.as_ref().map(Operator::crowd).unwrap_or_default()
     }
 
     /// The keyspace whose leader the step targets, and which gets its bursts and maintenance.
@@ -182,6 +186,9 @@ impl FaultInjector {
                 victims.iter().for_each(|&member| self.cluster.cont(member));
             }
             Fault::Starve => {
+                // Starving is hardest on a member whose keyspaces are all awake.
+                let mut writes = JoinSet::new();
+                writes.spawn(self.crowd().write(self.recoveries.len(), Instant::now() + step.hold));
                 for _ in 0..step.hold.as_secs() {
                     victims.iter().for_each(|&member| self.cluster.stop(member));
                     tokio::time::sleep(Duration::from_millis(900)).await;
@@ -221,6 +228,12 @@ impl FaultInjector {
                 let limit_mib = self.memory_mib.context("this fault needs a memory limit")?;
                 if let Err(error) = crate::oversized::run(self.target(step), victim, limit_mib / 2).await {
                     self.timeline.violation(format!("oversized requests at m{victim} failed: {error:#}"));
+                }
+            }
+            Fault::Overload => {
+                match overload::run(&[self.crowd().targets, self.targets.clone()].concat(), step.hold).await {
+                    Ok(summary) => self.timeline.log(&format!("  {summary}")),
+                    Err(error) => self.timeline.violation(format!("the overload failed: {error:#}")),
                 }
             }
             Fault::ClockJump => {
@@ -541,6 +554,7 @@ impl FaultInjector {
             let deadline = start + RECOVERY_TIMEOUT;
             let mut running: JoinSet<_> =
                 batch.iter().cloned().map(|(target, member)| probes::wait_serving(target, member, deadline)).collect();
+            running.spawn(self.crowd().write(self.recoveries.len(), deadline));
             while !running.is_empty() {
                 match tokio::time::timeout(probes::BACKOFF, running.join_next()).await {
                     Ok(None) => {}

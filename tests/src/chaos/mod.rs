@@ -22,6 +22,7 @@ pub mod fault;
 pub mod injector;
 pub mod keyspaces;
 pub mod leases;
+mod overload;
 pub mod plan;
 mod probes;
 mod production;
@@ -72,7 +73,8 @@ pub struct Options {
     pub members: Option<usize>,
     /// The storage engines. `None` derives them from the seed.
     pub engines: Option<Engines>,
-    /// The number of named keyspaces. Unless it is 0, the cluster has [`keyspaces::MEMBERS`] members.
+    /// The number of named keyspaces. Unless it is 0, the cluster has [`keyspaces::MEMBERS`] members. With more
+    /// than [`keyspaces::WORKLOADS_MAX`], the faults include [`Fault::Overload`].
     pub keyspaces: usize,
     /// Whether TLS, authentication, autopilot, encryption and backup are on. This needs named keyspaces.
     pub production: bool,
@@ -122,6 +124,9 @@ pub async fn run(options: &Options) -> Result<()> {
     kinds.retain(|&kind| !options.production || kind != Fault::Learner);
     if options.memory_mib.is_some() && !kinds.contains(&Fault::Oversized) {
         kinds.push(Fault::Oversized);
+    }
+    if options.keyspaces > keyspaces::WORKLOADS_MAX && !kinds.contains(&Fault::Overload) {
+        kinds.push(Fault::Overload);
     }
     ensure!(!kinds.is_empty(), "this machine supports none of the selected faults");
     let mut remaining = options.length;
@@ -274,6 +279,7 @@ async fn drive(
     }
     injector.cluster.assert_replicas_equal().await;
     if let Some(operator) = injector.operator() {
+        operator.crowd().check(injector.recoveries().len()).await?;
         operator.check_replicas(&injector.cluster).await?;
         if is_production {
             production::check(&injector.cluster, &operator.unrestricted_targets(), timeline).await?;

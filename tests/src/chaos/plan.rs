@@ -152,7 +152,9 @@ impl Plan {
 
 fn generate_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
     let victim = match random.random_range(0..10) {
-        _ if matches!(fault, Fault::DelayedLink | Fault::Unkind(_)) && fault.can_hit_all() => Victim::All,
+        _ if matches!(fault, Fault::DelayedLink | Fault::Unkind(_) | Fault::Overload) && fault.can_hit_all() => {
+            Victim::All
+        }
         0..4 => Victim::Leader,
         4..8 => Victim::Member(random.random_range(0..members)),
         _ if fault.can_hit_all() => Victim::All,
@@ -166,6 +168,8 @@ fn generate_step(random: &mut SmallRng, fault: Fault, members: usize) -> Step {
         hold: match fault {
             Fault::Kill | Fault::PowerCut => between(random, 0, 2000),
             Fault::Maintenance | Fault::Learner | Fault::Replace | Fault::RollingRestart => between(random, 500, 1500),
+            // Longer than a burst that the members would only queue.
+            Fault::Overload => between(random, 5000, 10_000),
             Fault::Pause
             | Fault::Starve
             | Fault::Isolate

@@ -9,11 +9,14 @@ const ZONES: [&str; 3] = ["a", "b", "c"];
 const RESTRICTED_ZONES: [&str; 2] = ["a", "b"];
 /// The number of replicas, except during a resize.
 pub(super) const REPLICAS: u32 = 3;
+/// The named keyspaces that have a workload. Any others form the [crowd](super::Crowd).
+pub const WORKLOADS_MAX: usize = 8;
 
 /// The named keyspaces of an episode.
 #[derive(Clone, Debug)]
 pub struct Layout {
     pub(super) keyspaces: Vec<Keyspace>,
+    pub(super) crowd: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -24,13 +27,17 @@ pub(super) struct Keyspace {
 }
 
 impl Layout {
-    /// `count` keyspaces named `ks1`, `ks2` and so on. The odd ones are restricted to two of the three zones.
+    /// `count` keyspaces named `ks1`, `ks2` and so on. The odd ones with a workload are restricted to two of the
+    /// three zones.
     pub fn new(count: usize) -> Layout {
         let keyspace = |number: usize| Keyspace {
             name: format!("ks{number}"),
             zones: if number.is_multiple_of(2) { &[] } else { &RESTRICTED_ZONES },
         };
-        Layout { keyspaces: (1..=count).map(keyspace).collect() }
+        Layout {
+            keyspaces: (1..=count.min(WORKLOADS_MAX)).map(keyspace).collect(),
+            crowd: (WORKLOADS_MAX + 1..=count).map(|number| format!("ks{number}")).collect(),
+        }
     }
 
     /// Gives the members their zones, and a port for each keyspace.

@@ -9,12 +9,14 @@
 
 mod admin;
 mod checks;
+mod crowd;
 mod files;
 mod layout;
 mod operator;
 mod scratch;
 
 pub(super) use admin::wait_for;
+pub use crowd::Crowd;
 pub(super) use files::containing;
-pub use layout::{Layout, MEMBERS};
+pub use layout::{Layout, MEMBERS, WORKLOADS_MAX};
 pub use operator::{Operator, Pending, Placement};

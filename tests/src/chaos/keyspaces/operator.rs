@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::admin::{self, Admin, holder, holders};
 use super::layout::{Keyspace, Layout, REPLICAS};
-use super::{checks, scratch};
+use super::{Crowd, checks, scratch};
 use crate::chaos::plan::Operation;
 use crate::chaos::timeline::Timeline;
 use crate::client::Target;
@@ -66,7 +66,12 @@ impl Operator {
         Operator { layout, admin: Admin { default: default.clone() }, timeline }
     }
 
-    /// The named keyspaces, except the scratch keyspace.
+    /// The named keyspaces without a workload, except the scratch keyspace.
+    pub fn crowd(&self) -> Crowd {
+        Crowd { targets: self.layout.crowd.iter().map(|name| self.admin.default.named(name)).collect() }
+    }
+
+    /// The named keyspaces that have a workload.
     pub fn targets(&self) -> impl Iterator<Item = Target> {
         self.layout.keyspaces.iter().map(|keyspace| self.admin.default.named(&keyspace.name))
     }
@@ -86,12 +91,16 @@ impl Operator {
         for Keyspace { name, zones } in &self.layout.keyspaces {
             self.admin.create(name, zones).await?;
         }
+        for name in &self.layout.crowd {
+            self.admin.create(name, &[]).await?;
+        }
         self.wait_healthy().await
     }
 
     async fn wait_healthy(&self) -> Result<()> {
         let all = self.admin.wait_healthy().await?;
-        let named: Vec<String> = all.iter().skip(1).map(|it| format!("{} on {:?}", it.name, holders(it))).collect();
+        let named = all.iter().skip(1).filter(|status| !self.layout.crowd.contains(&status.name));
+        let named: Vec<String> = named.map(|it| format!("{} on {:?}", it.name, holders(it))).collect();
         self.timeline.log(&format!("  healthy: {}", named.join(", ")));
         Ok(())
     }
