@@ -37,20 +37,32 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     pub fn decode(rows: Arc<CatalogRows>) -> Result<Self, Error> {
-        let mut catalog = Self::default();
+        Self::default().next(rows)
+    }
+
+    /// Decodes a later version, which shares the records that have not changed.
+    pub fn next(&self, rows: Arc<CatalogRows>) -> Result<Self, Error> {
+        let mut header = CatalogHeader::default();
+        let mut records = Vec::with_capacity(rows.len());
         for (id, row) in rows.iter() {
             let context = format_args!("cannot decode row {id} of the catalog");
             if *id == HEADER_ROW {
-                catalog.header = CatalogHeader::decode(row.clone()).context(context)?;
+                header = CatalogHeader::decode(row.clone()).context(context)?;
+            } else if let Some(record) = self.keyspaces.get(id).filter(|_| self.rows.get(id) == Some(row)) {
+                records.push((*id, record.clone()));
             } else {
-                let record = KeyspaceRecord::decode(row.clone()).context(context)?;
-                catalog.ids.insert(record.name.clone(), *id);
-                catalog.replicas.extend(record.replicas.iter().map(|replica| replica.id));
-                catalog.holders.extend(record.replicas.iter().map(|replica| replica.member_id));
-                catalog.keyspaces.insert(*id, Arc::new(record));
+                records.push((*id, Arc::new(KeyspaceRecord::decode(row.clone()).context(context)?)));
             }
         }
-        Ok(Self { rows, ..catalog })
+        let replicas = || records.iter().flat_map(|(_, record)| &record.replicas);
+        Ok(Self {
+            rows,
+            header,
+            ids: records.iter().map(|(id, record)| (record.name.clone(), *id)).collect(),
+            replicas: replicas().map(|replica| replica.id).collect(),
+            holders: replicas().map(|replica| replica.member_id).collect(),
+            keyspaces: records.into_iter().collect(),
+        })
     }
 
     /// Decodes the rows that another member has sent.

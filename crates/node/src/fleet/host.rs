@@ -235,7 +235,10 @@ impl Host {
             }
         }
         let _open = fleet.lock_open().await?;
-        blocking(|| ReplicaFiles::new(&fleet.config, fleet.env().as_ref()).finish_deletions(&fleet.wal))?;
+        if fleet.has_leftover_files.load(Ordering::Relaxed) {
+            blocking(|| ReplicaFiles::new(&fleet.config, fleet.env().as_ref()).finish_deletions(&fleet.wal))?;
+            fleet.has_leftover_files.store(false, Ordering::Relaxed);
+        }
         // Opening the WAL finds the logs of deleted replicas again.
         let is_deleted = |id: &u32| {
             *id != GroupId::DEFAULT.get()
@@ -272,6 +275,7 @@ impl Host {
             }
             Err(error) => {
                 tracing::error!(keyspace = record.name, replica = id, %error, "cannot start a replica");
+                fleet.has_leftover_files.store(true, Ordering::Relaxed);
                 self.next_start.entry(id).or_default().postpone();
                 fleet.start_errors.lock().insert(id, error.to_string());
             }

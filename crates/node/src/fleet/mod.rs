@@ -103,6 +103,9 @@ pub(crate) struct Fleet {
     started: Instant,
     /// Whether the member has rejoined its keyspaces since then, or has stopped waiting for that.
     has_rejoined: AtomicBool,
+    /// Whether a crash or an error may have interrupted the creation or deletion of a replica's files. Changes only under
+    /// [`Fleet::lock_open`].
+    has_leftover_files: AtomicBool,
     /// Held while replicas are started and stopped. True once the node shuts down.
     is_closed: tokio::sync::Mutex<bool>,
 }
@@ -142,6 +145,7 @@ impl Fleet {
             started_empty,
             started: Instant::now(),
             has_rejoined: AtomicBool::new(false),
+            has_leftover_files: AtomicBool::new(true),
             is_closed: tokio::sync::Mutex::default(),
         })
     }
@@ -164,7 +168,7 @@ impl Fleet {
         let mut catalog = self.catalog.lock();
         let rows = self.cluster().state.store.catalog();
         if !catalog.is_decoded_from(&rows) {
-            *catalog = Arc::new(Catalog::decode(rows)?);
+            *catalog = Arc::new(catalog.next(rows)?);
         }
         Ok(catalog.clone())
     }

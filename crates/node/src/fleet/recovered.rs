@@ -22,10 +22,10 @@ pub(crate) fn disqualification(record: &KeyspaceRecord, id: u32, first_trusted_i
 
 /// The recovery for which replica `id` has been chosen, if it has not started the new group yet.
 pub(super) fn due_recovery(record: &KeyspaceRecord, id: u32, store: &Store) -> Option<Recovery> {
-    let applied = raft::last_of(store.applied()).unwrap_or_default();
+    let applied = || raft::last_of(store.applied()).unwrap_or_default();
     record
         .recovery
-        .filter(|recovery| recovery.replica_id == id && applied.index < recovery.start.unwrap_or_default().index)
+        .filter(|recovery| recovery.replica_id == id && applied().index < recovery.start.unwrap_or_default().index)
 }
 
 /// A fork that begins now, with a new ID.

@@ -15,6 +15,7 @@ use futures::future::join_all;
 use quorate_proto::fleet_v1::Standing;
 use quorate_storage::Store;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// What is known of a keyspace, apart from the replica that it no longer lists.
 pub(crate) enum Heirs {
@@ -73,6 +74,7 @@ impl Fleet {
             return Ok(false);
         }
         tracing::info!(keyspace = replica.keyspace, replica = id, "deleting a replica");
+        self.has_leftover_files.store(true, Ordering::Relaxed);
         blocking(|| ReplicaFiles::new(&self.config, self.env().as_ref()).delete(id, &self.wal)).map(|()| true)
     }
 

@@ -68,14 +68,19 @@ impl KeyspaceTasks {
     pub async fn run(mut self, stop: CancellationToken) {
         let mut changes = self.shared.system.watch_local_replicas();
         loop {
-            self.update();
-            if !matches!(stop.run_until_cancelled(changes.changed()).await, Some(Ok(()))) {
+            let pause = pause_after_visiting(self.update());
+            let change = async {
+                tokio::time::sleep(pause).await;
+                changes.changed().await
+            };
+            if !matches!(stop.run_until_cancelled(change).await, Some(Ok(()))) {
                 return;
             }
         }
     }
 
-    fn update(&mut self) {
+    /// Returns the number of replicas.
+    fn update(&mut self) -> usize {
         let replicas = self.shared.system.local_replicas();
         let compaction = |settings: KeyspaceSettings| {
             let periodic = settings.retention_seconds.map(|it| AutoCompaction::Periodic(Duration::from_secs(it)));
@@ -98,7 +103,14 @@ impl KeyspaceTasks {
                 }
             };
         });
+        replicas.len()
     }
+}
+
+/// The time before a task that has visited all replicas reacts to the next change. They start one by one, so without it
+/// the work would grow with the square of their number.
+pub(super) fn pause_after_visiting(replicas: usize) -> Duration {
+    Duration::from_micros(500 * replicas as u64)
 }
 
 #[cfg(feature = "backup")]

@@ -1,5 +1,6 @@
 //! Publishes, in each named keyspace that has a replica here, the URLs at which this member serves only that keyspace.
 
+use super::keyspace_tasks::pause_after_visiting;
 use crate::config::KeyspaceUrls;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -26,6 +27,7 @@ impl UrlPublisher {
         let mut writes = FuturesUnordered::new();
         let mut writing = BTreeSet::new();
         let mut next_check = Instant::now();
+        let mut earliest_check = next_check;
         loop {
             tokio::select! {
                 biased;
@@ -34,11 +36,16 @@ impl UrlPublisher {
                     writing.remove(&id);
                     continue;
                 }
-                Ok(()) = changes.changed() => {}
                 () = sleep_until(next_check) => {}
+                Ok(()) = changes.changed() => {
+                    next_check = earliest_check;
+                    continue;
+                }
             }
+            let replicas = self.node.local_replicas();
+            earliest_check = Instant::now() + pause_after_visiting(replicas.len());
             next_check = Instant::now() + CHECK_INTERVAL;
-            for (id, replica) in self.node.local_replicas() {
+            for (id, replica) in replicas {
                 let urls = self.urls.of(replica.keyspace_name());
                 let published = replica.keyspace_urls().remove(&replica.member_id()).unwrap_or_default();
                 if published != urls && writing.insert(id) {
