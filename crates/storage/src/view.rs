@@ -2,6 +2,7 @@
 //!
 //! A view copies nothing. It pins its oldest revision, so that compaction keeps every record that it can read.
 
+use crate::engine::get_each;
 use crate::store::Generation;
 use crate::write_buffer::StoredRecord;
 use crate::{Result, StorageError, rows};
@@ -60,6 +61,35 @@ impl ReadView {
     pub fn listed_record(&self, rev: Rev) -> Result<Record> {
         let generation = &self.generation;
         generation.require(rev, generation.find_with(rev, |record| generation.cache.insert_if_free(record))?)
+    }
+
+    /// Like [`ReadView::listed_record`] for each of `revs`, which should be sorted. Passes the records to `visit` in any
+    /// order, each with its index in `revs`, until that breaks. `visit` must not read from the store.
+    #[doc(hidden)]
+    pub fn listed_records(&self, revs: &[Rev], visit: &mut dyn FnMut(usize, Record) -> ControlFlow<()>) -> Result<()> {
+        let generation = &self.generation;
+        let mut uncached = Vec::new();
+        for (index, rev) in revs.iter().enumerate() {
+            let buffered = generation.write_buffer.read().get(*rev);
+            match buffered.or_else(|| generation.cache.get(*rev)).map(|record| visit(index, record)) {
+                Some(ControlFlow::Break(())) => return Ok(()),
+                Some(ControlFlow::Continue(())) => {}
+                None => uncached.push(index),
+            }
+        }
+        let keys: Vec<_> = uncached.iter().map(|index| generation.keys.record(revs[*index])).collect();
+        let mut uncached = uncached.into_iter();
+        let mut outcome = Ok(ControlFlow::Continue(()));
+        let dictionaries = generation.dictionaries.read();
+        let read = get_each(generation.engine.as_ref(), &keys, &mut |key, row| {
+            let (Some(index), Ok(ControlFlow::Continue(()))) = (uncached.next(), &outcome) else { return };
+            let row = row.map(Bytes::copy_from_slice).ok_or_else(|| rows::corrupt(key, "the record is missing"));
+            outcome = row.and_then(|row| dictionaries.decode_record(key, revs[index], &row)).map(|stored| {
+                generation.cache.insert_if_free(&stored.record);
+                visit(index, stored.record)
+            });
+        });
+        generation.track_corruption(read.map_err(Into::into).and(outcome.map(drop)))
     }
 
     pub(crate) fn generation(&self) -> &Generation {

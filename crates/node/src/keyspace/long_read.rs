@@ -13,8 +13,10 @@ use futures::stream::{FuturesOrdered, StreamExt};
 use quorate_core::{KeyRange, KeyValue, RangeChunk, RangeCursor, RangeReply, RangeRequest, Rev};
 use quorate_storage::ReadView;
 use std::cell::Cell;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 
 /// The keys and bytes read before yielding to other requests.
 const KEYS_PER_STEP: usize = 1000;
@@ -23,6 +25,10 @@ const BYTES_PER_STEP: usize = 1 << 20;
 /// After its first step, a range is read in parts of this many keys, each by a task of its own.
 const KEYS_PER_PART: usize = 250;
 const PARTS_IN_FLIGHT_MAX: usize = 8;
+/// For the rest of a window, once another keyspace needs the member too.
+const KEYS_PER_PACED_PART: usize = 16;
+/// The keys whose records are sorted by revision together.
+const KEYS_PER_WINDOW: usize = 1 << 20;
 
 /// Each long read holds its whole response in memory, and running more at once would not make them faster.
 const CONCURRENT_READS_MAX: usize = 4;
@@ -104,29 +110,8 @@ pub(crate) async fn range(
             return Ok(Some(reply));
         }
         if let (Some(read_permit), Ok(runtime)) = (&read_permit, Handle::try_current()) {
-            let mut parts = FuturesOrdered::new();
-            loop {
-                while parts.len() < PARTS_IN_FLIGHT_MAX
-                    && !share.needs_small_steps()
-                    && let Some(revs) = cursor.skip_records(view, KEYS_PER_PART)
-                {
-                    let view = view.clone();
-                    let read_permit = read_permit.clone();
-                    parts.push_back(runtime.spawn(disk_reads::run(move || load_part(&view, &revs, &read_permit))));
-                }
-                let Some(part) = parts.next().await else { break };
-                match part.unwrap_or(Err(Error::Stopped)).flatten() {
-                    Ok(kvs) => {
-                        share.record(cost_bytes(&kvs));
-                        reply.kvs.extend(kvs);
-                    }
-                    Err(error) => {
-                        // The other parts share the permit, whose memory the client's next read may need.
-                        while parts.next().await.is_some() {}
-                        return Err(error);
-                    }
-                }
-            }
+            let reader = PartReader { view, share, read_permit, runtime };
+            while reader.read_window(&mut cursor, &mut reply.kvs).await? {}
         }
         tokio::task::yield_now().await;
     }
@@ -192,19 +177,102 @@ fn in_memory<T>(view: &ReadView, read: impl FnOnce(&BoundedView<'_>) -> Result<T
     (!view.needs_disk()).then_some(outcome)
 }
 
-/// Loads the values of a part of a large range. They are scattered over the disk, so several threads share the work.
-fn load_part(view: &ReadView, revs: &[Rev], read_permit: &ReadPermit) -> Result<Vec<KeyValue>, Error> {
-    let mut kvs = Vec::with_capacity(revs.len());
-    let mut step_bytes = 0;
-    for rev in revs {
-        let kv = view.listed_record(*rev)?.into_key_value().expect("the index points to puts");
-        step_bytes += held_bytes(&kv);
-        kvs.push(kv);
-        if step_bytes >= BYTES_PER_STEP {
-            read_permit.memory.add(std::mem::take(&mut step_bytes))?;
+/// Reads the middle of a large range. Its values are scattered over the disk, but in the order of their revisions many
+/// share a page. They are therefore read in that order, by several threads.
+struct PartReader<'a> {
+    view: &'a ReadView,
+    share: &'a Share,
+    read_permit: &'a Arc<ReadPermit>,
+    runtime: Handle,
+}
+
+/// A record, and its position in the reply.
+type Wanted = (Rev, usize);
+
+impl PartReader<'_> {
+    /// Appends the next keys to `kvs`. Returns whether there were any to read this way.
+    async fn read_window(&self, cursor: &mut RangeCursor, kvs: &mut Vec<KeyValue>) -> Result<bool, Error> {
+        let mut wanted: Vec<Wanted> = Vec::new();
+        while wanted.len() < KEYS_PER_WINDOW
+            && !self.share.needs_small_steps()
+            && let Some(revs) = cursor.skip_records(self.view, KEYS_PER_PART)
+        {
+            self.read_permit.memory.add(revs.len() * size_of::<KeyValue>())?;
+            let start = kvs.len();
+            kvs.resize_with(start + revs.len(), KeyValue::default);
+            wanted.extend(revs.into_iter().zip(start..));
+            if wanted.len().is_multiple_of(KEYS_PER_STEP) {
+                tokio::task::yield_now().await;
+            }
+        }
+        if wanted.is_empty() {
+            return Ok(false);
+        }
+        let sort = move || {
+            wanted.sort_unstable();
+            wanted
+        };
+        self.load(&disk_reads::run(sort).await?, kvs).await.map(|()| true)
+    }
+
+    async fn load(&self, mut wanted: &[Wanted], kvs: &mut [KeyValue]) -> Result<(), Error> {
+        let mut parts = FuturesOrdered::new();
+        loop {
+            let mut turn = None;
+            if !self.share.needs_small_steps() {
+                while parts.len() < PARTS_IN_FLIGHT_MAX && !wanted.is_empty() {
+                    parts.push_back(self.start_part(&mut wanted, KEYS_PER_PART));
+                }
+            } else if parts.is_empty() && !wanted.is_empty() {
+                turn = self.share.turn(Bulk::Read).await;
+                parts.push_back(self.start_part(&mut wanted, KEYS_PER_PACED_PART));
+            }
+            let Some(part) = parts.next().await else { return Ok(()) };
+            let loaded = match part.unwrap_or(Err(Error::Stopped)).flatten() {
+                Ok(loaded) => loaded,
+                Err(error) => {
+                    // The other parts share the permit, whose memory the client's next read may need.
+                    while parts.next().await.is_some() {}
+                    return Err(error);
+                }
+            };
+            let bytes = loaded.iter().map(|(_, kv)| kv.key.len() + kv.value.len()).sum();
+            let cost = fair_share::cost_bytes(loaded.len(), bytes);
+            self.share.record(cost);
+            if let Some(turn) = turn {
+                turn.end_with_response(cost);
+            }
+            loaded.into_iter().for_each(|(position, kv)| kvs[position] = kv);
         }
     }
-    read_permit.memory.add(step_bytes).map(|()| kvs)
+
+    /// Takes up to `keys` from the start of `wanted`.
+    fn start_part(&self, wanted: &mut &[Wanted], keys: usize) -> JoinHandle<Result<Result<Loaded, Error>, Error>> {
+        let part = wanted.split_off(..keys.min(wanted.len())).unwrap_or_default().to_vec();
+        let (view, read_permit) = (self.view.clone(), self.read_permit.clone());
+        self.runtime.spawn(disk_reads::run(move || load_part(&view, &part, &read_permit)))
+    }
+}
+
+/// Values with their positions in the reply.
+type Loaded = Vec<(usize, KeyValue)>;
+
+fn load_part(view: &ReadView, part: &[Wanted], read_permit: &ReadPermit) -> Result<Loaded, Error> {
+    let revs: Vec<Rev> = part.iter().map(|(rev, _)| *rev).collect();
+    let mut loaded = Vec::with_capacity(part.len());
+    let mut step_bytes = 0;
+    let mut charged = Ok(());
+    view.listed_records(&revs, &mut |index, record| {
+        let kv = record.into_key_value().expect("the index points to puts");
+        step_bytes += kv.key.len() + kv.value.len();
+        loaded.push((part[index].1, kv));
+        if step_bytes >= BYTES_PER_STEP {
+            charged = read_permit.memory.add(std::mem::take(&mut step_bytes));
+        }
+        if charged.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    charged?;
+    read_permit.memory.add(step_bytes).map(|()| loaded)
 }
 
 fn held_bytes(kv: &KeyValue) -> usize {

@@ -24,7 +24,16 @@ pub(super) fn read_varint(bytes: &mut &[u8]) -> u64 {
 }
 
 pub(super) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
-    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
-    let equal = words * 8;
-    equal + a[equal..].iter().zip(&b[equal..]).take_while(|(a, b)| a == b).count()
+    let len = a.len().min(b.len());
+    let mut equal = 0;
+    while let (Some(a), Some(b)) = (a[equal..].first_chunk(), b[equal..].first_chunk()) {
+        match u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b) {
+            0 => equal += 8,
+            difference => return equal + difference.trailing_zeros() as usize / 8,
+        }
+    }
+    while equal < len && a[equal] == b[equal] {
+        equal += 1;
+    }
+    equal
 }

@@ -17,6 +17,7 @@ use quorate_node::{Error, SnapshotReader};
 use quorate_proto::etcdserverpb as pb;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -29,6 +30,8 @@ const STALL_CHECKS: u32 = 6;
 
 /// How often the log names a download that makes progress but delays a compaction.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+type Digest = [u8; 32];
 
 /// Sends a snapshot of the keyspace, and its SHA-256 at the end.
 pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, (Session, Status)> {
@@ -45,7 +48,15 @@ pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, 
     };
     let (sender, chunks) = mpsc::channel(1);
     let reading = Some(session.ctx.spawn_list(download.run(sender)));
-    Ok(body(SnapshotResponses { session, chunks, reading, hash: Sha256::default(), start: Instant::now() }))
+    Ok(body(SnapshotResponses { session, chunks, reading, start: Instant::now() }))
+}
+
+/// Hashes a chunk while the next one is read. Without SHA instructions, this is the slowest stage of a download.
+fn hash_in_background(mut hash: Sha256, blob: Bytes) -> JoinHandle<Sha256> {
+    spawn_blocking(move || {
+        hash.update(&blob);
+        hash
+    })
 }
 
 /// Converts a snapshot error. A read failure is permanent, so it maps to `DataLoss`; with a retryable code, clients
@@ -72,10 +83,12 @@ struct Download {
 }
 
 impl Download {
-    async fn run(mut self, chunks: mpsc::Sender<Chunk>) -> Result<(), Status> {
+    async fn run(mut self, chunks: mpsc::Sender<Chunk>) -> Result<Digest, Status> {
+        let mut hash = hash_in_background(Sha256::default(), Bytes::new());
         let mut next_warning = Instant::now() + WARNING_INTERVAL;
         while let Some(blob) = self.reader.next().await.map_err(|error| snapshot_error(&error))? {
             let remaining_bytes = self.reader.remaining_bytes();
+            hash = hash_in_background(hash.await.map_err(|_| status(Error::Stopped))?, blob.clone());
             // This fails only if the response was dropped, which also cancels this task.
             let _ = chunks.try_send(Chunk { blob, remaining_bytes });
             self.wait_for_client(&chunks).await?;
@@ -89,7 +102,7 @@ impl Download {
                 );
             }
         }
-        Ok(())
+        hash.await.map(Sha256::finish).map_err(|_| status(Error::Stopped))
     }
 
     /// Waits until the connection has taken the last chunk.
@@ -122,9 +135,7 @@ struct SnapshotResponses {
     session: Session,
     chunks: mpsc::Receiver<Chunk>,
     /// The task of the [`Download`]. `None` once the digest has been sent.
-    reading: Option<AbortOnDropHandle<Result<(), Status>>>,
-    /// The hash of the data sent so far.
-    hash: Sha256,
+    reading: Option<AbortOnDropHandle<Result<Digest, Status>>>,
     start: Instant,
 }
 
@@ -135,13 +146,12 @@ impl ResponseStream for SnapshotResponses {
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
         let Chunk { blob, remaining_bytes } = if let Some(chunk) = self.chunks.recv().await {
-            self.hash.update(&chunk.blob);
             chunk
         } else {
             let Some(reading) = self.reading.take() else { return Ok(false) };
-            reading.await.map_err(|_| status(Error::Stopped))??;
+            let digest = reading.await.map_err(|_| status(Error::Stopped))??;
             self.session.ctx.metrics.snapshots.observe(self.start.elapsed());
-            Chunk { blob: Bytes::copy_from_slice(&std::mem::take(&mut self.hash).finish()), remaining_bytes: 0 }
+            Chunk { blob: Bytes::copy_from_slice(&digest), remaining_bytes: 0 }
         };
         out.push(&pb::SnapshotResponse {
             header: None,
