@@ -11,12 +11,16 @@ use quorate_proto::etcdserverpb::PutRequest;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::connection::Connection;
+use crate::cpu_limit::CpuLimit;
 use crate::fleet::{CREATIONS_MAX, Fleet, SETTLE};
 
 const VALUE: Bytes = Bytes::from_static(&[7; 500]);
 /// The calls in flight with which the best throughput is looked for.
 const CLIENT_COUNTS: [usize; 2] = [256, 1024];
 const OPEN_CALLS_MAX: usize = 50_000;
+/// Each member's share of a core during the overload. Otherwise, the members would leave this program too little CPU to
+/// send more than they can carry.
+const OVERLOAD_CPU_PERCENT: u32 = 25;
 
 struct Outcome {
     /// Counts the puts that succeeded before the end of the measurement.
@@ -30,6 +34,7 @@ struct Outcome {
 }
 
 /// Prints the cost of `rate` puts a second in one keyspace and in `count`, and then how those take an overload.
+/// Needs root.
 pub async fn measure(fleet: &Fleet, count: usize, rate: f64, length: Duration) -> Result<()> {
     fleet.create_many(count, CREATIONS_MAX).await?;
     sleep(SETTLE).await;
@@ -44,13 +49,15 @@ pub async fn measure(fleet: &Fleet, count: usize, rate: f64, length: Duration) -
             rejected.len()
         );
     }
+    let limits = fleet.cluster.pids().map(|pid| CpuLimit::new(pid, OVERLOAD_CPU_PERCENT));
+    let _limits = limits.collect::<Result<Vec<_>>>()?;
     let mut best = 0.0_f64;
     for clients in CLIENT_COUNTS {
         best = best.max(offer(fleet, &leaders, None, clients, length).await?.per_second);
     }
     let overload = offer(fleet, &leaders, Some(best * 3.0), OPEN_CALLS_MAX, length).await?;
     let keyspaces: BTreeSet<_> = overload.terms.iter().map(|(keyspace, _)| keyspace).collect();
-    println!("best throughput: {best:.0} puts/s");
+    println!("best throughput with {OVERLOAD_CPU_PERCENT}% of a core for each member: {best:.0} puts/s");
     println!(
         "three times that: {:.0}% of it accepted (p99 {} ms), {} rejected (p99 {} ms), {} new terms",
         overload.per_second / best * 100.0,

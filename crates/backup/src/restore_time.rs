@@ -1,6 +1,7 @@
 //! Estimates how long a restore takes, which decides when a base is due and is shown in listings.
 //!
-//! The rates were measured with generated pods on two cores; `docs/concepts/PERFORMANCE.md` has the method.
+//! The rates are fitted to restores of generated pods and of small values on two cores.
+//! `docs/concepts/PERFORMANCE.md` has the method.
 
 use crate::catalog::Span;
 use quorate_node::archive::Volume;
@@ -12,12 +13,12 @@ struct Rate {
     byte_nanos: u64,
 }
 
-const INSTALL: Rate = Rate { record_nanos: 4_000, byte_nanos: 6 };
+const INSTALL: Rate = Rate { record_nanos: 6_000, byte_nanos: 7 };
 /// Includes the compactions in the log.
-const REPLAY: Rate = Rate { record_nanos: 25_000, byte_nanos: 12 };
+const REPLAY: Rate = Rate { record_nanos: 16_000, byte_nanos: 10 };
 
 /// A listing has only the stored sizes of the objects. Pods compress by about this factor.
-const COMPRESSION_FACTOR: u64 = 8;
+const COMPRESSION_FACTOR: u64 = 7;
 
 impl Rate {
     fn time(&self, Volume { records, bytes }: Volume) -> Duration {
