@@ -28,6 +28,8 @@ type Hasher = BuildHasherDefault<DefaultHasher>;
 
 pub(crate) struct RecordCache {
     records: Cache<Rev, Record, ByteWeighter, Hasher>,
+    /// Up to this size, the cache takes every new record.
+    unread_bytes_max: u64,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -43,6 +45,7 @@ impl RecordCache {
             .expect("both capacities are set");
         Self {
             records: Cache::with_options(options, ByteWeighter, Hasher::default(), DefaultLifecycle::default()),
+            unread_bytes_max: bytes_max / 8,
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
         }
@@ -73,12 +76,11 @@ impl RecordCache {
     }
 
     /// Caches a record that leaves the write buffer, in place of the one that it replaced. Watchers have usually read
-    /// the old value by now, and few others do. Tombstones are rarely read at all.
+    /// the old value by now, and few others do. Tombstones are rarely read at all. Only reads fill the whole cache, so
+    /// that a load without any does not hold memory for nothing.
     pub fn record_write(&self, record: &Record) {
-        if let Some(replaced) = record.replaces {
-            self.records.remove(&replaced);
-        }
-        if record.change != Change::Delete {
+        let was_cached = record.replaces.is_some_and(|replaced| self.records.remove(&replaced).is_some());
+        if record.change != Change::Delete && (was_cached || self.records.weight() < self.unread_bytes_max) {
             self.insert(record.clone());
         }
     }
@@ -102,6 +104,18 @@ mod tests {
         let main = Revision::new(main);
         let change = Change::Put { create_revision: main, version: 1, lease: LeaseId::NONE, value: "value".into() };
         Record { rev: Rev::new(main, 0), key: "key".into(), change, replaces }
+    }
+
+    #[test]
+    fn writes_alone_leave_the_cache_mostly_empty_but_keep_what_was_read() {
+        let cache = RecordCache::new(1 << 20);
+        (1..100_000).for_each(|main| cache.record_write(&put(main, None)));
+        assert!(cache.bytes() < 1 << 18);
+        let read = put(99_999, None);
+        cache.insert(read.clone());
+        let overwrite = put(100_000, Some(read.rev));
+        cache.record_write(&overwrite);
+        assert!(cache.get(overwrite.rev).is_some());
     }
 
     #[test]

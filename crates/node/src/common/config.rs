@@ -76,7 +76,8 @@ pub struct Config {
     pub learners_max: usize,
     /// The storage engine.
     pub engine: EngineKind,
-    /// Size of the engine's page cache.
+    /// Size of the engine's page cache. 0, the default, gives redb 8 MiB, and sled 32 MiB. The named keyspaces then share
+    /// another 32 MiB.
     pub engine_cache_bytes: usize,
     /// Size of the cache of frequently read records.
     pub record_cache_bytes: usize,
@@ -162,6 +163,15 @@ pub struct Config {
 }
 
 impl Config {
+    /// The size of the engine's cache. redb reads single pages from the system's cache cheaply, so it needs little.
+    pub(crate) fn effective_engine_cache_bytes(&self) -> usize {
+        match (self.engine_cache_bytes, self.engine) {
+            (0, EngineKind::Sled) => 32 << 20,
+            (0, EngineKind::Redb | EngineKind::Memory) => 8 << 20,
+            (bytes, _) => bytes,
+        }
+    }
+
     /// Rejects values that a node cannot work with, and clamps those that stand for "no limit", such as `usize::MAX`.
     pub(crate) fn normalized(mut self) -> Result<Self, Error> {
         for (name, value, min) in [
@@ -226,7 +236,7 @@ impl Default for Config {
             force_new_cluster_bump: 0,
             learners_max: 1,
             engine: EngineKind::Redb,
-            engine_cache_bytes: 32 << 20,
+            engine_cache_bytes: 0,
             record_cache_bytes: 32 << 20,
             tail_bytes_max: 32 << 20,
             flush_interval: Duration::from_secs(5),

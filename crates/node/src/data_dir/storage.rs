@@ -52,7 +52,7 @@ pub(crate) fn create_replacement(
     ciphers: Option<&Ciphers>,
 ) -> Result<Arc<Store>, Error> {
     let dir = env.begin_replacement(&config.data_dir).map_err(|error| replacement_error(config, &error))?;
-    let engine = EngineConfig::with_cache(config.engine_cache_bytes);
+    let engine = EngineConfig::with_cache(config.effective_engine_cache_bytes());
     let engine = env.open_engine(config.engine, &dir, engine).map_err(Error::fatal)?;
     // Engines do not sync the directory entries of new files, and the caller may commit to the swap before it begins.
     for dir in [&dir, &config.data_dir] {
@@ -88,7 +88,7 @@ fn try_open_store(
     ciphers: Option<&Ciphers>,
     check_bytes_max: u64,
 ) -> Result<Arc<Store>, StorageError> {
-    let engine_config = EngineConfig { cache_bytes: config.engine_cache_bytes, check_bytes_max };
+    let engine_config = EngineConfig { cache_bytes: config.effective_engine_cache_bytes(), check_bytes_max };
     let engine = with_ciphers(env.open_engine(config.engine, &config.data_dir, engine_config)?, ciphers);
     let store_config = StoreConfig {
         tail_bytes_max: config.tail_bytes_max,

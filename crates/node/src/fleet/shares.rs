@@ -9,6 +9,9 @@ use std::time::Duration;
 /// A replica gets at most this fraction of each budget, however few there are.
 const SHARES_MIN: usize = 4;
 
+/// What the replicas' engines share by default.
+const ENGINE_CACHE_BYTES: usize = 32 << 20;
+
 /// Less than this makes an engine or the write path too slow.
 const CACHE_BYTES_MIN: usize = 128 << 10;
 const WRITE_BUFFER_BYTES_MIN: usize = 1 << 20;
@@ -25,9 +28,11 @@ impl Fleet {
         let catalog = self.catalog().unwrap_or_default();
         let replicas = catalog.keyspaces().flat_map(|record| &record.replicas);
         let replicas = replicas.filter(|replica| replica.member_id == self.me()).count();
+        let engine_cache_bytes =
+            Some(config.engine_cache_bytes).filter(|bytes| *bytes > 0).unwrap_or(ENGINE_CACHE_BYTES);
         Config {
             data_dir: ReplicaFiles::new(config, self.env().as_ref()).engine_dir(id),
-            engine_cache_bytes: share(config.engine_cache_bytes, replicas, CACHE_BYTES_MIN),
+            engine_cache_bytes: share(engine_cache_bytes, replicas, CACHE_BYTES_MIN),
             record_cache_bytes: share(config.record_cache_bytes, replicas, CACHE_BYTES_MIN),
             tail_bytes_max: share(config.tail_bytes_max, replicas, WRITE_BUFFER_BYTES_MIN),
             flush_observer: None,

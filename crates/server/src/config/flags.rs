@@ -464,7 +464,13 @@ pub const FLAGS: &[Flag] = &[
     used("encryption-key-command-timeout", "30s", Duration, Storage, "Timeout for a command that prints a key"),
     used("encryption-old-key-file", "", List, Storage, "Files with earlier encryption keys, for rotation"),
     used("encryption-old-key-command", "", Text, Storage, "Shell command that prints an earlier encryption key"),
-    used("engine-cache-bytes", "33554432", Bytes, Storage, "Size of the storage engine's page cache"),
+    used(
+        "engine-cache-bytes",
+        "0",
+        Bytes,
+        Storage,
+        "Size of the storage engine's page cache; 0 is 8 MiB for redb and 32 MiB for sled",
+    ),
     used("record-cache-bytes", "33554432", Bytes, Storage, "Size of the cache of frequently read records"),
     used(
         "write-buffer-bytes",
