@@ -70,6 +70,9 @@ pub(crate) struct Maintenance {
     wal_keep_bytes: u64,
     /// The last log index that is known to be durable in the engine.
     durable_index: u64,
+    /// Whether the purge after the last flush is to be repeated. Raft builds the snapshot that a purge needs in the
+    /// background, so the first attempt gets only as far as the flush before.
+    repeats_purge: bool,
     /// When expired waiters were last removed.
     last_sweep: Instant,
     stop: Arc<Notify>,
@@ -94,6 +97,7 @@ impl Maintenance {
             wal_keep_bytes: options.wal_keep_bytes,
             write_back: WriteBack::new(group.state.clone(), options, now),
             durable_index: 0,
+            repeats_purge: false,
             last_sweep: now,
             stop,
         }
@@ -163,6 +167,7 @@ impl Maintenance {
     fn may_rest(&self) -> bool {
         let Some(group) = self.group.upgrade().filter(|_| self.liveness.is_quiescent()) else { return false };
         let is_needed = self.compactor.has_work()
+            || self.repeats_purge
             || self.space.is_low()
             || !self.state.store.alarms().is_empty()
             || group.log.last_pinning(self.wal_keep_bytes).is_some();
@@ -176,7 +181,10 @@ impl Maintenance {
                 time.await;
             }
             self.durable_index = durable_index;
-            self.purge_log(durable_index).await;
+            self.repeats_purge = self.purge_log(durable_index).await;
+        } else if self.repeats_purge && self.write_back.flush_deadline().is_none() {
+            self.repeats_purge = false;
+            self.purge_log(self.durable_index).await;
         } else {
             self.release_old_segments().await?;
         }
@@ -205,13 +213,14 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Purges log entries that are durable in the engine and that lagging members are unlikely to need.
-    async fn purge_log(&self, durable_index: u64) {
-        let Some(group) = self.group.upgrade() else { return };
+    /// Purges log entries that are durable in the engine and that lagging members are unlikely to need. Returns whether
+    /// there are any.
+    async fn purge_log(&self, durable_index: u64) -> bool {
+        let Some(group) = self.group.upgrade() else { return false };
         group.archive_hold.set_disk_is_low(self.space.is_low() || group.log.is_short_of_space());
-        if let Some(upto) = group.purgeable(durable_index, self.wal_keep_bytes) {
-            let is_too_long = group.must_force_purge(self.wal_keep_bytes, self.space.is_low());
-            group.raft.purge(upto, self.space.is_exhausted() || is_too_long).await;
-        }
+        let Some(upto) = group.purgeable(durable_index, self.wal_keep_bytes) else { return false };
+        let is_too_long = group.must_force_purge(self.wal_keep_bytes, self.space.is_low());
+        group.raft.purge(upto, self.space.is_exhausted() || is_too_long).await;
+        true
     }
 }
