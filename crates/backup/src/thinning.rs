@@ -1,24 +1,59 @@
-//! Chooses the bases that only shorten the restore of older points, and are no longer worth their space.
+//! Deletes the bases that only shorten the restore of older points, and are no longer worth their space.
 //!
 //! A busy keyspace gets many bases a day. The log stays whole, so every point can still be restored from the base before
 //! a deleted one. Bases end up at most half of their age apart, and never further than the base interval.
 
-use crate::BackupOptions;
 use crate::catalog::Catalog;
-use crate::format::Base;
+use crate::error::{BackupError, Result};
+use crate::format::{Base, FrameReader};
+use crate::store::{Chunk, Downloads};
+use crate::{BackupOptions, Location};
+use quorate_crypto::Keyring;
 use std::time::Duration;
 
-/// The names of the bases that may be deleted.
-pub(crate) fn superfluous(catalog: &Catalog, options: &BackupOptions, now_ms: u64) -> Vec<String> {
-    let mut names = Vec::new();
+/// Deletes the superfluous bases of one keyspace, once the base that takes their place has proved to be intact.
+pub(crate) async fn thin(
+    location: &Location,
+    keyring: Option<&Keyring>,
+    catalog: &Catalog,
+    options: &BackupOptions,
+    now_ms: u64,
+) -> Result<()> {
     for span in catalog.spans() {
         let bases: Vec<_> = span.bases.iter().map(|(base, _)| base).collect();
-        names.extend(superfluous_among(&bases, options, now_ms).into_iter().map(|base| catalog.home.path(base)));
+        let superfluous = superfluous_among(&bases, options, now_ms);
+        for run in span.bases.chunk_by(|_, (base, _)| superfluous.contains(&base)) {
+            let [(kept, bytes), replaced @ ..] = run else { continue };
+            if replaced.is_empty() {
+                continue;
+            }
+            let kept = catalog.home.path(kept);
+            match verify(location, keyring, &kept, *bytes).await {
+                Ok(()) => {
+                    location.delete(replaced.iter().map(|(base, _)| catalog.home.path(base)).collect()).await?;
+                    tracing::info!(after = kept, count = replaced.len(), "thinned out old base snapshots");
+                }
+                Err(error @ (BackupError::Corrupt { .. } | BackupError::Unreadable { .. })) => {
+                    tracing::warn!(%error, "keeping the base snapshots after one that cannot be read");
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
-    names
+    Ok(())
 }
 
-/// As [`superfluous`], provided that the log between `bases` is complete.
+async fn verify(location: &Location, keyring: Option<&Keyring>, name: &str, bytes: u64) -> Result<()> {
+    let mut downloads = Downloads::new(location, vec![(name.to_owned(), 0..bytes)]);
+    let mut reader = None;
+    while let Some(Chunk { bytes, ends_object }) = downloads.next().await? {
+        reader.get_or_insert_with(|| FrameReader::new(name.to_owned(), keyring, &bytes)).push(&bytes, ends_object)?;
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
+/// The bases that may be deleted, provided that the log between `bases` is complete.
 pub(crate) fn superfluous_among<'a>(bases: &[&'a Base], options: &BackupOptions, now_ms: u64) -> Vec<&'a Base> {
     let age = |base: &Base| Duration::from_millis(now_ms.saturating_sub(base.time_ms));
     let Some((mut kept, later)) = bases.split_first() else { return Vec::new() };
@@ -44,6 +79,7 @@ pub(crate) fn superfluous_among<'a>(bases: &[&'a Base], options: &BackupOptions,
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalog::Span;
     use crate::catalog::tests::catalog;
     use quorate_core::Revision;
 
@@ -90,7 +126,10 @@ mod tests {
     fn no_base_goes_that_expiry_or_a_gap_in_the_log_needs() {
         let deleted = |objects: &str, retention_ms: u64| {
             let options = BackupOptions { retention: Duration::from_millis(retention_ms), ..options(0) };
-            superfluous(&catalog(objects), &options, 100).len()
+            let count = |span: &Span| {
+                superfluous_among(&span.bases.iter().map(|(base, _)| base).collect::<Vec<_>>(), &options, 100).len()
+            };
+            catalog(objects).spans().iter().map(count).sum::<usize>()
         };
         let whole = "b0 !0-2 b2 2-4 b4 4-6 b6";
         assert_eq!([101, 99, 97].map(|retention_ms| deleted(whole, retention_ms)), [2, 1, 0]);

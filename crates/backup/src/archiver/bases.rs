@@ -103,7 +103,7 @@ async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
     for names in catalog.expired(context.cutoff_ms(), now_ms()) {
         context.location.delete(names).await?;
     }
-    context.location.delete(thinning::superfluous(&catalog, &context.options, now_ms())).await
+    thinning::thin(&context.location, context.source.keyring(), &catalog, &context.options, now_ms()).await
 }
 
 /// `run_without_base` is the first index of the newest consecutive segments, if no base makes them restorable. The

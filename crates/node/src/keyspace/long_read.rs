@@ -356,14 +356,18 @@ mod tests {
     use quorate_storage::engine::MemoryEngine;
     use quorate_storage::{Applied, Store, StoreConfig};
 
-    /// A store with the keys `0000` to `9999`.
+    /// A store with the keys `0000` to `9999`, which were written in another order.
     fn store() -> Store {
-        let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, StoreConfig::default()).unwrap();
+        store_with(StoreConfig::default())
+    }
+
+    fn store_with(config: StoreConfig) -> Store {
+        let store = Store::open(Arc::new(MemoryEngine::default()), GroupId::DEFAULT, config).unwrap();
         let revision = Revision::INITIAL.next();
         let change = Change::Put { create_revision: revision, version: 1, lease: LeaseId::NONE, value: Bytes::new() };
         let records = (0..10_000).map(|sub| Record {
             rev: Rev::new(revision, sub),
-            key: format!("{sub:04}").into(),
+            key: format!("{:04}", sub * 7919 % 10_000).into(),
             change: change.clone(),
             replaces: None,
         });
@@ -376,7 +380,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_range_that_is_read_in_parts_equals_one_that_is_not() {
-        let store = store();
+        // Only some records fit in the cache.
+        let store = store_with(StoreConfig { cache_bytes_max: 200_000, ..StoreConfig::default() });
         let reads = LongReads::new(usize::MAX);
         store.flush().unwrap();
         let view = store.view();

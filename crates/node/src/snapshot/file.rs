@@ -164,7 +164,7 @@ impl InputFile {
         if expected == found {
             return Ok(());
         }
-        Err(self.reject(self.body_end, format!("expected sha256 {expected:?}, got {found:?}")))
+        Err(self.reject(self.body_end, format!("expected sha256 {expected:?}, got {found:?}: the file is corrupt")))
     }
 }
 

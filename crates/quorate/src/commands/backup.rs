@@ -7,6 +7,7 @@ use quorate_backup::{
 };
 use quorate_server::offline;
 use serde_json::json;
+use std::time::Duration;
 
 use super::snapshot::{RestoreOptions, print_restored};
 use crate::context::Context;
@@ -296,7 +297,7 @@ fn to_json(timeline: &Timeline) -> serde_json::Value {
             "start": point(&window.start),
             "end": point(&window.end),
             "bases": window.bases,
-            "restore_seconds": restore_seconds(window),
+            "restore_seconds": seconds(window.restore_time),
         })
     };
     let windows = |windows: &[Window]| windows.iter().map(window).collect::<Vec<_>>();
@@ -317,6 +318,7 @@ fn to_json(timeline: &Timeline) -> serde_json::Value {
         "id": timeline.id,
         "origin": origin,
         "retired": timeline.is_retired,
+        "restore_seconds": total_restore_time(timeline).map(seconds),
         "bytes": timeline.bytes,
         "windows": windows(&timeline.windows),
         "problems": timeline.problems,
@@ -329,6 +331,9 @@ const NOT_COVERED: &str = "limited to some zones, so this archive does not cover
 fn print_simple(timeline: &Timeline) -> Result<(), CliError> {
     print_line(format_args!("Timeline {}, {}", timeline.id, DecimalBytes(timeline.bytes)))?;
     timeline.remarks().iter().try_for_each(|remark| print_line(format_args!("  {}", printable(remark))))?;
+    if let Some(time) = total_restore_time(timeline) {
+        print_line(format_args!("  estimated time to restore the latest point: {}", rough_time(time)))?;
+    }
     if timeline.keyspaces.is_empty() {
         return print_windows("  ", &timeline.windows, &timeline.problems);
     }
@@ -345,15 +350,22 @@ fn print_simple(timeline: &Timeline) -> Result<(), CliError> {
     Ok(())
 }
 
-fn restore_seconds(window: &Window) -> u64 {
-    window.restore_time.as_secs() + 1
+/// The estimate for the latest point, with all keyspaces that still exist.
+fn total_restore_time(timeline: &Timeline) -> Option<Duration> {
+    let existing = timeline.keyspaces.iter().filter(|keyspace| keyspace.deleted.is_none());
+    let named: Duration = existing.filter_map(|keyspace| Some(keyspace.windows.last()?.restore_time)).sum();
+    Some(timeline.windows.last()?.restore_time + named)
 }
 
-/// In whole minutes if that is long.
-fn restore_time(window: &Window) -> String {
-    match restore_seconds(window) {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds => format!("{} min", seconds.div_ceil(60)),
+fn seconds(time: Duration) -> f64 {
+    time.as_millis() as f64 / 1000.0
+}
+
+fn rough_time(time: Duration) -> String {
+    match time.as_secs() {
+        0 => "under 1 s".to_owned(),
+        seconds @ ..120 => format!("about {seconds} s"),
+        seconds => format!("about {} min", seconds.div_ceil(60)),
     }
 }
 
@@ -363,7 +375,6 @@ fn print_windows(indent: &str, windows: &[Window], problems: &[String]) -> Resul
             print_line(format_args!("{indent}gap"))?;
         }
         print_line(format_args!("{indent}restorable from {window}"))?;
-        print_line(format_args!("{indent}  restoring its end takes roughly {}", restore_time(window)))?;
     }
     problems.iter().try_for_each(|problem| print_line(format_args!("{indent}warning: {}", printable(problem))))
 }
@@ -381,7 +392,7 @@ fn print_table(timelines: &[Timeline]) -> Result<(), CliError> {
                     start.revision.to_string(),
                     end.revision.to_string(),
                     keyspace.into(),
-                    restore_time(window),
+                    rough_time(window.restore_time),
                 ]
             }));
         };

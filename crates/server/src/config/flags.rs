@@ -469,7 +469,7 @@ pub const FLAGS: &[Flag] = &[
         "0",
         Bytes,
         Storage,
-        "Size of the storage engine's page cache; 0 is 8 MiB for redb and 32 MiB for sled",
+        "Size of the storage engine's page cache; 0 selects 8 MiB for redb and 32 MiB for sled",
     ),
     used("record-cache-bytes", "33554432", Bytes, Storage, "Size of the cache of frequently read records"),
     used(
@@ -602,7 +602,7 @@ pub const FLAGS: &[Flag] = &[
         "10000",
         Integer,
         Features,
-        "Maximum number of keys deleted in each compaction batch; fewer if they are large or scattered",
+        "Maximum number of keys deleted in each compaction batch; fewer if their records fill many pages of the engine",
     ),
     used("compaction-sleep-interval", "10ms", Duration, Features, "Interval between compaction batches"),
     used("max-learners", "1", Integer, Features, "Maximum number of learners in the cluster"),

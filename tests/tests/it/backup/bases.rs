@@ -43,8 +43,8 @@ mod slow {
             assert_eq!(archive.bases()[index], before[index] + 1);
         }
         let window = archive.windows().pop().unwrap();
-        assert!((1..10).contains(&window["restore_seconds"].as_u64().unwrap()), "{window}");
-        assert!(archive.run("list", &[]).unwrap().contains("restoring its end takes roughly"));
+        assert!(window["restore_seconds"].as_f64().unwrap() < 10.0, "{window}");
+        assert!(archive.run("list", &[]).unwrap().contains("estimated time to restore the latest point"));
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -69,6 +69,18 @@ mod slow {
 
         // Two bases may be half of their age apart.
         tokio::time::sleep(began.elapsed() * 2).await;
+        let oldest = archive.objects("base").remove(0);
+        let intact = std::fs::read(&oldest).unwrap();
+        let mut corrupt = intact.clone();
+        *corrupt.last_mut().unwrap() ^= 1;
+        std::fs::write(&oldest, corrupt).unwrap();
+        let second = archive.objects("base").remove(1);
+        cluster.restart(0);
+        wait("a warning", async || cluster.log(0).contains("one that cannot be read").then_some(())).await;
+        cluster.terminate(0).await;
+        assert!(second.exists(), "a base was deleted in favor of a corrupt one");
+
+        std::fs::write(&oldest, intact).unwrap();
         cluster.restart(0);
         let has_shrunk = || archive.bases().iter().zip(before).all(|(now, before)| *now < before);
         wait("thinning", async || has_shrunk().then_some(())).await;

@@ -102,7 +102,10 @@ async fn thin(context: &Context, timeline: TimelineId, bases: &[SharedBase]) -> 
         return Ok(());
     }
     let (tracks, _) = shared::load_tracks(location, timeline).await?;
-    location.delete(tracks.values().flat_map(|track| thinning::superfluous(track, options, now_ms())).collect()).await
+    for track in tracks.values() {
+        thinning::thin(location, context.source.keyring(), track, options, now_ms()).await?;
+    }
+    Ok(())
 }
 
 /// Adds the keyspaces that exist and still have a mark. If the backup covers one again, its leader continues from that
