@@ -95,7 +95,7 @@ impl Bench {
     fn start(&self, base_interval: &str) -> Result<Process> {
         let mut command = Server::at(&self.binary).command();
         command.args(self.member.flags()).args(["--backup-url", &self.url, "--backup-base-interval", base_interval]);
-        Ok(Process::start(command, self.member.log_path())?)
+        Process::start(command, self.member.log_path())
     }
 
     async fn write_and_report(&self, puts: Range<u64>) -> Result<()> {
