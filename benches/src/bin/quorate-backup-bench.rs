@@ -119,7 +119,8 @@ impl Bench {
             let numbers = (puts.start + client..puts.end).step_by(CLIENTS as usize);
             async move {
                 for number in numbers {
-                    let (key, value) = (self.data.key(number % self.data.keys), self.values.get(number));
+                    let key = self.data.key(number % self.data.keys);
+                    let value = self.values.get(number);
                     let header = kv.put(PutRequest { key, value, ..PutRequest::default() }).await?.into_inner().header;
                     if (number + 1).is_multiple_of(PUTS_PER_COMPACTION.min(self.data.keys).max(1000)) {
                         let revision = header.context("no header")?.revision;

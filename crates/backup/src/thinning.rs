@@ -58,8 +58,7 @@ pub(crate) fn superfluous_among<'a>(bases: &[&'a Base], options: &BackupOptions,
     let age = |base: &Base| Duration::from_millis(now_ms.saturating_sub(base.time_ms));
     let Some((mut kept, later)) = bases.split_first() else { return Vec::new() };
     let mut superfluous = Vec::new();
-    for pair in later.windows(2) {
-        let (base, next) = (pair[0], pair[1]);
+    for [base, next] in later.array_windows() {
         let is_in_order = [kept.time_ms, base.time_ms, next.time_ms].is_sorted();
         // INVARIANT(thinning-before-expiry): retention may be about to delete the log before the last base that has
         // expired. That base, and the one after it, are therefore not touched here.
@@ -68,9 +67,9 @@ pub(crate) fn superfluous_among<'a>(bases: &[&'a Base], options: &BackupOptions,
         let is_close = gap <= options.base_interval.min(age(next) / 2);
         // After a rotation, later points must not come to depend on the old key.
         if is_in_order && is_clear_of_expiry && is_close && base.key == kept.key {
-            superfluous.push(base);
+            superfluous.push(*base);
         } else {
-            kept = &pair[0];
+            kept = base;
         }
     }
     superfluous

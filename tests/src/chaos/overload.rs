@@ -23,7 +23,9 @@ pub(super) async fn run(targets: &[Target], length: Duration) -> Result<String> 
         join_all((0..WRITES_PER_CONNECTION).map(|_| client.put("overload", "x"))).await
     });
     let outcomes = batches.buffer_unordered(CONNECTIONS).concat().await;
-    let (mut acknowledged, mut rejected, mut unknown) = (0, 0, 0);
+    let mut acknowledged = 0;
+    let mut rejected = 0;
+    let mut unknown = 0;
     for outcome in outcomes {
         match outcome {
             Ok(_) => acknowledged += 1,

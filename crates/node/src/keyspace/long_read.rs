@@ -249,7 +249,8 @@ impl PartReader<'_> {
     /// Takes up to `keys` from the start of `wanted`.
     fn start_part(&self, wanted: &mut &[Wanted], keys: usize) -> JoinHandle<Result<Result<Loaded, Error>, Error>> {
         let part = wanted.split_off(..keys.min(wanted.len())).unwrap_or_default().to_vec();
-        let (view, read_permit) = (self.view.clone(), self.read_permit.clone());
+        let view = self.view.clone();
+        let read_permit = self.read_permit.clone();
         self.runtime.spawn(disk_reads::run(move || load_part(&view, &part, &read_permit)))
     }
 }

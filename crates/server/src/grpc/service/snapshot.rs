@@ -31,7 +31,7 @@ const STALL_CHECKS: u32 = 6;
 /// How often the log names a download that makes progress but delays a compaction.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-type Digest = [u8; 32];
+type Digest = [u8; Sha256::BYTES];
 
 /// Sends a snapshot of the keyspace, and its SHA-256 at the end.
 pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, (Session, Status)> {
