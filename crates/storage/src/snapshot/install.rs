@@ -20,8 +20,9 @@ use quorate_core::{KeyMeta, Record, Rev, Revision, codec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Bytes of rows per batch.
-const BATCH_BYTES: usize = 4 << 20;
+/// Bytes of rows per batch. If its pages do not fit in half of redb's cache, each is written, read back for its
+/// checksum, and written again.
+const BATCH_BYTES: usize = 1 << 20;
 /// Bytes of records that wait for each further thread that compresses them.
 const QUEUED_BYTES_PER_THREAD: usize = 2 << 20;
 
