@@ -27,7 +27,8 @@ use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// The temporary name of a new or defragmented file until it is complete.
 const COPY_NAME: &str = "engine.redb.new";
@@ -44,6 +45,9 @@ const CHECK_CONFIG: EngineConfig = EngineConfig::with_cache(64 << 20);
 const COPY_BYTES: usize = 1 << 20;
 /// Bytes per fsync of a copy or a snapshot. A larger fsync delays those of the WAL.
 const BULK_SYNC_BYTES: usize = 8 << 20;
+
+/// How long a flush waits for a read that began before its commit, in milliseconds. That only makes later reads faster.
+const READ_WAIT_MILLIS_MAX: u32 = 20;
 
 /// The default engine.
 pub struct RedbEngine {
@@ -170,7 +174,8 @@ impl RedbEngine {
         })
     }
 
-    fn commit(&self, durability: Durability, batch: &Batch) -> Result<(), EngineError> {
+    /// Returns the last read transaction that predates the commit.
+    fn commit(&self, durability: Durability, batch: &Batch) -> Result<Weak<Rows>, EngineError> {
         let mut copy = self.copy.lock();
         let database = self.database()?;
         if batch.allows_split_records {
@@ -180,20 +185,24 @@ impl RedbEngine {
         self.end_read();
         let sync_bytes = if batch.is_bulk { BULK_SYNC_BYTES } else { file::SYNC_BYTES };
         let result = file::write(sync_bytes, || apply(&database, durability, self.layout(), batch.operations()));
-        self.end_read();
+        let last_read = self.end_read();
         result.map_err(|error| self.error(error))?;
         if let Some(copy) = copy.as_mut() {
             copy.layout = self.layout();
             copy.mirror(batch);
         }
-        Ok(())
+        Ok(last_read)
     }
 
     /// Commits a transaction that changes nothing.
     ///
     /// redb follows a durable commit that freed pages with a non-durable one. Until the next durable commit, each
     /// eviction from its cache then locks every stripe of the write buffer, which makes cache misses much slower.
-    fn settle(&self) -> Result<(), EngineError> {
+    fn settle(&self, last_read: &Weak<Rows>) -> Result<(), EngineError> {
+        // If that read ended during this commit, its pages would be freed by another non-durable one.
+        for _ in (0..READ_WAIT_MILLIS_MAX).take_while(|_| last_read.strong_count() > 0) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         let (_no_writes, database) = (self.copy.lock(), self.database()?);
         let run = || -> Result<(), redb::Error> {
             let mut write = database.begin_write()?;
@@ -219,9 +228,9 @@ impl RedbEngine {
         run().map_err(|error| self.error(error))
     }
 
-    /// Makes later reads open a new transaction.
-    fn end_read(&self) {
-        self.rows.lock().take();
+    /// Makes later reads open a new transaction. Returns the current one, which ends with the reads that use it.
+    fn end_read(&self) -> Weak<Rows> {
+        self.rows.lock().take().as_ref().map_or_else(Weak::new, Arc::downgrade)
     }
 
     /// Blocks reads and writes, so that the database can be closed or replaced.
@@ -304,13 +313,13 @@ impl Engine for RedbEngine {
         if let Some(space) = &self.space {
             space.admit(batch, || self.flush())?;
         }
-        self.commit(Durability::None, batch)
+        self.commit(Durability::None, batch).map(drop)
     }
 
     fn flush(&self) -> Result<(), EngineError> {
-        self.commit(Durability::Immediate, &Batch::default())?;
+        let last_read = self.commit(Durability::Immediate, &Batch::default())?;
         if self.usage()?.file_bytes > self.config.cache_bytes as u64 {
-            self.settle()?;
+            self.settle(&last_read)?;
         }
         // The data is not durable until the rename is. Hold the lock, or a rename during the fsync could be missed.
         let mut rename_unsynced = self.rename_unsynced.lock();
