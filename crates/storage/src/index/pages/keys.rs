@@ -97,6 +97,13 @@ impl<O: Offset> KeyColumn<O> {
         found
     }
 
+    /// Like [`KeyColumn::search_to_update`], but only finds a key that continues a sequence of updates.
+    pub fn continue_sequence(&mut self, key: &[u8]) -> Option<usize> {
+        let index = self.is_sequential.then(|| self.search_from(self.last_update as usize, key))??.ok()?;
+        self.last_update = index as u32;
+        Some(index)
+    }
+
     /// The result of [`KeyColumn::search`], if its index is `first` or the next.
     fn search_from(&self, first: usize, key: &[u8]) -> Option<Result<usize, usize>> {
         let suffix = key.strip_prefix(self.prefix())?;

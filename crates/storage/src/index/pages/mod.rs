@@ -88,14 +88,19 @@ impl PageTree {
     /// `change` may add at most one version, unless the history has none. It may remove only compacted versions.
     pub fn update<T>(&mut self, key: &[u8], change: impl FnOnce(&mut History) -> T) -> T {
         let mut effect = Effect::default();
-        let result = self.root.update(key, self.limits, &mut effect, change);
+        let found = self.root.continue_sequence(key);
+        let result = self.root.update(key, found, self.limits, &mut effect, change);
         if let Some(change) = effect.change {
             self.summary = self.summary.merge(change);
         }
         if !effect.siblings.is_empty() {
             let root = std::mem::replace(&mut self.root, Node::Leaf(Leaf::default()));
-            let mut branch =
-                Branch { children: vec![root], summaries: vec![self.summary], separators: KeyColumn::default() };
+            let mut branch = Branch {
+                children: vec![root],
+                summaries: vec![self.summary],
+                separators: KeyColumn::default(),
+                last_child: 0,
+            };
             branch.adopt(0, effect.siblings);
             self.root = Node::Branch(branch);
         }

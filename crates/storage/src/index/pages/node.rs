@@ -19,6 +19,8 @@ pub(super) struct Branch {
     pub summaries: Vec<Summary>,
     /// One between each two children: greater than the keys to its left, and not greater than those to its right.
     pub separators: KeyColumn<usize>,
+    /// The child of the last update. Only a hint, so other changes need not maintain it.
+    pub last_child: usize,
 }
 
 /// What an update did to a subtree, for its parent to account for.
@@ -32,20 +34,32 @@ pub(super) struct Effect {
 }
 
 impl Node {
-    /// See [`super::PageTree::update`].
+    /// The index of `key` in the leaf of the last update, if it is there and continues a sequence of updates.
+    pub fn continue_sequence(&mut self, key: &[u8]) -> Option<usize> {
+        match self {
+            Self::Leaf(leaf) => leaf.keys.continue_sequence(key),
+            Self::Branch(branch) => branch.children.get_mut(branch.last_child)?.continue_sequence(key),
+        }
+    }
+
+    /// See [`super::PageTree::update`]. `found` is the result of [`Node::continue_sequence`], which saves all searches.
     pub fn update<T>(
         &mut self,
         key: &[u8],
+        found: Option<usize>,
         limits: Limits,
         effect: &mut Effect,
         change: impl FnOnce(&mut History) -> T,
     ) -> T {
         let branch = match self {
-            Self::Leaf(leaf) => return update_leaf(leaf, key, limits, effect, change),
+            Self::Leaf(leaf) => return update_leaf(leaf, key, found, limits, effect, change),
             Self::Branch(branch) => branch,
         };
-        let index = child_index(branch.separators.search_to_update(key, || ()));
-        let result = branch.children[index].update(key, limits, effect, change);
+        if found.is_none() {
+            branch.last_child = child_index(branch.separators.search_to_update(key, || ()));
+        }
+        let index = branch.last_child;
+        let result = branch.children[index].update(key, found, limits, effect, change);
         if let Some(change) = effect.change {
             branch.summaries[index] = branch.summaries[index].merge(change);
         }
@@ -111,11 +125,12 @@ impl Node {
 fn update_leaf<T>(
     leaf: &mut Leaf,
     key: &[u8],
+    found: Option<usize>,
     limits: Limits,
     effect: &mut Effect,
     change: impl FnOnce(&mut History) -> T,
 ) -> T {
-    let position = leaf.keys.search_to_update(key, || leaf.histories.prefetch());
+    let position = found.map_or_else(|| leaf.keys.search_to_update(key, || leaf.histories.prefetch()), Ok);
     let mut history = position.map_or_else(|_| History::vacant(), |index| leaf.histories.take(index));
     let was_empty = history.versions().is_empty();
     let was_live = history.is_live();
@@ -186,6 +201,7 @@ impl Branch {
             children: buffer::split_off(&mut self.children, middle),
             summaries: buffer::split_off(&mut self.summaries, middle),
             separators: self.separators.split_off(middle),
+            last_child: 0,
         };
         (self.take_separator(middle - 1), Node::Branch(right))
     }
