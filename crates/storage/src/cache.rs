@@ -67,12 +67,14 @@ impl RecordCache {
         self.records.insert(record.rev, record);
     }
 
-    /// Inserts a record unless that would evict another.
-    pub fn insert_if_free(&self, record: &Record) {
+    /// Inserts a record unless that would evict another, and returns whether it did. Finding out locks every shard.
+    pub fn insert_if_free(&self, record: &Record) -> bool {
         // Shards fill unevenly, so stop a little early.
-        if self.records.weight() < self.records.capacity() / 8 * 7 {
+        let has_space = self.records.weight() < self.records.capacity() / 8 * 7;
+        if has_space {
             self.insert(record.clone());
         }
+        has_space
     }
 
     /// Caches a record that leaves the write buffer, in place of the one that it replaced. Watchers have usually read
@@ -128,7 +130,7 @@ mod tests {
             newest = Some(record.rev);
         }
         assert_eq!(cache.records.len(), 1);
-        (100..100_000).for_each(|main| cache.insert_if_free(&put(main, None)));
+        (100..100_000).for_each(|main| _ = cache.insert_if_free(&put(main, None)));
         assert!(cache.get(newest.unwrap()).is_some() && cache.get(put(100, None).rev).is_some());
         assert!(cache.get(put(99_999, None).rev).is_none());
     }

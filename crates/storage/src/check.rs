@@ -198,7 +198,7 @@ impl Check<'_> {
         let Some(group) = self.groups.get_mut(&row_key.group.get()).filter(|_| is_active) else {
             return rows::open(key, row).map(drop);
         };
-        let decoded = group.dictionaries.decode_record(key, rev, row);
+        let decoded = group.dictionaries.decode_record(key, rev, row.clone());
         self.seen.records += 1;
         group.newest_record = rev.main;
         // An undecodable record may or may not end its revision, so resume gap detection at the next revision.
@@ -253,7 +253,7 @@ impl Check<'_> {
                 return Err(rows::corrupt(key, &what));
             };
             // A corrupt record is reported separately.
-            let Ok(StoredRecord { record, .. }) = group.dictionaries.decode_record(&name, version.rev(), &row) else {
+            let Ok(StoredRecord { record, .. }) = group.dictionaries.decode_record(&name, version.rev(), row) else {
                 continue;
             };
             if user_key.as_deref() != Some(&record.key) || crate::index::Version::of(&record) != *version {

@@ -17,7 +17,7 @@ use crate::compression::Ledger;
 use crate::index::{History, Kind, Version};
 use crate::keys::FORMAT_KEY;
 use crate::{Applied, Batch, Engine, Result, StorageError};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use quorate_core::{Record, Rev, Revision, codec};
 
 /// The version of an engine's rows, after decryption.
@@ -153,14 +153,14 @@ pub(crate) fn encode_record<'a>(record: &Record, last: bool, buffer: &'a mut Vec
 }
 
 /// Returns the record and whether it is the last of its revision. The key and value share the content's buffer.
-pub(crate) fn decode_record(key: &[u8], rev: Rev, content: &Bytes) -> Result<(Record, bool)> {
+pub(crate) fn decode_record(key: &[u8], rev: Rev, mut content: Bytes) -> Result<(Record, bool)> {
     let bad = |what: &str| corrupt(key, &format!("the record cannot be decoded: {what}"));
-    let (last, encoded) = content.split_first().ok_or_else(|| bad("it is empty"))?;
-    let record = codec::decode_record(content.slice_ref(encoded)).map_err(|error| bad(&error.to_string()))?;
+    let last = content.try_get_u8().map_err(|_| bad("it is empty"))?;
+    let record = codec::decode_record(content).map_err(|error| bad(&error.to_string()))?;
     if record.rev != rev {
         return Err(bad("it belongs to a different revision"));
     }
-    Ok((record, *last != 0))
+    Ok((record, last != 0))
 }
 
 /// Encodes the content of an index checkpoint row.
@@ -424,8 +424,8 @@ mod tests {
             assert!(GroupState::decode(b"key", &flipped).is_err());
         }
         let row = Bytes::from(seal(b"key", encode_record(&record(), true, &mut Vec::new())));
-        let decode_record = |key: &[u8], rev, row| {
-            Dictionaries::default().decode_record(key, rev, row).map(|stored| (stored.record, stored.last))
+        let decode_record = |key: &[u8], rev, row: &Bytes| {
+            Dictionaries::default().decode_record(key, rev, row.clone()).map(|stored| (stored.record, stored.last))
         };
         assert_eq!(decode_record(b"key", record().rev, &row).expect("it decodes"), (record(), true));
         assert!(decode_record(b"another", record().rev, &row).is_err());

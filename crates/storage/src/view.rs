@@ -60,7 +60,7 @@ impl ReadView {
     /// Like [`View::record`], for a large list: the record does not evict another from the cache.
     pub fn listed_record(&self, rev: Rev) -> Result<Record> {
         let generation = &self.generation;
-        generation.require(rev, generation.find_with(rev, |record| generation.cache.insert_if_free(record))?)
+        generation.require(rev, generation.find_with(rev, |record| _ = generation.cache.insert_if_free(record))?)
     }
 
     /// Like [`ReadView::listed_record`] for each of `revs`, which should be sorted. Passes the records to `visit` in any
@@ -80,12 +80,13 @@ impl ReadView {
         let keys: Vec<_> = uncached.iter().map(|index| generation.keys.record(revs[*index])).collect();
         let mut uncached = uncached.into_iter();
         let mut outcome = Ok(ControlFlow::Continue(()));
+        let mut has_space = true;
         let dictionaries = generation.dictionaries.read();
         let read = get_each(generation.engine.as_ref(), &keys, &mut |key, row| {
             let (Some(index), Ok(ControlFlow::Continue(()))) = (uncached.next(), &outcome) else { return };
             let row = row.map(Bytes::copy_from_slice).ok_or_else(|| rows::corrupt(key, "the record is missing"));
-            outcome = row.and_then(|row| dictionaries.decode_record(key, revs[index], &row)).map(|stored| {
-                generation.cache.insert_if_free(&stored.record);
+            outcome = row.and_then(|row| dictionaries.decode_record(key, revs[index], row)).map(|stored| {
+                has_space = has_space && generation.cache.insert_if_free(&stored.record);
                 visit(index, stored.record)
             });
         });
@@ -233,7 +234,7 @@ impl Generation {
         let key = self.keys.record(rev);
         let dictionaries = self.dictionaries.read();
         let Some(row) = self.track_corruption(self.engine.get(&key).map_err(Into::into))? else { return Ok(None) };
-        let record = self.track_corruption(dictionaries.decode_record(&key, rev, &row))?.record;
+        let record = self.track_corruption(dictionaries.decode_record(&key, rev, row))?.record;
         on_miss(&record);
         Ok(Some(record))
     }
@@ -305,7 +306,7 @@ impl Generation {
                 failure = Some(rows::corrupt(key, "the row key is not a valid record key"));
                 return ControlFlow::Break(());
             };
-            match dictionaries.decode_record(key, rev, &Bytes::copy_from_slice(row)) {
+            match dictionaries.decode_record(key, rev, Bytes::copy_from_slice(row)) {
                 Ok(stored) => {
                     bytes += stored.record.payload_bytes();
                     chunk.push(stored);

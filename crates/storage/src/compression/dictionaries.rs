@@ -5,7 +5,7 @@ use crate::keys::Keys;
 use crate::rows::{self, Compressed, NO_DICTIONARY};
 use crate::write_buffer::StoredRecord;
 use crate::{Engine, Result};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use quorate_compression::Dictionary;
 use quorate_core::Rev;
 use std::collections::BTreeMap;
@@ -61,12 +61,13 @@ impl Dictionaries {
 
     /// Verifies a record row, and returns its uncompressed content.
     pub fn open(&self, key: &[u8], row: &Bytes) -> Result<Bytes> {
-        Ok(self.open_both(key, row)?.0)
+        Ok(self.open_both(key, row.clone())?.0)
     }
 
     /// As [`Self::open`], and also returns the compressed form if the row has that.
-    fn open_both(&self, key: &[u8], row: &Bytes) -> Result<(Bytes, Option<CompressedRecord>)> {
-        let content = row.slice_ref(rows::open(key, row)?);
+    fn open_both(&self, key: &[u8], mut content: Bytes) -> Result<(Bytes, Option<CompressedRecord>)> {
+        // Drops the checksum. A slice would cost two atomic operations.
+        content.advance(content.len() - rows::open(key, &content)?.len());
         let Some(Compressed { dictionary: id, plain_bytes, frame }) = Compressed::parse(&content) else {
             return Ok((content, None));
         };
@@ -82,9 +83,9 @@ impl Dictionaries {
     }
 
     /// Verifies and decodes a record row.
-    pub fn decode_record(&self, key: &[u8], rev: Rev, row: &Bytes) -> Result<StoredRecord> {
+    pub fn decode_record(&self, key: &[u8], rev: Rev, row: Bytes) -> Result<StoredRecord> {
         let (content, compressed) = self.open_both(key, row)?;
-        let (record, last) = rows::decode_record(key, rev, &content)?;
+        let (record, last) = rows::decode_record(key, rev, content)?;
         Ok(StoredRecord { record, last, compressed })
     }
 }
