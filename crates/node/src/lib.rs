@@ -120,6 +120,6 @@ pub use snapshot::restore::{
     restore, restore_with, snapshot_hash, snapshot_hash_with,
 };
 pub use snapshot::{
-    EtcdRestoreLog, ReplicaSnapshot, SNAPSHOT_CONTEXT, SNAPSHOT_MAGIC, SnapshotReader, SnapshotStatus, etcd_members,
-    snapshot_status, snapshot_status_with,
+    EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SNAPSHOT_MAGIC, SnapshotReader, SnapshotStatus,
+    etcd_members, snapshot_status, snapshot_status_with,
 };

@@ -7,15 +7,13 @@ use bytes::Bytes;
 use quorate_crypto::{Keyring, MasterKey, Sha256};
 use quorate_node::archive::{BaseInstall, Replay};
 use quorate_node::env::{Env, OsEnv};
-use quorate_node::{Config, SnapshotReader};
+use quorate_node::{Config, HashedSnapshot};
 use std::sync::Arc;
 use tempfile::TempDir;
 
 /// Streams an unencrypted snapshot file. Get one from [`Plan::snapshot`]. Dropping it deletes its temporary files.
 pub struct PointSnapshot {
-    reader: SnapshotReader,
-    /// `None` once the trailing hash has been returned.
-    sha256: Option<Sha256>,
+    reader: HashedSnapshot,
     damaged_bases: Vec<String>,
     replay: Replay,
     _scratch: TempDir,
@@ -23,8 +21,8 @@ pub struct PointSnapshot {
 
 impl Plan {
     /// Replays the point of one keyspace in a temporary directory, which needs as much space as the data. Its files are
-    /// encrypted with
-    /// a key that is never saved. Calls `progress` with the completed and total bytes, and blocks on disk I/O.
+    /// encrypted with a key that is never saved. Calls `progress` with the completed and total bytes, and blocks on disk
+    /// I/O.
     ///
     /// # Errors
     /// An object is missing or corrupt, a key is missing, or the store or the disk fails.
@@ -43,13 +41,7 @@ impl Plan {
         let mut progress = |done| progress(done, total);
         let begin = |header: &[u8]| BaseInstall::new(&config, Some(&temporary), env.clone(), header);
         let Replayed { replay, damaged_bases, .. } = self.replayer.run(begin, keyring, &mut progress).await?;
-        Ok(PointSnapshot {
-            reader: replay.snapshot()?,
-            sha256: Some(Sha256::default()),
-            damaged_bases,
-            replay,
-            _scratch: scratch,
-        })
+        Ok(PointSnapshot { reader: HashedSnapshot::new(replay.snapshot()?), damaged_bases, replay, _scratch: scratch })
     }
 }
 
@@ -66,7 +58,7 @@ impl PointSnapshot {
 
     /// The bytes that have not been returned yet.
     pub fn remaining_bytes(&self) -> u64 {
-        self.reader.remaining_bytes() + self.sha256.as_ref().map_or(0, |_| Sha256::BYTES as u64)
+        self.reader.remaining_bytes() + if self.reader.has_ended() { 0 } else { Sha256::BYTES as u64 }
     }
 
     /// The next chunk, or `None` at the end.
@@ -74,10 +66,6 @@ impl PointSnapshot {
     /// # Errors
     /// The disk fails.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
-        let Some(chunk) = self.reader.next().await? else {
-            return Ok(self.sha256.take().map(|sha256| sha256.finish().to_vec().into()));
-        };
-        self.sha256.iter_mut().for_each(|sha256| sha256.update(&chunk));
-        Ok(Some(chunk))
+        Ok(self.reader.next().await?)
     }
 }

@@ -172,7 +172,7 @@ pub(crate) fn cores() -> usize {
     if is_multi_thread() { std::thread::available_parallelism().map_or(1, usize::from) } else { 1 }
 }
 
-fn is_multi_thread() -> bool {
+pub(crate) fn is_multi_thread() -> bool {
     Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 

@@ -5,9 +5,8 @@ use super::rpc::BULK_TIMEOUT;
 use crate::Error;
 use crate::env::blocking;
 use crate::fleet::{KeyspaceError, Relay};
-use crate::snapshot::SnapshotReader;
+use crate::snapshot::{HashedSnapshot, SnapshotReader};
 use futures::future::join_all;
-use quorate_crypto::Sha256;
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{Empty, MemberAddress, TrashRestore};
 use quorate_proto::quorate_v1::{TrashEntry, TrashListResponse};
@@ -90,14 +89,11 @@ impl Recovery {
             return Err(KeyspaceError::Invalid(format!("entry {:?} has just been purged", request.id)));
         }
         let store = blocking(|| self.fleet.trash.read(&request.id))?;
-        let mut reader = blocking(|| SnapshotReader::new(store.export(), &|| false))?;
+        let mut reader = HashedSnapshot::new(blocking(|| SnapshotReader::new(store.export(), &|| false))?);
         let mut relay = Relay::begin(self.fleet.clone(), request.upload.unwrap_or_default()).await?;
-        let mut hash = Sha256::default();
         while let Some(chunk) = reader.next().await? {
-            hash.update(&chunk);
             relay.write(&chunk).await?;
         }
-        relay.write(&hash.finish()).await?;
         relay.finish(request.root_password_hash).await.map(drop)
     }
 }

@@ -81,19 +81,20 @@ pub(super) fn rev_key(rev: Rev, delete: bool) -> Vec<u8> {
 }
 
 /// Converts a record to an element of the `key` bucket.
-pub(super) fn encode_record(record: &Record) -> (Vec<u8>, mvccpb::KeyValue) {
-    let value = match &record.change {
+pub(super) fn encode_record(record: Record) -> (Vec<u8>, mvccpb::KeyValue) {
+    let key = rev_key(record.rev, record.change == Change::Delete);
+    let value = match record.change {
         Change::Put { create_revision, version, lease, value } => mvccpb::KeyValue {
-            key: record.key.clone(),
+            key: record.key,
             create_revision: create_revision.get(),
             mod_revision: record.rev.main.get(),
-            version: *version,
-            value: value.clone(),
+            version,
+            value,
             lease: lease.get(),
         },
-        Change::Delete => mvccpb::KeyValue { key: record.key.clone(), ..Default::default() },
+        Change::Delete => mvccpb::KeyValue { key: record.key, ..Default::default() },
     };
-    (rev_key(record.rev, record.change == Change::Delete), value)
+    (key, value)
 }
 
 /// A tombstone with an empty key, which preserves the current revision when no record has it. etcd's `--bump-revision`

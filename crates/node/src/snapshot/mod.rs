@@ -14,6 +14,7 @@ pub(crate) mod error;
 mod etcd;
 mod etcd_wal;
 mod file;
+mod hashed;
 mod live_keys;
 mod reader;
 pub(crate) mod replay;
@@ -28,6 +29,7 @@ pub(crate) use etcd::member_json;
 pub use etcd_wal::EtcdRestoreLog;
 pub(crate) use file::{HashCheck, Opened, SnapshotFile};
 pub use file::{SnapshotStatus, snapshot_status, snapshot_status_with};
+pub use hashed::HashedSnapshot;
 pub use reader::SnapshotReader;
 pub use replica::ReplicaSnapshot;
 

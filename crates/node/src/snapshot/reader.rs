@@ -1,7 +1,7 @@
 //! Streams a snapshot as an etcd-compatible bbolt database, in constant memory.
 //!
 //! The file's first pages describe its whole layout, so the records are read twice from the same view: first for their
-//! sizes, then for their contents. The gRPC layer appends the SHA-256, as etcd does.
+//! sizes, then for their contents. [`super::hashed`] appends the SHA-256.
 
 use super::etcd::{self, Elements};
 use super::{RegionSums, database};
@@ -104,11 +104,15 @@ impl SnapshotReader {
     fn put_records(&mut self) -> Result<(), Error> {
         let bytes_max = if rarely!(SmallCopyBlock) { 1 } else { CHUNK_BYTES };
         let records = self.exporter.next(bytes_max).map_err(Error::fatal)?;
-        for record in &records {
+        let has_ended = records.is_empty();
+        let mut encoded = Vec::new();
+        for record in records {
             let (key, value) = etcd::encode_record(record);
-            self.writer.add(&key, &value.encode_to_vec(), &mut self.out).map_err(plan_mismatch)?;
+            encoded.clear();
+            value.encode(&mut encoded).expect("a vector grows as needed");
+            self.writer.add(&key, &encoded, &mut self.out).map_err(plan_mismatch)?;
         }
-        if records.is_empty() {
+        if has_ended {
             if let Some((key, value)) = self.mark.map(etcd::revision_mark) {
                 self.writer.add(&key, &value, &mut self.out).map_err(plan_mismatch)?;
             }
@@ -148,10 +152,10 @@ fn plan_keys(
         if is_canceled() {
             return Err(Error::Stopped);
         }
-        for record in &records {
+        for record in records {
+            newest = record.rev.main;
             let (key, value) = etcd::encode_record(record);
             plan.add(&key, value.encoded_len());
-            newest = record.rev.main;
         }
     }
     let mark = Some(revision).filter(|revision| newest < *revision);

@@ -4,7 +4,7 @@
 //! committed position is saved lazily and does not identify them either. Every entry is therefore applied, as for
 //! `--force-new-cluster`, including any that were never committed. Their clients were told no outcome.
 
-use super::SnapshotReader;
+use super::{HashedSnapshot, SnapshotReader};
 use crate::common::error::Context;
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
 use crate::data_dir::identity::{self, DataIdentity};
@@ -16,7 +16,7 @@ use crate::snapshot::error::SnapshotError;
 use crate::{EngineKind, Error};
 use bytes::Bytes;
 use quorate_core::{GroupId, MemberId, Revision};
-use quorate_crypto::{Keyring, Sha256};
+use quorate_crypto::Keyring;
 use quorate_storage::{Store, StoreConfig, open_for_check};
 use quorate_wal::{GroupLog, WalOptions};
 use std::collections::BTreeSet;
@@ -29,9 +29,7 @@ pub(super) const NO_WAL: &str = "/dev/null";
 
 /// Streams a snapshot file of a stopped member's replica. No member can start on the directory until this is dropped.
 pub struct ReplicaSnapshot {
-    reader: SnapshotReader,
-    /// The hash of the chunks so far. `None` once it has been returned.
-    hash: Option<Sha256>,
+    reader: HashedSnapshot,
     revision: Revision,
     last: LogId,
     /// Those of the data directory and of a separate WAL directory.
@@ -72,7 +70,7 @@ impl ReplicaSnapshot {
             reject_catalog_only(&store, identity.member_id).context(context())?;
         }
         let reader = SnapshotReader::new(store.export(), &|| false).context(context())?;
-        Ok(Self { reader, hash: Some(Sha256::default()), revision: store.revision(), last, _locks: [lock, wal_lock] })
+        Ok(Self { reader: HashedSnapshot::new(reader), revision: store.revision(), last, _locks: [lock, wal_lock] })
     }
 
     /// The revision of the snapshot.
@@ -101,13 +99,7 @@ impl ReplicaSnapshot {
     /// # Errors
     /// [`Error::Fatal`] if the disk fails.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let Some(chunk) = self.reader.next().await? else {
-            return Ok(self.hash.take().map(|hash| Bytes::copy_from_slice(&hash.finish())));
-        };
-        if let Some(hash) = &mut self.hash {
-            hash.update(&chunk);
-        }
-        Ok(Some(chunk))
+        self.reader.next().await
     }
 }
 

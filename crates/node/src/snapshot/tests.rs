@@ -168,7 +168,7 @@ fn etcd_file(buckets: &[(&[u8], Elements)]) -> Vec<u8> {
 
 fn key_elements(records: &[Record]) -> Elements {
     use prost::Message as _;
-    records.iter().map(etcd::encode_record).map(|(key, value)| (key, value.encode_to_vec())).collect()
+    records.iter().cloned().map(etcd::encode_record).map(|(key, value)| (key, value.encode_to_vec())).collect()
 }
 
 fn with_file<T>(bytes: &[u8], then: impl FnOnce(&Path) -> Result<T, Error>) -> Result<T, String> {

@@ -12,12 +12,10 @@ use crate::transport::Body;
 use crate::version;
 use bytes::Bytes;
 use quorate_core::Revision;
-use quorate_crypto::Sha256;
-use quorate_node::{Error, SnapshotReader};
+use quorate_node::{Error, HashedSnapshot};
 use quorate_proto::etcdserverpb as pb;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -31,13 +29,11 @@ const STALL_CHECKS: u32 = 6;
 /// How often the log names a download that makes progress but delays a compaction.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-type Digest = [u8; Sha256::BYTES];
-
 /// Sends a snapshot of the keyspace, and its SHA-256 at the end.
 pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, (Session, Status)> {
     let compacted = session.ctx.node.status().compacted;
     let reader = match session.ctx.node.snapshot().await {
-        Ok(reader) => reader,
+        Ok(reader) => HashedSnapshot::new(reader),
         Err(error) => return Err((session, snapshot_error(&error))),
     };
     let download = Download {
@@ -47,16 +43,8 @@ pub async fn snapshot(session: Session, _: pb::SnapshotRequest) -> Result<Body, 
         compacted,
     };
     let (sender, chunks) = mpsc::channel(1);
-    let reading = Some(session.ctx.spawn_list(download.run(sender)));
+    let reading = session.ctx.spawn_list(download.run(sender));
     Ok(body(SnapshotResponses { session, chunks, reading, start: Instant::now() }))
-}
-
-/// Hashes a chunk while the next one is read. Without SHA instructions, this is the slowest stage of a download.
-fn hash_in_background(mut hash: Sha256, blob: Bytes) -> JoinHandle<Sha256> {
-    spawn_blocking(move || {
-        hash.update(&blob);
-        hash
-    })
 }
 
 /// Converts a snapshot error. A read failure is permanent, so it maps to `DataLoss`; with a retryable code, clients
@@ -77,18 +65,16 @@ struct Chunk {
 struct Download {
     ctx: RequestContext,
     remote: Option<Remote>,
-    reader: SnapshotReader,
+    reader: HashedSnapshot,
     /// The compacted revision when the download began.
     compacted: Revision,
 }
 
 impl Download {
-    async fn run(mut self, chunks: mpsc::Sender<Chunk>) -> Result<Digest, Status> {
-        let mut hash = hash_in_background(Sha256::default(), Bytes::new());
+    async fn run(mut self, chunks: mpsc::Sender<Chunk>) -> Result<(), Status> {
         let mut next_warning = Instant::now() + WARNING_INTERVAL;
         while let Some(blob) = self.reader.next().await.map_err(|error| snapshot_error(&error))? {
             let remaining_bytes = self.reader.remaining_bytes();
-            hash = hash_in_background(hash.await.map_err(|_| status(Error::Stopped))?, blob.clone());
             // This fails only if the response was dropped, which also cancels this task.
             let _ = chunks.try_send(Chunk { blob, remaining_bytes });
             self.wait_for_client(&chunks).await?;
@@ -102,7 +88,7 @@ impl Download {
                 );
             }
         }
-        hash.await.map(Sha256::finish).map_err(|_| status(Error::Stopped))
+        Ok(())
     }
 
     /// Waits until the connection has taken the last chunk.
@@ -134,8 +120,8 @@ impl Download {
 struct SnapshotResponses {
     session: Session,
     chunks: mpsc::Receiver<Chunk>,
-    /// The task of the [`Download`]. `None` once the digest has been sent.
-    reading: Option<AbortOnDropHandle<Result<Digest, Status>>>,
+    /// The task of the [`Download`].
+    reading: AbortOnDropHandle<Result<(), Status>>,
     start: Instant,
 }
 
@@ -145,13 +131,10 @@ impl ResponseStream for SnapshotResponses {
     }
 
     async fn next(&mut self, out: &mut Outbox) -> Result<bool, Status> {
-        let Chunk { blob, remaining_bytes } = if let Some(chunk) = self.chunks.recv().await {
-            chunk
-        } else {
-            let Some(reading) = self.reading.take() else { return Ok(false) };
-            let digest = reading.await.map_err(|_| status(Error::Stopped))??;
+        let Some(Chunk { blob, remaining_bytes }) = self.chunks.recv().await else {
+            (&mut self.reading).await.map_err(|_| status(Error::Stopped))??;
             self.session.ctx.metrics.snapshots.observe(self.start.elapsed());
-            Chunk { blob: Bytes::copy_from_slice(&digest), remaining_bytes: 0 }
+            return Ok(false);
         };
         out.push(&pb::SnapshotResponse {
             header: None,
