@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use quorate_core::{Change, Command, GroupId, MemberId, Record, Revision, SystemChange, Term};
 use quorate_storage::{Exporter, ReadView, SharedRecords, StorageError, Store};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
@@ -55,12 +55,16 @@ pub(crate) struct GroupState {
     applied: watch::Sender<LogId>,
     /// A copy of the applied index that can be read without a lock.
     applied_index: AtomicU64,
+    /// When the last entry was applied, in microseconds since `start`.
+    applied_micros: AtomicU64,
     /// The log index of the last applied membership.
     membership_index: watch::Sender<u64>,
     /// Signaled when space in the write buffer is freed.
     pub(super) write_buffer_freed: Notify,
     /// Signaled when the write buffer has data to write back.
     pub write_back_wanted: Notify,
+    /// The size of the write buffer from which a write signals `write_back_wanted`.
+    wakeup_bytes: AtomicUsize,
     retries: mpsc::UnboundedSender<Ready>,
     /// For each log index, the number of snapshot transfers that need the entries after it.
     log_holds: Arc<Mutex<BTreeMap<u64, usize>>>,
@@ -157,9 +161,11 @@ impl GroupState {
             leases_changed: Notify::new(),
             applied: watch::Sender::new(applied),
             applied_index: AtomicU64::new(applied.index),
+            applied_micros: AtomicU64::new(0),
             membership_index: watch::Sender::new(0),
             write_buffer_freed: Notify::new(),
             write_back_wanted: Notify::new(),
+            wakeup_bytes: AtomicUsize::new(0),
             retries,
             log_holds: Arc::default(),
             failure: watch::Sender::new(None),
@@ -228,6 +234,16 @@ impl GroupState {
     /// The last applied log entry.
     pub(crate) fn applied(&self) -> LogId {
         *self.applied.borrow()
+    }
+
+    /// When the last entry was applied, or the group started.
+    pub(super) fn last_apply(&self) -> Instant {
+        self.start + Duration::from_micros(self.applied_micros.load(Ordering::Relaxed))
+    }
+
+    /// Lets writes of keys leave maintenance asleep until the write buffer has this size.
+    pub(super) fn wake_maintenance_at(&self, bytes: usize) {
+        self.wakeup_bytes.store(bytes, Ordering::SeqCst);
     }
 
     /// Subscribes to the applied position.
@@ -323,6 +339,7 @@ impl GroupState {
 
     fn record_applied(&self, position: LogId) {
         self.applied_index.store(position.index, Ordering::Release);
+        self.applied_micros.store(self.now().as_micros() as u64, Ordering::Relaxed);
         self.applied.send_replace(position);
     }
 
@@ -464,7 +481,11 @@ impl ApplyHooks for GroupState {
             self.waiters.resolve(batch.first_seq, batch.commands, times);
         }
         self.settle_term(log_id.term);
-        self.write_back_wanted.notify_one();
+        let has_only_keys =
+            !records.is_empty() && system.is_empty() && self.store.compaction_done(self.store.compacted());
+        if !has_only_keys || self.store.write_buffer_bytes() >= self.wakeup_bytes.load(Ordering::SeqCst) {
+            self.write_back_wanted.notify_one();
+        }
     }
 
     fn on_command(&self, command: &Command, succeeded: bool, took: Duration) {

@@ -10,7 +10,7 @@ use super::lineage::Lineage;
 use super::liveness::Liveness;
 use super::log_store::LogStore;
 use super::network::{NetworkFactory, SnapshotSource};
-use super::purge::PurgeTarget;
+use super::purge::{PurgeTarget, purge_after_snapshot};
 use super::role::{Role, watch_role};
 use super::standing::snapshot_standing;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
@@ -31,7 +31,6 @@ use prost::Message;
 use quorate_core::{GroupId, MemberId, Term};
 use quorate_proto::fleet_v1::Standing;
 use quorate_proto::peer as pb;
-use quorate_sabotage::rarely;
 use quorate_storage::{Installer, SnapshotMeta as StoredSnapshotMeta, Store};
 use quorate_wal::GroupLog;
 use std::collections::{BTreeMap, BTreeSet};
@@ -362,22 +361,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
     pub(crate) async fn purge(&self, upto: u64, force: bool) {
         // An error means that Raft has stopped, so there is nothing to purge.
         let _ = self.raft.trigger().snapshot().await;
-        if rarely!(SnapshotBeforePurge) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        let (snapshot, purged) = self.snapshot_and_purged();
-        // Raft purges only entries that a snapshot covers.
-        let upto = self.purge_target.next(upto.min(snapshot), purged);
-        let _ = self.raft.trigger().purge_log(upto).await;
-        if force {
-            self.purge_target.force();
-        }
-    }
-
-    fn snapshot_and_purged(&self) -> (u64, u64) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        (metrics.snapshot.as_ref().map_or(0, |l| l.index()), metrics.purged.as_ref().map_or(0, |l| l.index()))
+        // The snapshot may wait for an entry that waits for the caller's write-back.
+        tokio::spawn(purge_after_snapshot(self.raft.clone(), self.purge_target.clone(), upto, force));
     }
 
     /// Starts a leadership transfer to `to`, once it has responded to a new request. Returns false, and changes

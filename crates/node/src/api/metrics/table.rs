@@ -28,7 +28,7 @@ pub(super) const ROWS: &[Row] = &[
     })
     .unlabelled("quorate_is_stalled")
     .for_every_replica(),
-    gauge("is_quiescent", "Whether the keyspace is idle and has stopped its own heartbeats.", |it| {
+    gauge("is_quiescent", "Whether the keyspace is idle, so that its periodic work is suspended.", |it| {
         it.group.raft.is_quiescent().to_f64()
     }),
     counter("leader_changes_total", "Leader changes seen.", |it| it.counters.leader_changes.to_f64())

@@ -70,9 +70,6 @@ pub(crate) struct Maintenance {
     wal_keep_bytes: u64,
     /// The last log index that is known to be durable in the engine.
     durable_index: u64,
-    /// Whether the purge after the last flush is to be repeated. Raft builds the snapshot that a purge needs in the
-    /// background, so the first attempt gets only as far as the flush before.
-    repeats_purge: bool,
     /// When expired waiters were last removed.
     last_sweep: Instant,
     stop: Arc<Notify>,
@@ -97,7 +94,6 @@ impl Maintenance {
             wal_keep_bytes: options.wal_keep_bytes,
             write_back: WriteBack::new(group.state.clone(), options, now),
             durable_index: 0,
-            repeats_purge: false,
             last_sweep: now,
             stop,
         }
@@ -110,7 +106,10 @@ impl Maintenance {
                 biased;
                 () = self.stop.notified() => true,
                 () = self.state.write_back_wanted.notified() => {
-                    if !self.state.store.write_buffer_is_full() {
+                    if self.state.store.write_buffer_is_full() {
+                        // The purge of the log is another task on this thread.
+                        tokio::task::yield_now().await;
+                    } else {
                         tokio::time::sleep(WRITE_BACK_DELAY.min(self.compactor.delay())).await;
                     }
                     false
@@ -150,9 +149,10 @@ impl Maintenance {
 
     /// Waits until the next step is due, if nothing is applied meanwhile.
     async fn sleep(&self) {
+        let flush_deadline = self.write_back.await_writes();
         let at_latest = |delay: Duration| {
             let until = Instant::now() + delay;
-            self.write_back.flush_deadline().map_or(until, |deadline| deadline.min(until))
+            flush_deadline.map_or(until, |deadline| deadline.min(until))
         };
         if !self.may_rest() {
             return tokio::time::sleep_until(at_latest(self.compactor.delay())).await;
@@ -167,7 +167,6 @@ impl Maintenance {
     fn may_rest(&self) -> bool {
         let Some(group) = self.group.upgrade().filter(|_| self.liveness.is_quiescent()) else { return false };
         let is_needed = self.compactor.has_work()
-            || self.repeats_purge
             || self.space.is_low()
             || !self.state.store.alarms().is_empty()
             || group.log.last_pinning(self.wal_keep_bytes).is_some();
@@ -181,10 +180,7 @@ impl Maintenance {
                 time.await;
             }
             self.durable_index = durable_index;
-            self.repeats_purge = self.purge_log(durable_index).await;
-        } else if self.repeats_purge && self.write_back.flush_deadline().is_none() {
-            self.repeats_purge = false;
-            self.purge_log(self.durable_index).await;
+            self.purge_log(durable_index).await;
         } else {
             self.release_old_segments().await?;
         }
@@ -213,14 +209,12 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Purges log entries that are durable in the engine and that lagging members are unlikely to need. Returns whether
-    /// there are any.
-    async fn purge_log(&self, durable_index: u64) -> bool {
-        let Some(group) = self.group.upgrade() else { return false };
+    /// Purges log entries that are durable in the engine and that lagging members are unlikely to need.
+    async fn purge_log(&self, durable_index: u64) {
+        let Some(group) = self.group.upgrade() else { return };
         group.archive_hold.set_disk_is_low(self.space.is_low() || group.log.is_short_of_space());
-        let Some(upto) = group.purgeable(durable_index, self.wal_keep_bytes) else { return false };
+        let Some(upto) = group.purgeable(durable_index, self.wal_keep_bytes) else { return };
         let is_too_long = group.must_force_purge(self.wal_keep_bytes, self.space.is_low());
         group.raft.purge(upto, self.space.is_exhausted() || is_too_long).await;
-        true
     }
 }

@@ -23,6 +23,9 @@ const CHECKPOINT_STEPS_MAX: usize = 32;
 /// once delays the fsyncs of the WAL.
 const UNFLUSHED_WORK_MAX: Duration = Duration::from_millis(100);
 
+/// Writes of up to this size wait for the next periodic step. A step for each would cost more than the write itself.
+const UNCHECKED_BYTES_MAX: usize = 32 << 10;
+
 /// How many periodic flushes may begin in the time after which a keyspace counts as quiet.
 const TURNS_PER_QUIET_PERIOD: u32 = 10;
 
@@ -33,8 +36,6 @@ pub(super) struct WriteBack {
     last_flush: Instant,
     /// When the periodic flush that is due may begin.
     turn: Option<Instant>,
-    /// The last applied log index, and when it was first observed.
-    applied: (u64, Instant),
     unflushed_bytes: usize,
     unflushed_work: Duration,
     /// Whether the engine has changes that are not yet durable.
@@ -44,14 +45,12 @@ pub(super) struct WriteBack {
 impl WriteBack {
     pub(super) fn new(state: Arc<GroupState>, options: MaintenanceOptions, now: Instant) -> Self {
         let store = state.store.clone();
-        let applied = (state.applied().index, now);
         Self {
             state,
             store,
             options,
             last_flush: now,
             turn: None,
-            applied,
             unflushed_bytes: 0,
             unflushed_work: Duration::ZERO,
             dirty: false,
@@ -64,9 +63,15 @@ impl WriteBack {
         self.unflushed_work += took;
     }
 
-    /// When the changes so far are flushed, unless more are applied. `None` if there are none.
-    pub(super) fn flush_deadline(&self) -> Option<Instant> {
-        self.turn.or_else(|| self.has_changes().then(|| self.next_periodic_flush()))
+    /// Call it before sleeping. Returns when the changes so far are flushed, unless more are applied, or `None` if there
+    /// are none. With such a deadline, a few more writes do not wake the caller.
+    pub(super) fn await_writes(&self) -> Option<Instant> {
+        // First, so that no write falls between the check for changes and the new threshold.
+        self.state.wake_maintenance_at(0);
+        let deadline = self.turn.or_else(|| self.has_changes().then(|| self.next_periodic_flush()))?;
+        let bytes = self.store.write_buffer_bytes() + UNCHECKED_BYTES_MAX;
+        self.state.wake_maintenance_at(bytes.min(self.options.write_back_bytes_min));
+        Some(deadline)
     }
 
     fn has_changes(&self) -> bool {
@@ -74,16 +79,12 @@ impl WriteBack {
     }
 
     fn next_periodic_flush(&self) -> Instant {
-        let once_quiet = self.applied.1.max(self.last_flush) + self.options.quiet;
+        let once_quiet = self.state.last_apply().max(self.last_flush) + self.options.quiet;
         once_quiet.min(self.last_flush.checked_add(self.options.flush_interval).unwrap_or(once_quiet))
     }
 
     /// Writes back, and flushes if due. After a flush, returns the last log index that is durable in the engine.
     pub(super) fn step(&mut self, space: &SpaceMonitor) -> Result<Option<u64>, StorageError> {
-        let applied = self.state.applied().index;
-        if applied != self.applied.0 {
-            self.applied = (applied, Instant::now());
-        }
         let is_time = self.turn.is_none() && Instant::now() >= self.next_periodic_flush();
         if is_time && (self.has_changes() || self.wants_checkpoint()) {
             self.turn = Some(self.options.flush_turns.take(self.options.quiet / TURNS_PER_QUIET_PERIOD));
@@ -94,7 +95,7 @@ impl WriteBack {
         }
         // A small checkpoint saves a quiet keyspace its second flush. A large one must not delay the first.
         let is_small = || !space.is_low() && self.store.metrics().checkpoint_keys <= CHECKPOINT_KEYS as u64;
-        let is_quiet = self.applied.1.elapsed() >= self.options.quiet;
+        let is_quiet = self.state.last_apply().elapsed() >= self.options.quiet;
         if (!self.dirty || is_quiet && is_small()) && self.wants_checkpoint() {
             self.checkpoint()?;
         }
