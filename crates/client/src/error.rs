@@ -164,6 +164,8 @@ impl Error {
         // When a request exceeds a limit, Quorate names the flag that sets it.
         let limit = status.metadata().get("quorate-limit").and_then(|limit| limit.to_str().ok());
         let message = match limit {
+            // This one has no flag.
+            Some("backlog") => format!("{} (the member is overloaded; retry after a pause)", status.message()),
             Some(limit) => format!("{} (--{limit})", status.message()),
             None => status.message().to_owned(),
         };

@@ -514,6 +514,10 @@ pub struct MemberReportResponse {
     /// Why peers will reject the member's certificates, or why it cannot load changed ones.
     #[prost(string, repeated, tag = "14")]
     pub tls_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether, in the last minute, the member rejected writes that it could not finish soon. Set only in the default
+    /// keyspace, for all keyspaces together.
+    #[prost(bool, tag = "15")]
+    pub is_overloaded: bool,
 }
 /// A bucket of a latency histogram. Buckets are in ascending order, and empty ones are omitted.
 #[non_exhaustive]

@@ -25,7 +25,7 @@ pub mod leases;
 mod overload;
 pub mod plan;
 mod probes;
-mod production;
+pub mod production;
 pub mod python;
 pub mod resources;
 pub mod timeline;

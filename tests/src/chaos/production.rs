@@ -17,7 +17,7 @@ use super::keyspaces::{containing, wait_for};
 use super::timeline::Timeline;
 use super::workload::END_KEY;
 use crate::client::{Client, Target};
-use crate::cluster::{Cluster, ClusterSpec};
+use crate::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
 use crate::engines::Engines;
 use crate::pki;
 use crate::quorate::Quorate;
@@ -37,18 +37,45 @@ fn archive_url(dir: &Path) -> String {
 }
 
 /// Starts a cluster with everything on. Keyspaces that are created in it start with authentication too.
-pub(super) async fn start(mut spec: ClusterSpec) -> Result<Option<Cluster>> {
-    spec.tls = true;
-    let configure = |spec: &mut ClusterSpec, dir: &Path, peers: &[String]| {
+///
+/// # Errors
+/// When authentication cannot be enabled.
+pub async fn start(spec: ClusterSpec) -> Result<Option<Cluster>> {
+    start_secured(spec, |dir| {
         let key: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
         std::fs::write(key_file(dir), key).expect("a key file");
         std::fs::create_dir(dir.join("archive")).expect("a directory");
+        vec![key_flag(dir), format!("--backup-url={}", archive_url(dir))]
+    })
+    .await
+}
+
+/// Like [`start`], but the flags for encryption and the backup come from `flags`, which gets the cluster's directory.
+///
+/// # Errors
+/// When authentication cannot be enabled.
+pub async fn start_secured(mut spec: ClusterSpec, flags: impl Fn(&Path) -> Vec<String>) -> Result<Option<Cluster>> {
+    spec.tls = true;
+    let configure = |spec: &mut ClusterSpec, dir: &Path, peers: &[String]| {
         spec.discovery_flags = vec![format!("--join={}", peers.join(",")), format!("--cluster-size={}", peers.len())];
-        spec.quorate_flags.extend([key_flag(dir), format!("--backup-url={}", archive_url(dir))]);
+        spec.quorate_flags.extend(flags(dir));
     };
     let Some(cluster) = Cluster::start_configured(spec, configure).await else { return Ok(None) };
     enable_auth(&Client::new(&cluster.endpoint(0), REQUEST_TIMEOUT)).await.context("cannot enable authentication")?;
     Ok(Some(cluster))
+}
+
+/// Creates a keyspace, waits until it takes a write, and returns its root's client of the first member.
+///
+/// # Errors
+/// When either fails.
+pub async fn create_keyspace(quorate: &Quorate, cluster: &Cluster, name: &str) -> Result<Client> {
+    let replicas = format!("--replicas={}", cluster.len());
+    let output = as_root(quorate, cluster, 0).args(["keyspace", "create", name, &replicas]).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let client = Target::new(&cluster.endpoints()).named(name).client(0, WAIT_TIMEOUT);
+    wait_for("a first write", async || Ok(client.put("first", "1").await.map(drop)?)).await?;
+    Ok(client)
 }
 
 async fn enable_auth(client: &Client) -> Result<()> {
@@ -87,7 +114,7 @@ pub(super) async fn check(cluster: &Cluster, archived: &[Target], timeline: &Tim
 }
 
 /// The command line, with root's certificate and one member as its endpoint.
-pub(super) fn as_root(quorate: &Quorate, cluster: &Cluster, member: usize) -> Command {
+pub fn as_root(quorate: &Quorate, cluster: &Cluster, member: usize) -> Command {
     let mut command = quorate.command();
     command.envs(
         ["QUORATE_CACERT", "QUORATE_CERT", "QUORATE_KEY"].into_iter().zip(pki::client_files(cluster.dir(), None)),

@@ -148,3 +148,52 @@ async fn leaked_connections() {
     assert_eq!(clients.len(), 20);
     assert_ne!(fleet.metric(0, r#"quorate_connections_dropped_total{reason="keyspace_share"}"#).await, 0);
 }
+
+mod slow {
+    use std::time::{Duration, Instant};
+
+    use quorate_tests::chaos::production;
+    use tokio::task::JoinSet;
+    use tonic::Code;
+
+    use super::*;
+
+    /// Without a quorum no write finishes, however fast the machine is.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_backlog_is_rejected_and_reported_with_all_features_on() {
+        let Some(quorate) = Quorate::find() else { return };
+        let mut cluster = production::start(ClusterSpec::new(3).with_stable_leader()).await.unwrap().unwrap();
+        let busy = production::create_keyspace(&quorate, &cluster, "busy").await.unwrap();
+        let quiet = production::create_keyspace(&quorate, &cluster, "quiet").await.unwrap();
+        (1..3).for_each(|member| cluster.stop(member));
+
+        let began = Instant::now();
+        let mut keys = (0..).map(|number| format!("key-{number}"));
+        let mut writes = JoinSet::new();
+        let (rejected_key, rejection) = loop {
+            assert!(began.elapsed() < 2 * WAIT_TIMEOUT, "no rejection, with {} writes in flight", writes.len());
+            for key in keys.by_ref().take(100) {
+                let client = busy.clone();
+                writes.spawn(async move { client.put(&key, "v").await.map_err(|status| (key, status)) });
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            let mut failures = std::iter::from_fn(|| writes.try_join_next()).map(|write| write.unwrap().unwrap_err());
+            if let Some(rejected) = failures.find(|(_, status)| status.code() == Code::ResourceExhausted) {
+                break rejected;
+            }
+        };
+        assert_eq!(rejection.metadata().get("quorate-limit").unwrap(), "backlog");
+        let neighbour = tokio::time::timeout(Duration::from_secs(1), quiet.put("k", "v")).await;
+        assert!(neighbour.is_err(), "the write of a quiet keyspace must wait for the quorum: {neighbour:?}");
+
+        (1..3).for_each(|member| cluster.cont(member));
+        writes.shutdown().await;
+        eventually("a warning", WAIT_TIMEOUT, async || {
+            let health = production::as_root(&quorate, &cluster, 0).args(["check", "health"]).output().unwrap();
+            String::from_utf8_lossy(&health.stdout).contains("was overloaded and rejected writes")
+        })
+        .await;
+        eventually("a write", WAIT_TIMEOUT, async || busy.put("after", "v").await.is_ok()).await;
+        assert_eq!(busy.get(&rejected_key, false).await.unwrap().1, None);
+    }
+}

@@ -56,6 +56,8 @@ checks! {
     Tls = "tls",
     /// Only some members encrypt their data.
     Encryption = "encryption",
+    /// A member receives more writes than it can finish, and rejects some.
+    Overload = "overload",
 }
 
 impl fmt::Display for Check {

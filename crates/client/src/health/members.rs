@@ -85,6 +85,11 @@ impl Evaluator<'_> {
             Report::Received(report) => {
                 self.space(member, report);
                 self.fsync(member, Duration::from_micros(report.fsync_latency_micros));
+                if report.is_overloaded {
+                    let problem = "was overloaded and rejected writes within the last minute".to_owned();
+                    let remedy = "Find the source of the load with `quorate top`, or give the members more CPU";
+                    self.flag(Severity::Warning, Check::Overload, member.label(), problem, remedy);
+                }
                 for problem in &report.tls_problems {
                     let remedy = "Correct the files now. Open connections still work, but a restart or a network fault ends them";
                     self.flag(

@@ -122,6 +122,10 @@ fn each_problem_has_a_severity_and_a_summary() {
         (|o| report(o).quota_used_bytes = 900, "WARNING member b has used 90% of its quota"),
         (|o| report(o).quota_used_bytes = 901, "CRITICAL member b has used 90.1% of its quota"),
         (|o| report(o).quota_bytes = 0, "OK 3 of 3 voters up, leader a"),
+        (
+            |o| report(o).is_overloaded = true,
+            "WARNING member b was overloaded and rejected writes within the last minute",
+        ),
         (|o| report(o).fsync_latency_micros = 600_000, "WARNING member b has an fsync latency of 600.0ms"),
         (|o| report(o).fsync_latency_micros = 1_500_000, "CRITICAL member b has an fsync latency of 1.5s"),
         (

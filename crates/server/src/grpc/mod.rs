@@ -56,14 +56,21 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(http::header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
+/// A request on its way to the layers. Each `async fn` that it passes would otherwise hold two copies in its future.
+type BoxedRequest = Box<Request<Source>>;
+
 /// Serves one gRPC request.
-pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
+pub fn serve(shared: Arc<SharedState>, request: Request<Source>) -> impl Future<Output = Response<Body>> {
+    serve_boxed(shared, Box::new(request))
+}
+
+async fn serve_boxed(shared: Arc<SharedState>, request: BoxedRequest) -> Response<Body> {
     if let Some(NotReady(readiness)) = request.extensions().get().cloned()
         && !early::is_allowed(&shared, &readiness, &request)
     {
         let limit = timeout(request.headers());
         if let Err(failure) = Box::pin(early::wait_until_ready(&shared, &readiness, limit)).await {
-            return reject(request, &failure);
+            return reject(*request, &failure);
         }
     }
     if routing::has_selection(&request) || shared.system.is_catalog_only() {
@@ -73,7 +80,7 @@ pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Respon
     serve_locally(shared, request).await
 }
 
-async fn serve_locally(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
+async fn serve_locally(shared: Arc<SharedState>, request: BoxedRequest) -> Response<Body> {
     let announces_leader = routing::announces_leader(&shared, &request);
     let service = ServiceBuilder::new()
         .layer_fn(layer::admission)

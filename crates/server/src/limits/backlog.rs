@@ -17,8 +17,12 @@ const WRITES_MIN: usize = 2000;
 /// The rate is that of the best of this many seconds, so that an election does not lower it.
 const RATE_SECONDS: usize = 6;
 
-/// For how long a backlog may be over the limit before writes are rejected.
+/// For how long a backlog must have been over half of the limit before writes are rejected. Counting from the limit
+/// itself would admit so much of a lasting overload that those writes time out.
 const BURST: Duration = Duration::from_secs(2);
+
+/// For how long after its last rejection the member reports an overload.
+const REPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// One keyspace's part of the member's unfinished writes.
 pub struct Backlog {
@@ -34,8 +38,9 @@ struct Member {
     /// The successful writes of each second, newest first. The newest began at `second`.
     finished: [usize; RATE_SECONDS],
     second: Instant,
-    /// Since when the backlog has been too long. Cleared once it is down to half of the limit.
-    exceeded: Option<Instant>,
+    /// Since when the backlog has been over half of the limit.
+    long_since: Option<Instant>,
+    last_rejection: Option<Instant>,
 }
 
 impl Member {
@@ -52,24 +57,44 @@ impl Member {
         let now = Instant::now();
         self.advance(now);
         let limit = self.finished.iter().map(|writes| writes * SECONDS_MAX).fold(WRITES_MIN, usize::max);
-        if self.writes <= limit / 2 {
-            self.exceeded = None;
+        self.long_since = (self.writes > limit / 2).then(|| self.long_since.unwrap_or(now));
+        let is_burst = self.long_since.is_none_or(|since| now - since < BURST);
+        let admits = self.writes < limit || is_burst || own * self.keyspaces < limit;
+        if !admits {
+            self.last_rejection = Some(now);
         }
-        self.writes < limit || now - *self.exceeded.get_or_insert(now) < BURST || own * self.keyspaces < limit
+        admits
     }
 }
 
 impl Backlog {
     /// Creates the member's backlog.
     pub fn new() -> Self {
-        let member =
-            Member { writes: 0, keyspaces: 0, finished: [0; RATE_SECONDS], second: Instant::now(), exceeded: None };
+        let member = Member {
+            writes: 0,
+            keyspaces: 0,
+            finished: [0; RATE_SECONDS],
+            second: Instant::now(),
+            long_since: None,
+            last_rejection: None,
+        };
         Self { own: AtomicUsize::new(0), member: Arc::new(Mutex::new(member)) }
     }
 
     /// The part of another keyspace.
     pub fn share(&self) -> Self {
         Self { own: AtomicUsize::new(0), member: self.member.clone() }
+    }
+
+    /// Whether a write must be rejected. Cheap unless the keyspace has unfinished ones.
+    pub fn is_full(&self) -> bool {
+        let own = self.own.load(Relaxed);
+        own > 0 && !self.member.lock().admits(own)
+    }
+
+    /// Whether the member has rejected a write to any keyspace in the last minute.
+    pub fn has_rejected_recently(&self) -> bool {
+        self.member.lock().last_rejection.is_some_and(|time| time.elapsed() < REPORTED_FOR)
     }
 
     /// Counts a write until the result is dropped. Returns `None` if it must be rejected.
@@ -141,8 +166,22 @@ mod tests {
         assert_eq!(run(&flood, &mut queue, 1500, 500, 1).await, 10_000);
         queue.extend(std::iter::from_fn(|| flood.admit()));
         assert_eq!(queue.len(), 10_000);
+        assert!(flood.is_full() && !quiet.is_full());
         assert_eq!(std::iter::from_fn(|| quiet.admit()).collect::<Vec<_>>().len(), 5000);
         assert_eq!(run(&flood, &mut queue, 400, 500, 20).await, 400, "it ends with the overload");
+        assert!(quiet.has_rejected_recently());
+        advance(REPORTED_FOR).await;
+        assert!(!quiet.has_rejected_recently());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_start_of_an_overload_admits_no_more_than_finishes_within_the_write_timeout() {
+        let backlog = Backlog::new();
+        let mut queue = VecDeque::new();
+        for _ in 0..10 {
+            run(&backlog, &mut queue, 150, 50, 1).await;
+            assert!(queue.len() <= 6 * 500, "{} writes wait", queue.len());
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -238,7 +238,7 @@ impl Metrics {
             return;
         }
         if limit == Limit::Backlog {
-            tracing::warn!("writes arrive faster than this member finishes them; rejecting the excess");
+            tracing::warn!("overloaded: writes arrive faster than this member finishes them; rejecting the excess");
         } else {
             tracing::warn!(option = limit.flag(), "limit reached, rejecting requests; see --{}", limit.flag());
         }

@@ -136,10 +136,9 @@ struct Streams<H> {
 }
 
 /// Where a request is handled.
-#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 enum Placement {
-    /// On the connection's task.
-    Inline(Request<RequestBody>),
+    /// On the connection's task. Boxed because the stream's future would hold three copies.
+    Inline(Box<Request<RequestBody>>),
     Spawned(oneshot::Receiver<Response<Body>>),
 }
 
@@ -172,7 +171,7 @@ impl<H: Handler> Streams<H> {
             if pump.is_some() {
                 head.extensions.insert(self.executor.clone());
             }
-            Placement::Inline(Request::from_parts(head, body))
+            Placement::Inline(Box::new(Request::from_parts(head, body)))
         };
         let streams = Arc::clone(self);
         self.executor.execute(async move {
@@ -192,7 +191,7 @@ impl<H: Handler> Streams<H> {
     ) -> Result<(), h2::Error> {
         let response = async {
             match placement {
-                Placement::Inline(request) => Ok(self.handler.handle(request).await),
+                Placement::Inline(request) => Ok(self.handler.handle(*request).await),
                 Placement::Spawned(response) => response.await.map_err(|_| Reason::INTERNAL_ERROR),
             }
         };

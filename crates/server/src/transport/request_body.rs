@@ -52,11 +52,17 @@ impl RequestBody {
         let mut buffer = Buffer::default();
         match stream.poll_data(context) {
             Poll::Ready(None) => return (Self::Complete(None), None),
-            Poll::Ready(Some(Ok(data))) if stream.is_end_stream() => {
-                release(stream.flow_control(), data.len());
-                return (Self::Complete(Some(data)), None);
+            Poll::Ready(Some(Ok(data))) => {
+                // tonic, for one, ends a request with an empty frame.
+                let more = (!stream.is_end_stream()).then(|| stream.poll_data(context));
+                let more = if let Some(Poll::Ready(Some(Ok(more)))) = more { more } else { Bytes::new() };
+                if more.is_empty() && stream.is_end_stream() {
+                    release(stream.flow_control(), data.len());
+                    return (Self::Complete(Some(data)), None);
+                }
+                buffer.push(data);
+                buffer.push(more);
             }
-            Poll::Ready(Some(Ok(data))) => buffer.push(data),
             // The pump receives the same error.
             Poll::Ready(Some(Err(_))) | Poll::Pending => {}
         }

@@ -1,12 +1,13 @@
-//! Rejects unknown methods and calls beyond `--max-concurrent-requests`, and parses the headers of the others.
+//! Rejects unknown methods, calls beyond `--max-concurrent-requests` and writes during an overload, and parses the
+//! headers of the others.
 
-use super::Handler;
+use super::{Handler, backlog};
 use crate::auth::Credentials;
 use crate::connection::Connection;
 use crate::grpc::call::Call;
 use crate::grpc::context::RequestContext;
 use crate::grpc::routing::Selected;
-use crate::grpc::{Budget, Encoding, SharedState, Source, timeout};
+use crate::grpc::{BoxedRequest, Budget, Encoding, SharedState, Source, timeout};
 use crate::headers::REQUIRES_LEADER_HEADER;
 use crate::limits::{Limit, Limiter};
 use crate::method::{Method, unknown_method};
@@ -21,25 +22,30 @@ use tokio::time::Instant;
 use tonic::Status;
 use tower::{ServiceExt, service_fn};
 
-pub fn admission(inner: impl Handler<Box<Call>, Body>) -> impl Handler<(Arc<SharedState>, Request<Source>), Body> {
-    service_fn(move |(shared, request): (Arc<SharedState>, Request<Source>)| async move {
+pub fn admission(inner: impl Handler<Box<Call>, Body>) -> impl Handler<(Arc<SharedState>, BoxedRequest), Body> {
+    service_fn(move |(shared, request): (Arc<SharedState>, BoxedRequest)| async move {
         if request.method() != http::Method::POST {
             return Err(Status::internal(format!("http2: unexpected method {:?}", request.method().as_str())));
         }
         let Some(method) = Method::from_path(request.uri().path()) else {
             let failure = Status::unimplemented(unknown_method(request.uri().path()));
-            return reject(request, failure);
+            return reject(*request, failure);
         };
         let selected = request.extensions().get::<Selected>();
         let budget = shared.budgets.of(selected.map_or(DEFAULT_KEYSPACE, |it| it.system.keyspace_name()));
         let Some(_permit) = Limiter::try_reserve(&*budget.requests, 1) else {
             shared.metrics.count_rejection(Limit::Requests);
-            return reject(request, Limit::Requests.rejection());
+            return reject(*request, Limit::Requests.rejection());
         };
+        // An overload leaves little CPU for rejections. A write joins the backlog only once it is authorized and read.
+        if backlog::is_limited(method) && budget.backlog.is_full() {
+            shared.metrics.count_rejection(Limit::Backlog);
+            return reject(*request, Limit::Backlog.rejection());
+        }
         let api_minor = client_api_minor(request.headers());
         shared.metrics.client_request(method.kind(), api_minor);
         let is_old_client = api_minor.is_some_and(|minor| minor < 6);
-        inner.oneshot(parse(&shared, Arc::clone(&budget), method, is_old_client, request)).await
+        inner.oneshot(parse(&shared, Arc::clone(&budget), method, is_old_client, *request)).await
     })
 }
 

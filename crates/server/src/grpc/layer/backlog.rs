@@ -8,13 +8,13 @@ use crate::method::Method;
 use std::sync::Arc;
 use tower::{ServiceExt, service_fn};
 
+pub(super) fn is_limited(method: Method) -> bool {
+    matches!(method, Method::Put | Method::PutWithTtl | Method::Txn | Method::DeleteRange | Method::LeaseGrant)
+}
+
 pub fn backlog(inner: impl Handler<UnaryCall, Reply>) -> impl Handler<UnaryCall, Reply> {
     service_fn(move |call: UnaryCall| async move {
-        let is_limited = matches!(
-            call.method,
-            Method::Put | Method::PutWithTtl | Method::Txn | Method::DeleteRange | Method::LeaseGrant
-        );
-        let budget = is_limited.then(|| Arc::clone(&call.ctx.budget));
+        let budget = is_limited(call.method).then(|| Arc::clone(&call.ctx.budget));
         let admitted = budget.as_ref().map(|budget| budget.backlog.admit().ok_or_else(|| Limit::Backlog.rejection()));
         let admitted = admitted.transpose()?;
         let reply = inner.oneshot(call).await;

@@ -12,7 +12,7 @@ pub use probe::{Probed, probe};
 pub use tunnels::Tunnels;
 
 use super::relay::LEADER_HEADER;
-use super::{SharedState, Source, error_response, serve_locally};
+use super::{BoxedRequest, SharedState, Source, error_response, serve_locally};
 use crate::connection::{Connection, Scope};
 use crate::limits::rate_limit_rejection;
 use crate::method::{Method, unknown_method};
@@ -57,7 +57,7 @@ pub fn announces_leader(shared: &SharedState, request: &Request<Source>) -> bool
 }
 
 /// Serves a request that selects a keyspace, or any request on a catalog-only member.
-pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Response<Body> {
+pub async fn serve(shared: Arc<SharedState>, request: BoxedRequest) -> Response<Body> {
     let selection = request.headers().get(KEYSPACE_HEADER).cloned();
     let mut response = serve_selected(shared, request).await;
     // Tells the client that this server has not ignored the metadata.
@@ -65,10 +65,10 @@ pub async fn serve(shared: Arc<SharedState>, request: Request<Source>) -> Respon
     response
 }
 
-async fn serve_selected(shared: Arc<SharedState>, mut request: Request<Source>) -> Response<Body> {
+async fn serve_selected(shared: Arc<SharedState>, mut request: BoxedRequest) -> Response<Body> {
     let origin = match Origin::take(&mut request) {
         Ok(origin) => origin,
-        Err(failure) => return reject(request, &failure),
+        Err(failure) => return reject(*request, &failure),
     };
     let method = Method::from_path(request.uri().path());
     // Every member has the default keyspace's members, users and alarms.
@@ -78,15 +78,16 @@ async fn serve_selected(shared: Arc<SharedState>, mut request: Request<Source>) 
     match locate(&shared, &origin.keyspace, origin.is_forwarded).await {
         Ok(Location::Here(system)) => execute(shared, system, &origin, request).await,
         Ok(Location::Elsewhere(_)) if origin.is_forwarded => {
-            let mut response = reject(request, &unavailable(&origin.keyspace));
+            let mut response = reject(*request, &unavailable(&origin.keyspace));
             response.headers_mut().insert(NOT_SERVED_HEADER, HeaderValue::from_static("true"));
             response
         }
         Ok(Location::Elsewhere(members)) => match method {
-            Some(method) => route(shared, method, &origin, request, members).await,
-            None => reject_unknown(request),
+            // Boxed so that it does not enlarge the future of the calls that are executed here.
+            Some(method) => Box::pin(route(shared, method, &origin, *request, members)).await,
+            None => reject_unknown(*request),
         },
-        Err(failure) => reject(request, &failure),
+        Err(failure) => reject(*request, &failure),
     }
 }
 
@@ -113,12 +114,7 @@ async fn locate(shared: &SharedState, keyspace: &str, is_forwarded: bool) -> Res
     }
 }
 
-async fn execute(
-    shared: Arc<SharedState>,
-    system: Node,
-    origin: &Origin,
-    mut request: Request<Source>,
-) -> Response<Body> {
+async fn execute(shared: Arc<SharedState>, system: Node, origin: &Origin, mut request: BoxedRequest) -> Response<Body> {
     if origin.keyspace != DEFAULT_KEYSPACE {
         // Clients use these to connect, to check their endpoints, and to find out what exceeds the limit.
         let is_exempt = Method::from_path(request.uri().path()).is_some_and(|method| {
@@ -128,7 +124,7 @@ async fn execute(
             )
         });
         if !is_exempt && !system.admit_request() {
-            return reject(request, &rate_limit_rejection());
+            return reject(*request, &rate_limit_rejection());
         }
         request.extensions_mut().insert(Selected { system, client_urls: origin.client_urls.clone() });
     }
@@ -157,7 +153,9 @@ async fn route(
             }
             tokio::time::sleep(REPLICA_BACKOFF).await;
             members = match locate(&shared, &origin.keyspace, origin.is_forwarded).await? {
-                Location::Here(system) => return Ok(execute(shared.clone(), system, origin, call.into_local()).await),
+                Location::Here(system) => {
+                    return Ok(execute(shared.clone(), system, origin, call.into_local().into()).await);
+                }
                 Location::Elsewhere(members) => members,
             };
         }

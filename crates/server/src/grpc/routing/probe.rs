@@ -78,6 +78,6 @@ async fn read(shared: &Arc<SharedState>, keyspace: &str) -> Result<Probed, Statu
     *request.uri_mut() = Uri::from_static(Method::AuthStatus.path());
     let name = HeaderValue::from_str(keyspace).map_err(|error| Status::internal(error.to_string()))?;
     request.headers_mut().insert(KEYSPACE_HEADER, name);
-    let response = Box::pin(super::serve(Arc::clone(shared), request)).await;
+    let response = Box::pin(super::serve(Arc::clone(shared), Box::new(request))).await;
     Status::from_header_map(response.headers()).map_or(Ok(Probed::ReadSucceeded), Err)
 }
