@@ -7,7 +7,7 @@ use super::super::bases::{Backoff, check_interval};
 use super::super::context::{Context, now_ms};
 use super::super::status::Task;
 use crate::catalog::{list, origin, point_order};
-use crate::error::Result;
+use crate::error::{BackupError, Result};
 use crate::format::{Base, CatalogVersion, Listed, Mark, Name, Origin, Part, SharedBase, TimelineId, Track};
 use crate::shared::{self, Packs};
 use crate::{thinning, times};
@@ -41,7 +41,7 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
     let (versions, _) = shared::catalog_versions(location, timeline).await?;
     // Without every version, it is not known which keyspaces a restore may need.
     if let Some(problem) = versions.problems.into_iter().next() {
-        return Err(crate::BackupError::Missing(format!("{problem}; delete it, so that retention can continue")));
+        return Err(BackupError::Missing(format!("{problem}; delete it, so that retention can continue")));
     }
     if versions.found.is_empty() {
         return Ok(());
@@ -102,10 +102,18 @@ async fn thin(context: &Context, timeline: TimelineId, bases: &[SharedBase]) -> 
         return Ok(());
     }
     let (tracks, _) = shared::load_tracks(location, timeline).await?;
-    for track in tracks.values() {
-        thinning::thin(location, context.source.keyring(), track, options, now_ms()).await?;
+    let keyspaces = context.source.catalog()?;
+    let mut outcome = Ok(());
+    for (track, catalog) in &tracks {
+        let Err(error) = thinning::thin(location, context.source.keyring(), catalog, options, now_ms()).await else {
+            continue;
+        };
+        outcome = Err(match keyspaces.iter().find(|keyspace| keyspace.id == track.keyspace) {
+            Some(keyspace) => BackupError::Keyspace { name: keyspace.name.clone(), error: Box::new(error) },
+            None => error,
+        });
     }
-    Ok(())
+    outcome
 }
 
 /// Adds the keyspaces that exist and still have a mark. If the backup covers one again, its leader continues from that
