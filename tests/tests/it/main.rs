@@ -68,6 +68,7 @@ mod rolling;
 mod scale_down;
 mod secure_cluster;
 mod snapshot;
+mod snapshot_download;
 mod snapshot_etcd;
 mod software;
 mod space;

@@ -328,6 +328,14 @@ async fn a_corrupt_snapshot_is_rejected_with_its_offset_and_leaves_no_files() {
     let (_, output) = quorate.run_failing(&["snapshot", "restore", path_text(&file), "--data-dir", path_text(&dir)]);
     assert_eq!(output, format!("Error: data-dir {:?} not empty or could not be read\n", path_text(&dir)));
     assert!(dir.join("mine").exists());
+    std::fs::rename(dir.join("mine"), dir.join("engine.redb")).expect("what a killed restore leaves");
+    let (_, output) = quorate.run_failing(&["snapshot", "restore", path_text(&file), "--data-dir", path_text(&dir)]);
+    assert!(output.contains("as after an interrupted restore"), "{output}");
+    let running = cluster.data_dir(0);
+    let (_, output) =
+        quorate.run_failing(&["snapshot", "restore", path_text(&file), "--data-dir", path_text(&running)]);
+    assert!(output.contains("is running there"), "{output}");
+    std::fs::rename(dir.join("engine.redb"), dir.join("mine")).expect("a rename");
 
     // An empty directory is cleaned up but not removed, because it may be a mount point.
     std::fs::remove_file(dir.join("mine")).expect("remove the file");

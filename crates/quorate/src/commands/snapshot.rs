@@ -4,6 +4,7 @@
 //! arguments.
 
 use std::collections::BTreeSet;
+use std::error::Error as _;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::Write as _;
@@ -15,7 +16,7 @@ use clap::{Args, Subcommand};
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use quorate_backup::Upload;
-use quorate_client::Client;
+use quorate_client::{Client, Code};
 use quorate_crypto::Keyring;
 use quorate_os::files::{copy_owner, open_stream};
 use quorate_proto::etcdserverpb::*;
@@ -25,6 +26,7 @@ use quorate_server::offline::{self, RestoreRequest, Restored};
 use super::revision_bump::BumpArgs;
 use super::snapshot_encoding::Encoder;
 use super::snapshot_offline::{self, DirectoryArgs};
+use super::snapshot_sync::SyncingWriter;
 use super::snapshot_url::{LocalSnapshot, Storage, create_parents};
 use crate::context::Context;
 use crate::error::{CliError, Exit, describe};
@@ -37,6 +39,9 @@ use crate::signals::Signals;
 
 /// How long a save that has succeeded waits for the facts behind its warnings.
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a member that has sent nothing yet is asked whether it is still there.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A complete snapshot is a whole number of sectors followed by a SHA-256 hash.
 const SECTOR_BYTES: u64 = 512;
@@ -221,14 +226,14 @@ async fn save(path: PathBuf, encoder: Encoder, context: &Context) -> Result<(), 
     if endpoints.len() > 1 {
         client = member_choice::up_to_date(&client).await.map_err(failed)?;
     }
-    let client = context.long_running_client(&client).await.map_err(failed)?;
+    let patient_client = context.long_running_client(&client).await.map_err(failed)?;
     let is_encrypted = matches!(encoder, Encoder::Encrypted(_));
-    let version = write_snapshot(chunks(&client), &path, storage, encoder, context).await?;
+    let version = write_snapshot(chunks(&patient_client, &client), &path, storage, encoder, context).await?;
     if !version.is_empty() {
         print_line(format_args!("Server version {version}"))?;
     }
     // The snapshot is saved, so a member that has stopped responding costs only the warnings.
-    let _ = tokio::time::timeout(WARNINGS_TIMEOUT, print_warnings(&client, is_encrypted)).await;
+    let _ = tokio::time::timeout(WARNINGS_TIMEOUT, print_warnings(&patient_client, is_encrypted)).await;
     Ok(())
 }
 
@@ -260,12 +265,40 @@ async fn named_keyspaces(client: &Client) -> Option<String> {
 /// The pieces of a snapshot file, the last of which is its SHA-256.
 pub(super) type Chunks<'a> = LocalBoxStream<'a, Result<SnapshotResponse, String>>;
 
-fn chunks(client: &Client) -> Chunks<'_> {
+/// A member may read its data for minutes before it responds, so `patient_client` has no useful timeout. `client` checks
+/// meanwhile that the member is alive.
+fn chunks<'a>(patient_client: &'a Client, client: &'a Client) -> Chunks<'a> {
     let open = async {
-        let stream = client.maintenance().snapshot(SnapshotRequest {}).await.map_err(|error| describe(&error))?;
-        Ok(stream.map_err(|status| status.message().to_owned()))
+        let maintenance = patient_client.maintenance();
+        let stream = tokio::select! {
+            biased;
+            stream = maintenance.snapshot(SnapshotRequest {}) => stream.map_err(|error| describe(&error))?,
+            error = until_unreachable(client) => {
+                return Err(format!("the member stopped responding before it sent the snapshot: {}", describe(&error)));
+            }
+        };
+        Ok(stream.map_err(|status| match status.source() {
+            Some(cause) => format!("the connection to the member was lost during the download: {}", root_cause(cause)),
+            None => status.message().to_owned(),
+        }))
     };
     open.try_flatten_stream().boxed_local()
+}
+
+async fn until_unreachable(client: &Client) -> quorate_client::Error {
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        // Any other error is a response.
+        if let Err(error) = client.maintenance().status(StatusRequest {}).await
+            && matches!(error.code(), Some(Code::Unavailable | Code::DeadlineExceeded))
+        {
+            return error;
+        }
+    }
+}
+
+fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a dyn std::error::Error {
+    error.source().map_or(error, root_cause)
 }
 
 /// Writes a snapshot to `storage`, which the user named as `path`, and reports that. Returns its storage version,
@@ -321,9 +354,9 @@ impl Limit {
 async fn save_file(chunks: Chunks<'_>, encoder: Encoder, path: &Path, limit: Limit) -> Result<String, String> {
     let part = part_of(path);
     // Keep the file open, and therefore locked, until it is renamed.
-    let mut file = open_part(&part)?;
+    let file = open_part(&part)?;
     copy_owner(path, &file);
-    let saved = limit.run(download_to_file(chunks, encoder, &mut file, &part)).await;
+    let saved = limit.run(download_to_file(chunks, encoder, &file, &part)).await;
     // If removal fails, the next save overwrites the partial file.
     saved.and_then(|version| publish(&part, path).map(|()| version)).inspect_err(|_| drop(fs::remove_file(&part)))
 }
@@ -347,15 +380,11 @@ fn part_of(path: &Path) -> PathBuf {
 }
 
 /// Streams the snapshot into `file` and syncs it. Returns the snapshot's storage version.
-async fn download_to_file(
-    chunks: Chunks<'_>,
-    encoder: Encoder,
-    file: &mut File,
-    path: &Path,
-) -> Result<String, String> {
+async fn download_to_file(chunks: Chunks<'_>, encoder: Encoder, file: &File, path: &Path) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("could not write {} ({error})", path.display());
-    let version = download(chunks, encoder, async |bytes| file.write_all(bytes).map_err(failed)).await?;
-    file.sync_all().map_err(failed)?;
+    let mut writer = SyncingWriter::new(file);
+    let version = download(chunks, encoder, async |bytes| writer.write(bytes).map_err(failed)).await?;
+    writer.finish().map_err(failed)?;
     Ok(version)
 }
 

@@ -35,7 +35,9 @@ impl NewDataDir {
         // Lock before reading the input, which may take minutes. Otherwise a service manager could start the member
         // meanwhile, and cleanup would delete its data.
         let _lock = quorate_node::claim(&config, env.as_ref())?;
-        check_empty(&config.data_dir)?;
+        if !is_empty(&config.data_dir) {
+            return Err(not_empty(&config.data_dir, ""));
+        }
         Ok(Self { config, env, cleanup: CleanupGuard { dirs }, _lock })
     }
 
@@ -65,11 +67,29 @@ fn is_empty(dir: &Path) -> bool {
     }
 }
 
+/// Locking would create the lock file in a directory that no member has used.
+fn is_in_use(dir: &Path) -> bool {
+    dir.join("LOCK").exists()
+        && OsEnv::new().lock_dir(dir).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+}
+
 fn check_empty(data_dir: &Path) -> Result<(), StartError> {
     if is_empty(data_dir) {
         return Ok(());
     }
-    Err(StartError::config(format!("data-dir {:?} not empty or could not be read", data_dir.display())))
+    let hint = if is_in_use(data_dir) {
+        ": a member or another restore is running there; choose another directory"
+    } else if data_dir::lacks_identity(data_dir) {
+        ": it has data but no IDENTITY file, as after an interrupted restore; to repeat that, empty it first"
+    } else {
+        ""
+    };
+    Err(not_empty(data_dir, hint))
+}
+
+/// It begins with etcdutl's message.
+fn not_empty(data_dir: &Path, hint: &str) -> StartError {
+    StartError::config(format!("data-dir {:?} not empty or could not be read{hint}", data_dir.display()))
 }
 
 /// Cleans up its directories when dropped. Clear `dirs` to keep their contents.

@@ -23,6 +23,11 @@ use quorate_node::env::OsEnv;
 use quorate_node::{Config, Error, Keyring};
 use std::path::{Path, PathBuf};
 
+/// Whether `dir` has an engine but no identity, which a restore writes last.
+pub(crate) fn lacks_identity(dir: &Path) -> bool {
+    Layout(dir).has_engine() && !Layout(dir).identity().exists()
+}
+
 enum Step {
     /// Convert the output of `etcdutl snapshot restore` into staged files.
     Import(RestoredCluster),
