@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use futures::{StreamExt, TryStreamExt, stream};
-use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{Connection, wait_until_serving};
@@ -22,8 +22,8 @@ pub async fn measure(mut fleet: Fleet, count: usize) -> Result<()> {
     let began = Instant::now();
     fleet.create_many(count, CREATORS).await?;
     println!("{:<34}{:5.1} s", format!("creating {count} keyspaces"), began.elapsed().as_secs_f64());
-    let mut terms = vec![1; count];
     sleep(REST).await;
+    let mut terms = current_terms(&fleet, count).await?;
     step("one put to each", &fleet, &mut terms).await?;
     step("the same again", &fleet, &mut terms).await?;
 
@@ -40,6 +40,18 @@ pub async fn measure(mut fleet: Fleet, count: usize) -> Result<()> {
         sleep(Duration::from_millis(100)).await;
     }
     step("after a tenth of the CPU for 30 s", &fleet, &mut terms).await
+}
+
+/// Leaders may have been moved since their creation. A serializable read wakes no keyspace.
+async fn current_terms(fleet: &Fleet, count: usize) -> Result<Vec<u64>> {
+    let connection = Connection::open(fleet.cluster.client_ports()[0]).await?;
+    let read = RangeRequest { key: "key".into(), serializable: true, ..RangeRequest::default() };
+    let mut terms = Vec::new();
+    for number in 0..count {
+        let response = connection.in_keyspace(&format!("k{number}"))?.kv().range(read.clone()).await?;
+        terms.push(response.into_inner().header.unwrap_or_default().raft_term);
+    }
+    Ok(terms)
 }
 
 /// Puts a key into each keyspace through the first member, and then rests. A planned move of a leader changes its term

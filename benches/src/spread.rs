@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 use hdrhistogram::Histogram;
 use quorate_proto::etcdserverpb::PutRequest;
 use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Code;
 
 use crate::connection::Connection;
 use crate::cpu_limit::CpuLimit;
@@ -28,6 +29,8 @@ struct Outcome {
     /// Latencies in milliseconds.
     accepted: Histogram<u64>,
     rejected: Histogram<u64>,
+    /// Other errors, such as timeouts.
+    failed: u64,
     cpu: Duration,
     /// The terms in the responses, each with the position of its keyspace.
     terms: BTreeSet<(usize, u64)>,
@@ -40,13 +43,13 @@ pub async fn measure(fleet: &Fleet, count: usize, rate: f64, length: Duration) -
     sleep(SETTLE).await;
     let leaders = fleet.leaders().await?;
     for used in [1, count] {
-        let Outcome { accepted, rejected, cpu, .. } =
+        let Outcome { accepted, rejected, failed, cpu, .. } =
             offer(fleet, &leaders[..used], Some(rate), OPEN_CALLS_MAX, length).await?;
         println!(
             "{rate} puts/s over {used:>4}: {:.0} µs of CPU each, p99 {} ms, {} errors",
             cpu.as_micros() as f64 / accepted.len() as f64,
             accepted.value_at_quantile(0.99),
-            rejected.len()
+            rejected.len() + failed
         );
     }
     let limits = fleet.cluster.pids().map(|pid| CpuLimit::new(pid, OVERLOAD_CPU_PERCENT));
@@ -59,14 +62,19 @@ pub async fn measure(fleet: &Fleet, count: usize, rate: f64, length: Duration) -
     let keyspaces: BTreeSet<_> = overload.terms.iter().map(|(keyspace, _)| keyspace).collect();
     println!("best throughput with {OVERLOAD_CPU_PERCENT}% of a core for each member: {best:.0} puts/s");
     println!(
-        "three times that: {:.0}% of it accepted (p99 {} ms), {} rejected (p99 {} ms), {} new terms",
+        "three times that: {:.0}% of it accepted ({}), {} rejected ({}), {} other errors, {} new terms",
         overload.per_second / best * 100.0,
-        overload.accepted.value_at_quantile(0.99),
+        percentiles(&overload.accepted),
         overload.rejected.len(),
-        overload.rejected.value_at_quantile(0.99),
+        percentiles(&overload.rejected),
+        overload.failed,
         overload.terms.len() - keyspaces.len()
     );
     Ok(())
+}
+
+fn percentiles(millis: &Histogram<u64>) -> String {
+    format!("p50 {} ms, p99 {} ms", millis.value_at_quantile(0.5), millis.value_at_quantile(0.99))
 }
 
 /// Sends puts to the keyspaces in turn. Without a `rate`, each of `calls_max` clients sends one after the other.
@@ -96,18 +104,21 @@ async fn offer(
     let mut calls = std::pin::pin!(calls.buffer_unordered(calls_max));
     let mut accepted = Histogram::new(2)?;
     let mut rejected = Histogram::new(2)?;
+    let mut failed = 0;
     let mut terms = BTreeSet::new();
     let mut in_time = 0_u32;
     while let Some((position, due, response)) = calls.next().await {
         let millis = due.elapsed().as_millis() as u64;
-        let Ok(response) = response else {
-            rejected += millis;
-            continue;
-        };
-        accepted += millis;
-        in_time += u32::from(began.elapsed() < length);
-        terms.insert((position, response.into_inner().header.unwrap_or_default().raft_term));
+        match response {
+            Ok(response) => {
+                accepted += millis;
+                in_time += u32::from(began.elapsed() < length);
+                terms.insert((position, response.into_inner().header.unwrap_or_default().raft_term));
+            }
+            Err(status) if status.code() == Code::ResourceExhausted => rejected += millis,
+            Err(_) => failed += 1,
+        }
     }
     let cpu = fleet.cluster.cpu_time()?.since(before);
-    Ok(Outcome { per_second: f64::from(in_time) / length.as_secs_f64(), accepted, rejected, cpu, terms })
+    Ok(Outcome { per_second: f64::from(in_time) / length.as_secs_f64(), accepted, rejected, failed, cpu, terms })
 }

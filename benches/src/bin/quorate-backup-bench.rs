@@ -11,7 +11,7 @@ use quorate_benches::connection::Connection;
 use quorate_benches::data::{Data, Layout, ValuePool};
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
 use quorate_proto::quorate_v1::diagnostics_client::DiagnosticsClient;
-use quorate_proto::quorate_v1::{BackupReport, MemberReportRequest};
+use quorate_proto::quorate_v1::{BackupReport, MemberReportRequest, MemberReportResponse};
 use quorate_testkit::{Member, Process, Server, Signal, program, scratch_dir};
 
 const CLIENTS: u64 = 64;
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Kubernetes with 5,000 nodes writes about this much between two compactions.
 const PUTS_PER_COMPACTION: u64 = 180_000;
 
-/// Fill one member that has a file:// backup, and restore it from a base. Then overwrite its keys in rounds, and restore
+/// Fill one member, give it a file:// backup, and restore it from the first base. Then overwrite its keys in rounds, and restore
 /// the latest point after each. Needs free space for seven times the stored data.
 #[derive(Parser)]
 #[command(version)]
@@ -70,20 +70,20 @@ async fn main() -> Result<()> {
         values,
     };
 
-    let server = bench.start("24h")?;
-    bench.wait_for_base(0).await;
-    bench.write_and_report(0..keys).await?;
-    let last_base = bench.report().await?.last_base;
+    // With its whole log, the backup would begin with an empty base.
+    let server = bench.start(&["--wal-keep-bytes=1048576"])?;
+    while bench.member_report().await.is_err() {
+        server.check_running()?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    bench.write(0..keys).await?;
     stop(server);
-    let server = bench.start("1s")?;
-    bench.wait_for_base(last_base).await;
-    stop(server);
+    stop(bench.start_with_backup().await?);
     bench.restore("the base")?;
 
     let puts = puts_of(args.round_megabytes.unwrap_or(args.megabytes / 8));
     for round in 0..args.rounds {
-        let server = bench.start("24h")?;
-        bench.wait_for_base(0).await;
+        let server = bench.start_with_backup().await?;
         bench.write_and_report(keys + round * puts..keys + (round + 1) * puts).await?;
         stop(server);
         bench.restore(&format!("the latest point after {} overwrites", (round + 1) * puts))?;
@@ -92,10 +92,20 @@ async fn main() -> Result<()> {
 }
 
 impl Bench {
-    fn start(&self, base_interval: &str) -> Result<Process> {
+    fn start(&self, flags: &[&str]) -> Result<Process> {
         let mut command = Server::at(&self.binary).command();
-        command.args(self.member.flags()).args(["--backup-url", &self.url, "--backup-base-interval", base_interval]);
+        command.args(self.member.flags()).args(flags);
         Process::start(command, self.member.log_path())
+    }
+
+    /// Returns once the archive has a base.
+    async fn start_with_backup(&self) -> Result<Process> {
+        let server = self.start(&["--backup-url", &self.url])?;
+        while !self.report().await.is_ok_and(|report| report.last_base > 0) {
+            server.check_running()?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(server)
     }
 
     async fn write_and_report(&self, puts: Range<u64>) -> Result<()> {
@@ -134,16 +144,13 @@ impl Bench {
     }
 
     async fn report(&self) -> Result<BackupReport> {
-        let connection = Connection::open(self.member.client.port()).await?;
-        let mut diagnostics = DiagnosticsClient::with_origin(connection.clone(), connection.origin());
-        diagnostics.member_report(MemberReportRequest::default()).await?.into_inner().backup.context("no backup report")
+        self.member_report().await?.backup.context("no backup report")
     }
 
-    /// Waits for a base that is newer than `after`.
-    async fn wait_for_base(&self, after: i64) {
-        while !self.report().await.is_ok_and(|report| report.last_base > after) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    async fn member_report(&self) -> Result<MemberReportResponse> {
+        let connection = Connection::open(self.member.client.port()).await?;
+        let mut diagnostics = DiagnosticsClient::with_origin(connection.clone(), connection.origin());
+        Ok(diagnostics.member_report(MemberReportRequest::default()).await?.into_inner())
     }
 
     fn restore(&self, what: &str) -> Result<()> {
