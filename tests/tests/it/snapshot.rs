@@ -290,7 +290,7 @@ async fn a_watch_from_beyond_the_snapshot_gets_a_compaction_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_snapshot_is_rejected_with_its_offset_and_leaves_no_files() {
     let Some(quorate) = Quorate::find() else { return };
-    let Some(cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(1)).await else { return };
     let client = cluster.client(0);
     for number in 0..200 {
         client.put(&format!("key/{number}"), &"v".repeat(4000)).await.expect("a put");
@@ -335,6 +335,10 @@ async fn a_corrupt_snapshot_is_rejected_with_its_offset_and_leaves_no_files() {
     let (_, output) =
         quorate.run_failing(&["snapshot", "restore", path_text(&file), "--data-dir", path_text(&running)]);
     assert!(output.contains("is running there"), "{output}");
+    cluster.terminate(0).await;
+    let (_, output) =
+        quorate.run_failing(&["snapshot", "restore", path_text(&file), "--data-dir", path_text(&running)]);
+    assert!(output.contains("it holds a member's data"), "{output}");
     std::fs::rename(dir.join("engine.redb"), dir.join("mine")).expect("a rename");
 
     // An empty directory is cleaned up but not removed, because it may be a mount point.

@@ -81,6 +81,8 @@ fn check_empty(data_dir: &Path) -> Result<(), StartError> {
         ": a member or another restore is running there; choose another directory"
     } else if data_dir::lacks_identity(data_dir) {
         ": it has data but no IDENTITY file, as after an interrupted restore; to repeat that, empty it first"
+    } else if quorate_node::data_dir_id(data_dir, &OsEnv::new()).is_ok_and(|id| id.is_some()) {
+        ": it holds a member's data; choose another directory, or move this one aside"
     } else {
         ""
     };
