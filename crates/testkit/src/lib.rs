@@ -12,8 +12,8 @@ mod server;
 pub use cluster::ProcessCluster;
 pub use layers::assert_layers;
 pub use member::{Member, Url};
-pub use ports::{free_address, free_port, free_port_range};
-pub use process::{Process, Signal, read_log};
+pub use ports::{free_address, free_network, free_port, free_port_range};
+pub use process::{Process, Signal, log_tail, read_log};
 pub use programs::{bundled, in_path, program, scratch_dir, target_dir};
 pub use server::Server;
 

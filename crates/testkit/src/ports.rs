@@ -1,4 +1,4 @@
-//! Reserves loopback ports across concurrent test processes.
+//! Reserves loopback ports and addresses across concurrent test processes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -44,6 +44,17 @@ pub fn free_port_range(count: u16) -> io::Result<u16> {
     Err(io::Error::other(format!("no free port in {PORTS:?}")))
 }
 
+/// Returns the start of 254 loopback addresses, such as `127.47.208.`, for a test that needs fixed ports. No other call, in
+/// any process, returns the same until this process exits.
+///
+/// # Panics
+/// If no port is free.
+pub fn free_network() -> String {
+    // The reserved port only serves as a number that is unique on this machine.
+    let [high, low] = free_port().expect("a free port").to_be_bytes();
+    format!("127.{high}.{low}.")
+}
+
 fn reserve(port: u16) -> io::Result<()> {
     // An abstract socket serves as a lock that the kernel releases at exit.
     let lock = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("quorate-test-port-{port}"))?)?;
@@ -72,6 +83,13 @@ mod tests {
         assert_eq!(client.read(&mut [0]).unwrap(), 0);
         drop((client, listener));
         assert_eq!(reserve(address.port()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[test]
+    fn every_network_can_use_the_same_port() {
+        let port = free_port().unwrap();
+        let listeners = (0..300).map(|_| TcpListener::bind(format!("{}1:{port}", free_network())));
+        listeners.collect::<io::Result<Vec<_>>>().unwrap();
     }
 
     #[test]

@@ -153,7 +153,7 @@ pub fn read_log(path: &Path) -> String {
 }
 
 /// The last lines of a log file, under a heading with its path.
-fn log_tail(path: &Path) -> String {
+pub fn log_tail(path: &Path) -> String {
     let log = read_log(path);
     let mut lines: Vec<_> = log.lines().rev().take(30).map(|line| format!("{line:.400}")).collect();
     lines.reverse();

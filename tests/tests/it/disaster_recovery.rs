@@ -17,8 +17,8 @@ struct Production {
 
 impl Production {
     /// Members 1 to 3 have a zone each, so autopilot leaves them their votes. Members 4 and 5 are in zone `t`.
-    fn start(network: u8, voters: &[usize], learners: &[usize]) -> Option<Self> {
-        let site = Site::new(network)?;
+    fn start(voters: &[usize], learners: &[usize]) -> Option<Self> {
+        let site = Site::new()?;
         let dir = site.machine(1).display().to_string();
         site.run("quorate cert init --hosts 10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5");
         site.run("umask 077; od -An -N32 -tx1 /dev/urandom | tr -d ' \\n' > master.key; echo secret > password; mkdir archive");
@@ -94,7 +94,7 @@ mod slow {
 
     #[test]
     fn two_of_three_voters_are_lost() {
-        let Some(mut cluster) = Production::start(8, &[1, 2, 3], &[4, 5]) else { return };
+        let Some(mut cluster) = Production::start(&[1, 2, 3], &[4, 5]) else { return };
         cluster.create("team-a", "a,b,c", &[1, 2, 3]);
         cluster.create("team-b", "t", &[4, 5]);
         cluster.eventually(1, "quorate put greeting hello");
@@ -129,7 +129,7 @@ mod slow {
 
     #[test]
     fn the_old_members_return_after_a_recovery_and_after_a_restore() {
-        let Some(mut cluster) = Production::start(21, &[1, 2, 3], &[]) else { return };
+        let Some(mut cluster) = Production::start(&[1, 2, 3], &[]) else { return };
         cluster.create("team-a", "a,b,c", &[1, 2, 3]);
         [2, 3].into_iter().for_each(|number| cluster.site.stop(number, Signal::KILL));
         let output = cluster.site.run(&cluster.script(1, &recipe("recover")));
@@ -163,7 +163,7 @@ mod slow {
 
     #[test]
     fn the_only_voter_is_lost() {
-        let Some(mut cluster) = Production::start(9, &[1], &[4]) else { return };
+        let Some(mut cluster) = Production::start(&[1], &[4]) else { return };
         cluster.create("team-b", "a", &[1]);
         cluster.create("team-a", "t", &[4]);
         cluster.site.stop(1, Signal::KILL);

@@ -3,9 +3,9 @@
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use quorate_testkit::{free_network, log_tail};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{program, scratch_dir};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -25,9 +25,7 @@ pub struct Home {
 impl Home {
     pub fn new() -> Option<Self> {
         let quorate = Quorate::find()?;
-        static NEXT_NETWORK: AtomicU8 = AtomicU8::new(201);
-        let network = format!("127.{}.{}.", 1 + std::process::id() % 250, NEXT_NETWORK.fetch_add(1, Relaxed));
-        Some(Self { shells: Vec::new(), dir: scratch_dir().unwrap(), quorate, network })
+        Some(Self { shells: Vec::new(), dir: scratch_dir().unwrap(), quorate, network: free_network() })
     }
 
     pub fn path(&self, relative: &str) -> PathBuf {
@@ -102,6 +100,10 @@ impl Drop for Home {
         for shell in &self.shells {
             // Its jobs may all have exited.
             let _ = kill_process_group(Pid::from_child(shell), Signal::KILL);
+        }
+        if std::thread::panicking() {
+            let (_, logs) = self.try_run("find . -type f -name '*log*' ! -path './backup/*' | sort");
+            logs.lines().for_each(|log| eprintln!("{}", log_tail(&self.path(log))));
         }
     }
 }

@@ -14,7 +14,7 @@ fn lease_id(text: &str) -> Option<&str> {
 
 #[test]
 fn every_command_prints_what_the_page_shows() {
-    let Some(mut site) = Site::new(40) else { return };
+    let Some(mut site) = Site::new() else { return };
     site.start_three();
     let steps = transcript(PAGE);
     assert_eq!(steps.len(), PAGE.matches("\n$ ").count(), "a command is outside the console blocks");
