@@ -9,12 +9,13 @@ use crate::config::{Access, ServerConfig};
 use crate::method::Method;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::slow_requests::SlowRequests;
 use crate::telemetry::traces::Traces;
 use crate::transport::tls::Security;
 use quorate_node::Node;
 use quorate_proto::quorate_v1::BackupReport;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -76,7 +77,7 @@ pub struct SharedState {
     pub keyspace_domain: Option<String>,
     /// `--peer-cert-allowed-cn`.
     pub member_common_names: Vec<String>,
-    slow_requests: AtomicU64,
+    pub slow_requests: SlowRequests,
     draining: AtomicBool,
 }
 
@@ -125,7 +126,7 @@ impl SharedState {
                 quorate_tls::Allowed::CommonNames(names) => names.clone(),
                 quorate_tls::Allowed::Everybody | quorate_tls::Allowed::Hosts(_) => Vec::new(),
             },
-            slow_requests: AtomicU64::new(0),
+            slow_requests: SlowRequests::default(),
             draining: AtomicBool::new(false),
         }
     }
@@ -143,10 +144,5 @@ impl SharedState {
     /// Whether the server is about to shut down.
     pub fn is_draining(&self) -> bool {
         self.draining.load(Relaxed)
-    }
-
-    /// Allocates the id that identifies a slow request in the log.
-    pub fn next_slow_request(&self) -> u64 {
-        self.slow_requests.fetch_add(1, Relaxed)
     }
 }

@@ -118,9 +118,10 @@ impl<S: Deref<Target = SharedState>> CallTracker<S> {
         if took > self.shared.slow_request && !is_expected {
             let escaped = |key: &[u8]| (!key.is_empty()).then(|| key.escape_ascii().to_string());
             self.shared.metrics.slow_requests.increment();
+            let Some(request) = self.shared.slow_requests.admit() else { return };
             let (slow_stage, stages) = describe(&stages, took, code);
             tracing::warn!(
-                request = self.shared.next_slow_request(),
+                request,
                 method = self.method.path(),
                 keyspace = self.requester.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE),
                 user = self.requester.user,

@@ -7,5 +7,6 @@ pub mod health_checks;
 pub mod log;
 pub mod metrics;
 mod rotating_file;
+pub mod slow_requests;
 mod timestamp;
 pub mod traces;
