@@ -12,15 +12,15 @@ use quorate_crypto::Keyring;
 use std::time::Duration;
 
 /// Deletes the superfluous bases of one keyspace, once the base that takes their place has proved to be intact.
-/// If it is corrupt, they stay, and this fails once it has dealt with the others.
+/// If it is corrupt, they stay. Returns an error for each such base.
 pub(crate) async fn thin(
     location: &Location,
     keyring: Option<&Keyring>,
     catalog: &Catalog,
     options: &BackupOptions,
     now_ms: u64,
-) -> Result<()> {
-    let mut outcome = Ok(());
+) -> Result<Vec<BackupError>> {
+    let mut corrupt = Vec::new();
     for span in catalog.spans() {
         let bases: Vec<_> = span.bases.iter().map(|(base, _)| base).collect();
         let superfluous = superfluous_among(&bases, options, now_ms);
@@ -35,12 +35,7 @@ pub(crate) async fn thin(
                     location.delete(replaced.iter().map(|(base, _)| catalog.home.path(base)).collect()).await?;
                     tracing::info!(after = kept, count = replaced.len(), "thinned out old base snapshots");
                 }
-                Err(error @ BackupError::Corrupt { .. }) => {
-                    outcome = Err(BackupError::Missing(format!(
-                        "{error}; replace this base snapshot with a good copy, or delete it and give up the points \
-                         that need it. It is checked again within five minutes"
-                    )));
-                }
+                Err(error @ BackupError::Corrupt { .. }) => corrupt.push(error),
                 // Its key may have been retired on purpose.
                 Err(error @ BackupError::Unreadable { .. }) => {
                     tracing::warn!(%error, "keeping the base snapshots after one that cannot be read");
@@ -49,7 +44,7 @@ pub(crate) async fn thin(
             }
         }
     }
-    outcome
+    Ok(corrupt)
 }
 
 async fn verify(location: &Location, keyring: Option<&Keyring>, name: &str, bytes: u64) -> Result<()> {

@@ -570,6 +570,9 @@ pub struct BackupReport {
     /// If this cluster started empty, the timelines of the clusters that had used the archive until then.
     #[prost(string, repeated, tag = "13")]
     pub earlier_timelines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether `error` is only about older objects that are missing or corrupt, and uploads work.
+    #[prost(bool, tag = "14")]
+    pub is_error_in_history: bool,
 }
 /// The file system of one of the member's directories.
 #[non_exhaustive]

@@ -56,14 +56,15 @@ pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<Time
             Some(timeline) => maintain(context, timeline).await,
             None => Ok(()),
         };
-        let retry = backoff.after(outcome.is_ok());
+        let can_upload = outcome.is_ok() && timeline.is_some();
+        let retry = backoff.after(outcome.is_ok() && !context.status.has_error(Task::Thinning));
         context.status.report(Task::Base, outcome);
         tokio::select! {
             biased;
             // The sender outlives this future, so this is always an announcement.
             _ = runs.changed() => {}
             () = sleep(retry.unwrap_or_else(|| check_interval(context))) => {}
-            () = wait_for_long_log(context), if retry.is_none() && timeline.is_some() => {}
+            () = wait_for_long_log(context), if can_upload => {}
         }
     }
 }
@@ -103,7 +104,11 @@ async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
     for names in catalog.expired(context.cutoff_ms(), now_ms()) {
         context.location.delete(names).await?;
     }
-    thinning::thin(&context.location, context.source.keyring(), &catalog, &context.options, now_ms()).await
+    // Never beside the expiry, or each could delete the base that the other relies on.
+    let corrupt =
+        thinning::thin(&context.location, context.source.keyring(), &catalog, &context.options, now_ms()).await?;
+    context.status.report_corrupt_bases(Task::Thinning, &corrupt);
+    Ok(())
 }
 
 /// `run_without_base` is the first index of the newest consecutive segments, if no base makes them restorable. The

@@ -11,6 +11,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Failures are logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
+/// An error names at most this many corrupt bases.
+const NAMED_BASES_MAX: usize = 5;
+
 /// The state of one member's backup. Apart from the counters and `last_gap`, only the leader fills it in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -28,6 +31,8 @@ pub struct BackupStatus {
     pub last_gap: Option<SystemTime>,
     /// Why the latest attempt failed, if it did.
     pub error: Option<String>,
+    /// Whether `error` is only about older objects that are missing or corrupt, and uploads work.
+    pub is_error_in_history: bool,
     /// Failed attempts since the start.
     pub failures: u64,
     /// Gaps recorded since the start.
@@ -54,16 +59,20 @@ pub(super) enum Task {
     Catalog,
     Retention,
     Audit,
-    /// Looks for objects that only earlier points need.
-    History,
     Neighbours,
+    /// Looks for objects that only earlier points need. This task and those after it say nothing about uploads.
+    History,
+    /// Checks an old base before the ones after it are deleted.
+    Thinning,
+    /// The same for the named keyspaces.
+    KeyspaceThinning,
 }
 
 #[derive(Debug, Default)]
 struct State {
     status: BackupStatus,
     /// The latest error of each [`Task`].
-    errors: [Option<String>; 7],
+    errors: [Option<String>; Task::KeyspaceThinning as usize + 1],
     archived_index: u64,
     applied_index: u64,
     /// When the oldest entry that is not archived was applied, or slightly earlier.
@@ -96,14 +105,17 @@ impl StatusReader {
     pub fn get(&self) -> BackupStatus {
         let state = self.0.lock();
         let lag_ms = state.pending_since_ms.map_or(0, |since_ms| now_ms().saturating_sub(since_ms));
-        let error = state.errors.iter().flatten().next().cloned();
+        let (of_uploads, of_history) = state.errors.split_at(Task::History as usize);
+        let upload_error = of_uploads.iter().flatten().next().cloned();
+        let history_error = of_history.iter().flatten().cloned().reduce(|all, next| format!("{all}. Also: {next}"));
         let requests = state.requests.load(Relaxed);
         let without_base = state.base_needed_since.map(|since| since.elapsed()).unwrap_or_default();
         let last_success = state.status.last_success.filter(|_| !state.is_searching);
         BackupStatus {
             last_success,
             lag: Duration::from_millis(lag_ms).max(without_base),
-            error,
+            is_error_in_history: upload_error.is_none() && history_error.is_some(),
+            error: upload_error.or(history_error),
             requests,
             ..state.status.clone()
         }
@@ -186,7 +198,7 @@ impl StatusReader {
 
     /// Records the outcome of an attempt, and logs a failure or the recovery from one.
     pub(super) fn report(&self, task: Task, outcome: Result<(), BackupError>) {
-        let had_failed = self.0.lock().errors[task as usize].is_some();
+        let had_failed = self.has_error(task);
         self.record(task, outcome.as_ref().err());
         let mut state = self.0.lock();
         if let Err(error) = &outcome {
@@ -196,13 +208,31 @@ impl StatusReader {
         }
     }
 
+    /// As [`Self::report`], with an error for each base that thinning has found corrupt.
+    pub(super) fn report_corrupt_bases(&self, task: Task, corrupt: &[BackupError]) {
+        let mut named: Vec<_> = corrupt.iter().take(NAMED_BASES_MAX).map(ToString::to_string).collect();
+        if corrupt.len() > named.len() {
+            named.push(format!("{} more bases are corrupt", corrupt.len() - named.len()));
+        }
+        let error = BackupError::Missing(format!(
+            "{}; replace each such base with a good copy, or delete it and give up the points that need it. It is \
+             checked again within five minutes",
+            named.join("; ")
+        ));
+        self.report(task, if corrupt.is_empty() { Ok(()) } else { Err(error) });
+    }
+
+    pub(super) fn has_error(&self, task: Task) -> bool {
+        self.0.lock().errors[task as usize].is_some()
+    }
+
     /// As [`Self::report`], without logging.
     pub(super) fn record(&self, task: Task, error: Option<&BackupError>) {
         let mut state = self.0.lock();
-        match (error, task) {
-            (Some(_), _) => state.status.failures += 1,
-            (None, Task::Log) => state.status.last_success = Some(SystemTime::now()),
-            (None, Task::Base | Task::Catalog | Task::Retention | Task::Audit | Task::History | Task::Neighbours) => {}
+        if error.is_some() {
+            state.status.failures += 1;
+        } else if matches!(task, Task::Log) {
+            state.status.last_success = Some(SystemTime::now());
         }
         state.errors[task as usize] = error.map(ToString::to_string);
     }
@@ -218,6 +248,19 @@ impl StatusReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn corrupt_bases_are_reported_together_and_never_hide_a_failed_upload() {
+        let status = StatusReader::default();
+        let corrupt: Vec<_> = (0..8).map(|number| BackupError::corrupt(&format!("base-{number}"), "bad")).collect();
+        status.report_corrupt_bases(Task::Thinning, &corrupt[..1]);
+        status.report_corrupt_bases(Task::KeyspaceThinning, &corrupt[1..]);
+        let error = status.get().error.unwrap();
+        assert!(["base-0", "base-5", "2 more"].iter().all(|part| error.contains(part)), "{error}");
+        assert!(status.get().is_error_in_history);
+        status.report(Task::Log, Err(BackupError::Config("denied".into())));
+        assert!(status.get().error.unwrap().contains("denied") && !status.get().is_error_in_history);
+    }
 
     #[test]
     fn an_archived_log_lags_for_as_long_as_it_has_no_base() {

@@ -12,6 +12,7 @@ use super::{Check, MemberObservation, Report, Severity};
 const RECENT_GAP: Duration = Duration::from_hours(1);
 
 const STORE_REMEDY: &str = "Check the object store, the member's credentials for it, and its log";
+const HISTORY_REMEDY: &str = "New writes are still archived. Run `quorate backup verify URL` to check every object";
 const GAP_REMEDY: &str = "Check with `quorate backup list` that a new window has begun. The member's log gives the \
     cause, such as deleted objects. After an outage, raise --backup-buffer-bytes";
 const EARLIER_REMEDY: &str = "If the members have lost their volumes, mount those again or run \
@@ -75,7 +76,10 @@ impl Evaluator<'_> {
                 STORE_REMEDY,
             ));
         }
-        if !report.error.is_empty() {
+        if report.is_error_in_history {
+            let problem = format!("found damage in the older part of the backup: {}", report.error);
+            problems.push((Severity::Warning, problem, HISTORY_REMEDY));
+        } else if !report.error.is_empty() {
             problems.push((Severity::Warning, format!("cannot write the backup: {}", report.error), STORE_REMEDY));
         }
         if self.has_recent_gap(report) {

@@ -68,6 +68,7 @@ fn report(status: BackupStatus) -> BackupReport {
     report.last_base = seconds(status.last_base);
     report.last_gap = seconds(status.last_gap);
     report.error = status.error.unwrap_or_default();
+    report.is_error_in_history = status.is_error_in_history;
     report.failures = status.failures;
     report.gaps = status.gaps;
     report.uploaded_bytes = status.uploaded_bytes;

@@ -92,12 +92,12 @@ mod slow {
         };
         oldest.iter().for_each(|object| flip_last_bit(object));
         cluster.restart(0);
-        for (index, place) in ["/default/base/", "keyspace named: "].into_iter().enumerate() {
-            let warns = |text: String| text.contains(place) && text.contains("replace this base snapshot");
-            wait("a warning", async || warns(health(&archive, &cluster)).then_some(())).await;
-            assert!(second[index].exists(), "a base was deleted in favor of a corrupt one");
-            flip_last_bit(&oldest[index]);
-        }
+        let warning =
+            ["found damage in the older part", "/default/base/", "keyspace named: ", "replace each such base"];
+        let warns = |text: String| warning.iter().all(|part| text.contains(part));
+        wait("a warning about both", async || warns(health(&archive, &cluster)).then_some(())).await;
+        assert!(second.iter().all(|base| base.exists()), "a base was deleted in favor of a corrupt one");
+        oldest.iter().for_each(|object| flip_last_bit(object));
         wait("the end of the warning", async || (!health(&archive, &cluster).contains("corrupt")).then_some(())).await;
         let has_shrunk = || archive.bases().iter().zip(before).all(|(now, before)| *now < before);
         wait("thinning", async || has_shrunk().then_some(())).await;

@@ -29,7 +29,8 @@ pub(in crate::archiver) async fn run(
             Some(timeline) => apply(context, timeline, context.cutoff_ms()).await,
             None => Ok(()),
         };
-        let delay = backoff.after(outcome.is_ok()).unwrap_or_else(|| check_interval(context));
+        let is_done = outcome.is_ok() && !context.status.has_error(Task::KeyspaceThinning);
+        let delay = backoff.after(is_done).unwrap_or_else(|| check_interval(context));
         context.status.report(Task::Retention, outcome);
         // The sender outlives this future, so an early return is always an announcement.
         let _ = timeout(delay, timelines.changed()).await;
@@ -44,6 +45,7 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
         return Err(BackupError::Missing(format!("{problem}; delete it, so that retention can continue")));
     }
     if versions.found.is_empty() {
+        context.status.report_corrupt_bases(Task::KeyspaceThinning, &[]);
         return Ok(());
     }
     let heads = shared::heads(location, timeline).await?.found;
@@ -87,33 +89,36 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
     };
     let replaced = old_heads.into_iter().filter(|(_, marks)| marks.iter().all(is_replaced));
     location.delete(replaced.map(|(head, _)| head.path(timeline)).collect()).await?;
-    thin(context, timeline, &bases).await
+    context.status.report_corrupt_bases(Task::KeyspaceThinning, &thin(context, timeline, &bases).await?);
+    Ok(())
 }
 
 /// Deletes superfluous bases. The tables of the packs show whether the log between them is complete, and are read only
-/// if the names of the sorted `bases` suggest that there are any.
-async fn thin(context: &Context, timeline: TimelineId, bases: &[SharedBase]) -> Result<()> {
+/// if the names of the sorted `bases` suggest that there are any. Returns an error for each corrupt base.
+async fn thin(context: &Context, timeline: TimelineId, bases: &[SharedBase]) -> Result<Vec<BackupError>> {
     let Context { location, options, .. } = context;
     let has_any = |track: &[SharedBase]| {
         let bases: Vec<_> = track.iter().map(|SharedBase(_, base)| base).collect();
         !thinning::superfluous_among(&bases, options, now_ms()).is_empty()
     };
     if !bases.chunk_by(|a, b| a.0 == b.0).any(has_any) {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let (tracks, _) = shared::load_tracks(location, timeline).await?;
     let keyspaces = context.source.catalog()?;
+    let mut corrupt = Vec::new();
     let mut outcome = Ok(());
     for (track, catalog) in &tracks {
-        let Err(error) = thinning::thin(location, context.source.keyring(), catalog, options, now_ms()).await else {
-            continue;
-        };
-        outcome = Err(match keyspaces.iter().find(|keyspace| keyspace.id == track.keyspace) {
-            Some(keyspace) => BackupError::Keyspace { name: keyspace.name.clone(), error: Box::new(error) },
+        let named = |error: BackupError| match keyspaces.iter().find(|keyspace| keyspace.id == track.keyspace) {
+            Some(keyspace) => error.in_keyspace(&keyspace.name),
             None => error,
-        });
+        };
+        match thinning::thin(location, context.source.keyring(), catalog, options, now_ms()).await {
+            Ok(errors) => corrupt.extend(errors.into_iter().map(named)),
+            Err(error) => outcome = Err(named(error)),
+        }
     }
-    outcome
+    outcome.map(|()| corrupt)
 }
 
 /// Adds the keyspaces that exist and still have a mark. If the backup covers one again, its leader continues from that
