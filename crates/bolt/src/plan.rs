@@ -21,11 +21,13 @@ pub(crate) struct PlannedPage {
     pub elements: usize,
     /// Total size of the header, elements, keys and values.
     pub bytes: usize,
+    /// If not, `bytes` and the length of `first` are only upper bounds.
+    pub is_exact: bool,
 }
 
 impl PlannedPage {
     fn new() -> Self {
-        Self { id: 0, first: Box::default(), elements: 0, bytes: HEADER_BYTES }
+        Self { id: 0, first: Box::default(), elements: 0, bytes: HEADER_BYTES, is_exact: true }
     }
 
     fn fits(&self, bytes: usize) -> bool {
@@ -65,6 +67,15 @@ impl BucketPlan {
         }
         if let Some(leaf) = self.leaves.last_mut() {
             leaf.add(key, value_bytes);
+        }
+    }
+
+    /// Adds an element whose key is a prefix of `key`, and whose value has at most `value_bytes`. Padding fills the rest.
+    #[doc(hidden)]
+    pub fn add_at_most(&mut self, key: &[u8], value_bytes: usize) {
+        self.add(key, value_bytes);
+        if let Some(leaf) = self.leaves.last_mut() {
+            leaf.is_exact = false;
         }
     }
 }

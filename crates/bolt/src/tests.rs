@@ -33,7 +33,10 @@ fn plan(buckets: &Buckets) -> Plan {
 }
 
 fn written(buckets: &Buckets) -> Vec<u8> {
-    let plan = plan(buckets);
+    written_as(plan(buckets), buckets)
+}
+
+fn written_as(plan: Plan, buckets: &Buckets) -> Vec<u8> {
     let size = plan.file_bytes();
     let mut out = Vec::new();
     let mut writer = Writer::new(plan, &mut out);
@@ -73,6 +76,23 @@ fn written_files_round_trip() {
     for buckets in [Buckets::new(), some_buckets()] {
         assert_eq!(read(written(&buckets)).unwrap(), buckets);
     }
+}
+
+#[test]
+fn elements_may_be_smaller_than_their_planned_bounds() {
+    let buckets = some_buckets();
+    let mut plan = Plan::default();
+    for (name, elements) in &buckets {
+        let mut bucket = BucketPlan::default();
+        for (key, value) in elements {
+            bucket.add_at_most(&[key, &b"planned"[..]].concat(), value.len() * 2);
+        }
+        plan.add(name, bucket);
+    }
+    let bytes = written_as(plan, &buckets);
+    // A branch with a planned key would hide the first element of its leaf from a search.
+    assert!(!bytes.windows(7).any(|window| window == b"planned"));
+    assert_eq!(read(bytes).unwrap(), buckets);
 }
 
 #[test]

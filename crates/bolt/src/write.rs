@@ -11,11 +11,32 @@ use crate::plan::{Plan, PlannedPage};
 #[error("bucket elements do not match the plan")]
 pub struct PlanMismatch;
 
-/// An element of a leaf.
-struct Element {
-    flags: u32,
-    key: Vec<u8>,
-    value: Vec<u8>,
+/// The elements of a leaf.
+#[derive(Default)]
+struct Elements {
+    /// The length of each key and value.
+    lengths: Vec<(usize, usize)>,
+    /// The keys and values, one after the other.
+    content: Vec<u8>,
+}
+
+impl Elements {
+    fn push(&mut self, key: &[u8], value: &[u8]) {
+        self.lengths.push((key.len(), value.len()));
+        self.content.extend_from_slice(key);
+        self.content.extend_from_slice(value);
+    }
+
+    fn first_key(&self) -> &[u8] {
+        &self.content[..self.lengths.first().map_or(0, |(key_bytes, _)| *key_bytes)]
+    }
+
+    fn matches(&self, leaf: &PlannedPage) -> bool {
+        let bytes = HEADER_BYTES + self.lengths.len() * ELEMENT_BYTES + self.content.len();
+        let fits = bytes <= leaf.bytes && leaf.first.starts_with(self.first_key());
+        let is_exact = bytes == leaf.bytes && *leaf.first == *self.first_key();
+        self.lengths.len() == leaf.elements && if leaf.is_exact { is_exact } else { fits }
+    }
 }
 
 /// Serializes a file sequentially, buffering one leaf at a time.
@@ -24,7 +45,7 @@ pub struct Writer {
     /// Indexes of the bucket and leaf being written.
     bucket: usize,
     leaf: usize,
-    elements: Vec<Element>,
+    elements: Elements,
 }
 
 impl Writer {
@@ -35,7 +56,7 @@ impl Writer {
         }
         out.extend(header(2, FLAG_FREELIST, 0, 0));
         pad(out, HEADER_BYTES);
-        Self { plan, bucket: 0, leaf: 0, elements: Vec::new() }
+        Self { plan, bucket: 0, leaf: 0, elements: Elements::default() }
     }
 
     /// Adds the next element of the current bucket, and appends the leaf to `out` once it is complete.
@@ -43,12 +64,14 @@ impl Writer {
     /// # Errors
     /// [`PlanMismatch`], after which the output must be discarded.
     pub fn add(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<(), PlanMismatch> {
-        self.elements.push(Element { flags: 0, key: key.to_vec(), value: value.to_vec() });
-        let leaf =
-            self.plan.buckets.get(self.bucket).and_then(|bucket| bucket.leaves.get(self.leaf)).ok_or(PlanMismatch)?;
-        if self.elements.len() >= leaf.elements {
-            put_leaf(leaf, &self.elements, out)?;
-            self.elements.clear();
+        self.elements.push(key, value);
+        let bucket = self.plan.buckets.get_mut(self.bucket).ok_or(PlanMismatch)?;
+        let leaf = bucket.leaves.get_mut(self.leaf).ok_or(PlanMismatch)?;
+        if self.elements.lengths.len() >= leaf.elements {
+            put_leaf(leaf, 0, &self.elements, out)?;
+            leaf.first = self.elements.first_key().into();
+            self.elements.lengths.clear();
+            self.elements.content.clear();
             self.leaf += 1;
         }
         Ok(())
@@ -59,21 +82,23 @@ impl Writer {
     /// # Errors
     /// [`PlanMismatch`] if elements are missing.
     pub fn end_bucket(&mut self, out: &mut Vec<u8>) -> Result<(), PlanMismatch> {
-        let bucket = self.plan.buckets.get(self.bucket).ok_or(PlanMismatch)?;
+        let bucket = self.plan.buckets.get_mut(self.bucket).ok_or(PlanMismatch)?;
         if let ([only], 0) = (bucket.leaves.as_slice(), self.leaf)
             && only.elements == 0
         {
-            put_leaf(only, &[], out)?;
+            put_leaf(only, 0, &Elements::default(), out)?;
             self.leaf = 1;
         }
-        if self.leaf != bucket.leaves.len() || !self.elements.is_empty() {
+        if self.leaf != bucket.leaves.len() || !self.elements.lengths.is_empty() {
             return Err(PlanMismatch);
         }
         let mut below = &bucket.leaves;
-        for level in &bucket.branches {
-            let mut children = below.iter();
-            for branch in level {
-                put_branch(branch, children.by_ref().take(branch.elements), out);
+        for level in &mut bucket.branches {
+            let mut rest = below.as_slice();
+            for branch in level.iter_mut() {
+                let children = rest.split_off(..branch.elements).ok_or(PlanMismatch)?;
+                branch.first.clone_from(&children[0].first);
+                put_branch(branch, children, out);
             }
             below = level;
         }
@@ -91,11 +116,9 @@ impl Writer {
             return Err(PlanMismatch);
         }
         let bucket = |root: u64| [root.to_le_bytes(), [0; 8]].concat();
-        let elements = self.plan.buckets.iter();
-        let elements: Vec<_> = elements
-            .map(|planned| Element { flags: FLAG_BUCKET, key: planned.name.clone(), value: bucket(planned.root) })
-            .collect();
-        put_leaf(&self.plan.root(), &elements, out)
+        let mut elements = Elements::default();
+        self.plan.buckets.iter().for_each(|planned| elements.push(&planned.name, &bucket(planned.root)));
+        put_leaf(&self.plan.root(), FLAG_BUCKET, &elements, out)
     }
 }
 
@@ -115,30 +138,26 @@ fn put_meta(id: u64, plan: &Plan, out: &mut Vec<u8>) {
     pad(out, HEADER_BYTES + META_BYTES);
 }
 
-fn put_leaf(leaf: &PlannedPage, elements: &[Element], out: &mut Vec<u8>) -> Result<(), PlanMismatch> {
-    let content = elements.iter().map(|element| ELEMENT_BYTES + element.key.len() + element.value.len());
-    let first = elements.first().map_or(&[][..], |element| &element.key);
-    if HEADER_BYTES + content.sum::<usize>() != leaf.bytes || elements.len() != leaf.elements || *first != *leaf.first {
+/// `flags` are those of each element.
+fn put_leaf(leaf: &PlannedPage, flags: u32, elements: &Elements, out: &mut Vec<u8>) -> Result<(), PlanMismatch> {
+    if !elements.matches(leaf) {
         return Err(PlanMismatch);
     }
-    put_header(leaf, FLAG_LEAF, out);
-    let mut distance = elements.len() * ELEMENT_BYTES;
-    for element in elements {
-        for number in [element.flags, distance as u32, element.key.len() as u32, element.value.len() as u32] {
+    let end = put_header(leaf, FLAG_LEAF, out);
+    let mut distance = leaf.elements * ELEMENT_BYTES;
+    for &(key_bytes, value_bytes) in &elements.lengths {
+        for number in [flags, distance as u32, key_bytes as u32, value_bytes as u32] {
             out.extend(number.to_le_bytes());
         }
-        distance = distance + element.key.len() + element.value.len() - ELEMENT_BYTES;
+        distance = distance + key_bytes + value_bytes - ELEMENT_BYTES;
     }
-    for element in elements {
-        out.extend_from_slice(&element.key);
-        out.extend_from_slice(&element.value);
-    }
-    pad(out, leaf.bytes);
+    out.extend_from_slice(&elements.content);
+    out.resize(end, 0);
     Ok(())
 }
 
-fn put_branch<'a>(branch: &PlannedPage, children: impl Iterator<Item = &'a PlannedPage>, out: &mut Vec<u8>) {
-    put_header(branch, FLAG_BRANCH, out);
+fn put_branch(branch: &PlannedPage, children: &[PlannedPage], out: &mut Vec<u8>) {
+    let end = put_header(branch, FLAG_BRANCH, out);
     let mut distance = branch.elements * ELEMENT_BYTES;
     let mut keys = Vec::new();
     for child in children {
@@ -149,12 +168,15 @@ fn put_branch<'a>(branch: &PlannedPage, children: impl Iterator<Item = &'a Plann
         distance = distance + child.first.len() - ELEMENT_BYTES;
     }
     out.extend(keys);
-    pad(out, branch.bytes);
+    out.resize(end, 0);
 }
 
-fn put_header(page: &PlannedPage, flags: u16, out: &mut Vec<u8>) {
+/// Returns the length that `out` must have at the end of the page.
+fn put_header(page: &PlannedPage, flags: u16, out: &mut Vec<u8>) -> usize {
+    let end = out.len() + (page.pages() * PAGE_BYTES) as usize;
     // The plan keeps both counts within range.
     out.extend(header(page.id, flags, page.elements as u16, (page.pages() - 1) as u32));
+    end
 }
 
 /// Pads a page of `bytes` bytes with zeros to the next page boundary.

@@ -7,6 +7,7 @@
 //! That order also makes a crash safe. The stored cursor advances only at the end of a sweep, and a restart repeats the
 //! search. It may no longer find a record, but then the older put that the record replaced is already gone too.
 
+use crate::compression::RawRecord;
 use crate::engine::Batch;
 use crate::maintenance::{Persistence, WRITE_BACK_BYTES};
 use crate::rows::CompactionState;
@@ -83,7 +84,7 @@ impl Sweep {
         let mut bytes = 0;
         let mut is_last = false;
         while records < records_max && bytes < READ_BYTES_MAX && self.garbage.len() < GARBAGE_MAX && !is_last {
-            let chunk = generation.read_engine_chunk(self.next, self.target)?;
+            let chunk = generation.read_engine_chunk(self.next, self.target, RawRecord::decode)?;
             is_last = chunk.is_empty();
             let chunk = &chunk[..chunk.len().min(records_max - records)];
             generation.digest_records(chunk);

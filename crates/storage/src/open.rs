@@ -177,6 +177,7 @@ impl Generation {
             dictionaries: RwLock::default(),
             corruption: Mutex::new(None),
             compaction_digest: Mutex::new(None),
+            survivors: Mutex::default(),
         }
     }
 

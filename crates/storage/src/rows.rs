@@ -152,6 +152,14 @@ pub(crate) fn encode_record<'a>(record: &Record, last: bool, buffer: &'a mut Vec
     buffer
 }
 
+/// The size of `last` in a record row.
+pub(crate) const RECORD_FLAG_BYTES: usize = 1;
+
+/// The part of an uncompressed record row's content that [`codec`] has written.
+pub(crate) fn encoded_record(content: &[u8]) -> &[u8] {
+    content.get(RECORD_FLAG_BYTES..).unwrap_or_default()
+}
+
 /// Returns the record and whether it is the last of its revision. The key and value share the content's buffer.
 pub(crate) fn decode_record(key: &[u8], rev: Rev, mut content: Bytes) -> Result<(Record, bool)> {
     let bad = |what: &str| corrupt(key, &format!("the record cannot be decoded: {what}"));

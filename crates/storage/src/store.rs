@@ -13,6 +13,7 @@ use crate::index::KeyIndex;
 use crate::keys::Keys;
 use crate::maintenance::Persistence;
 use crate::rows::CompactionState;
+use crate::snapshot::Survivors;
 use crate::system_tables::{Attachments, CatalogRows, SystemTables};
 use crate::write_buffer::{Entry, SharedRecords, WriteBuffer, is_bulk_delete};
 use crate::{Progress, ReadView, Result, ScrubReport, Scrubber, StorageError};
@@ -24,8 +25,8 @@ use quorate_core::{
 };
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 /// A position in the group's Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -123,6 +124,8 @@ pub(crate) struct Generation {
     pub corruption: Mutex<Option<String>>,
     /// For the latest compaction applied to this generation. No other lock is taken while this one is held.
     pub compaction_digest: Mutex<Option<CompactionDigest>>,
+    /// Those of the latest export, while one needs them.
+    pub survivors: Mutex<Weak<Survivors>>,
 }
 
 impl Generation {

@@ -2,6 +2,7 @@
 //!
 //! A view copies nothing. It pins its oldest revision, so that compaction keeps every record that it can read.
 
+use crate::compression::RawRecord;
 use crate::engine::get_each;
 use crate::store::Generation;
 use crate::write_buffer::StoredRecord;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 /// Limits on one read from the engine or the write buffer.
 const CHUNK_RECORDS: usize = 256;
 const CHUNK_BYTES: usize = 1 << 20;
+
+type Convert<T> = fn(RawRecord, &[u8]) -> Result<T>;
 
 /// Reads any revision from [`View::compacted`] to [`View::revision`] until it is dropped. The system tables (leases,
 /// alarms, auth) are not versioned, so they always show the latest state.
@@ -252,7 +255,7 @@ impl Generation {
         while cursor.main <= to {
             let chunk = self.read_chunk(cursor, to)?;
             let Some(end) = chunk.last().map(|entry| entry.record.rev) else { break };
-            for StoredRecord { record, last, .. } in chunk {
+            for StoredRecord { record, last } in chunk {
                 if !gaps.step(record.rev, last) {
                     return self.track_corruption(Err(self.gap_error(record.rev)));
                 }
@@ -274,27 +277,44 @@ impl Generation {
 
     /// Reads the next records from the engine or the write buffer, starting at `cursor`. Empty once past revision `to`.
     pub(crate) fn read_chunk(&self, cursor: Rev, to: Revision) -> Result<Vec<StoredRecord>> {
-        loop {
+        self.read_chunk_as(cursor, to, RawRecord::decode)
+    }
+
+    /// As [`Self::read_chunk`]. `convert` gets each record from the engine, and the key of its row.
+    pub(crate) fn read_chunk_as<T: From<StoredRecord>>(
+        &self,
+        cursor: Rev,
+        to: Revision,
+        convert: Convert<T>,
+    ) -> Result<Vec<T>> {
+        let buffered = loop {
             let first_buffered = {
                 let buffer = self.write_buffer.read();
                 match buffer.first_rev() {
-                    Some(first) if first <= cursor => return Ok(buffer.range(cursor, to, CHUNK_RECORDS)),
+                    Some(first) if first <= cursor => break buffer.range(cursor, to, CHUNK_RECORDS),
                     first => first,
                 }
             };
-            let chunk = self.track_corruption(self.read_engine_chunk(cursor, to))?;
+            let chunk = self.track_corruption(self.read_engine_chunk(cursor, to, convert))?;
             if !chunk.is_empty() {
                 return Ok(chunk);
             }
             let buffer = self.write_buffer.read();
             if buffer.first_rev() == first_buffered {
-                return Ok(buffer.range(cursor, to, CHUNK_RECORDS));
+                break buffer.range(cursor, to, CHUNK_RECORDS);
             }
             // Write-back moved records to the engine during the read. Retry.
-        }
+        };
+        let mut bytes = 0;
+        let has_space = |stored: &StoredRecord| {
+            let has_space = bytes < CHUNK_BYTES;
+            bytes += stored.record.payload_bytes();
+            has_space
+        };
+        Ok(buffered.into_iter().take_while(has_space).map(T::from).collect())
     }
 
-    pub(crate) fn read_engine_chunk(&self, cursor: Rev, to: Revision) -> Result<Vec<StoredRecord>> {
+    pub(crate) fn read_engine_chunk<T>(&self, cursor: Rev, to: Revision, convert: Convert<T>) -> Result<Vec<T>> {
         let mut chunk = Vec::new();
         let mut bytes = 0;
         let mut failure = None;
@@ -306,11 +326,9 @@ impl Generation {
                 failure = Some(rows::corrupt(key, "the row key is not a valid record key"));
                 return ControlFlow::Break(());
             };
-            match dictionaries.decode_record(key, rev, Bytes::copy_from_slice(row)) {
-                Ok(stored) => {
-                    bytes += stored.record.payload_bytes();
-                    chunk.push(stored);
-                }
+            let raw = dictionaries.raw_record(key, rev, row).inspect(|raw| bytes += raw.plain_bytes());
+            match raw.and_then(|raw| convert(raw, key)) {
+                Ok(record) => chunk.push(record),
                 Err(error) => {
                     failure = Some(error);
                     return ControlFlow::Break(());

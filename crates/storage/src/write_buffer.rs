@@ -6,7 +6,6 @@
 //! writes until it reaches the engine would save nothing. The largest one therefore does not count towards the limit.
 
 use crate::Applied;
-use crate::compression::CompressedRecord;
 use bytes::Bytes;
 use quorate_core::{Change, Record, Rev, Revision, SystemChange};
 use std::collections::VecDeque;
@@ -27,8 +26,6 @@ pub(crate) struct StoredRecord {
     pub record: Record,
     /// Whether this is the last record of its revision.
     pub last: bool,
-    /// Set if it was read from a compressed row.
-    pub compressed: Option<CompressedRecord>,
 }
 
 /// The effects of one command or membership change, excluding its records.
@@ -146,10 +143,7 @@ impl WriteBuffer {
         let start = self.index_of(from.main).unwrap_or(0).min(self.revisions.len());
         let revisions = self.revisions.range(start..).take_while(|records| records[0].rev.main <= to);
         let records = revisions.flat_map(|records| with_last(&records[records.partition_point(|it| it.rev < from)..]));
-        records
-            .take(count)
-            .map(|(record, last)| StoredRecord { record: record.clone(), last, compressed: None })
-            .collect()
+        records.take(count).map(|(record, last)| StoredRecord { record: record.clone(), last }).collect()
     }
 
     /// Returns as many of the oldest log entries as fit in `bytes_max`, but at least one unless the buffer is empty.

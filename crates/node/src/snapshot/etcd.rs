@@ -80,6 +80,10 @@ pub(super) fn rev_key(rev: Rev, delete: bool) -> Vec<u8> {
     key
 }
 
+/// How much larger the value from [`encode_record`] can be than the record in Quorate's encoding. Both have the same
+/// varints. Protobuf adds six field tags, and lacks the record's tag and its position in the revision.
+pub(super) const RECORD_GROWTH_BYTES_MAX: usize = 4;
+
 /// Converts a record to an element of the `key` bucket.
 pub(super) fn encode_record(record: Record) -> (Vec<u8>, mvccpb::KeyValue) {
     let key = rev_key(record.rev, record.change == Change::Delete);
@@ -439,4 +443,28 @@ impl Imported {
 
 fn text(bytes: &[u8], what: &str) -> Result<String, FatalError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| Invalid(format!("{what} is not UTF-8")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_grows_by_at_most_its_bound() {
+        let mut growths = Vec::new();
+        for number in [1, 127, 128, i64::MAX] {
+            for (lease, value_bytes) in [(0, 0), (1, 1), (-1, 128), (i64::MIN, 20_000), (i64::MAX, 127)] {
+                let revision = Revision::new(number);
+                let value = vec![7; value_bytes].into();
+                let put = Change::Put { create_revision: revision, version: number, lease: LeaseId::new(lease), value };
+                for change in [put, Change::Delete] {
+                    let record = Record { rev: Rev::new(revision, 0), key: "k".into(), change, replaces: None };
+                    let mut own = Vec::new();
+                    quorate_core::codec::encode_record(&record, &mut own);
+                    growths.push(encode_record(record).1.encoded_len().saturating_sub(own.len()));
+                }
+            }
+        }
+        assert_eq!(growths.into_iter().max(), Some(RECORD_GROWTH_BYTES_MAX));
+    }
 }

@@ -1,7 +1,8 @@
-//! Streams a snapshot as an etcd-compatible bbolt database, in constant memory.
+//! Streams a snapshot as an etcd-compatible bbolt database, without holding its values in memory.
 //!
 //! The file's first pages describe its whole layout, so the records are read twice from the same view: first for their
-//! sizes, then for their contents. [`super::hashed`] appends the SHA-256.
+//! sizes, which needs no decompression, and then for their contents.
+//! [`super::hashed`] appends the SHA-256.
 
 use super::etcd::{self, Elements};
 use super::{RegionSums, database};
@@ -105,6 +106,7 @@ impl SnapshotReader {
         let bytes_max = if rarely!(SmallCopyBlock) { 1 } else { CHUNK_BYTES };
         let records = self.exporter.next(bytes_max).map_err(Error::fatal)?;
         let has_ended = records.is_empty();
+        self.out.reserve(bytes_max * 3 / 2);
         let mut encoded = Vec::new();
         for record in records {
             let (key, value) = etcd::encode_record(record);
@@ -144,19 +146,13 @@ fn plan_keys(
 ) -> Result<(BucketPlan, Option<Revision>), Error> {
     let mut plan = BucketPlan::default();
     let mut newest = Revision::INITIAL;
-    loop {
-        let records = exporter.next(CHUNK_BYTES).map_err(Error::fatal)?;
-        if records.is_empty() {
-            break;
-        }
+    while let Some((rev, bytes)) = exporter.next_size().map_err(Error::fatal)? {
         if is_canceled() {
             return Err(Error::Stopped);
         }
-        for record in records {
-            newest = record.rev.main;
-            let (key, value) = etcd::encode_record(record);
-            plan.add(&key, value.encoded_len());
-        }
+        newest = rev.main;
+        // A put's key is a prefix of a tombstone's.
+        plan.add_at_most(&etcd::rev_key(rev, true), bytes + etcd::RECORD_GROWTH_BYTES_MAX);
     }
     let mark = Some(revision).filter(|revision| newest < *revision);
     if let Some((key, value)) = mark.map(etcd::revision_mark) {

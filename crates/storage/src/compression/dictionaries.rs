@@ -4,7 +4,7 @@ use super::Ledger;
 use crate::keys::Keys;
 use crate::rows::{self, Compressed, NO_DICTIONARY};
 use crate::write_buffer::StoredRecord;
-use crate::{Engine, Result};
+use crate::{Engine, Result, StorageError};
 use bytes::{Buf, Bytes};
 use quorate_compression::Dictionary;
 use quorate_core::Rev;
@@ -16,13 +16,45 @@ pub(crate) const LEVEL: i32 = 3;
 #[derive(Default)]
 pub(crate) struct Dictionaries(BTreeMap<u32, Arc<Dictionary>>);
 
-/// A record as the engine has it, with all that is needed to decompress it.
-#[derive(Clone)]
-pub(crate) struct CompressedRecord {
-    /// See [`Compressed`].
+/// The verified content of a record's row, with all that is needed to decode it later.
+pub(crate) struct RawRecord {
+    pub rev: Rev,
+    /// May be [`Compressed`].
     pub content: Bytes,
-    /// With its ID.
-    pub dictionary: Option<(u32, Arc<Dictionary>)>,
+    pub dictionary: Option<Arc<Dictionary>>,
+}
+
+impl RawRecord {
+    /// The size of the content without compression.
+    pub fn plain_bytes(&self) -> usize {
+        Compressed::parse(&self.content).map_or(self.content.len(), |compressed| compressed.plain_bytes)
+    }
+
+    /// `key` is that of the row, for errors.
+    pub fn decode(self, key: &[u8]) -> Result<StoredRecord> {
+        let content = decompress(key, self.content, self.dictionary.as_deref())?;
+        let (record, last) = rows::decode_record(key, self.rev, content)?;
+        Ok(StoredRecord { record, last })
+    }
+}
+
+impl From<StoredRecord> for RawRecord {
+    fn from(StoredRecord { record, last }: StoredRecord) -> Self {
+        let mut content = Vec::new();
+        rows::encode_record(&record, last, &mut content);
+        Self { rev: record.rev, content: content.into(), dictionary: None }
+    }
+}
+
+fn decompress(key: &[u8], content: Bytes, dictionary: Option<&Dictionary>) -> Result<Bytes> {
+    let Some(Compressed { plain_bytes, frame, .. }) = Compressed::parse(&content) else { return Ok(content) };
+    quorate_compression::decompress(frame, plain_bytes, dictionary)
+        .map(Bytes::from)
+        .map_err(|error| unreadable(key, error))
+}
+
+fn unreadable(key: &[u8], reason: impl std::fmt::Display) -> StorageError {
+    rows::corrupt(key, &format!("the record cannot be decompressed: {reason}"))
 }
 
 impl Dictionaries {
@@ -61,31 +93,31 @@ impl Dictionaries {
 
     /// Verifies a record row, and returns its uncompressed content.
     pub fn open(&self, key: &[u8], row: &Bytes) -> Result<Bytes> {
-        Ok(self.open_both(key, row.clone())?.0)
+        let content = rows::open(key, row)?;
+        decompress(key, row.slice_ref(content), self.needed_by(key, content)?.map(Arc::as_ref))
     }
 
-    /// As [`Self::open`], and also returns the compressed form if the row has that.
-    fn open_both(&self, key: &[u8], mut content: Bytes) -> Result<(Bytes, Option<CompressedRecord>)> {
-        // Drops the checksum. A slice would cost two atomic operations.
-        content.advance(content.len() - rows::open(key, &content)?.len());
-        let Some(Compressed { dictionary: id, plain_bytes, frame }) = Compressed::parse(&content) else {
-            return Ok((content, None));
-        };
-        let bad = |what: &str| rows::corrupt(key, &format!("the record cannot be decompressed: {what}"));
-        let dictionary = self.0.get(&id);
-        if dictionary.is_none() && id != NO_DICTIONARY {
-            return Err(bad(&format!("dictionary {id} is missing or corrupt")));
-        }
-        let plain = quorate_compression::decompress(frame, plain_bytes, dictionary.map(Arc::as_ref));
-        let plain = plain.map_err(|error| bad(&error.to_string()))?;
-        let dictionary = dictionary.map(|dictionary| (id, dictionary.clone()));
-        Ok((plain.into(), Some(CompressedRecord { content, dictionary })))
+    /// Verifies a record row, and copies its content.
+    pub fn raw_record(&self, key: &[u8], rev: Rev, row: &[u8]) -> Result<RawRecord> {
+        let content = rows::open(key, row)?;
+        Ok(RawRecord {
+            rev,
+            dictionary: self.needed_by(key, content)?.cloned(),
+            content: Bytes::copy_from_slice(content),
+        })
     }
 
     /// Verifies and decodes a record row.
-    pub fn decode_record(&self, key: &[u8], rev: Rev, row: Bytes) -> Result<StoredRecord> {
-        let (content, compressed) = self.open_both(key, row)?;
-        let (record, last) = rows::decode_record(key, rev, content)?;
-        Ok(StoredRecord { record, last, compressed })
+    pub fn decode_record(&self, key: &[u8], rev: Rev, mut row: Bytes) -> Result<StoredRecord> {
+        // Drops the checksum. A slice would cost two atomic operations.
+        row.advance(row.len() - rows::open(key, &row)?.len());
+        RawRecord { rev, dictionary: self.needed_by(key, &row)?.cloned(), content: row }.decode(key)
+    }
+
+    fn needed_by(&self, key: &[u8], content: &[u8]) -> Result<Option<&Arc<Dictionary>>> {
+        let id = Compressed::parse(content).map(|compressed| compressed.dictionary).filter(|id| *id != NO_DICTIONARY);
+        let find =
+            |id| self.0.get(&id).ok_or_else(|| unreadable(key, format!("dictionary {id} is missing or corrupt")));
+        id.map(find).transpose()
     }
 }

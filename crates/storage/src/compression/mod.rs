@@ -10,7 +10,7 @@ mod ledger;
 mod steps;
 mod trainer;
 
-pub(crate) use dictionaries::{CompressedRecord, Dictionaries, LEVEL};
+pub(crate) use dictionaries::{Dictionaries, LEVEL, RawRecord};
 pub(crate) use ledger::Ledger;
 pub(crate) use trainer::Trainer;
 

@@ -168,15 +168,13 @@ impl KeyIndex {
         (live, last.map(Entry::key))
     }
 
-    /// Counts the versions at or below `revision` that survive a compaction to `compacted`.
-    pub fn count_retained(&self, compacted: Revision, revision: Revision) -> u64 {
-        let mut versions = 0;
-        let count = |entry: Entry<'_>| {
-            versions += history::retained(&entry.versions(), compacted, revision).len() as u64;
+    /// Visits the versions at or below `revision` that survive a compaction to `compacted`. `visit` runs under the lock.
+    pub fn visit_retained(&self, compacted: Revision, revision: Revision, mut visit: impl FnMut(Rev)) {
+        let visit_key = |entry: Entry<'_>| {
+            history::retained(&entry.versions(), compacted, revision).iter().map(Version::rev).for_each(&mut visit);
             None
         };
-        self.scan(Span::default(), Order::Ascending, None, count, &mut |_, ()| ControlFlow::Continue(()));
-        versions
+        self.scan(Span::default(), Order::Ascending, None, visit_key, &mut |_, ()| ControlFlow::Continue(()));
     }
 
     /// Whether `record` is at or below `revision` and survives a compaction to `compacted`.

@@ -135,7 +135,9 @@ impl Fixture {
         let stats = self.index.stats();
         assert_eq!((stats.total_keys, stats.versions), (keys, versions));
         assert_eq!(stats.live_keys, self.live(&all(), NEWEST).len() as u64);
-        assert_eq!(self.index.count_retained(self.compacted, self.revision), versions);
+        let mut visited = 0;
+        self.index.visit_retained(self.compacted, self.revision, |_| visited += 1);
+        assert_eq!(visited, versions);
         self.heap_bytes();
     }
 

@@ -2,13 +2,13 @@
 
 use super::SnapshotMeta;
 use super::item::Items;
-use crate::compression::CompressedRecord;
+use crate::compression::RawRecord;
+use crate::rows::Compressed;
 use crate::store::Generation;
-use crate::write_buffer::StoredRecord;
 use crate::{ReadView, Result, Store, rows};
 use bytes::Bytes;
 use quorate_compression::Dictionary;
-use quorate_core::{Record, Rev, Revision};
+use quorate_core::{Record, Rev, Revision, codec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -21,9 +21,19 @@ pub struct Exporter {
     meta: SnapshotMeta,
     position: ExportPosition,
     /// The records after `position` that have already been read.
-    read_ahead: std::vec::IntoIter<StoredRecord>,
+    read_ahead: std::vec::IntoIter<RawRecord>,
+    survivors: Arc<Survivors>,
     /// The dictionaries that were returned since the last seek, by ID.
     sent: BTreeMap<u32, Arc<Dictionary>>,
+}
+
+/// The records at or below a compacted revision that are still needed. The engine may not have removed the others yet.
+///
+/// Asking the index about each record would need its key, and so its decompression.
+pub(crate) struct Survivors {
+    compacted: Revision,
+    /// Sorted.
+    revs: Vec<Rev>,
 }
 
 /// How far an [`Exporter`] has come. The default is its start.
@@ -79,8 +89,9 @@ impl Exporter {
         let mut records = Vec::new();
         let mut bytes = 0;
         while bytes < bytes_max
-            && let Some(StoredRecord { record, .. }) = self.next_record()?
+            && let Some(raw) = self.next_record()?
         {
+            let record = self.decode(raw)?;
             bytes += record.payload_bytes();
             records.push(record);
         }
@@ -94,36 +105,56 @@ impl Exporter {
         let mut items = Items::default();
         let mut plain_bytes = 0;
         while items.bytes().max(plain_bytes / EXPANSION_MAX) < bytes_max
-            && let Some(StoredRecord { record, compressed, .. }) = self.next_record()?
+            && let Some(raw) = self.next_record()?
         {
-            plain_bytes += record.payload_bytes();
-            let Some(CompressedRecord { content, dictionary }) = compressed.filter(|_| keeps_compressed) else {
-                items.push_record(&record);
+            plain_bytes += raw.plain_bytes();
+            let Some(Compressed { dictionary: id, .. }) = Compressed::parse(&raw.content) else {
+                items.push_record(rows::encoded_record(&raw.content));
                 continue;
             };
+            if !keeps_compressed {
+                let mut encoded = Vec::new();
+                codec::encode_record(&self.decode(raw)?, &mut encoded);
+                items.push_record(&encoded);
+                continue;
+            }
             // An ID is used again after compression was turned off and on.
-            if let Some((id, dictionary)) = dictionary
+            if let Some(dictionary) = raw.dictionary
                 && self.sent.get(&id).is_none_or(|sent| !Arc::ptr_eq(sent, &dictionary))
             {
                 items.push_dictionary(id, dictionary.content());
                 self.sent.insert(id, dictionary);
             }
-            items.push_compressed(&content);
+            items.push_compressed(&raw.content);
         }
         self.check_complete_if(items.bytes() == 0).map(|()| items.finish())
     }
 
-    fn next_record(&mut self) -> Result<Option<StoredRecord>> {
+    /// Skips the next record without decompressing it. Returns its revision and the size that [`codec`] gives it.
+    #[doc(hidden)]
+    pub fn next_size(&mut self) -> Result<Option<(Rev, usize)>> {
+        let size = self.next_record()?.map(|raw| (raw.rev, raw.plain_bytes().saturating_sub(rows::RECORD_FLAG_BYTES)));
+        self.check_complete_if(size.is_none()).map(|()| size)
+    }
+
+    fn decode(&self, raw: RawRecord) -> Result<Record> {
+        let generation = self.view.generation();
+        let key = generation.keys.record(raw.rev);
+        Ok(generation.track_corruption(raw.decode(&key))?.record)
+    }
+
+    fn next_record(&mut self) -> Result<Option<RawRecord>> {
         let generation = self.view.generation();
         loop {
             if self.read_ahead.len() == 0 {
-                self.read_ahead = generation.read_chunk(self.position.next, self.meta.revision)?.into_iter();
+                let chunk = generation.read_chunk_as(self.position.next, self.meta.revision, |raw, _| Ok(raw))?;
+                self.read_ahead = chunk.into_iter();
             }
-            let Some(stored) = self.read_ahead.next() else { return Ok(None) };
-            self.position.next = Rev::new(stored.record.rev.main, stored.record.rev.sub + 1);
-            if generation.retains(&stored.record, self.meta.compacted) {
+            let Some(raw) = self.read_ahead.next() else { return Ok(None) };
+            self.position.next = Rev::new(raw.rev.main, raw.rev.sub + 1);
+            if raw.rev.main > self.meta.compacted || self.survivors.revs.binary_search(&raw.rev).is_ok() {
                 self.position.records += 1;
-                return Ok(Some(stored));
+                return Ok(Some(raw));
             }
         }
     }
@@ -140,9 +171,21 @@ impl Exporter {
 }
 
 impl Generation {
-    /// Whether the record survives a compaction to `compacted`.
-    fn retains(&self, record: &Record, compacted: Revision) -> bool {
-        record.rev.main > compacted || self.index.retains(record, compacted, compacted)
+    /// Counts the records of a snapshot, and finds its survivors. Concurrent exports share those.
+    fn find_records(&self, compacted: Revision, revision: Revision) -> (u64, Arc<Survivors>) {
+        let shared = self.survivors.lock().upgrade().filter(|survivors| survivors.compacted == compacted);
+        let mut records = 0;
+        let mut revs = Vec::new();
+        self.index.visit_retained(compacted, revision, |rev| {
+            records += 1;
+            if shared.is_none() && rev.main <= compacted {
+                revs.push(rev);
+            }
+        });
+        revs.sort_unstable();
+        let survivors = shared.unwrap_or_else(|| Arc::new(Survivors { compacted, revs }));
+        *self.survivors.lock() = Arc::downgrade(&survivors);
+        (records, survivors)
     }
 }
 
@@ -164,8 +207,9 @@ impl Store {
             };
             (ReadView::new(generation, newest.revision, newest.compacted), meta)
         };
-        meta.records = view.generation().index.count_retained(meta.compacted, meta.revision);
+        let (records, survivors) = view.generation().find_records(meta.compacted, meta.revision);
+        meta.records = records;
         let read_ahead = Vec::new().into_iter();
-        Exporter { view, meta, position: ExportPosition::default(), read_ahead, sent: BTreeMap::new() }
+        Exporter { view, meta, position: ExportPosition::default(), read_ahead, survivors, sent: BTreeMap::new() }
     }
 }

@@ -51,9 +51,9 @@ impl Items {
         self.buffer.0.len()
     }
 
-    pub fn push_record(&mut self, record: &Record) {
-        codec::encode_record(record, &mut self.buffer.0);
-        self.ends.push(self.bytes());
+    /// Adds a record that [`codec`] has encoded.
+    pub fn push_record(&mut self, encoded: &[u8]) {
+        self.end_with(encoded);
     }
 
     pub fn push_dictionary(&mut self, id: u32, content: &[u8]) {

@@ -5,6 +5,7 @@ mod install;
 mod item;
 mod meta;
 
+pub(crate) use export::Survivors;
 pub use export::{ExportPosition, Exporter};
 pub use install::Installer;
 pub(crate) use meta::bumped;
