@@ -40,6 +40,7 @@ impl Session {
 /// # }
 /// ```
 #[derive(Debug)]
+#[must_use = "the leader resigns when this is dropped"]
 pub struct Leadership {
     entry: QueueEntry,
 }

@@ -37,6 +37,7 @@ impl Session {
 /// # }
 /// ```
 #[derive(Debug)]
+#[must_use = "the lock is released when this is dropped"]
 pub struct LockGuard {
     entry: QueueEntry,
 }

@@ -5,6 +5,7 @@ mod stream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveResponse};
 use tokio::sync::{oneshot, watch};
@@ -117,10 +118,13 @@ impl LeaseInfo {
 /// Dropping it stops the renewals, and the lease then expires at the end of its TTL. To end the lease immediately, call
 /// [`Client::lease_revoke`].
 #[derive(Debug)]
+#[must_use = "the renewals stop when this is dropped"]
 pub struct KeepAlive {
     id: i64,
     state: watch::Receiver<Option<Error>>,
     valid_until: Arc<Mutex<Instant>>,
+    /// See [`Renewals::ended`].
+    ended: Shared<BoxFuture<'static, ()>>,
     /// Dropping the sender stops the renewal task.
     alive: Mutex<Option<oneshot::Sender<()>>>,
 }
@@ -147,8 +151,9 @@ impl KeepAlive {
                 Err(_) => return Err(Error::unavailable(&Status::deadline_exceeded("lease renewal timed out"))),
             }
         };
+        let ended = renewer.renewals.ended().shared();
         tokio::spawn(renewer.run(expires, interval, handle));
-        Ok(KeepAlive { id, state: watched, valid_until, alive: Mutex::new(Some(alive)) })
+        Ok(KeepAlive { id, state: watched, valid_until, ended, alive: Mutex::new(Some(alive)) })
     }
 
     /// The lease id.
@@ -156,10 +161,13 @@ impl KeepAlive {
         self.id
     }
 
-    /// Whether the lease has always been renewed within its TTL.
+    /// Whether the lease has always been renewed within its TTL. It also counts as lost once an embedded node has
+    /// stopped.
     pub fn is_alive(&self) -> bool {
-        // Also check the clock: if the whole process was paused, the task may not have noticed the expiry yet.
-        !self.is_stopped() && Instant::now() < *self.valid_until.lock()
+        // The task may not have noticed either yet, for example if the whole process was paused.
+        let has_expired = Instant::now() >= *self.valid_until.lock();
+        let has_ended = tokio::task::unconstrained(self.ended.clone()).now_or_never().is_some();
+        !(self.is_stopped() || has_expired || has_ended)
     }
 
     /// Whether the renewal task has ended.
@@ -210,6 +218,7 @@ impl Renewer {
         tokio::select! {
             // Resolves when the handle is dropped.
             _ = handle => drop(self.state.send(Some(lost(self.id, "keep-alive was stopped")))),
+            () = self.renewals.ended() => drop(self.state.send(Some(lost(self.id, "the node has stopped")))),
             error = self.keep_alive(expires, interval) => drop(self.state.send(Some(error))),
         }
     }

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::finite::FiniteCheck;
 use super::{AnyStore, Error, KeyValue, update};
 
 /// Some editors put this before a file that is then stored as a value.
@@ -21,7 +22,11 @@ fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Error> {
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(key: &[u8], value: &T) -> Result<Vec<u8>, Error> {
-    serde_json::to_vec(value).map_err(|error| invalid(key, &error))
+    let json = serde_json::to_vec(value).map_err(|error| invalid(key, &error))?;
+    if json.windows(4).any(|word| word == b"null") {
+        value.serialize(FiniteCheck).map_err(|error| invalid(key, &error))?;
+    }
+    Ok(json)
 }
 
 fn invalid(key: &[u8], error: &serde_json::Error) -> Error {
@@ -35,7 +40,7 @@ pub(super) async fn update<T: Serialize + DeserializeOwned>(
 ) -> Result<T, Error> {
     let change_bytes = |old: Option<&[u8]>| {
         let new = encode(&key, &change(old.map(|old| decode(&key, old)).transpose()?))?;
-        // JSON turns some values, such as NaN, into ones that no later update could read.
+        // A type may write JSON that it cannot read, and then no later update would work.
         decode::<T>(&key, &new).map(|_| Some(new))
     };
     let stored = update::run(store, key.clone(), change_bytes).await?;

@@ -1,7 +1,8 @@
-//! A copy of a prefix in memory: a list, followed by a watch from its revision.
+//! A copy of a prefix in memory: a list, and the events of a watch that began before it.
 //!
 //! The copy always equals the prefix at one revision. A revision that arrives in several batches is applied only once
-//! it is complete, and a new list replaces the old copy at once.
+//! it is complete, and a new list replaces the old copy at once. The prefix is listed again after every broken
+//! connection, because nothing shows whether the server then has the same database.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::sync::watch;
 
-use super::{AnyStore, Code, Error, Event, EventKind, GetOptions, KeyValue, Store, WatchOptions};
+use super::{AnyStore, Code, Error, Event, EventKind, GetOptions, KeyValue, Store, Watch, WatchOptions};
 use crate::watch::unavailable;
 
 /// Keys per request of a list. It is halved while the responses are too large.
@@ -27,8 +28,10 @@ const EVENT_WAIT: Duration = Duration::from_millis(250);
 /// All keys under a prefix, kept current in the background. Created by [`Store::mirror`].
 ///
 /// Reads need no request, and show all of a transaction or none of it. They are not linearizable: while the store is
-/// unreachable, the mirror keeps its last state. It then catches up by itself, even if the history was compacted
-/// meanwhile. Clones share the copy, and dropping the last one ends the watch.
+/// unreachable, the mirror keeps its last state, and [`Mirror::sync`] fails. It then catches up by itself, even if the
+/// history was compacted or the database replaced meanwhile.
+///
+/// Clones share the copy, and dropping the last one ends the watch.
 ///
 /// ```
 /// # async fn example(db: &impl quorate_client::store::Store) -> Result<(), quorate_client::Error> {
@@ -50,13 +53,16 @@ pub struct Mirror {
 struct State {
     revision: i64,
     entries: BTreeMap<Bytes, KeyValue>,
+    /// Whether the watch has ended since the list. The store may be another database by now.
+    is_cut_off: bool,
     failure: Option<Error>,
 }
 
 impl Mirror {
     pub(super) async fn start(store: AnyStore, prefix: Vec<u8>) -> Result<Self, Error> {
-        let (state, receiver) = watch::channel(list(&store, &prefix).await?);
-        tokio::spawn(Follower { store: store.clone(), prefix: prefix.clone(), state }.run());
+        let (listed, events) = subscribe(&store, &prefix).await?;
+        let (state, receiver) = watch::channel(listed);
+        tokio::spawn(Follower { store: store.clone(), prefix: prefix.clone(), state }.run(events));
         Ok(Self { state: receiver, store, prefix })
     }
 
@@ -114,7 +120,7 @@ impl Mirror {
     /// The mirror's [failure](Mirror::failure).
     pub async fn wait_for(&self, revision: i64) -> Result<(), Error> {
         let mut mirror = self.clone();
-        while mirror.revision() < revision {
+        while !mirror.state.borrow().includes(revision) {
             match tokio::time::timeout(EVENT_WAIT, mirror.changed()).await {
                 Ok(changed) => changed?,
                 // No event comes for a revision that changed nothing under the prefix.
@@ -125,10 +131,30 @@ impl Mirror {
         Ok(())
     }
 
+    /// Waits until the copy is current: it includes every write that completed before this call.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if that cannot be confirmed within the store's timeout, or the mirror's
+    /// [failure](Mirror::failure).
+    pub async fn sync(&self) -> Result<(), Error> {
+        let confirm = async {
+            self.failure().map_or(Ok(()), Err)?;
+            let revision =
+                self.store.get_with(self.prefix.clone(), GetOptions::new().prefix().count_only()).await?.revision;
+            let is_included = self.state.borrow().includes(revision);
+            if is_included || self.equals_store_since(revision).await { Ok(()) } else { self.wait_for(revision).await }
+        };
+        let confirmed = tokio::time::timeout(self.store.0.timeout(), confirm).await;
+        confirmed.unwrap_or_else(|_elapsed| Err(unavailable("cannot confirm in time that the mirror is current")))
+    }
+
     /// Whether the store has reached `revision`, and has as many keys as the copy and none that is newer.
     async fn equals_store_since(&self, revision: i64) -> bool {
         let (copied_revision, copied_keys) = {
             let state = self.state.borrow();
+            if state.is_cut_off {
+                return false;
+            }
             (state.revision, state.entries.len())
         };
         let whole = GetOptions::new().prefix().request(self.prefix.clone());
@@ -137,7 +163,7 @@ impl Mirror {
         let newer = self.store.clone().send_range(request).await;
         newer.is_ok_and(|newer| {
             newer.revision >= revision && newer.kvs.is_empty() && newer.count as usize == copied_keys
-        })
+        }) && !self.state.borrow().is_cut_off
     }
 }
 
@@ -148,6 +174,10 @@ impl fmt::Debug for Mirror {
 }
 
 impl State {
+    fn includes(&self, revision: i64) -> bool {
+        self.revision >= revision && !self.is_cut_off
+    }
+
     /// Applies and removes the events up to `revision`. Returns whether there were any.
     fn advance(&mut self, revision: i64, pending: &mut Vec<Event>) -> bool {
         let complete = pending.partition_point(|event| event.kv.mod_revision <= revision);
@@ -165,6 +195,27 @@ impl State {
     fn insert(&mut self, kv: KeyValue) {
         let key = Bytes::copy_from_slice(&kv.key);
         self.entries.insert(key.clone(), KeyValue { key, value: Bytes::copy_from_slice(&kv.value), ..kv });
+    }
+}
+
+/// Starts a watch and then lists the prefix. If the watch is still open after that, both are from the same database.
+async fn subscribe(store: &AnyStore, prefix: &[u8]) -> Result<(State, Watch), Error> {
+    let request = WatchOptions::new().prefix().progress_notify().request(prefix.to_vec());
+    loop {
+        let events = match store.0.unbroken_watch(request.clone()).await {
+            Ok(events) => events,
+            Err(error @ Error::Unavailable { .. }) => return Err(error),
+            // A read shows whether the cause is permanent. It may be the server's limit on watches.
+            Err(error) => {
+                store.get_with(prefix, GetOptions::new().prefix().count_only()).await?;
+                return Err(unavailable(&error.to_string()));
+            }
+        };
+        let listed = list(store, prefix).await;
+        if !events.has_ended() {
+            return Ok((listed?, events));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -202,41 +253,45 @@ struct Follower {
 }
 
 impl Follower {
-    async fn run(self) {
+    async fn run(self, events: Watch) {
         tokio::select! {
             biased;
             () = self.state.closed() => {}
-            Err(error) = self.follow() => self.state.send_modify(|state| state.failure = Some(error)),
+            Err(error) = self.follow(events) => self.state.send_modify(|state| state.failure = Some(error)),
         }
     }
 
-    /// Whatever ends a watch, the list that follows shows whether the cause is permanent.
-    async fn follow(&self) -> Result<Infallible, Error> {
+    async fn follow(&self, mut events: Watch) -> Result<Infallible, Error> {
         loop {
-            let Err(error) = self.apply_events().await;
+            let Err(error) = self.apply_events(events).await;
             tracing::debug!(%error, "a mirror's watch has ended; listing its prefix again");
-            self.state.send_replace(self.list_when_available().await?);
+            // The copy has not changed, so its readers are not woken.
+            self.state.send_if_modified(|state| {
+                state.is_cut_off = true;
+                false
+            });
+            let listed;
+            (listed, events) = self.subscribe_when_available().await?;
+            self.state.send_replace(listed);
         }
     }
 
-    async fn list_when_available(&self) -> Result<State, Error> {
+    async fn subscribe_when_available(&self) -> Result<(State, Watch), Error> {
         loop {
             tokio::time::sleep(RETRY_DELAY).await;
-            match list(&self.store, &self.prefix).await {
+            match subscribe(&self.store, &self.prefix).await {
                 Err(Error::Unavailable { .. } | Error::Rejected { code: Code::ResourceExhausted, .. }) => {}
                 outcome => return outcome,
             }
         }
     }
 
-    async fn apply_events(&self) -> Result<Infallible, Error> {
-        let next_revision = self.state.borrow().revision + 1;
-        let options = WatchOptions::new().prefix().start_revision(next_revision).progress_notify();
-        let mut watch = self.store.watch(self.prefix.clone(), options).await?;
+    async fn apply_events(&self, mut watch: Watch) -> Result<Infallible, Error> {
+        let listed_revision = self.state.borrow().revision;
         let mut pending = Vec::new();
         loop {
             let batch = watch.next().await.ok_or_else(|| unavailable("the watch has ended"))??;
-            pending.extend(batch.events);
+            pending.extend(batch.events.into_iter().filter(|event| event.kv.mod_revision > listed_revision));
             self.state.send_if_modified(|state| state.advance(batch.revision, &mut pending));
         }
     }

@@ -16,6 +16,8 @@
 //! `&impl Store`, or call [`Store::to_any`].
 
 #[cfg(feature = "serde")]
+mod finite;
+#[cfg(feature = "serde")]
 mod json;
 mod leader;
 mod mirror;
@@ -154,7 +156,7 @@ pub trait Store: Clone + Send + Sync + 'static {
         async move { self.get(key).await?.as_ref().map(from_json).transpose() }
     }
 
-    /// Writes one key, with `value` as JSON.
+    /// Writes one key, with `value` as JSON. Fails with [`Error::InvalidValue`] if it contains NaN or an infinity.
     #[cfg(feature = "serde")]
     fn put_json<T: Serialize + ?Sized>(
         &self,

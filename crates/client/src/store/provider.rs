@@ -27,6 +27,10 @@ pub trait Provider: Debug + Send + Sync + 'static {
     fn execute(&self, request: Request) -> Outcome<'_, Response>;
     fn compact(&self, revision: i64) -> Outcome<'_, ()>;
     fn watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch>;
+    /// A watch that ends instead of resuming wherever it might reach another database.
+    fn unbroken_watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch> {
+        self.watch(request)
+    }
     fn lease_grant(&self, ttl_seconds: i64) -> Outcome<'_, GrantedLease>;
     fn lease_revoke(&self, id: i64) -> Outcome<'_, ()>;
     /// Includes the keys.
@@ -41,6 +45,11 @@ pub trait Renewals: Send {
     /// Returns the TTL in seconds, which is 0 if the lease does not exist. After `deadline`, the next attempt should go
     /// to another member.
     fn renew(&mut self, id: i64, deadline: Instant) -> BoxFuture<'_, Result<i64, Status>>;
+
+    /// Completes once no renewal can ever succeed, because the embedded node has stopped.
+    fn ended(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
 }
 
 /// The error that a remote client would return for this status.

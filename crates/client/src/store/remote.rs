@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::provider::{Outcome, Provider, Renewals};
 use super::{AnyStore, Store};
+use crate::watch::Binding;
 use crate::{Client, GrantedLease, Watch};
 
 impl Store for Client {
@@ -42,7 +43,11 @@ impl Provider for Remote {
     }
 
     fn watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch> {
-        Box::pin(self.0.open_watch(request, true))
+        Box::pin(self.0.open_watch(request, Binding::Cluster))
+    }
+
+    fn unbroken_watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch> {
+        Box::pin(self.0.open_watch(request, Binding::Stream))
     }
 
     fn lease_grant(&self, ttl_seconds: i64) -> Outcome<'_, GrantedLease> {

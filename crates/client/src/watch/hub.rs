@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::cursor::Cursor;
-use super::{Batch, Event};
+use super::{Batch, Binding, Event, unavailable};
 use crate::Error;
 use crate::auth::TokenBackoff;
 use crate::endpoints::Backend;
@@ -54,8 +54,7 @@ pub(crate) enum Command {
 /// A request to create a watch.
 pub(crate) struct Create {
     pub(crate) request: WatchCreateRequest,
-    /// Whether the watch must not resume under another cluster ID, where its revisions may mean other writes.
-    pub(crate) is_bound: bool,
+    pub(crate) binding: Binding,
     pub(crate) batches: mpsc::Sender<Batch>,
     /// Resolves when the reader is dropped.
     pub(crate) reader: oneshot::Receiver<()>,
@@ -78,7 +77,7 @@ type Key = u64;
 struct Watch {
     create: WatchCreateRequest,
     cursor: Cursor,
-    is_bound: bool,
+    binding: Binding,
     /// That of the first confirmation.
     cluster_id: Option<u64>,
     batches: mpsc::Sender<Batch>,
@@ -240,7 +239,7 @@ impl Hub {
         let watch = Watch {
             cursor: Cursor::new(create.request.start_revision),
             create: create.request,
-            is_bound: create.is_bound,
+            binding: create.binding,
             cluster_id: None,
             batches: create.batches,
             end: create.end,
@@ -335,6 +334,10 @@ impl Hub {
 
     /// Drops the stream, and schedules a new one if any watch needs it.
     fn restart(&mut self) {
+        let is_broken = |_: &Key, watch: &mut Watch| watch.binding == Binding::Stream && watch.confirm.is_none();
+        for (_, watch) in self.watches.extract_if(is_broken) {
+            *watch.end.lock() = Some(unavailable("the watch stream was lost"));
+        }
         self.live.clear();
         self.creating.clear();
         self.outbox.clear();
@@ -394,7 +397,7 @@ impl Hub {
         let revision = revision_of(response.header);
         // A proxy may leave the ID out.
         let cluster_id = response.header.map(|header| header.cluster_id).filter(|id| *id != 0);
-        if watch.is_bound && cluster_id.is_some_and(|id| *watch.cluster_id.get_or_insert(id) != id) {
+        if watch.binding != Binding::None && cluster_id.is_some_and(|id| *watch.cluster_id.get_or_insert(id) != id) {
             // As after a compaction, the reader has to list its keys again.
             self.send_cancel(response.watch_id);
             return self.end(key, Error::WatchCompacted { compact_revision: revision });

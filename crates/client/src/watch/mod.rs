@@ -26,6 +26,16 @@ use crate::{Client, Error};
 
 pub(crate) type HubSender = mpsc::Sender<hub::Command>;
 
+/// What must stay the same for a watch to continue, because its revisions may mean other writes elsewhere.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Binding {
+    None,
+    /// The cluster ID.
+    Cluster,
+    /// The gRPC stream. A cluster that is created again with the same flags has the same ID.
+    Stream,
+}
+
 impl Client {
     /// Watches a key or a range of keys. Returns when the server has confirmed the watch.
     ///
@@ -63,15 +73,15 @@ impl Client {
         // A migration from etcd changes the cluster ID and keeps the history. A named keyspace's ID changes only with its data.
         let options = options.into().unwrap_or_default();
         let is_bound = options.is_bound || self.transport.options.keyspace.is_some();
-        self.open_watch(options.request(key.into()), is_bound).await
+        self.open_watch(options.request(key.into()), if is_bound { Binding::Cluster } else { Binding::None }).await
     }
 
-    pub(crate) async fn open_watch(&self, request: WatchCreateRequest, is_bound: bool) -> Result<Watch, Error> {
+    pub(crate) async fn open_watch(&self, request: WatchCreateRequest, binding: Binding) -> Result<Watch, Error> {
         let (batches, receiver) = mpsc::channel(self.transport.options.watch_buffer_batches);
         let end = Arc::new(Mutex::new(None));
         let (confirm, confirmed) = oneshot::channel();
         let (alive, reader) = oneshot::channel();
-        let create = hub::Create { request, is_bound, batches, reader, end: end.clone(), confirm };
+        let create = hub::Create { request, binding, batches, reader, end: end.clone(), confirm };
         let confirmation = async {
             self.watch_hub().send(hub::Command::Create(create)).await.ok()?;
             confirmed.await.ok()
@@ -220,6 +230,11 @@ impl Watch {
     /// changes.
     pub fn created_revision(&self) -> i64 {
         self.created_revision
+    }
+
+    /// Whether no batches will follow those that have already arrived.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.batches.is_closed()
     }
 
     /// Waits for the next batch. Returns `None` after an error, or when the runtime shuts down.

@@ -154,6 +154,11 @@ impl Provider for Embedded {
 }
 
 impl Renewals for Embedded {
+    fn ended(&self) -> BoxFuture<'static, ()> {
+        let mut stopped = self.0.running.stopped.subscribe();
+        Box::pin(async move { drop(stopped.wait_for(Option::is_some).await) })
+    }
+
     /// The deadline is for trying another member, which the keyspace does by itself.
     fn renew(&mut self, id: i64, _deadline: Instant) -> BoxFuture<'_, Result<i64, Status>> {
         Box::pin(async move {

@@ -51,7 +51,7 @@ fn watch(hub: &mut Hub, buffer: usize) -> Reader {
     let request = WatchCreateRequest { key: "k".into(), ..Default::default() };
     hub.handle(Input::Command(Command::Create(Create {
         request,
-        is_bound: true,
+        binding: Binding::Cluster,
         batches: sender,
         reader,
         end: end.clone(),

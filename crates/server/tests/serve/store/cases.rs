@@ -205,7 +205,13 @@ pub async fn typed_values(db: AnyStore) {
     assert_eq!(db.get_json("ports").await, Ok(Some(ports)));
 
     assert!(matches!(db.update_json("ratio", |_| f64::NAN).await, Err(Error::InvalidValue { .. })));
+    let nested = BTreeMap::from([("a", vec![(1_u128, Ok::<_, ()>(Some(f32::INFINITY)))])]);
+    assert!(db.put_json("ratio", &nested).await.unwrap_err().to_string().contains("cannot hold the float inf"));
+    assert!(matches!(db.put_json("ratio", &f64::NAN).await, Err(Error::InvalidValue { .. })));
     assert_eq!(db.get_json::<f64>("ratio").await, Ok(None));
+    let floats: Vec<_> = (0..1000).map(|number| (number > 0).then(|| f64::from(number).sin())).collect();
+    db.put_json("floats", &floats).await.unwrap();
+    assert_eq!(db.get_json("floats").await, Ok(Some(floats)));
     db.put("from-a-file", "\u{feff}7\r\n").await.unwrap();
     assert_eq!(db.get_json("from-a-file").await, Ok(Some(7)));
 }
@@ -224,5 +230,10 @@ pub async fn mirrors(db: AnyStore) {
     db.put("n", "changed").await.unwrap();
     mirror.wait_for(db.delete("m/absent").await.unwrap().revision).await.unwrap();
     assert_eq!(mirror.get_json("m/0/0"), Ok(Some(2)));
+    for key in ["m/new", "outside"] {
+        db.put(key, "1").await.unwrap();
+        mirror.sync().await.unwrap();
+        assert!(mirror.get("m/new").is_some());
+    }
     assert_eq!(mirror.entries(), db.get_with("m/", GetOptions::new().prefix()).await.unwrap().kvs);
 }
