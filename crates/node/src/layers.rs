@@ -30,6 +30,7 @@ const ROOT_ITEMS: &[&str] = &[
     "InitialClusterState",
     "NodeOptions",
     "REQUEST_BYTES_MAX",
+    "Retention",
     "StartProgress",
     "deprecated",
 ];

@@ -85,7 +85,7 @@ pub use common::config::{Config, EngineKind, FsyncObserver, InitialClusterState,
 pub use common::error::Error;
 #[cfg(feature = "metrics")]
 pub use common::metrics;
-pub use common::options::{Autopilot, NodeOptions};
+pub use common::options::{Autopilot, NodeOptions, Retention};
 pub use common::revision_clock::revision_at;
 pub use common::start_stage::{StartProgress, StartStage};
 pub use common::version::{API_VERSION, ETCD_SERVER, version_json};

@@ -1,7 +1,10 @@
 //! Opens a node for a program that embeds it.
 
+use crate::cluster::membership;
 use crate::env::{Env, OsEnv};
-use crate::{Config, EngineKind, Error, InitialClusterState, Node, NodeOptions};
+use crate::lifecycle::ShutdownGuard;
+use crate::{Config, EngineKind, Error, InitialClusterState, Node, NodeOptions, Retention};
+use futures::TryFutureExt;
 #[cfg(feature = "encryption")]
 use quorate_crypto::Keyring;
 use std::path::PathBuf;
@@ -9,7 +12,8 @@ use std::sync::Arc;
 
 impl Node {
     /// Opens the single-member database in `data_dir`, creating it if necessary, and waits until it serves requests.
-    /// It listens on no port. For other settings, use [`Node::builder`].
+    /// It listens on no port, and keeps all history. For a [retention](NodeBuilder::retention) and other
+    /// settings, use [`Node::builder`].
     ///
     /// # Errors
     /// See [`Node::start`].
@@ -73,6 +77,9 @@ impl NodeBuilder {
     }
 
     /// Sets the name and peer URL of every member, this one included. The default is this member alone.
+    ///
+    /// The list applies only at the first start. To grow an existing database, use [autopilot](crate::Autopilot) or
+    /// [`Node::member_add`].
     pub fn initial_cluster(
         mut self,
         members: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
@@ -87,10 +94,18 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets optional features, such as autopilot. Keeps an earlier [keyring](Self::encryption) unless they have one.
+    /// Sets how much history to keep. Without a retention, the database grows with every write.
+    pub fn retention(mut self, retention: Retention) -> Self {
+        self.options.retention = Some(retention);
+        self
+    }
+
+    /// Sets optional features, such as autopilot. Keeps an earlier [keyring](Self::encryption) or
+    /// [retention](Self::retention) unless they have one.
     pub fn options(mut self, options: NodeOptions) -> Self {
         let encryption = options.encryption.clone().or(self.options.encryption);
-        self.options = NodeOptions { encryption, ..options };
+        let retention = options.retention.or(self.options.retention);
+        self.options = NodeOptions { encryption, retention, ..options };
         self
     }
 
@@ -129,20 +144,24 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts the node and [waits until it is ready](Node::wait_ready), which requires a quorum.
+    /// Starts the node and [waits until it is ready](Node::wait_ready), which requires a quorum. If the future is dropped,
+    /// as by a timeout, the node shuts down and the directory can be opened again.
     ///
     /// # Errors
     /// See [`Node::start`] and [`Node::wait_ready`].
     pub async fn open(self) -> Result<Node, Error> {
         let node = self.start().await?;
-        if let Err(error) = node.wait_ready().await {
+        let guard = ShutdownGuard::new(node.running().clone());
+        let ready = node.wait_ready().and_then(|()| adopt_peer_urls(&node)).await;
+        guard.disarm();
+        if let Err(error) = ready {
             node.shutdown().await;
             return Err(error);
         }
         Ok(node)
     }
 
-    /// Starts the node without waiting for a leader.
+    /// Starts the node without waiting for a leader. If it fails later, it shuts down, and [`Node::stopped`] has the cause.
     ///
     /// # Errors
     /// See [`Node::start`].
@@ -152,6 +171,48 @@ impl NodeBuilder {
             let urls = config.initial_advertise_peer_urls.iter();
             config.initial_cluster = urls.map(|url| (config.name.clone(), url.clone())).collect();
         }
-        Node::start_with(config, options, env).await
+        let node = Node::start_with(config, options, env).await?;
+        node.running().shut_down_on_failure();
+        if let Err(error) = node.running().recovery.check_listed_members() {
+            node.shutdown().await;
+            return Err(error);
+        }
+        Ok(node)
+    }
+}
+
+/// A database that was created without a peer URL has recorded the default one, where new members would not find it.
+async fn adopt_peer_urls(node: &Node) -> Result<(), Error> {
+    let advertised = &node.config().initial_advertise_peer_urls;
+    if let [only] = &membership::members(node.group())?[..]
+        && only.peer_urls != *advertised
+        && only.peer_urls == Config::default().initial_advertise_peer_urls
+    {
+        node.member_update(only.id, advertised.clone()).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::KeyspaceSettings;
+
+    #[tokio::test]
+    async fn a_task_that_panics_stops_only_its_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::open(dir.path()).await.unwrap();
+        node.create_keyspace("app", KeyspaceSettings::default(), None).await.unwrap();
+        let replica = node.running().fleet.named_replicas().remove(0);
+        replica.spawn("first", async { panic!("a bug") });
+        replica.group.state.watch_failure().wait_for(Option::is_some).await.unwrap();
+        assert!(replica.failure().unwrap().contains(r#"the task "first" panicked"#));
+        drop(replica);
+        node.keyspace().put("k", "v").await.unwrap();
+
+        node.running().spawn("second", async { panic!("a bug") });
+        assert!(node.stopped().await.to_string().contains(r#"the task "second" panicked"#));
+        node.group().watch_role().wait_for(|role| role.stopped).await.unwrap();
+        node.shutdown().await;
     }
 }

@@ -83,7 +83,7 @@ impl Node {
         self.default.out_of_service()
     }
 
-    pub(super) fn running(&self) -> &Running {
+    pub(super) fn running(&self) -> &Arc<Running> {
         &self.default.running
     }
 
@@ -194,7 +194,8 @@ impl Node {
         }
     }
 
-    /// Transfers leadership if possible, flushes the engine and stops the node.
+    /// Transfers leadership if possible, flushes the engine and stops the node. Once it has been polled, this continues even
+    /// if the future is dropped.
     pub async fn shutdown(&self) {
         self.running().shutdown().await;
     }

@@ -96,6 +96,7 @@ pub struct Config {
     pub quota_bytes: i64,
     /// Memory use of the key index at which NOSPACE is raised, unless `quota_bytes` is negative. A member briefly holds
     /// two indexes while it installs a snapshot. A member's keyspaces share this limit, and the largest stops first.
+    /// The default is half of the memory that the process may use.
     pub index_bytes_max: u64,
     /// Whether NOSPACE stays raised until it is disarmed, as in etcd, instead of clearing when space is freed.
     pub alarm_sticky: bool,
@@ -243,7 +244,7 @@ impl Default for Config {
             wal_segment_bytes: 64 << 20,
             wal_keep_bytes: 64 << 20,
             quota_bytes: 0,
-            index_bytes_max: u64::MAX,
+            index_bytes_max: quorate_os::allowed_memory_bytes().map_or(u64::MAX, |bytes| bytes / 2),
             alarm_sticky: false,
             txn_ops_max: 128,
             request_bytes_max: 1_572_864,

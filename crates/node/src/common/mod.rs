@@ -16,6 +16,7 @@ pub(crate) mod settings;
 pub mod stages;
 pub(crate) mod start_stage;
 pub(crate) mod stop_signal;
+pub(crate) mod supervisor;
 pub mod urls;
 pub(crate) mod version;
 

@@ -35,6 +35,24 @@ pub struct NodeOptions {
     /// Keeps this member, as a leader, from letting distant followers commit before it does. A write at a follower then
     /// takes two round trips instead of one, and reads and lease renewals do not wait for a follower's disk.
     pub disable_early_commit: bool,
+    /// How much history to keep in the keyspaces that have no retention of their own. `None` keeps all of it, and logs a
+    /// warning at the start.
+    pub retention: Option<Retention>,
+}
+
+/// How much of a keyspace's history stays readable. The current value of every key stays in any case.
+///
+/// The keyspace's leader compacts the rest, so give every member the same retention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retention {
+    /// The history of at least this long, which must not be zero. Compacts once per period and at least hourly, after
+    /// the member has run for one period.
+    Period(Duration),
+    /// At least this many revisions, which must not be zero. Compacts every five minutes.
+    Revisions(u64),
+    /// Everything, until the program or a client compacts it.
+    Forever,
 }
 
 /// Settings for self-managing membership. Give every member the same ones.
@@ -129,6 +147,11 @@ impl NodeOptions {
         let is_valid = |zone: &str| (1..=ZONE_BYTES_MAX).contains(&zone.len()) && !zone.contains(char::is_control);
         if self.zone.as_deref().is_some_and(|zone| !is_valid(zone)) {
             return Err(Error::Fatal(format!("--zone must be 1 to {ZONE_BYTES_MAX} bytes without control characters")));
+        }
+        if matches!(self.retention, Some(Retention::Period(Duration::ZERO) | Retention::Revisions(0))) {
+            return Err(Error::Fatal(
+                "the retention must not be zero; to keep all history, use `Retention::Forever`".into(),
+            ));
         }
         self.autopilot
             .iter()

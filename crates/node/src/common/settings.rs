@@ -37,6 +37,12 @@ impl Settings {
         if options.autopilot.is_some() {
             base.initial_cluster.clear();
         }
+        if options.retention.is_none() {
+            tracing::warn!(
+                "no retention is set, so every old version of every key stays until the disk is full; choose one with \
+                 `NodeBuilder::retention`, or `Retention::Forever` if the program compacts"
+            );
+        }
         Ok(Self { base, options })
     }
 }

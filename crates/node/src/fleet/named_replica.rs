@@ -49,6 +49,7 @@ pub(super) async fn start(
         member: fleet.cluster().state.member,
         config: &config,
         options,
+        retention: fleet.config.options.retention,
         env,
         peers: fleet.cluster().peers().clone(),
         wal: &fleet.wal,
@@ -62,8 +63,11 @@ pub(super) async fn start(
     configure(fleet, &replica, record);
     pool.spawn(env.as_ref(), maintenance);
     let check = has_run.then(|| fleet.start_checks.clone());
-    replica.spawn(enable_elections_and_serving(Arc::downgrade(&replica), check, rank, fleet.elections.clone()));
-    replica.spawn(stop_raft_on_failure(Arc::downgrade(&replica.group), record.name.clone()));
+    replica.spawn(
+        "elections",
+        enable_elections_and_serving(Arc::downgrade(&replica), check, rank, fleet.elections.clone()),
+    );
+    replica.spawn("failure watch", stop_raft_on_failure(Arc::downgrade(&replica.group), record.name.clone()));
     Ok(replica)
 }
 

@@ -4,6 +4,7 @@
 //! share socket writes and the leader's quorum check.
 
 use super::GroupState;
+use crate::common::supervisor::Supervisor;
 use crate::peer::{Peers, Pipeline, Slot};
 use crate::raft::{RaftGroup, Role};
 use pb::request::Kind as PeerRequest;
@@ -27,10 +28,16 @@ pub(super) struct LeaseForwarder {
 }
 
 impl LeaseForwarder {
-    pub(super) fn spawn(peers: Arc<Peers>, group: GroupId, raft: RaftGroup<GroupState>, timeout: Duration) -> Self {
+    pub(super) fn spawn(
+        supervisor: &Supervisor,
+        peers: Arc<Peers>,
+        group: GroupId,
+        raft: RaftGroup<GroupState>,
+        timeout: Duration,
+    ) -> Self {
         let client = LeaderClient { peers, group, role: raft.role(), timeout };
         let (queue, receiver) = mpsc::channel(ROUND_RENEWALS_MAX);
-        tokio::spawn(client.clone().run_rounds(receiver, raft));
+        supervisor.spawn("lease forwarder", client.clone().run_rounds(receiver, raft));
         Self { client, queue }
     }
 

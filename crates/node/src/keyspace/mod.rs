@@ -62,7 +62,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
-use tracing::Instrument;
 use waiters::Resolved;
 
 /// The most forwarded batches that may wait to be proposed.
@@ -174,9 +173,11 @@ impl Group {
             give_up_after: options.write_timeout * 2,
             early_commit: options.early_commit,
         };
-        tokio::spawn(proposer.run().in_current_span());
+        let supervisor = state.supervisor();
+        supervisor.spawn("proposer", proposer.run());
         let reads = ReadIndex::spawn(state.clone(), raft.clone(), peers.clone(), role.clone(), &options);
-        let lease_forwarder = LeaseForwarder::spawn(peers.clone(), group, raft.clone(), options.read_timeout);
+        let lease_forwarder =
+            LeaseForwarder::spawn(&supervisor, peers.clone(), group, raft.clone(), options.read_timeout);
         let admission = Arc::new(Semaphore::new(options.inflight_bytes_max));
         let space = Space::new(options.quota_bytes, options.alarm_sticky);
         let group = Arc::new(Self {
@@ -197,8 +198,8 @@ impl Group {
             changing: tokio::sync::Mutex::default(),
             working_replicas: parking_lot::Mutex::default(),
         });
-        tokio::spawn(leases::Driver::new(&group).run().in_current_span());
-        tokio::spawn(fail_with_raft(group.state.clone(), group.raft.clone()));
+        supervisor.spawn("lease expiry", leases::Driver::new(&group).run());
+        supervisor.spawn("Raft watch", fail_with_raft(group.state.clone(), group.raft.clone()));
         Ok(group)
     }
 

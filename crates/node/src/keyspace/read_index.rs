@@ -41,7 +41,11 @@ impl ReadIndex {
         options: &GroupOptions,
     ) -> Self {
         let (requests, receiver) = mpsc::channel(options.waiting_max);
-        tokio::spawn(ReadIndexBatcher { state, raft, peers, role, timeout: options.read_timeout }.run(receiver));
+        let supervisor = state.supervisor();
+        supervisor.spawn(
+            "read index",
+            ReadIndexBatcher { state, raft, peers, role, timeout: options.read_timeout }.run(receiver),
+        );
         Self { requests }
     }
 

@@ -9,6 +9,7 @@ use super::waiters::{Ready, Waiters};
 use crate::Error;
 use crate::common::fair_share::{Share, cost_bytes};
 use crate::common::metrics::Histogram;
+use crate::common::supervisor::Supervisor;
 use crate::env::Env;
 use crate::keyspace::lease_clock::LeaseClock;
 use crate::keyspace::lease_time::LeaseTime;
@@ -209,6 +210,16 @@ impl GroupState {
     fn set_catalog_only(&self, is_set: bool) -> bool {
         self.hub.set_suspended(is_set);
         self.is_catalog_only.swap(is_set, Ordering::SeqCst)
+    }
+
+    /// For the tasks that the group cannot do without.
+    pub(crate) fn supervisor(self: &Arc<Self>) -> Supervisor {
+        let state = Arc::downgrade(self);
+        Supervisor::new(self.span.clone(), move |error| {
+            if let Some(state) = state.upgrade() {
+                state.fail(error);
+            }
+        })
     }
 
     /// Stops the group after a storage failure.

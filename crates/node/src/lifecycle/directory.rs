@@ -3,7 +3,7 @@
 //! This completes what a crash interrupted, and gives an empty directory its identity. It never replaces data.
 
 use super::start_plan::Markers;
-use super::wal::{OpenWal, open_wal, reject_stale_wal, retry_space};
+use super::wal::{open_wal, reject_stale_wal, retry_space};
 use super::{bootstrap, encryption};
 use crate::Error;
 use crate::cluster::autopilot::{self, Rpc};
@@ -30,7 +30,14 @@ pub(super) struct Directory {
     pub log_retries: JoinSet<()>,
     pub ciphers: Option<Ciphers>,
     pub trash: Arc<Trash>,
-    pub lock: Box<dyn Send + Sync>,
+    pub lock: Arc<dyn Send + Sync>,
+}
+
+/// The WAL of a start that may yet fail or be canceled. Until it is closed, no other start may get the directory.
+pub(super) struct LockedWal {
+    pub wal: Wal,
+    pub ended: watch::Receiver<bool>,
+    _lock: Arc<dyn Send + Sync>,
 }
 
 impl Directory {
@@ -39,7 +46,7 @@ impl Directory {
         config: &Arc<Settings>,
         env: &Arc<dyn Env>,
         rpc: Option<&Rpc>,
-        log: &mut Option<OpenWal>,
+        log: &mut Option<LockedWal>,
     ) -> Result<Self, Error> {
         let keyring = config.options.encryption.as_ref();
         let lock = lock_data_dir_with_retry(config, env.as_ref()).await?;
@@ -74,7 +81,9 @@ impl Directory {
         if keyring.is_none() || ciphers.is_some() {
             env.spawn_dedicated("quorate-prepare", Box::pin(preparer.run()));
         }
-        *log = Some((wal.clone(), ended.clone()));
+        // The data directory's lock is released last, so a process waiting for it finds the WAL unlocked.
+        let lock = Arc::new((log_lock, lock));
+        *log = Some(LockedWal { wal: wal.clone(), ended: ended.clone(), _lock: lock.clone() });
         let mut log_retries = JoinSet::new();
         log_retries.spawn(retry_space(wal.clone()));
         if fresh {
@@ -83,9 +92,6 @@ impl Directory {
         }
         autopilot::remove_candidate_file(&config.data_dir, env.as_ref())?;
         let trash = blocking(|| Trash::open(config, env, &identity, ciphers))?;
-
-        // The data directory's lock is released last, so a process waiting for it finds the WAL unlocked.
-        let lock = Box::new((log_lock, lock));
         Ok(Self { identity, markers, wal, log_ended: ended, log_retries, ciphers: ciphers.cloned(), trash, lock })
     }
 }

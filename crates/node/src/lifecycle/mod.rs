@@ -15,5 +15,5 @@ mod start_plan;
 mod tasks;
 mod wal;
 
-pub(crate) use running::Running;
+pub(crate) use running::{Running, ShutdownGuard};
 pub(crate) use start::start;

@@ -1,10 +1,9 @@
 //! Prepares a member's data in three steps: reads the directory and asks the peers, [decides](super::start_plan), and
 //! carries that plan out. A plan that replaces the data is followed by another round.
 
-use super::directory::Directory;
+use super::directory::{Directory, LockedWal};
 use super::encryption;
 use super::start_plan::{Data, Facts, StartPlan};
-use super::wal::OpenWal;
 use crate::cluster::autopilot::Rpc;
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
@@ -31,7 +30,7 @@ pub(super) async fn recover(
     config: &Arc<Settings>,
     env: &Arc<dyn Env>,
     rpc: Option<&Rpc>,
-    log: &mut Option<OpenWal>,
+    log: &mut Option<LockedWal>,
 ) -> Result<Option<(Directory, Arc<Store>)>, Error> {
     config.start_progress.enter(StartStage::Opening);
     let mut directory = Directory::open(config, env, rpc, log).await?;

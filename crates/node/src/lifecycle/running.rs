@@ -41,12 +41,59 @@ pub(crate) struct Running {
     pub(super) log_ended: watch::Receiver<bool>,
     pub(super) _log_retries: JoinSet<()>,
     pub(super) tasks: Mutex<Vec<JoinHandle<()>>>,
-    pub(super) _lock: Box<dyn Send + Sync>,
+    /// Held during a shutdown.
+    pub(super) has_shut_down: tokio::sync::Mutex<bool>,
+    pub(super) _lock: Arc<dyn Send + Sync>,
+}
+
+/// Shuts a node down when it is dropped, unless the node has been handed to a caller that can do so.
+pub(crate) struct ShutdownGuard(Option<Arc<Running>>);
+
+impl ShutdownGuard {
+    pub fn new(running: Arc<Running>) -> Self {
+        Self(Some(running))
+    }
+
+    pub fn disarm(mut self) -> Arc<Running> {
+        self.0.take().expect("only this method and `drop` take it")
+    }
+}
+
+impl Drop for ShutdownGuard {
+    fn drop(&mut self) {
+        drop(self.0.take().map(Running::begin_shutdown));
+    }
 }
 
 impl Running {
     /// Transfers leadership if possible, stops Raft, flushes the engine and closes the log.
-    pub(crate) async fn shutdown(&self) {
+    /// This continues if the caller stops waiting for it.
+    pub(crate) async fn shutdown(self: &Arc<Self>) {
+        // An error means that the runtime has ended, and the node's tasks with it.
+        let _ = self.clone().begin_shutdown().await;
+    }
+
+    /// Shuts the node down as soon as it fails. Otherwise it could stay the leader until its owner notices.
+    pub(crate) fn shut_down_on_failure(self: &Arc<Self>) {
+        let running = Arc::downgrade(self);
+        let mut stopped = self.stopped.subscribe();
+        self.spawn("shutdown on failure", async move {
+            if stopped.wait_for(Option::is_some).await.is_ok_and(|reason| *reason != Some(Error::Stopped)) {
+                drop(running.upgrade().map(Self::begin_shutdown));
+            }
+        });
+    }
+
+    fn begin_shutdown(self: Arc<Self>) -> JoinHandle<()> {
+        self.runtime.clone().spawn(async move {
+            let mut has_shut_down = self.has_shut_down.lock().await;
+            if !std::mem::replace(&mut *has_shut_down, true) {
+                self.stop_everything().await;
+            }
+        })
+    }
+
+    async fn stop_everything(&self) {
         let mut stopped = self.stopped.subscribe();
         tokio::select! {
             biased;

@@ -1,11 +1,12 @@
 //! Starts a node: recovers its data, then starts Raft, the peer listeners and the background tasks.
 
-use super::directory::Directory;
+use super::directory::{Directory, LockedWal};
 use super::open::{check_data, recover};
 use super::removal::wait_for_release;
-use super::running::Running;
+use super::running::{Running, ShutdownGuard};
 use super::tasks::start_maintenance;
-use super::wal::{OpenWal, close_wal};
+use super::wal::close_wal;
+use crate::Error;
 use crate::cluster::autopilot::{Agent, Rpc};
 use crate::cluster::expulsion::Expulsion;
 use crate::cluster::peer_links::{known_directory, on_rejection};
@@ -23,48 +24,63 @@ use crate::peer::{self, Compression, Identity, Peers, Witness, open_listeners};
 use crate::raft::{MemberNode, Stored};
 use crate::recovery::{Recovery, rollback};
 use crate::replica::{Launch, keyspace_span};
-use crate::{Config, Error};
+use futures::TryFutureExt;
 use parking_lot::Mutex;
 use quorate_core::GroupId;
 use quorate_wal::LogState;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
 use tracing::Instrument;
 
-/// Opens the data directory and starts all tasks on the runtime that `env` provides.
+/// Opens the data directory and starts all tasks on the runtime that `env` provides. A start that fails or is
+/// dropped leaves nothing running, and releases the directory.
 ///
 /// The future is boxed, because an `async fn` is compiled in each crate that awaits it, together with every task that
 /// it spawns. Here that would be the whole node, including openraft.
 pub(crate) fn start(config: Arc<Settings>, env: Arc<dyn Env>) -> BoxFuture<Result<Arc<Running>, Error>> {
     Box::pin(async move {
         let runtime = env.runtime().context("cannot start the node's threads")?;
-        let Some(runtime) = runtime else { return start_with_rebuild(config, env).await };
-        // Tasks spawned during startup inherit this runtime. Dropping the set cancels the startup.
-        let mut starting = JoinSet::new();
-        starting.spawn_on(start_with_rebuild(config, env), &runtime);
-        starting.join_next().await.ok_or(Error::Stopped)?.context("node startup failed")?
+        let (caller, _is_waiting) = watch::channel(());
+        let starting = start_with_rebuild(config, env, Caller(caller));
+        let Some(runtime) = runtime else { return starting.await };
+        // Tasks spawned during startup inherit this runtime.
+        let starting = runtime.spawn(starting.map_ok(ShutdownGuard::new));
+        starting.await.context("node startup failed")?.map(ShutdownGuard::disarm)
     })
 }
 
+/// The caller of [`start`], which holds the receiver for as long as it waits.
+struct Caller(watch::Sender<()>);
+
+impl Caller {
+    /// Runs a step that may wait for other members, and gives up if the caller does.
+    async fn waits_for<T>(&self, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            () = self.0.closed() => Err(Error::Stopped),
+            outcome = step => outcome,
+        }
+    }
+}
+
 /// Restarts the startup whenever it schedules a rebuild.
-async fn start_with_rebuild(config: Arc<Settings>, env: Arc<dyn Env>) -> Result<Arc<Running>, Error> {
+async fn start_with_rebuild(config: Arc<Settings>, env: Arc<dyn Env>, caller: Caller) -> Result<Arc<Running>, Error> {
     loop {
         let mut log = None;
-        let outcome = start_once(config.clone(), env.clone(), &mut log).await;
+        let outcome = start_once(config.clone(), env.clone(), &mut log, &caller).await;
         if outcome.is_err()
-            && let Some((wal, ended)) = &log
+            && let Some(log) = log.take()
         {
             // Stop the WAL writer before the directory is reopened or removed.
-            close_wal(wal, ended).await;
+            close_wal(&log.wal, &log.ended).await;
         }
         match outcome {
             // The rebuild is already recorded on disk.
             Err(Error::Rebuild(why)) => tracing::error!(why, "restarting to rebuild"),
             // The member was removed while it was rebuilding.
             Err(removed @ Error::Removed(_)) => {
-                wait_for_release(&config, env.as_ref(), Rpc::new(&config, &env).as_deref()).await?;
+                caller.waits_for(wait_for_release(&config, env.as_ref(), Rpc::new(&config, &env).as_deref())).await?;
                 return Err(removed);
             }
             outcome => return outcome,
@@ -75,16 +91,17 @@ async fn start_with_rebuild(config: Arc<Settings>, env: Arc<dyn Env>) -> Result<
 async fn start_once(
     config: Arc<Settings>,
     env: Arc<dyn Env>,
-    log: &mut Option<OpenWal>,
+    log: &mut Option<LockedWal>,
+    caller: &Caller,
 ) -> Result<Arc<Running>, Error> {
     let rpc = Rpc::new(&config, &env);
     // Encrypting the WAL advances its position, which must not hide a rollback.
     let mut position_before_conversion = None;
     let (Directory { identity, markers, wal, log_ended, log_retries, ciphers, trash, lock }, store) = loop {
-        if let Some(recovered) = recover(&config, &env, rpc.as_deref(), log).await? {
+        if let Some(recovered) = caller.waits_for(Box::pin(recover(&config, &env, rpc.as_deref(), log))).await? {
             break recovered;
         }
-        position_before_conversion = log.as_ref().map(|(wal, _)| wal.durable_end().position());
+        position_before_conversion = log.take().map(|log| log.wal.durable_end().position());
     };
     let forced = markers.is_forced();
     let log = wal.group(GroupId::DEFAULT.get());
@@ -113,8 +130,8 @@ async fn start_once(
         config.start_progress.enter(StartStage::Comparing);
         let stored = Stored { cluster_id: identity.cluster_id.get(), member, store: &store, log: &log };
         let (greeted, checked) = tokio::join!(
-            rollback::greet_peers(&peers, &store, identity.member_id),
-            check_data(&config, env.as_ref(), stored, &hashing, &peers),
+            caller.waits_for(rollback::greet_peers(&peers, &store, identity.member_id)),
+            caller.waits_for(check_data(&config, env.as_ref(), stored, &hashing, &peers)),
         );
         if let Some(known) = *witness.watch_rollback().borrow() {
             return Err(rollback::record(&config, env.as_ref(), known));
@@ -128,6 +145,7 @@ async fn start_once(
         member,
         config: &config,
         options: group_options(&config, &config.options, &env, &resources),
+        retention: config.options.retention,
         env: &env,
         peers,
         wal: &wal,
@@ -144,7 +162,11 @@ async fn start_once(
     start_maintenance(&config, env.as_ref(), &group, maintenance);
     let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone()));
     let fleet = Fleet::new(config.clone(), wal.clone(), ciphers, generation.first_trusted_id, default, trash, !has_run);
-    let recovery = Recovery::new(fleet.clone(), identity.clone(), expulsion.clone(), forced)?;
+    let recovery = Recovery::new(fleet.clone(), identity.clone(), expulsion.clone(), forced);
+    if recovery.is_err() {
+        fleet.default.stop().await;
+    }
+    let recovery = recovery?;
     let service = Arc::new(Service {
         config: config.clone(),
         identity: identity.clone(),
@@ -159,8 +181,40 @@ async fn start_once(
         reporter: Arc::default(),
         witness: witness.clone(),
     });
-    let reporter = service.reporter.clone();
-    let listening = listen(&config, env.as_ref(), &service).await?;
+    let running = Arc::new(Running {
+        config,
+        autopilot,
+        reporter: service.reporter.clone(),
+        env,
+        identity,
+        group,
+        wal,
+        stopped,
+        fleet,
+        recovery,
+        tunnel_handler: service.tunnel_handler.clone(),
+        runtime: Handle::current(),
+        log_ended,
+        _log_retries: log_retries,
+        tasks: Mutex::default(),
+        has_shut_down: tokio::sync::Mutex::default(),
+        _lock: lock,
+    });
+    if let Err(error) = caller.waits_for(meet_peers(&running, service)).await {
+        running.stopped.send_replace(Some(error.clone()));
+        running.shutdown().await;
+        return Err(error);
+    }
+    running.start_tasks(markers.rebuilds(), expulsion, witness);
+    Ok(running)
+}
+
+/// Opens the listeners, lets a new cluster form, and compares timelines.
+async fn meet_peers(running: &Running, service: Arc<Service>) -> Result<(), Error> {
+    let Running { config, env, identity, group, recovery, .. } = running;
+    for listener in open_listeners(config, env.as_ref()).await? {
+        running.spawn("peer listener", peer::serve(listener, service.clone()));
+    }
     // Do this at every start, because a member that crashed between storing its identity and this point would otherwise
     // never be initialized. It has no effect once there is a log or a vote.
     if !identity.initial_members.is_empty() {
@@ -180,30 +234,5 @@ async fn start_once(
     if let Err(error) = compared {
         tracing::warn!(%error, "cannot compare timelines with the peers yet");
     }
-    recovery.warn_if_member_list_is_ignored()?;
-    let running = Running {
-        config,
-        autopilot,
-        reporter,
-        env,
-        identity,
-        group,
-        wal,
-        stopped,
-        fleet,
-        recovery,
-        tunnel_handler: service.tunnel_handler.clone(),
-        runtime: Handle::current(),
-        log_ended,
-        _log_retries: log_retries,
-        tasks: Mutex::new(listening),
-        _lock: lock,
-    };
-    running.start_tasks(markers.rebuilds(), expulsion, witness);
-    Ok(Arc::new(running))
-}
-
-async fn listen(config: &Config, env: &dyn Env, service: &Arc<Service>) -> Result<Vec<JoinHandle<()>>, Error> {
-    let listeners = open_listeners(config, env).await?;
-    Ok(listeners.into_iter().map(|listener| tokio::spawn(peer::serve(listener, service.clone()))).collect())
+    recovery.warn_if_member_list_is_ignored()
 }

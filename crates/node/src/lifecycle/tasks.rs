@@ -11,6 +11,7 @@ use crate::cluster::removal_probe::RemovalProbe;
 use crate::cluster::versions::{VersionMonitor, wait_for_compression_support};
 use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
+use crate::common::supervisor::Supervisor;
 use crate::env::{BoxFuture, Env};
 use crate::fleet::{Fleet, Host, Monitor, send_pulses};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
@@ -34,35 +35,47 @@ impl Running {
         let rate = config.scrub_bytes_per_second;
         let interval = config.scrub_interval;
         let scrub = Scrub::new(group, named_groups(Arc::downgrade(fleet)), wal.clone(), env.clone(), rate, interval);
-        fleet.default.spawn(monitor.run());
-        let mut tasks = self.tasks.lock();
-        tasks.push(tokio::spawn(VersionMonitor::new(weak(), config.version_check_interval).run()));
-        tasks.push(tokio::spawn(wait_for_compression_support(weak())));
-        env.spawn_dedicated("quorate-scrub", Box::pin(scrub.run()));
-        tasks.push(tokio::spawn(publish(weak(), config.clone(), identity.clone())));
-        tasks.push(tokio::spawn(RemovalProbe::new(group, peers(), config.clone()).run()));
-        tasks.push(tokio::spawn(close_stray_links(weak(), peers())));
-        tasks.push(tokio::spawn(watch_membership(weak(), peers(), identity.member_id, expulsion.clone())));
+        fleet.default.spawn("integrity monitor", monitor.run());
+        self.spawn("version monitor", VersionMonitor::new(weak(), config.version_check_interval).run());
+        self.spawn("compression support", wait_for_compression_support(weak()));
+        self.spawn_dedicated("quorate-scrub", scrub.run());
+        self.spawn("attributes", publish(weak(), config.clone(), identity.clone()));
+        self.spawn("removal probe", RemovalProbe::new(group, peers(), config.clone()).run());
+        self.spawn("stray links", close_stray_links(weak(), peers()));
+        self.spawn("membership watch", watch_membership(weak(), peers(), identity.member_id, expulsion.clone()));
         let rpc = autopilot.as_ref().map(|agent| agent.rpc.clone());
         let recovery = Arc::downgrade(&self.recovery);
-        tasks.push(tokio::spawn(Recovery::watch(recovery.clone())));
-        tasks.push(tokio::spawn(stop_when_removed(
-            expulsion,
-            recovery,
-            config.clone(),
-            env.clone(),
-            rpc,
-            stopped.clone(),
-        )));
-        tasks.push(tokio::spawn(watch_failure(weak(), config.clone(), env.clone(), stopped.clone())));
-        tasks.push(tokio::spawn(rollback::watch(witness, config.clone(), env.clone(), stopped.clone())));
-        tasks.extend(autopilot.clone().map(|agent| tokio::spawn(agent.announce())));
-        tasks.push(tokio::spawn(Host::new(fleet).run()));
-        tasks.push(tokio::spawn(Monitor::new(fleet).run()));
-        tasks.push(tokio::spawn(send_pulses(Arc::downgrade(fleet))));
-        tasks.push(tokio::spawn(Reconciler::new(fleet, autopilot.clone()).run()));
+        self.spawn("timeline watch", Recovery::watch(recovery.clone()));
+        self.spawn(
+            "removal",
+            stop_when_removed(expulsion, recovery, config.clone(), env.clone(), rpc, stopped.clone()),
+        );
+        self.spawn("failure watch", watch_failure(weak(), config.clone(), env.clone(), stopped.clone()));
+        self.spawn("rollback watch", rollback::watch(witness, config.clone(), env.clone(), stopped.clone()));
+        if let Some(agent) = autopilot {
+            self.spawn("autopilot", agent.clone().announce());
+        }
+        self.spawn("replica host", Host::new(fleet).run());
+        self.spawn("replica monitor", Monitor::new(fleet).run());
+        self.spawn("pulses", send_pulses(Arc::downgrade(fleet)));
+        self.spawn("reconciler", Reconciler::new(fleet, autopilot.clone()).run());
         let files = FileMonitor::new(weak(), wal.clone(), &config.data_dir, env.as_ref(), stopped.clone());
-        env.spawn_dedicated("quorate-files", Box::pin(files.run()));
+        self.spawn_dedicated("quorate-files", files.run());
+    }
+
+    /// Runs a task until the node shuts down. If it panics, the node stops.
+    pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().push(self.runtime.spawn(self.supervisor().supervise(name, task)));
+    }
+
+    /// As [`Self::spawn`], on a thread with this name. The task must end by itself once the node has stopped.
+    fn spawn_dedicated(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.env.spawn_dedicated(name, Box::pin(self.supervisor().supervise(name, task)));
+    }
+
+    fn supervisor(&self) -> Supervisor {
+        let stopped = self.stopped.clone();
+        Supervisor::new(tracing::Span::none(), move |error| stop(&stopped, error))
     }
 }
 

@@ -46,10 +46,28 @@ impl Recovery {
     }
 
     /// The list applies only at the first start, which surprises an operator who means to grow the cluster with it.
-    pub fn warn_if_member_list_is_ignored(&self) -> Result<(), Error> {
+    fn is_member_list_ignored(&self) -> Result<bool, Error> {
         let config = &self.fleet.config;
         let lists_others = config.initial_cluster.iter().any(|(name, _)| *name != config.name);
-        if lists_others && self.identity.initial_members.len() == 1 && self.members()?.len() <= 1 {
+        Ok(lists_others && self.identity.initial_members.len() == 1 && self.members()?.len() <= 1)
+    }
+
+    /// Fails if the other members in the ignored list have formed a cluster of their own. A server reports that in its
+    /// health. The instances of a program would each use their own member, and could hold the same lock.
+    pub fn check_listed_members(&self) -> Result<(), Error> {
+        if self.fleet.strangers.lock().is_empty() || !self.is_member_list_ignored()? {
+            return Ok(());
+        }
+        Err(Error::Fatal(format!(
+            "{} holds a database of one member, and the other members of `initial_cluster` have formed a second one; \
+             stop them, save any data that you need from them and empty their directories, and then grow this \
+             database with autopilot or `Node::member_add`",
+            self.fleet.config.data_dir.display()
+        )))
+    }
+
+    pub fn warn_if_member_list_is_ignored(&self) -> Result<(), Error> {
+        if self.is_member_list_ignored()? {
             tracing::warn!(
                 "--initial-cluster names other members, but this member already has a cluster of its own and serves it \
                  alone. Add each of them with `quorate member add`, and start it with --initial-cluster-state existing"

@@ -2,18 +2,18 @@
 
 use super::Replica;
 use super::rate_limit::RateLimit;
+use super::retention::AutoCompactor;
 use crate::env::{BoxFuture, Env};
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::keyspace::{Group, GroupOptions, Maintenance, Resources, inherit_alarm, maintenance_options};
 use crate::peer::Peers;
-use crate::{Config, Error};
+use crate::{Config, Error, Retention};
 use parking_lot::Mutex;
 use quorate_core::{ClusterId, GroupId, MemberId};
 use quorate_wal::{GroupLog, Wal};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, watch};
-use tracing::Instrument;
 
 /// A replica whose files are open and consistent.
 pub(crate) struct Launch<'a> {
@@ -24,6 +24,8 @@ pub(crate) struct Launch<'a> {
     /// With this replica's directory and its share of the caches.
     pub config: &'a Config,
     pub options: GroupOptions,
+    /// The member's, which the keyspace's own overrides.
+    pub retention: Option<Retention>,
     pub env: &'a Arc<dyn Env>,
     pub peers: Arc<Peers>,
     pub wal: &'a Wal,
@@ -63,18 +65,25 @@ impl Launch<'_> {
             resources: self.resources,
             defragmentation: Arc::default(),
             rate_limit: RateLimit::default(),
-            settings: Mutex::default(),
+            settings: watch::Sender::default(),
             has_caught_up: AtomicBool::new(self.keyspace_id == GroupId::DEFAULT),
             tasks: Mutex::default(),
             stop_maintenance,
             maintenance_done,
         });
         let group = || Arc::downgrade(&replica.group);
-        replica.spawn(CorruptionChecks::new(group(), replica.hashing.clone(), Schedule::of(self.config)).run());
+        replica.spawn(
+            "corruption checks",
+            CorruptionChecks::new(group(), replica.hashing.clone(), Schedule::of(self.config)).run(),
+        );
         if self.has_run {
-            replica.spawn(inherit_alarm(group()));
+            replica.spawn("inherited alarm", inherit_alarm(group()));
         }
-        Ok((replica, Box::pin(maintenance.in_current_span())))
+        let member_retention = self.retention.unwrap_or(Retention::Forever);
+        let compactor = AutoCompactor { group: group(), settings: replica.settings.subscribe(), member_retention };
+        replica.spawn("auto-compaction", compactor.run());
+        let maintenance = Box::pin(replica.group.state.supervisor().supervise("maintenance", maintenance));
+        Ok((replica, maintenance))
     }
 }
 

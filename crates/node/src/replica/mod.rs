@@ -9,6 +9,7 @@ mod launch;
 mod maintenance_pool;
 mod rate_limit;
 mod restart;
+mod retention;
 mod start_check;
 
 pub(crate) use engine::{open_engine, suspect_all_engines};
@@ -33,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tracing::{Instrument, Span};
+use tracing::Span;
 
 /// How long stopping waits for Raft, and then for the last flush.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,7 +59,7 @@ pub(crate) struct Replica {
     /// Progress of the running defragmentation, if any.
     pub defragmentation: Arc<Mutex<Option<Work>>>,
     pub rate_limit: RateLimit,
-    settings: Mutex<KeyspaceSettings>,
+    settings: watch::Sender<KeyspaceSettings>,
     /// Whether it has regained its state from before the start, and has applied the keyspace's setup.
     has_caught_up: AtomicBool,
     tasks: Mutex<JoinSet<()>>,
@@ -73,18 +74,18 @@ pub(crate) fn keyspace_span(keyspace: &str) -> Span {
 }
 
 impl Replica {
-    /// Runs a task in the keyspace's span, until the replica stops.
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().spawn(task.instrument(self.group.state.span.clone()));
+    /// Runs a task in the keyspace's span, until the replica stops. If it panics, the replica fails.
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().spawn(self.group.state.supervisor().supervise(name, task));
     }
 
     pub fn settings(&self) -> KeyspaceSettings {
-        self.settings.lock().clone()
+        self.settings.borrow().clone()
     }
 
     /// Returns whether they differ from the previous ones.
     pub fn replace_settings(&self, new: &KeyspaceSettings) -> bool {
-        std::mem::replace(&mut *self.settings.lock(), new.clone()) != *new
+        self.settings.send_if_modified(|settings| std::mem::replace(settings, new.clone()) != *new)
     }
 
     pub fn is_default(&self) -> bool {

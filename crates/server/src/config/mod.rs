@@ -33,7 +33,7 @@ pub(crate) use keyspace_urls::KeyspaceUrls;
 pub(crate) use keyspaces::LISTEN_FLAG as KEYSPACE_LISTEN_FLAG;
 pub use options::ServerOptions;
 use quorate_node::env::OsEnv;
-use quorate_node::{Config, EngineKind, InitialClusterState};
+use quorate_node::{Config, EngineKind, InitialClusterState, Retention};
 pub use settings::{Settings, duration_option};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -188,6 +188,15 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
+    /// [`Self::auto_compaction`] for the node. A program may have set that to zero, which keeps the least possible.
+    pub(crate) fn retention(&self) -> Retention {
+        match self.auto_compaction {
+            Some(AutoCompaction::Periodic(period)) => Retention::Period(period.max(Duration::from_nanos(1))),
+            Some(AutoCompaction::Revision(count)) => Retention::Revisions(count.max(1).unsigned_abs()),
+            None => Retention::Forever,
+        }
+    }
+
     /// Parses the arguments (without the program and subcommand names) and the environment.
     ///
     /// `--log-format=etcd` yields [`LogFormat::Json`]; use [`run_with_args`](crate::run_with_args) to get etcd's keys.
@@ -462,7 +471,6 @@ const MEMORY_SHARE: MemoryShare = MemoryShare { divisor: 8, max: 256 << 20 };
 /// The budget for a single response, which is in memory twice while it is encoded. The cap is the maximum message size.
 const RESPONSE_SHARE: MemoryShare = MemoryShare { divisor: 8, max: (1 << 31) - 1 };
 const PROPOSALS_SHARE: MemoryShare = MemoryShare { divisor: 16, max: 64 << 20 };
-const KEY_INDEX_SHARE: MemoryShare = MemoryShare { divisor: 2, max: usize::MAX };
 
 impl MemoryShare {
     fn bytes(self) -> usize {
@@ -535,7 +543,6 @@ fn read_node(settings: &Settings) -> Result<Config, StartError> {
         wal_segment_bytes: settings.integer("wal-segment-bytes")?,
         wal_keep_bytes: settings.integer("wal-keep-bytes")?,
         quota_bytes: settings.integer("quota-backend-bytes")?,
-        index_bytes_max: KEY_INDEX_SHARE.bytes() as u64,
         alarm_sticky: settings.boolean("alarm-sticky")?,
         txn_ops_max: settings.integer("max-txn-ops")?,
         request_bytes_max: settings.bytes("max-request-bytes")?,

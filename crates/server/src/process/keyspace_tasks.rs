@@ -1,8 +1,7 @@
-//! Runs auto-compaction and the continuous backup for each replica of a named keyspace on this member.
+//! Runs the continuous backup for each replica of a named keyspace on this member.
 
-use super::compactor::Compactor;
 use super::keyspace_reports::publish_cluster_backup;
-use crate::config::{AutoCompaction, ServerOptions};
+use crate::config::ServerOptions;
 use crate::grpc::SharedState;
 use quorate_node::{KeyspaceSettings, Node};
 use std::collections::BTreeMap;
@@ -14,11 +13,9 @@ use tokio_util::task::TaskTracker;
 pub struct KeyspaceTasks {
     shared: Arc<SharedState>,
     options: ServerOptions,
-    /// For keyspaces without a retention of their own.
-    auto_compaction: Option<AutoCompaction>,
     tracker: TaskTracker,
-    compactors: Running<AutoCompaction>,
-    backups: Running<Backup>,
+    /// By replica. Dropping the guard stops the task.
+    backups: BTreeMap<u32, (Backup, DropGuard)>,
 }
 
 /// The backup that a keyspace's metrics describe. One with a URL of its own may be in the cluster's backup as well.
@@ -28,40 +25,9 @@ enum Backup {
     Cluster,
 }
 
-/// One kind of task, by replica, each with the setting that it was started with.
-struct Running<S>(BTreeMap<u32, (S, DropGuard)>);
-
-impl<S: PartialEq + Clone> Running<S> {
-    /// Stops the tasks whose replica is gone or whose setting has changed, and starts the missing ones.
-    fn update(
-        &mut self,
-        replicas: &[(u32, Node)],
-        setting: impl Fn(KeyspaceSettings) -> Option<S>,
-        start: impl Fn(Node, S, CancellationToken),
-    ) {
-        let mut before = std::mem::take(&mut self.0);
-        for (id, node) in replicas {
-            let Some(setting) = setting(node.keyspace_settings()) else { continue };
-            let task = before.remove(id).filter(|(old, _)| *old == setting).unwrap_or_else(|| {
-                let stop = CancellationToken::new();
-                start(node.clone(), setting.clone(), stop.clone());
-                (setting, stop.drop_guard())
-            });
-            self.0.insert(*id, task);
-        }
-    }
-}
-
 impl KeyspaceTasks {
-    pub fn new(
-        shared: Arc<SharedState>,
-        options: ServerOptions,
-        auto_compaction: Option<AutoCompaction>,
-        tracker: TaskTracker,
-    ) -> Self {
-        let compactors = Running(BTreeMap::new());
-        let backups = Running(BTreeMap::new());
-        Self { shared, options, auto_compaction, tracker, compactors, backups }
+    pub fn new(shared: Arc<SharedState>, options: ServerOptions, tracker: TaskTracker) -> Self {
+        Self { shared, options, tracker, backups: BTreeMap::new() }
     }
 
     /// Runs until `stop` is cancelled, and then cancels the tasks.
@@ -79,31 +45,34 @@ impl KeyspaceTasks {
         }
     }
 
-    /// Returns the number of replicas.
+    /// Stops the tasks whose replica is gone or whose backup has changed, and starts the missing ones. Returns the number
+    /// of replicas.
     fn update(&mut self) -> usize {
         let replicas = self.shared.system.local_replicas();
-        let compaction = |settings: KeyspaceSettings| {
-            let periodic = settings.retention_seconds.map(|it| AutoCompaction::Periodic(Duration::from_secs(it)));
-            let by_revision = settings.retention_revisions.map(|it| AutoCompaction::Revision(it.cast_signed()));
-            periodic.or(by_revision).or(self.auto_compaction)
-        };
-        self.compactors.update(&replicas, compaction, |node, mode, stop| {
-            self.tracker.spawn(Compactor::new(node, mode).run(stop));
-        });
-        let backup = |settings: KeyspaceSettings| {
-            let is_covered = self.shared.backup.get().is_some() && settings.zones.is_none();
-            settings.backup_url.map(Backup::Own).or(is_covered.then_some(Backup::Cluster))
-        };
-        self.backups.update(&replicas, backup, |node, backup, stop| {
-            let shared = Arc::clone(&self.shared);
-            match backup {
-                Backup::Own(url) => self.tracker.spawn(back_up(shared, self.options.clone(), node, url, stop)),
-                Backup::Cluster => {
-                    self.tracker.spawn(publish_cluster_backup(shared, node.keyspace_name().into(), stop))
-                }
-            };
-        });
+        let mut before = std::mem::take(&mut self.backups);
+        for (id, node) in &replicas {
+            let Some(backup) = self.backup_for(node.keyspace_settings()) else { continue };
+            let unchanged = before.remove(id).filter(|(old, _)| *old == backup);
+            let task = unchanged.unwrap_or_else(|| (backup.clone(), self.start(node.clone(), backup)));
+            self.backups.insert(*id, task);
+        }
         replicas.len()
+    }
+
+    fn backup_for(&self, settings: KeyspaceSettings) -> Option<Backup> {
+        let is_covered = self.shared.backup.get().is_some() && settings.zones.is_none();
+        settings.backup_url.map(Backup::Own).or(is_covered.then_some(Backup::Cluster))
+    }
+
+    fn start(&self, node: Node, backup: Backup) -> DropGuard {
+        let shared = Arc::clone(&self.shared);
+        let stop = CancellationToken::new();
+        let guard = stop.clone().drop_guard();
+        match backup {
+            Backup::Own(url) => self.tracker.spawn(back_up(shared, self.options.clone(), node, url, stop)),
+            Backup::Cluster => self.tracker.spawn(publish_cluster_backup(shared, node.keyspace_name().into(), stop)),
+        };
+        guard
     }
 }
 

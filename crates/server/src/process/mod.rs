@@ -4,7 +4,6 @@ mod acceptor;
 #[cfg(feature = "backup")]
 mod backup;
 mod check;
-mod compactor;
 mod data_dir;
 mod enable_auth;
 mod keyspace_reports;

@@ -10,7 +10,6 @@ use crate::http::{StartupGate, check_liveness};
 use crate::os::socket_activation::InheritedSockets;
 use crate::os::{fd_limit, systemd};
 use crate::process::acceptor::Acceptor;
-use crate::process::compactor::Compactor;
 use crate::process::keyspace_tasks::KeyspaceTasks;
 use crate::process::leader_watch::LeaderWatch;
 use crate::process::url_publisher::UrlPublisher;
@@ -268,7 +267,9 @@ impl Server {
             acceptor.listen(listener);
         }
         let readiness = Readiness::new(options.enable_auth);
-        let mut starting = std::pin::pin!(Node::start_with(config.node.clone(), options.node.clone(), env));
+        let mut node_options = options.node.clone();
+        node_options.retention.get_or_insert(config.retention());
+        let mut starting = std::pin::pin!(Node::start_with(config.node.clone(), node_options, env));
         let node = tokio::select! {
             biased;
             node = &mut starting => node?,
@@ -305,11 +306,7 @@ impl Server {
         tasks.spawn(
             UrlPublisher { node: node.clone(), urls: KeyspaceUrls::new(&config, options) }.run(stopping.clone()),
         );
-        if let Some(mode) = config.auto_compaction {
-            tasks.spawn(Compactor::new(node.clone(), mode).run(stopping.clone()));
-        }
-        let keyspaces =
-            KeyspaceTasks::new(Arc::clone(&shared), options.clone(), config.auto_compaction, keyspace_tasks.clone());
+        let keyspaces = KeyspaceTasks::new(Arc::clone(&shared), options.clone(), keyspace_tasks.clone());
         keyspace_tasks.spawn(keyspaces.run(drained.clone()));
         acceptor.listen(tunnel_listener::open(&node));
         tasks.spawn(stopping.clone().run_until_cancelled_owned(become_ready(node.clone(), readiness.clone())));

@@ -1,12 +1,28 @@
 //! The embedding API: `Node::open`, the builder and `Keyspace`.
 
+mod growth;
+mod lifecycle;
+
 use quorate_node::core::{Alarm, AlarmKind, AuthCommand, Caller, MemberId, Rejection};
 use quorate_node::kv::{
     Compare, DeleteOptions, EventKind, GetOptions, Is, LeaseId, Op, OpResponse, PutOptions, SortBy, Txn, WatchError,
     WatchOptions,
 };
 use quorate_node::{Error, Keyspace, Node};
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
+
+fn free_url() -> String {
+    format!("http://{}", quorate_testkit::free_address())
+}
+
+async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let started = Instant::now();
+    while !condition().await {
+        assert!(started.elapsed() < Duration::from_secs(90), "timed out waiting until {description}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
 
 async fn open() -> (TempDir, Node, Keyspace) {
     let dir = tempfile::tempdir().unwrap();

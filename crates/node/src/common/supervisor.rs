@@ -1,0 +1,41 @@
+//! Makes sure that a background task does not fail unnoticed.
+//!
+//! The server aborts on a panic, but a program that embeds a node keeps running. A task that panics there stops what it
+//! belongs to, which is the node or one replica.
+
+use crate::Error;
+use futures::FutureExt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use tokio::task::JoinHandle;
+use tracing::{Instrument, Span};
+
+/// Watches the tasks of one owner.
+pub(crate) struct Supervisor {
+    span: Span,
+    stop_owner: Arc<dyn Fn(Error) + Send + Sync>,
+}
+
+impl Supervisor {
+    /// The tasks run in `span`.
+    pub fn new(span: Span, stop_owner: impl Fn(Error) + Send + Sync + 'static) -> Self {
+        Self { span, stop_owner: Arc::new(stop_owner) }
+    }
+
+    /// Runs a task on the current runtime.
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        tokio::spawn(self.supervise(name, task))
+    }
+
+    /// Wraps a task that the caller runs, for example on a thread of its own.
+    pub fn supervise<T: Future<Output = ()>>(&self, name: &'static str, task: T) -> impl Future<Output = ()> + use<T> {
+        let stop_owner = self.stop_owner.clone();
+        let supervised = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
+            // The panic hook has reported the message and the location.
+            if outcome.is_err() {
+                stop_owner(Error::Fatal(format!("the task {name:?} panicked; please report this bug, and restart")));
+            }
+        });
+        supervised.instrument(self.span.clone())
+    }
+}
