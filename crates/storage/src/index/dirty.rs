@@ -28,6 +28,15 @@ impl RowState {
             Self::Missing => false,
         }
     }
+
+    /// Records that the key has a new version. Returns whether the row had all versions until now.
+    pub fn fall_behind(&mut self) -> bool {
+        let was_complete = matches!(self, Self::Clean | Self::Unpruned);
+        if was_complete {
+            *self = Self::Behind;
+        }
+        was_complete
+    }
 }
 
 /// The tag of a changed key, `since`, is a lower bound on the revision of its oldest change that the checkpoint lacks.

@@ -22,7 +22,7 @@ use crate::low_priority::yield_if_due;
 use dirty::RowState;
 use pages::{NEWEST, Order, Span};
 use parking_lot::RwLock;
-use quorate_core::{KeyMeta, KeyRange, LeaseId, Record, Rev, Revision};
+use quorate_core::{Change, KeyMeta, KeyRange, LeaseId, Record, Rev, Revision};
 use std::ops::ControlFlow;
 
 /// Keys that a commit or a checkpoint step processes per lock acquisition.
@@ -255,10 +255,16 @@ fn span(range: &KeyRange) -> Option<Span<'_>> {
 impl KeyIndex {
     /// Adds the records of one commit. Calls `replaced`, under the lock, with the previous metadata of each one's key.
     pub fn apply(&self, records: &[Record], mut replaced: impl FnMut(Option<KeyMeta>)) {
-        for records in records.chunks(KEYS_PER_LOCK) {
+        for mut records in records.chunks(KEYS_PER_LOCK) {
             yield_if_due();
             let mut tree = self.tree.write();
-            records.iter().for_each(|record| replaced(tree.apply(record)));
+            while let Some(first) = records.first() {
+                let deleted = if first.change == Change::Delete { tree.delete_run(records, &mut replaced) } else { 0 };
+                if deleted == 0 {
+                    replaced(tree.apply(first));
+                }
+                records = &records[deleted.max(1)..];
+            }
         }
     }
 

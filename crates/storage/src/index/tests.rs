@@ -4,7 +4,6 @@ use super::pages::PageTree;
 use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_core::Change;
 use std::collections::BTreeMap;
 
 /// An index, and a model of it that is never compacted.
@@ -322,4 +321,21 @@ fn reads_examine_only_the_leaves_that_matter() {
     for at in [Revision::new(100), loaded, fixture.revision] {
         fixture.check_range(&range, at);
     }
+}
+
+#[test]
+fn a_run_of_tombstones_ends_at_a_put_and_leaves_every_key_dirty() {
+    let mut fixture = Fixture::with_pods(1000);
+    fixture.checkpoint();
+    let keys: Vec<_> = fixture.model.keys().cloned().collect();
+    fixture.commit(keys, |_, old| match old {
+        Some(KeyMeta { create_revision, .. }) if create_revision.get() % 10 == 0 => {
+            Change::Put { create_revision, version: 2, lease: LeaseId::NONE, value: Bytes::new() }
+        }
+        Some(_) | None => Change::Delete,
+    });
+    let stats = fixture.index.stats();
+    assert_eq!((stats.live_keys, stats.dirty_keys), (100, 1000));
+    fixture.check_keys();
+    fixture.check_teardown();
 }

@@ -118,6 +118,20 @@ impl IndexTree {
         })
     }
 
+    /// Like [`IndexTree::apply`] for the first `records`, as far as [`PageTree::delete_run`] takes them. Returns their
+    /// number.
+    pub(super) fn delete_run(&mut self, records: &[Record], mut replaced: impl FnMut(Option<KeyMeta>)) -> usize {
+        let deleted = self.pages.delete_run(records, &mut |record, before, row| {
+            if row.fall_behind() {
+                self.dirty.push_changed(record.rev.main, &record.key);
+            }
+            replaced(Some(before));
+        });
+        self.totals.versions += deleted;
+        self.totals.bytes += deleted * SHORT_VERSION_BYTES;
+        deleted
+    }
+
     /// Removes the versions of `key` that a compaction to `compacted` removes.
     pub(super) fn prune(&mut self, key: &[u8], compacted: Revision) {
         self.update(key, |history, dirty| prune(key, history, dirty, compacted));
@@ -156,14 +170,8 @@ fn add(history: &mut History, version: Version) -> bool {
         return false;
     }
     history.push(version);
-    match history.row {
-        RowState::Clean | RowState::Unpruned => {
-            history.row = RowState::Behind;
-            true
-        }
-        RowState::Behind => false,
-        RowState::Missing => newest.is_none(),
-    }
+    let is_new_key = newest.is_none() && !history.row.exists();
+    history.row.fall_behind() || is_new_key
 }
 
 /// Compacts `history`, and queues the key if that outdates a clean row or leaves a row to delete.

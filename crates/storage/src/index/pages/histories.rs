@@ -4,11 +4,11 @@
 //! fields that differ from their usual values, all as varints. A long history is a vector, so that adding a version
 //! takes amortized constant time and finding one is a binary search.
 
-use super::buffer;
+use super::{OnDelete, buffer};
 use crate::index::dirty::RowState;
 use crate::index::encoding::{read_varint, write_varint};
 use crate::index::history::{self, History, Kind, SHORT_VERSIONS_MAX, Version, Versions};
-use quorate_core::Revision;
+use quorate_core::{Change, Record, Revision};
 use std::ops::{Deref, Range};
 
 const IS_DELETE: u8 = 1;
@@ -128,6 +128,38 @@ impl HistoryColumn {
         if moved != 0 {
             shift(&mut self.slots[index..], moved as u16);
         }
+    }
+
+    /// Adds one of `records` to each history from `first` on, and returns how many it added. Stops at a record that is
+    /// not the tombstone of a live key, or that needs a long history.
+    pub fn add_tombstones<'a>(
+        &mut self,
+        first: usize,
+        records: impl Iterator<Item = &'a Record>,
+        on_delete: OnDelete<'_>,
+    ) -> usize {
+        let start = self.offset(first);
+        let mut old_end = start;
+        let mut new = Vec::with_capacity(2 * (self.packed.len() - start));
+        let mut added = 0;
+        for (slot, record) in self.slots[first..].iter_mut().zip(records) {
+            let old = &self.packed[old_end..slot.end.into()];
+            let mut older = old;
+            let Some(before) = unpack(&mut older).and_then(|newest| newest.meta()) else { break };
+            let versions = 1 + std::iter::from_fn(|| unpack(&mut older)).count();
+            if record.change != Change::Delete || record.rev <= before.modified || versions == SHORT_VERSIONS_MAX {
+                break;
+            }
+            pack(&Version::of(record), &mut |byte| new.push(byte));
+            new.extend_from_slice(old);
+            old_end = slot.end.into();
+            slot.end = (start + new.len()) as u16;
+            on_delete(record, before, &mut slot.row);
+            added += 1;
+        }
+        let moved = buffer::splice(&mut self.packed, start..old_end, &new);
+        shift(&mut self.slots[first + added..], moved as u16);
+        added
     }
 
     pub fn insert(&mut self, index: usize, history: History) {

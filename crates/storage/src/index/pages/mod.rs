@@ -15,11 +15,12 @@ mod testing;
 
 pub(crate) use leaf::Entry;
 
+use super::dirty::RowState;
 use super::history::History;
 use keys::KeyColumn;
 use leaf::Leaf;
 use node::{Branch, Effect, Node};
-use quorate_core::Revision;
+use quorate_core::{KeyMeta, Record, Revision};
 use std::ops::ControlFlow;
 use summary::Summary;
 
@@ -54,6 +55,9 @@ pub(super) enum Order {
     Ascending,
     Descending,
 }
+
+/// Gets a tombstone, with the previous metadata of its key and the state of that key's row.
+type OnDelete<'a> = &'a mut dyn FnMut(&Record, KeyMeta, &mut RowState);
 
 pub(super) struct PageTree {
     root: Node,
@@ -110,6 +114,12 @@ impl PageTree {
             self.root = branch.children.remove(0);
         }
         result
+    }
+
+    /// Adds the first `records` of one revision in a single pass over one leaf, and returns their number. It takes them
+    /// for as long as they delete adjacent live keys whose histories stay short.
+    pub fn delete_run(&mut self, records: &[Record], on_delete: OnDelete<'_>) -> usize {
+        self.root.delete_run(&mut self.summary, records, on_delete)
     }
 
     /// Iterates over all keys, in order.

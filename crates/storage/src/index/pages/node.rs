@@ -3,9 +3,9 @@
 use super::keys::KeyColumn;
 use super::leaf::Leaf;
 use super::summary::{Count, Summary};
-use super::{Limits, NEWEST, Span, buffer};
+use super::{Limits, NEWEST, OnDelete, Span, buffer};
 use crate::index::history::History;
-use quorate_core::Revision;
+use quorate_core::{Record, Revision};
 
 pub(super) enum Node {
     Leaf(Leaf),
@@ -72,6 +72,29 @@ impl Node {
             branch.rebalance(index, limits);
         }
         result
+    }
+
+    /// See [`super::PageTree::delete_run`]. `summary` is that of this node.
+    pub fn delete_run(&mut self, summary: &mut Summary, records: &[Record], on_delete: OnDelete<'_>) -> usize {
+        let Some(first) = records.first() else { return 0 };
+        let deleted = match self {
+            Self::Leaf(Leaf { keys, histories }) => {
+                let Ok(start) = keys.search_to_update(&first.key, || histories.prefetch()) else { return 0 };
+                let adjacent = records.iter().zip(start..keys.len()).map_while(|(record, index)| {
+                    (record.key.strip_prefix(keys.prefix()) == Some(keys.suffix(index))).then_some(record)
+                });
+                histories.add_tombstones(start, adjacent, on_delete)
+            }
+            Self::Branch(branch) => {
+                let index = child_index(branch.separators.search_to_update(&first.key, || ()));
+                branch.children[index].delete_run(&mut branch.summaries[index], records, on_delete)
+            }
+        };
+        if deleted > 0 {
+            let current = Count { live: -(deleted as i64), since: first.rev.main };
+            *summary = summary.merge(Summary { current, previous: Count::default() });
+        }
+        deleted
     }
 
     /// Summarizes a part of the node that `whole` described. A leaf's counts hold at least as long as those did.
