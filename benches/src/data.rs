@@ -3,11 +3,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 
+use crate::connection::Connection;
 use crate::pods::pod;
 use crate::streams::stamp;
 
@@ -32,6 +34,22 @@ pub struct Data {
 }
 
 impl Data {
+    /// Puts every key, in large transactions. `lease` is 0 for none.
+    ///
+    /// # Errors
+    /// The first transaction that fails.
+    pub async fn load(&self, connection: &Connection, values: &ValuePool, lease: i64) -> anyhow::Result<()> {
+        const IN_FLIGHT: usize = 4;
+        let batch = ((1 << 20) / values.get(0).len()).clamp(1, 128);
+        let txns = (0..self.keys).step_by(batch).map(|first| {
+            let pairs = (first..self.keys).take(batch).map(|number| (self.key(number), values.get(number)));
+            let mut kv = connection.kv();
+            let txn = put_all(pairs, lease);
+            async move { kv.txn(txn).await.map(drop) }
+        });
+        Ok(futures::stream::iter(txns).buffer_unordered(IN_FLIGHT).try_collect().await?)
+    }
+
     /// Returns the key with this number. Numbers from [`Data::keys`] upwards give further keys in [`Data::range`].
     pub fn key(&self, number: u64) -> Bytes {
         match self.layout {

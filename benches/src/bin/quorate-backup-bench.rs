@@ -76,7 +76,7 @@ async fn main() -> Result<()> {
         server.check_running()?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bench.write(0..keys).await?;
+    bench.data.load(&Connection::open(bench.member.client.port()).await?, &bench.values, 0).await?;
     stop(server);
     stop(bench.start_with_backup().await?);
     bench.restore("the base")?;

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::{StreamExt, TryStreamExt};
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::{
@@ -16,7 +15,7 @@ use super::figure::Figure;
 use super::files;
 use crate::cluster::{Cluster, Network, System};
 use crate::connection::{Connection, wait_until_serving};
-use crate::data::{Data, Layout, ValuePool, put_all};
+use crate::data::{Data, Layout, ValuePool};
 
 /// The lease of every key, if [`Setup::leased`] is set.
 pub const LEASE: i64 = 1;
@@ -107,7 +106,6 @@ impl Fixture {
 
     /// Writes the keys in transactions of up to 128 puts and 1 MiB, which is within etcd's default limits.
     async fn load(&self) -> Result<()> {
-        const IN_FLIGHT: usize = 4;
         let connection = self.connect(0).await?;
         let data = &self.data;
         let lease = if self.setup.leased { LEASE } else { 0 };
@@ -115,14 +113,7 @@ impl Fixture {
             connection.lease().lease_grant(LeaseGrantRequest { id: lease, ttl: 86_400 }).await?;
         }
         let values = if self.options.pods { ValuePool::pods(data.keys) } else { ValuePool::random(data.value_bytes) };
-        let batch = ((1 << 20) / values.get(0).len()).clamp(1, 128);
-        let txns = (0..data.keys).step_by(batch).map(|first| {
-            let pairs = (first..data.keys).take(batch).map(|number| (data.key(number), values.get(number)));
-            let mut kv = connection.kv();
-            let txn = put_all(pairs, lease);
-            async move { kv.txn(txn).await.map(drop) }
-        });
-        futures::stream::iter(txns).buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
+        data.load(&connection, &values, lease).await?;
         let (count, _) = self.count(&connection).await?;
         ensure!(count == data.keys, "the cluster has {count} keys instead of {}", data.keys);
         Ok(())
