@@ -125,6 +125,13 @@ impl LagLimit {
     fn is_exceeded_by(self, lag: &Lag) -> bool {
         lag.records - lag.bulk_records > self.records || lag.bytes > self.bytes
     }
+
+    /// How many more write-backs like the latest one stay within the limit.
+    fn write_backs_left(self, lag: &Lag) -> usize {
+        let Some(latest) = lag.batches.back() else { return usize::MAX };
+        let by_records = self.records.saturating_sub(lag.records - lag.bulk_records) / latest.records.max(1);
+        by_records.min(self.bytes.saturating_sub(lag.bytes) / latest.bytes.max(1))
+    }
 }
 
 impl Store {
@@ -242,18 +249,23 @@ impl Store {
 
     /// INVARIANT(checkpoint-lag): the records newer than the checkpoint are bounded.
     ///
-    /// Called after writing back `records` records. Above half the limit, checkpoints one key per record, so that the
-    /// round finishes before the limit is reached. Above the limit, checkpoints until the lag is back within it.
+    /// Called after writing back `records` records. Above half the limit, spreads the dirty keys over the write-backs
+    /// that are left, because each key can cost a page and clients wait meanwhile. Above the limit, checkpoints until
+    /// the lag is back within it.
     pub(crate) fn limit_checkpoint_lag(
         &self,
         persistence: &mut Persistence,
         generation: &Generation,
         records: usize,
     ) -> Result<()> {
-        let max = LagLimit::of(&self.config, generation.index.stats().total_keys);
-        let mut left = if max.half().is_exceeded_by(&persistence.lag) { records } else { 0 };
+        let index = generation.index.stats();
+        let max = LagLimit::of(&self.config, index.total_keys);
+        let share = (index.dirty_keys as usize).div_ceil(max.write_backs_left(&persistence.lag).max(1));
+        let share = share.clamp(records, records.next_multiple_of(KEYS_PER_STEP));
+        let mut left = if max.half().is_exceeded_by(&persistence.lag) { share } else { 0 };
         while left > 0 || max.is_exceeded_by(&persistence.lag) {
-            if self.checkpoint_locked(persistence, generation, KEYS_PER_STEP)? == Progress::Idle {
+            let keys = if left > 0 { left.min(KEYS_PER_STEP) } else { KEYS_PER_STEP };
+            if self.checkpoint_locked(persistence, generation, keys)? == Progress::Idle {
                 break;
             }
             left = left.saturating_sub(KEYS_PER_STEP);

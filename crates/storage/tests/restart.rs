@@ -111,6 +111,21 @@ fn burst_of_new_keys_keeps_lag_within_the_limit() {
 }
 
 #[test]
+fn the_checkpoint_of_large_values_is_spread_over_many_write_backs() {
+    let engine = MemoryEngine::default();
+    let store = open(&engine, 200 * 10_000);
+    let mut checkpointed = 0;
+    for i in 0..600 {
+        write(&store, &[(key(i), Some(10_000))]);
+        write_back_all(&store);
+        let before = std::mem::replace(&mut checkpointed, i as u64 + 1 - store.metrics().checkpoint_keys);
+        assert!(checkpointed - before <= 3, "one record waited for {} keys", checkpointed - before);
+        assert!(lag(&store) <= 200);
+    }
+    assert!(checkpointed >= 400);
+}
+
+#[test]
 fn hot_keys_and_bulk_deletes_keep_lag_within_the_limit() {
     let engine = MemoryEngine::default();
     let store = open(&engine, usize::MAX);
