@@ -213,7 +213,7 @@ fn compacted_key_stays_deleted_across_restarts() {
 
     // More keys are dirty than fit in one round, so the checkpoint advances before all of them are written.
     let store = open(&engine, usize::MAX);
-    for i in 150..260 {
+    for i in 150..340 {
         write(&store, &[(key(i), Some(20))]);
         write_back_all(&store);
     }
@@ -221,6 +221,6 @@ fn compacted_key_stays_deleted_across_restarts() {
     for store in [&store, &open(&engine, usize::MAX)] {
         let view = store.view();
         assert_eq!(view.key(&gone, view.revision()), None);
-        assert_eq!(store.metrics().keys, 260);
+        assert_eq!(store.metrics().keys, 340);
     }
 }
