@@ -31,6 +31,8 @@ mod lease;
 mod overlay;
 mod range;
 mod reply;
+#[doc(hidden)]
+pub mod request_id;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

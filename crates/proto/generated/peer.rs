@@ -612,6 +612,8 @@ pub struct MemberStatus {
     /// An encoded quorate.v1.TopResponse for this member alone.
     #[prost(bytes = "bytes", optional, tag = "14")]
     pub activity: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "15")]
+    pub supports_request_ids: bool,
 }
 /// How far a member's write-ahead log has come. Peers remember it, to detect a disk that was restored from an old copy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

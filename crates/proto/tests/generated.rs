@@ -98,6 +98,7 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("ReadIndex", "reader"),
     ("StatusRequest", "with_activity"),
     ("MemberStatus", "activity"),
+    ("MemberStatus", "supports_request_ids"),
     ("Request", "leader_durable"),
     ("Response", "leader_durable"),
     ("Hello", "timeline"),

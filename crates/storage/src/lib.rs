@@ -30,6 +30,7 @@ mod keys;
 mod low_priority;
 mod maintenance;
 mod open;
+mod receipts;
 mod rows;
 mod snapshot;
 mod store;

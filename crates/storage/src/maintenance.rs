@@ -62,6 +62,8 @@ pub(crate) struct Persistence {
     pub state: GroupState,
     /// The version in the format row. The first write upgrades it, not startup, which must work on a full disk.
     pub format: Format,
+    /// Whether the next write needs [`Format::Receipts`].
+    pub has_receipts: bool,
     pub trainer: Trainer,
     /// The threads that compress records.
     pub compression_threads: usize,
@@ -88,6 +90,7 @@ impl Persistence {
         Self {
             state,
             format,
+            has_receipts: false,
             trainer,
             compression_threads: 1,
             round: None,
@@ -122,6 +125,7 @@ impl Store {
         let row = rows::seal(&key, &state.encode());
         batch.put(key, row);
         let needed = if state.compression.is_enabled { Format::Compressed } else { Format::Plain };
+        let needed = if persistence.has_receipts { Format::Receipts } else { needed };
         if persistence.format < needed {
             needed.put(self.engine.as_ref(), &mut batch);
         }
@@ -182,6 +186,7 @@ impl Store {
         let tombstone_bytes = write_records(&pending, generation, persistence, &mut state.compression, &mut batch);
         let saved_bytes = (state.compression.saved_bytes - persistence.state.compression.saved_bytes) as usize;
         write_system_changes(&pending, generation, &mut state.system, &mut batch)?;
+        persistence.has_receipts |= generation.system.read().tables.receipts.is_enabled();
         state.applied = newest.applied;
         state.revision = newest.revision;
         state.compacted = newest.compacted;
@@ -358,10 +363,8 @@ fn write_system_changes(
 ) -> Result<()> {
     let mut changes = BTreeMap::new();
     changes.extend(pending.entries.iter().flat_map(|entry| &entry.system).flat_map(system_tables::row_changes));
-    let catalog = pending.entries.iter().flat_map(|entry| &entry.catalog);
-    changes.extend(
-        catalog.map(|(id, row)| (system_tables::SystemKey::Catalog(*id), (!row.is_empty()).then(|| row.to_vec()))),
-    );
+    let encoded = pending.entries.iter().flat_map(|entry| &entry.rows);
+    changes.extend(encoded.map(|(name, row)| (name.clone(), (!row.is_empty()).then(|| row.to_vec()))));
     for (name, content) in changes {
         let key = generation.keys.system(&stored_name(generation.engine.as_ref(), &name.encode()));
         generation.remove_from_digest(std::slice::from_ref(&key), digest)?;

@@ -29,11 +29,13 @@ pub(crate) enum Format {
     Plain,
     /// Records may be [`Compressed`], and the engine may split them.
     Compressed,
+    /// As `Compressed`, and the system tables may have [receipts](crate::receipts).
+    Receipts,
 }
 
 impl Format {
     /// The highest number that a format row can have.
-    pub const NUMBER_MAX: u32 = 5;
+    pub const NUMBER_MAX: u32 = 7;
 
     /// The number in the format row. An [encrypted engine](crate::engine::EncryptedEngine) has numbers of its own.
     fn number(self, is_encrypted: bool) -> u32 {
@@ -41,6 +43,7 @@ impl Format {
             Self::First => 1,
             Self::Plain => 2 + u32::from(is_encrypted),
             Self::Compressed => 4 + u32::from(is_encrypted),
+            Self::Receipts => 6 + u32::from(is_encrypted),
         }
     }
 
@@ -50,6 +53,7 @@ impl Format {
             1 => Some((Self::First, false)),
             2 | 3 => Some((Self::Plain, number == 3)),
             4 | 5 => Some((Self::Compressed, number == 5)),
+            6 | 7 => Some((Self::Receipts, number == 7)),
             _ => None,
         }
     }
@@ -58,7 +62,7 @@ impl Format {
     pub fn put(self, engine: &dyn Engine, batch: &mut Batch) {
         let number = self.number(engine.cipher().is_some());
         batch.put(FORMAT_KEY.to_vec(), seal(&FORMAT_KEY, &number.to_le_bytes()));
-        if self == Self::Compressed {
+        if self >= Self::Compressed {
             batch.allow_split_records();
         }
     }

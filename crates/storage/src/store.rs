@@ -14,7 +14,7 @@ use crate::keys::Keys;
 use crate::maintenance::Persistence;
 use crate::rows::CompactionState;
 use crate::snapshot::Survivors;
-use crate::system_tables::{Attachments, CatalogRows, SystemTables};
+use crate::system_tables::{Attachments, CatalogRows, SystemKey, SystemTables};
 use crate::write_buffer::{Entry, SharedRecords, WriteBuffer, is_bulk_delete};
 use crate::{Progress, ReadView, Result, ScrubReport, Scrubber, StorageError};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -471,7 +471,7 @@ impl Store {
 
 /// Exclusive write access to a store. Also a [`View`] for [`quorate_core::apply`] that includes unpublished commits.
 pub struct Writer<'a> {
-    generation: Arc<Generation>,
+    pub(crate) generation: Arc<Generation>,
     newest: MutexGuard<'a, WriterState>,
 }
 
@@ -535,6 +535,10 @@ impl Writer<'_> {
         let mut system = self.generation.system.write();
         rows.iter().for_each(|(id, value)| system.tables.set_catalog_row(*id, value.clone()));
         drop(system);
+        self.push_rows(rows.into_iter().map(|(id, value)| (SystemKey::Catalog(id), value)).collect(), applied);
+    }
+
+    pub(crate) fn push_rows(&mut self, rows: Vec<(SystemKey, Bytes)>, applied: Applied) {
         self.push(applied, &SharedRecords::default(), Vec::new(), 0, None, rows);
     }
 
@@ -545,7 +549,7 @@ impl Writer<'_> {
         system: Vec<quorate_core::SystemChange>,
         auth_growth: usize,
         membership: Option<Bytes>,
-        catalog: Vec<(u32, Bytes)>,
+        rows: Vec<(SystemKey, Bytes)>,
     ) {
         self.newest.applied = applied;
         let entry = Entry {
@@ -555,7 +559,7 @@ impl Writer<'_> {
             compacted: self.newest.compacted,
             system,
             auth_growth,
-            catalog,
+            rows,
             membership,
         };
         self.generation.write_buffer.write().push(entry, records);

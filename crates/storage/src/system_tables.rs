@@ -1,5 +1,5 @@
 //! The replicated system tables: leases, member attributes, removed member ids, alarms, versions, users and roles,
-//! and the catalog of keyspaces.
+//! the catalog of keyspaces, and receipts.
 //!
 //! The tables live in memory, and each row is also stored in the engine. The keys attached to a lease are not stored;
 //! they are derived from the index.
@@ -14,10 +14,12 @@
 //! - `6 | 1 | name`: a user
 //! - `6 | 2 | name`: a role
 //! - `7 | id u64 BE`: a row of the catalog, which the store does not interpret
+//! - `8 | number u64 BE`: a [receipt](crate::receipts)
 //!
 //! Table 6 has no rows until auth is first changed, so a store that never used auth has the same rows as one written
 //! before auth existed.
 
+use crate::receipts::Receipts;
 use bytes::Bytes;
 use quorate_core::KeyCopier;
 use quorate_core::auth::{Role, User};
@@ -35,6 +37,7 @@ const TABLE_ALARM: u8 = 4;
 const TABLE_VERSIONS: u8 = 5;
 const TABLE_AUTH: u8 = 6;
 const TABLE_CATALOG: u8 = 7;
+const TABLE_RECEIPT: u8 = 8;
 
 const AUTH_SETTINGS: u8 = 0;
 const AUTH_USER: u8 = 1;
@@ -58,6 +61,7 @@ pub(crate) enum SystemKey {
     User(String),
     Role(String),
     Catalog(u32),
+    Receipt(u64),
 }
 
 impl SystemKey {
@@ -89,6 +93,7 @@ impl SystemKey {
             Self::User(name) => with_name(AUTH_USER, name),
             Self::Role(name) => with_name(AUTH_ROLE, name),
             Self::Catalog(id) => with_id(TABLE_CATALOG, u64::from(*id)),
+            Self::Receipt(number) => with_id(TABLE_RECEIPT, *number),
         }
     }
 
@@ -113,6 +118,7 @@ impl SystemKey {
             }
             (TABLE_VERSIONS, []) if id == 0 => Some(Self::Versions),
             (TABLE_CATALOG, []) => u32::try_from(id).ok().map(Self::Catalog),
+            (TABLE_RECEIPT, []) => Some(Self::Receipt(id)),
             _ => None,
         }
     }
@@ -140,6 +146,7 @@ pub(crate) struct SystemTables {
     pub auth: Arc<AuthState>,
     /// Copy-on-write, so that a reader can tell by the pointer whether it has changed.
     pub catalog: Arc<CatalogRows>,
+    pub receipts: Receipts,
 }
 
 impl SystemTables {
@@ -205,7 +212,7 @@ impl SystemTables {
         let roles = self.auth.roles().iter().map(|(name, role)| (SystemKey::Role(name.clone()), encode_role(role)));
         let catalog = self.catalog.iter().map(|(id, value)| (SystemKey::Catalog(*id), value.to_vec()));
         let rows = leases.chain(members).chain(removed).chain(alarms).chain(versions);
-        rows.chain(auth).chain(users).chain(roles).chain(catalog)
+        rows.chain(auth).chain(users).chain(roles).chain(catalog).chain(self.receipts.rows())
     }
 
     /// Decodes one row into its table. Returns `None` if the row is malformed.
@@ -227,6 +234,7 @@ impl SystemTables {
             SystemKey::User(name) => self.apply(&SystemChange::UserSet(name, codec::decode_user(bytes).ok()?)),
             SystemKey::Role(name) => self.apply(&SystemChange::RoleSet(name, codec::decode_role(bytes).ok()?)),
             SystemKey::Catalog(id) => self.set_catalog_row(id, bytes),
+            SystemKey::Receipt(number) => self.receipts.load(number, content)?,
         }
         Some(())
     }

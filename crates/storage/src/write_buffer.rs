@@ -6,6 +6,7 @@
 //! writes until it reaches the engine would save nothing. The largest one therefore does not count towards the limit.
 
 use crate::Applied;
+use crate::system_tables::SystemKey;
 use bytes::Bytes;
 use quorate_core::{Change, Record, Rev, Revision, SystemChange};
 use std::collections::VecDeque;
@@ -40,8 +41,8 @@ pub(crate) struct Entry {
     pub system: Vec<SystemChange>,
     /// How many bytes `system` adds to the users and roles.
     pub auth_growth: usize,
-    /// Rows of the catalog. An empty value deletes its row.
-    pub catalog: Vec<(u32, Bytes)>,
+    /// Receipts and rows of the catalog. An empty value deletes its row.
+    pub rows: Vec<(SystemKey, Bytes)>,
     pub membership: Option<Bytes>,
 }
 

@@ -5,6 +5,7 @@ use super::primitive::{CodecError, CodecErrorKind, Reader, write_bytes, write_nu
 use super::system::{
     read_alarm, read_member_attributes, read_version, write_alarm, write_member_attributes, write_version,
 };
+use crate::request_id::{Tag, enabling_command};
 use crate::{
     Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, LeaseId, MemberId, Op, Put, RangeRequest,
     SortOrder, SortTarget, TXN_DEPTH_MAX, Txn,
@@ -24,9 +25,11 @@ const COMMAND_CLUSTER_VERSION_SET: u8 = 10;
 const COMMAND_DOWNGRADE_ENABLE: u8 = 11;
 const COMMAND_DOWNGRADE_CANCEL: u8 = 12;
 const COMMAND_AUTH: u8 = 13;
+const COMMAND_ENABLE_REQUEST_IDS: u8 = 14;
 
 pub(super) fn write_command(command: &Command, out: &mut Vec<u8>) {
     match command {
+        Command::Txn(txn) if Tag::of(txn) == Some(Tag::Enable) => out.push(COMMAND_ENABLE_REQUEST_IDS),
         Command::Txn(txn) => {
             out.push(COMMAND_TXN);
             write_txn(txn, out);
@@ -107,6 +110,7 @@ pub(super) fn read_command(reader: &mut Reader) -> Result<Command, CodecError> {
         COMMAND_DOWNGRADE_ENABLE => Command::DowngradeEnable(read_version(reader)?),
         COMMAND_DOWNGRADE_CANCEL => Command::DowngradeCancel,
         COMMAND_AUTH => Command::Auth(read_auth_command(reader)?),
+        COMMAND_ENABLE_REQUEST_IDS => enabling_command(),
         tag => return reader.unknown_tag("command", tag),
     })
 }

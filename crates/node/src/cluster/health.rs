@@ -102,6 +102,7 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         api_minor: API_VERSION.minor,
         report: Bytes::new(),
         activity: None,
+        supports_request_ids: true,
         compression: Some(group.peers().compression().describe()),
     }
 }

@@ -12,6 +12,8 @@ use quorate_core::{ClusterVersion, ClusterVersions, Command};
 use quorate_proto::peer as pb;
 use std::sync::Weak;
 use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 /// Timeout for a member's version response.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -107,6 +109,33 @@ async fn all_support_compression(group: &Group) -> Result<bool, Error> {
     let others: Vec<_> = statuses_of_others(group).await?.into_iter().map(|it| it?.compression).collect();
     let is_known_to_another = others.iter().flatten().any(|other| other.is_supported_by_all);
     Ok(is_known_to_another || knows_members && others.iter().all(Option::is_some))
+}
+
+/// Remembers for a while whether all members support request IDs, so that few writes wait for the members' answers.
+#[derive(Default)]
+pub(crate) struct RequestIdSupport(Mutex<Option<(Instant, bool)>>);
+
+impl RequestIdSupport {
+    /// False if any member is older or does not respond. `cluster` is the default keyspace's group.
+    pub async fn is_universal(&self, cluster: &Group) -> bool {
+        let mut known = self.0.lock().await;
+        if let Some((valid_until, is_universal)) = *known
+            && Instant::now() < valid_until
+        {
+            return is_universal;
+        }
+        let began = Instant::now();
+        let ask = async {
+            // This member may not know of a new one yet.
+            cluster.linearize().await.ok()?;
+            let statuses: Option<Vec<_>> = statuses_of_others(cluster).await.ok()?.into_iter().collect();
+            Some(statuses?.iter().all(|status| status.supports_request_ids))
+        };
+        let is_universal = tokio::time::timeout(TIMEOUT, ask).await == Ok(Some(true));
+        // While a member hangs, writes spend at most a tenth of their time here.
+        *known = Some((began + INITIAL_INTERVAL.max(began.elapsed() * 10), is_universal));
+        is_universal
+    }
 }
 
 /// What the leader proposes when the members have these versions.

@@ -4,6 +4,7 @@ mod apply_metrics;
 mod archive_hold;
 pub(crate) mod browse;
 mod cluster_version;
+mod contention;
 pub mod lease_clock;
 mod lease_forwarder;
 mod lease_time;

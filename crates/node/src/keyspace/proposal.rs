@@ -29,7 +29,8 @@ impl Proposal {
         let Command::Txn(txn) = &self.command else {
             return matches!(self.command, Command::LeaseGrant { .. }).then(Vec::new);
         };
-        let of_ops = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        let is_tag = |op: &Op| matches!(op, Op::Txn(nested) if nested.success.is_empty() && nested.failure.is_empty());
+        let of_ops = txn.success.iter().chain(&txn.failure).filter(|op| !is_tag(op)).map(|op| match op {
             Op::Put(put) => Some(&put.key),
             Op::Range(read) => single(&read.range),
             Op::DeleteRange(delete) => single(&delete.range),

@@ -3,6 +3,7 @@
 //! Its apply hooks turn applied entries into responses and watch events, in log order.
 
 use super::apply_metrics::ApplyDurations;
+use super::contention::Contention;
 use super::quota::LeaderSpace;
 use super::tokens::Tokens;
 use super::waiters::{Ready, Waiters};
@@ -16,12 +17,13 @@ use crate::keyspace::lease_time::LeaseTime;
 use crate::keyspace::watch::WatchHub;
 use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, LogId, is_catalog_only};
 use parking_lot::Mutex;
-use quorate_core::{Change, Command, GroupId, MemberId, Record, Revision, SystemChange, Term};
+use quorate_core::{Change, Command, GroupId, MemberId, Record, Revision, SystemChange, Term, Txn};
 use quorate_storage::{Exporter, ReadView, SharedRecords, StorageError, Store};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
@@ -42,6 +44,7 @@ pub(crate) struct GroupState {
     pub(crate) hub: WatchHub,
     pub(crate) tokens: Tokens,
     pub(crate) share: Arc<Share>,
+    pub(crate) contention: Contention,
     pub(super) waiters: Waiters,
     pub(super) leader_space: LeaderSpace,
     pub(super) leases: Mutex<LeaseClock>,
@@ -74,6 +77,7 @@ pub(crate) struct GroupState {
     /// Why this member has stopped serving clients until it is rebuilt. Set once.
     quarantine_reason: OnceLock<String>,
     start: Instant,
+    runtime: Handle,
     /// Entries that take longer than this to apply are logged.
     slow_apply: Duration,
     pub(crate) metrics: GroupMetrics,
@@ -149,6 +153,7 @@ impl GroupState {
             member,
             span: tracing::Span::current(),
             waiters: Waiters::new(env.random_u64()),
+            contention: Contention::default(),
             leader_space: LeaderSpace::default(),
             env,
             store,
@@ -172,6 +177,7 @@ impl GroupState {
             failure: watch::Sender::new(None),
             quarantine_reason: OnceLock::new(),
             start: Instant::now(),
+            runtime: Handle::current(),
             slow_apply,
             metrics: GroupMetrics { wal_writes: Histogram::for_disk_sync(), ..GroupMetrics::default() },
         });
@@ -239,6 +245,8 @@ impl GroupState {
 
     /// Monotonic time for the lease clock.
     pub(super) fn lease_now(&self) -> Duration {
+        // The caller may be a test that has paused or advanced the clock of its own runtime.
+        let _node_clock = self.runtime.enter();
         self.lease_time.lock().at(self.now())
     }
 
@@ -501,6 +509,10 @@ impl ApplyHooks for GroupState {
 
     fn on_command(&self, command: &Command, succeeded: bool, took: Duration) {
         self.metrics.applies.observe(command, succeeded, took);
+    }
+
+    fn on_txn(&self, txn: &Txn, has_written: bool) {
+        self.contention.record(txn, has_written);
     }
 
     fn on_membership(&self, log_id: LogId) {

@@ -5,6 +5,7 @@ use super::wal::close_wal;
 use crate::Error;
 use crate::cluster::autopilot::Agent;
 use crate::cluster::health::Reporter;
+use crate::cluster::versions::RequestIdSupport;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
@@ -34,6 +35,7 @@ pub(crate) struct Running {
     pub(crate) fleet: Arc<Fleet>,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
+    pub(crate) request_id_support: RequestIdSupport,
     pub(crate) wal: Wal,
     pub(crate) stopped: watch::Sender<Option<Error>>,
     /// The runtime that runs the node's tasks.

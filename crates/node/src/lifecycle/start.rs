@@ -10,6 +10,7 @@ use crate::Error;
 use crate::cluster::autopilot::{Agent, Rpc};
 use crate::cluster::expulsion::Expulsion;
 use crate::cluster::peer_links::{known_directory, on_rejection};
+use crate::cluster::versions::RequestIdSupport;
 use crate::common::error::Context;
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
@@ -193,6 +194,7 @@ async fn start_once(
         fleet,
         recovery,
         tunnel_handler: service.tunnel_handler.clone(),
+        request_id_support: RequestIdSupport::default(),
         runtime: Handle::current(),
         log_ended,
         _log_retries: log_retries,

@@ -18,7 +18,7 @@ use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
 use quorate_core::codec::{Entry as Commands, decode_entry};
-use quorate_core::{Command, Delta, KeyRange, MemberId, Op, Rejection, Request, Revision, SystemChange, Txn, View};
+use quorate_core::{Command, Delta, KeyRange, MemberId, Op, Rejection, Reply, Request, Revision, SystemChange, Txn, View};
 use quorate_proto::fleet_v1::{Stamp, TermMark};
 use quorate_storage::{Applied, Installer, SharedRecords, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
 use quorate_wal::GroupLog;
@@ -60,6 +60,9 @@ pub(crate) trait ApplyHooks: Send + Sync + 'static {
 
     /// One command of an entry was executed or rejected. Its effects are not visible yet.
     fn on_command(&self, _command: &Command, _succeeded: bool, _took: Duration) {}
+
+    /// A transaction was executed, and not rejected.
+    fn on_txn(&self, _txn: &Txn, _has_written: bool) {}
 
     /// A membership or a change to the catalog was applied and is visible.
     fn on_membership(&self, log_id: LogId);
@@ -238,7 +241,10 @@ impl<H: ApplyHooks> StateMachine<H> {
             let wants_replies = self.hooks.wants_replies(batch.origin);
             let mut commands = Vec::with_capacity(if wants_replies { batch.requests.len() } else { 0 });
             for request @ Request { caller, command } in &batch.requests {
-                let (succeeded, reply, delta) = if wants_replies {
+                let verdict = writer.answer_from_receipts(request, entry.time_ms, applied);
+                let (succeeded, reply, delta) = if let Some(verdict) = verdict {
+                    (true, wants_replies.then_some(Ok(AppliedReply::Ready(Reply::Txn(verdict)))), Delta::default())
+                } else if wants_replies {
                     let (reply, delta) = replies.execute(&writer, request).map_err(|e| self.fail(e))?;
                     (reply.is_ok(), Some(reply), delta)
                 } else {
@@ -246,7 +252,14 @@ impl<H: ApplyHooks> StateMachine<H> {
                     (delta.is_ok(), None, delta.unwrap_or_default())
                 };
                 system.extend(delta.system.iter().cloned());
-                records.extend(Some(writer.commit_shared(delta, applied)).filter(|records| !records.is_empty()));
+                let committed = writer.commit_shared(delta, applied);
+                if succeeded && let Command::Txn(txn) = command {
+                    self.hooks.on_txn(txn, !committed.is_empty());
+                }
+                if !committed.is_empty() {
+                    writer.add_receipt(request, entry.time_ms, applied);
+                    records.push(committed);
+                }
                 let finished = Instant::now();
                 self.hooks.on_command(command, succeeded, finished - started);
                 started = finished;

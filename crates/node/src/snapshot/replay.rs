@@ -119,9 +119,13 @@ impl Replay {
         let applied = writer.applied();
         let compacted = writer.compacted();
         let mut is_complete = true;
-        for Request { caller, command } in entry.batches.iter().flat_map(|batch| &batch.requests) {
+        for request @ Request { caller, command } in entry.batches.iter().flat_map(|batch| &batch.requests) {
+            if writer.answer_from_receipts(request, entry.time_ms, applied).is_some() {
+                continue;
+            }
             let mut delta = quorate_core::changes(&writer, caller, command)?;
-            if !delta.records.is_empty() && writer.revision() >= revision_max {
+            let has_written = !delta.records.is_empty();
+            if has_written && writer.revision() >= revision_max {
                 is_complete = false;
                 break;
             }
@@ -130,6 +134,9 @@ impl Replay {
                 .system
                 .retain(|change| !matches!(change, SystemChange::MemberSet(..) | SystemChange::MemberRemove(_)));
             writer.commit(delta, applied);
+            if has_written {
+                writer.add_receipt(request, entry.time_ms, applied);
+            }
         }
         writer.publish();
         drop(writer);

@@ -47,9 +47,10 @@ impl Store {
         self.persistence.lock().compression_threads = useful_threads(self.engine.as_ref());
     }
 
-    /// Whether compression has ever been on. Waits for the running maintenance step.
+    /// Whether the rows have a format that allows compression, as they do once it has been on.
+    /// Waits for the running maintenance step.
     pub fn has_compressed(&self) -> bool {
-        self.persistence.lock().format == Format::Compressed
+        self.persistence.lock().format >= Format::Compressed
     }
 
     /// The number of compression dictionaries. Waits for the running maintenance step.

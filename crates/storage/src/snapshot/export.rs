@@ -3,6 +3,7 @@
 use super::SnapshotMeta;
 use super::item::Items;
 use crate::compression::RawRecord;
+use crate::receipts::Receipts;
 use crate::rows::Compressed;
 use crate::store::Generation;
 use crate::{ReadView, Result, Store, rows};
@@ -63,6 +64,7 @@ impl Exporter {
         self.meta.compacted = Revision::ZERO;
         self.meta.records = 0;
         self.meta.tables.leases.clear();
+        self.meta.tables.receipts = Receipts::default();
         self.position.next = Rev::new(Revision::INITIAL.next(), 0);
     }
 

@@ -10,6 +10,7 @@ use crate::engine::bulk::BulkWriter;
 use crate::engine::{Batch, stored_name, stored_order};
 use crate::index::{Entry, IndexTree};
 use crate::keys::Keys;
+use crate::receipts::Receipts;
 use crate::rows::{self, CompactionState, Compressed, GroupState, NO_DICTIONARY, TableDigest};
 use crate::store::{Generation, WriterState};
 use crate::system_tables::SystemTables;
@@ -261,6 +262,7 @@ impl Installer {
         let own = self.store.generation().system.read().tables.clone();
         let versions = if own.versions.current.is_some() { own.versions } else { after.tables.versions };
         after.tables = SystemTables { leases: after.tables.leases, auth: after.tables.auth, versions, ..own };
+        after.tables.receipts = Receipts::default();
         let catalog = Arc::make_mut(&mut after.tables.catalog);
         catalog.extend(catalog_rows);
         catalog.retain(|_, row| !row.is_empty());
@@ -345,6 +347,7 @@ impl Installer {
         let mut newest = store.newest.lock();
         let mut state = GroupState { generation_next: persistence.state.generation_next, ..prepared.state.clone() };
         state.compression.set_enabled(persistence.state.compression.is_enabled, state.revision);
+        persistence.has_receipts |= prepared.generation.system.read().tables.receipts.is_enabled();
         // The old generation is only freed after this write, so waiting for free space here would deadlock.
         if let Err(error) = store.write(&mut persistence, Batch::reclaiming(), state) {
             self.prepared = Some(prepared);

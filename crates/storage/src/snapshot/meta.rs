@@ -1,6 +1,7 @@
 //! A snapshot's header, and how it changes for a new cluster.
 
 use crate::codec::{Decoder, Encoder};
+use crate::receipts::Receipts;
 use crate::system_tables::{SystemKey, SystemTables};
 use crate::{Applied, Result, StorageError, rows};
 use bytes::Bytes;
@@ -9,6 +10,8 @@ use std::sync::Arc;
 
 /// Version of [`SnapshotMeta`]'s encoding.
 const META_VERSION: u32 = 1;
+/// The same encoding, with receipts among the rows.
+const META_VERSION_RECEIPTS: u32 = 2;
 
 /// A snapshot's header: everything except the records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +36,7 @@ impl SnapshotMeta {
     /// Encodes the header, prefixed with a checksum and a version.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::default();
-        out.u32(META_VERSION);
+        out.u32(if self.tables.receipts.is_enabled() { META_VERSION_RECEIPTS } else { META_VERSION });
         out.u64(self.applied.term);
         out.u64(self.applied.index);
         out.i64(self.revision.get());
@@ -54,8 +57,8 @@ impl SnapshotMeta {
         let content = rows::open(b"snapshot", bytes)?;
         let bad = || rows::corrupt(b"snapshot", "the header cannot be decoded");
         let found = Decoder::new(content).u32().ok_or_else(bad)?;
-        if found != META_VERSION {
-            return Err(StorageError::NewerFormat { place: "snapshot".to_owned(), found, known: META_VERSION });
+        if !(META_VERSION..=META_VERSION_RECEIPTS).contains(&found) {
+            return Err(StorageError::NewerFormat { place: "snapshot".to_owned(), found, known: META_VERSION_RECEIPTS });
         }
         Self::parse(content).ok_or_else(bad)
     }
@@ -99,8 +102,9 @@ impl SnapshotMeta {
         self.tables.versions
     }
 
-    /// Drops the alarms and the versions, for data that moves into a cluster which is already running.
+    /// Drops the alarms, the versions and the request IDs, for data that moves into a cluster which is already running.
     pub fn clear_alarms_and_versions(&mut self) {
+        self.tables.receipts = Receipts::default();
         self.tables.alarms.clear();
         self.tables.versions = ClusterVersions::default();
     }

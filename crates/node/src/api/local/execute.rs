@@ -9,6 +9,7 @@ use crate::common::bounded_view::BoundedView;
 use crate::keyspace::{Written, keys_of_copied_values, long_read, txn_cost, validate};
 use crate::raft::{AppliedReply, DeferredReply};
 use crate::{Error, WithHeader};
+use quorate_core::request_id::{Tag, enabling_command};
 use quorate_core::{Command, KeyRange, Op, Record, Reply, Txn, TxnReply, View};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -32,6 +33,9 @@ impl LocalKeyspace {
             let WithHeader { header, body } = self.read_txn(txn).await?;
             return Ok(WithHeader { header, body: Some(body) });
         }
+        if let Some(Tag::Write { ticket, .. }) = Tag::of(&txn) {
+            Box::pin(self.prepare_tagged_write(&txn, ticket)).await?;
+        }
         let config = &self.running.config;
         if txn.reply_keys_max().saturating_mul(config.request_bytes_max) > config.answer_bytes_max {
             Box::pin(self.check_reply_fits(&txn)).await?;
@@ -50,6 +54,20 @@ impl LocalKeyspace {
             AppliedReply::Deferred(deferred) => Box::pin(self.build_reply(*deferred)).await?,
         };
         Ok(WithHeader { header: self.header_at(revision), body })
+    }
+
+    /// Enables request IDs at their first use, so that other keyspaces keep a format that older versions can open. Then
+    /// gives way to the calls that have lost on the same keys.
+    async fn prepare_tagged_write(&self, txn: &Txn, ticket: Option<i64>) -> Result<(), Error> {
+        let state = &self.group().state;
+        if !state.store.has_receipts()
+            && quorate_core::auth::authorize(&state.store.view(), &self.caller, &Command::Txn(txn.clone())).is_ok()
+            && self.running.request_id_support.is_universal(&self.running.group).await
+        {
+            self.group().write(enabling_command()).await?;
+        }
+        state.contention.wait_for_turn(txn, ticket).await;
+        Ok(())
     }
 
     /// Executes a write on this member's data and discards its effects. Fails if the reply exceeds the memory limit.
