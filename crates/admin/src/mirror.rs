@@ -26,6 +26,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use quorate_client::{Client, Event, EventKind, WatchOptions};
+use quorate_endpoint::Backoff;
 use quorate_proto::Span;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
@@ -41,8 +42,6 @@ use crate::retries::Retries;
 const PAGE_KEYS: i64 = 1000;
 /// Maximum transaction size: just under the destination's default request limit of 1.5 MiB.
 const TXN_BYTES_MAX: usize = 1535 << 10;
-
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// After a longer pause, the destination's cluster ID is checked before the next write.
 const RECHECK_AFTER: Duration = Duration::from_millis(50);
@@ -256,11 +255,12 @@ impl Mirroring {
         send: impl Fn() -> F,
     ) -> Result<T, Error> {
         let retries = Retries::new(&self.reporter);
+        let mut backoff = Backoff::BACKGROUND;
         loop {
             if let Some(response) = retries.tolerate(send().await)? {
                 return Ok(response);
             }
-            tokio::time::sleep(RETRY_DELAY).await;
+            backoff.wait().await;
         }
     }
 

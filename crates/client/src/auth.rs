@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use tokio::sync::{Mutex, MutexGuard};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -19,32 +20,27 @@ use crate::error::text;
 /// even a fresh token can be rejected. The limit separates this transient case from a server that rejects every token.
 pub(crate) const TOKEN_BACKOFF_TOTAL_MAX: Duration = Duration::from_secs(3);
 
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
-
 /// The backoff state for consecutive token rejections of one call or watch.
 #[derive(Debug, Default)]
 pub(crate) struct TokenBackoff {
-    rejected: bool,
-    delay: Duration,
+    /// Set by the first rejection.
+    backoff: Option<Backoff>,
     total: Duration,
 }
 
 impl TokenBackoff {
     /// Records a rejection. Returns the delay before retrying with a new token, or `None` to give up.
     pub(crate) fn next(&mut self) -> Option<Duration> {
-        if self.rejected {
-            self.delay = (self.delay * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        }
         // The first retry is immediate, because usually the token has just expired.
-        self.rejected = true;
-        self.total += self.delay;
-        (self.total <= TOKEN_BACKOFF_TOTAL_MAX).then_some(self.delay)
+        let delay = self.backoff.as_mut().map_or(Duration::ZERO, Backoff::advance);
+        self.backoff.get_or_insert(Backoff::REQUEST);
+        self.total += delay;
+        (self.total <= TOKEN_BACKOFF_TOTAL_MAX).then_some(delay)
     }
 
     /// Whether any rejection has been recorded.
     pub(crate) fn was_rejected(&self) -> bool {
-        self.rejected
+        self.backoff.is_some()
     }
 }
 

@@ -1,18 +1,13 @@
 //! Leader election. Each election has at most one leader, which publishes a value that any client can read.
 
-use std::time::Duration;
-
+use quorate_endpoint::Backoff;
 use quorate_proto::v3electionpb::{LeaderRequest, LeaderResponse};
-use tokio::time::sleep;
 use tonic::{Code, Status, Streaming};
 
 use crate::error::text;
 use crate::session::{QueueEntry, Session};
 use crate::store::Store;
 use crate::{Client, Compare, Error, Op, PutOptions, Txn};
-
-/// The delay before an observer reopens a failed stream.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Session {
     /// Waits until this call wins the election `name`, and publishes `value` as the leader's value.
@@ -113,6 +108,7 @@ impl Observer {
     /// # Errors
     /// [`Error::Rejected`] if the server rejects the request.
     pub async fn next(&mut self) -> Result<LeaderResponse, Error> {
+        let mut backoff = Backoff::REQUEST.with_jitter(rand::random());
         loop {
             match self.message().await {
                 Ok(leader) => {
@@ -126,7 +122,7 @@ impl Observer {
                 Err(Error::Unavailable { message, .. }) => {
                     tracing::debug!(message, "election observer disconnected; reconnecting");
                     self.stream = None;
-                    sleep(RETRY_DELAY).await;
+                    backoff.wait().await;
                 }
                 Err(error) => return Err(error),
             }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tokio::runtime::Handle;
@@ -20,12 +21,6 @@ use crate::error::text;
 use crate::lease::{KeepAlive, lost};
 use crate::store::{AnyStore, Store};
 use crate::{Client, Compare, Error, Is, Op, OpResponse, PutOptions, Txn, TxnResponse, WatchOptions};
-
-/// The delay before retrying a request after a timeout or an unavailable cluster.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// The delay before retrying a delete that the server rejected.
-const REJECTION_DELAY: Duration = Duration::from_secs(1);
 
 /// How long an abandoned put may still be applied. This is longer than the server's request timeout.
 const ABANDONED_PUT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -199,6 +194,7 @@ impl QueueEntry {
             .when([Compare::missing(&self.key[..])])
             .then([Op::put(&self.key[..], value, put)])
             .or_else([Op::get(&self.key[..], None)]);
+        let mut backoff = Backoff::REQUEST.with_jitter(rand::random());
         let response = loop {
             // Count the put first, because this future may be dropped during the call.
             self.unresolved_puts += 1;
@@ -207,7 +203,7 @@ impl QueueEntry {
                 self.unresolved_puts -= 1;
             }
             match outcome {
-                Err(Error::Unavailable { .. } | Error::UnknownOutcome { .. }) => sleep(RETRY_DELAY).await,
+                Err(Error::Unavailable { .. } | Error::UnknownOutcome { .. }) => backoff.wait().await,
                 outcome => break outcome.map_err(|error| self.map_lease_error(error))?,
             }
         };
@@ -331,6 +327,7 @@ impl KeyCleanup {
         let Self { store, mut state, key, confirmed, unresolved_puts } = self;
         let started = Instant::now();
         let delete = async {
+            let mut backoff = Backoff::REQUEST.with_jitter(rand::random());
             loop {
                 match retry_until_available(|| store.delete(key.clone())).await.map(|response| response.deleted) {
                     Ok(deleted) => {
@@ -338,13 +335,13 @@ impl KeyCleanup {
                         if applied_puts >= unresolved_puts || started.elapsed() >= ABANDONED_PUT_TIMEOUT {
                             return;
                         }
-                        sleep(RETRY_DELAY).await;
+                        backoff.wait().await;
                     }
                     // The rejection may be transient, like "too many requests", and other waiters are blocked on this
                     // key.
                     Err(error) => {
                         tracing::debug!(%error, "failed to delete session key; retrying");
-                        sleep(REJECTION_DELAY).await;
+                        sleep(Backoff::BACKGROUND.longest()).await;
                     }
                 }
             }
@@ -370,9 +367,10 @@ pub(crate) fn queue_prefix(name: &[u8]) -> Vec<u8> {
 async fn retry_until_available<T, F: Future<Output = Result<T, Error>>>(
     mut call: impl FnMut() -> F,
 ) -> Result<T, Error> {
+    let mut backoff = Backoff::REQUEST.with_jitter(rand::random());
     loop {
         match call().await {
-            Err(Error::Unavailable { .. } | Error::UnknownOutcome { .. }) => sleep(RETRY_DELAY).await,
+            Err(Error::Unavailable { .. } | Error::UnknownOutcome { .. }) => backoff.wait().await,
             outcome => return outcome,
         }
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use quorate_endpoint::Backoff;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::client::Grpc;
@@ -25,9 +26,6 @@ use crate::placement::{Placement, PlacementLookup};
 use crate::selection::{Selection, UnsupportedEndpoints, is_unsupported};
 use crate::tls::Tls;
 use crate::{ConnectOptions, Error};
-
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// The minimum time that a read attempt gets before the next endpoint is tried.
 const ATTEMPT_MIN: Duration = Duration::from_millis(200);
@@ -461,7 +459,7 @@ struct Attempts<'a> {
     /// The URLs of the endpoints that failed in any round.
     failed: Vec<String>,
     unsupported: UnsupportedEndpoints,
-    backoff: Duration,
+    backoff: Backoff,
     /// The error to return if no attempt succeeds.
     best_error: Option<(ErrorRank, Error)>,
 }
@@ -491,7 +489,7 @@ impl<'a> Attempts<'a> {
             tried: Vec::new(),
             failed: Vec::new(),
             unsupported: UnsupportedEndpoints::default(),
-            backoff: BACKOFF_MIN,
+            backoff: Backoff::REQUEST.with_jitter(rand::random()),
             best_error: None,
         }
     }
@@ -508,7 +506,7 @@ impl<'a> Attempts<'a> {
                 prefer_leader(&mut candidates);
             }
             // Endpoints that failed earlier in this round may recover before a pending connection opens.
-            let until = self.deadline.min(Instant::now() + BACKOFF_MAX);
+            let until = self.deadline.min(Instant::now() + Backoff::REQUEST.longest());
             match timeout_at(until, connect_any(&candidates, |backend| Ok(backend.open()))).await {
                 Ok(Some((backend, channel))) => {
                     self.tried.push(backend.clone());
@@ -519,8 +517,7 @@ impl<'a> Attempts<'a> {
                 }
                 Ok(None) => {
                     self.tried.clear();
-                    sleep(self.backoff.mul_f64(rand::random_range(0.5..1.0))).await;
-                    self.backoff = BACKOFF_MAX.min(self.backoff * 2);
+                    self.backoff.wait().await;
                 }
                 Err(_) if until < self.deadline => self.tried.clear(),
                 Err(_) => {
@@ -590,7 +587,7 @@ impl<'a> Attempts<'a> {
             self.best_error = Some(failure);
         }
         // Retry only if the backoff ends before the deadline.
-        let next_at = Instant::now() + self.backoff;
+        let next_at = Instant::now() + self.backoff.delay();
         if next_at < self.deadline {
             return Ok(());
         }

@@ -46,7 +46,9 @@ impl Tag {
         let [kind, sent_after, nonce, ticket] = &tag.compares[..] else { return None };
         let number = |compare: &Compare| match compare.target {
             CompareTarget::Version(number) => Some(number),
-            CompareTarget::Create(_) | CompareTarget::Mod(_) | CompareTarget::Value(_) | CompareTarget::Lease(_) => None,
+            CompareTarget::Create(_) | CompareTarget::Mod(_) | CompareTarget::Value(_) | CompareTarget::Lease(_) => {
+                None
+            }
         };
         let id = RequestId { sent_after: Revision::new(number(sent_after)?), nonce: number(nonce)? };
         match number(kind)? {

@@ -9,12 +9,15 @@
 //! # Ok::<(), quorate_endpoint::ParseError>(())
 //! ```
 
+mod backoff;
 mod compare;
 mod net;
 mod parse;
 mod patience;
 mod race;
 
+#[doc(hidden)]
+pub use backoff::Backoff;
 pub use compare::same_endpoints;
 pub use net::{Stream, TlsClient, socket_path};
 pub use parse::{ParseError, normalize_advertised};

@@ -42,7 +42,8 @@ impl Receipt {
     fn decode(content: &[u8]) -> Option<Self> {
         let mut row = Decoder::new(content);
         let id = RequestId { sent_after: Revision::new(row.i64()?), nonce: row.i64()? };
-        let receipt = Self { id, was_applied: row.u8()? != 0, revision: Revision::new(row.i64()?), time_ms: row.u64()? };
+        let receipt =
+            Self { id, was_applied: row.u8()? != 0, revision: Revision::new(row.i64()?), time_ms: row.u64()? };
         row.end().map(|()| receipt)
     }
 }

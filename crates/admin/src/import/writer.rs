@@ -3,11 +3,11 @@
 
 use std::collections::HashMap;
 use std::ops::AddAssign;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_client::{Client, Code, Error as ClientError, KeyValue};
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{Compare, LeaseGrantRequest, PutRequest, TxnRequest};
@@ -18,8 +18,7 @@ use super::batch::{Batch, Limits};
 use crate::requests::{put_op, range_op};
 
 /// How often a request is sent when its outcome is unknown or the server is overloaded.
-const ATTEMPTS: u32 = 7;
-const BACKOFF_FIRST: Duration = Duration::from_millis(50);
+const ATTEMPTS: u32 = 11;
 
 /// How often a batch is compared again because another client changed its keys or a lease expired.
 const ROUNDS: u32 = 10;
@@ -189,10 +188,11 @@ impl Writer {
 pub async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
     request: impl Fn() -> F,
 ) -> Result<T, ClientError> {
-    for attempt in 0..ATTEMPTS - 1 {
+    let mut backoff = Backoff::REQUEST;
+    for _ in 0..ATTEMPTS - 1 {
         match request().await {
             Err(error) if error.is_unknown_outcome() || error.to_string().contains("too many requests") => {
-                tokio::time::sleep(BACKOFF_FIRST * 2_u32.pow(attempt)).await;
+                backoff.wait().await;
             }
             result => return result,
         }

@@ -7,14 +7,13 @@
 //! again in a smaller [`Form`].
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_client::{Error as ClientError, EventKind};
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{LeaseRevokeRequest, RequestOp};
-use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::error::{Error, Result};
@@ -29,8 +28,6 @@ const WINDOW_BYTES_MAX: usize = 4 << 20;
 
 /// A revision that deletes more keys than this is sent alone, as range deletes or as a lease revocation.
 const PIPELINED_DELETES_MAX: usize = 64;
-
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The response to one request.
 struct Outcome {
@@ -91,11 +88,12 @@ impl<'a> Replayer<'a> {
         let _writing = self.migration.writing.lock().await;
         self.pending.extend(revisions);
         self.reused_leases = None;
+        let mut backoff = Backoff::REQUEST;
         loop {
             let result = self.send_window().await;
             if self.retries.tolerate(result)?.is_none() {
                 self.member = None;
-                sleep(RETRY_DELAY).await;
+                backoff.wait().await;
             }
             if self.pending.is_empty() {
                 return Ok(());

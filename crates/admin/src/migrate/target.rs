@@ -1,10 +1,9 @@
 //! Connects to the target and rejects an unsuitable one before anything is written.
 
-use std::time::Duration;
-
 use quorate_client::Error as ClientError;
+use quorate_endpoint::Backoff;
 use quorate_proto::quorate_v1::MaintenanceProgressRequest;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Migrator;
 use super::auth::{Accounts, AuthComparison, Depth};
@@ -16,13 +15,12 @@ use super::state::Migration;
 use super::verify::compare_page;
 use crate::retries::{Retries, is_transient};
 
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
 /// Connects to the target once it serves requests.
 pub async fn connect(migrator: &Migrator) -> Result<Cluster> {
     let started = Instant::now();
     let has_timed_out = || migrator.target_wait.is_some_and(|wait| started.elapsed() >= wait);
     let retries = Retries::new(&migrator.reporter);
+    let mut backoff = Backoff::REQUEST;
     loop {
         let result = async {
             let target = migrator.connect_to_target().await?;
@@ -42,7 +40,7 @@ pub async fn connect(migrator: &Migrator) -> Result<Cluster> {
                 }
             }
         }
-        sleep(RETRY_DELAY).await;
+        backoff.wait().await;
     }
 }
 

@@ -9,6 +9,7 @@ use crate::catalog::Catalog;
 use crate::error::{BackupError, Result};
 use crate::format::{Base, FrameWriter, Home, TimelineId, encode_records, entry_time_ms};
 use crate::{Upload, thinning};
+use quorate_endpoint::Backoff;
 use quorate_node::archive::{ArchiveSource, BaseExport};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,7 +20,7 @@ const FRAME_BYTES: usize = 1 << 20;
 /// The time between checks, each of which lists the whole timeline.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_hours(1);
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Each attempt may upload gigabytes.
 const BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// How long a base waits for the log before it. After that, a base behind a gap is better than none.
 const LOG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,19 +38,19 @@ pub(super) enum BaseKind {
 
 /// The growing delay between failed attempts.
 #[derive(Default)]
-pub(super) struct Backoff(Option<Duration>);
+pub(super) struct Retries(Option<Backoff>);
 
-impl Backoff {
+impl Retries {
     /// The delay before the next attempt, or `None` after a success.
     pub(super) fn after(&mut self, has_succeeded: bool) -> Option<Duration> {
-        self.0 = (!has_succeeded).then(|| self.0.map_or(BACKOFF_MIN, |delay| (delay * 2).min(BACKOFF_MAX)));
-        self.0
+        self.0 = (!has_succeeded).then(|| self.0.take().unwrap_or(Backoff::COSTLY.up_to(BACKOFF_MAX)));
+        self.0.as_mut().map(Backoff::advance)
     }
 }
 
 /// Checks the timeline periodically, whenever `runs` announces it, and once the log has grown long.
 pub(super) async fn run(context: &Context, mut runs: watch::Receiver<Option<TimelineId>>) -> Infallible {
-    let mut backoff = Backoff::default();
+    let mut backoff = Retries::default();
     loop {
         let timeline = *runs.borrow_and_update();
         let outcome = match timeline {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveResponse};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -19,9 +20,6 @@ use crate::{Client, Error};
 
 /// The minimum time that a renewal gets before the next endpoint is tried.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(300);
-
-/// The delay before a failed renewal is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Grants a lease with a TTL of `ttl_seconds`, which the server may raise to its minimum. Attach keys to it with
@@ -139,15 +137,16 @@ impl KeepAlive {
         let valid_until = Arc::new(Mutex::new(Instant::now()));
         let mut renewer =
             Renewer { id, state, valid_until: valid_until.clone(), attempt_timeout, renewals: store.0.renewals() };
+        let mut backoff = Backoff::URGENT;
         let (expires, interval) = loop {
             match timeout_at(deadline, renewer.renew()).await {
                 Ok(Ok(renewed)) => break renewed,
                 Ok(Err(Failure::Lost(error))) => return Err(error),
                 Ok(Err(Failure::Denied(status))) => return Err(Error::rejected(&status)),
-                Ok(Err(Failure::Retry(status))) if Instant::now() + RETRY_DELAY >= deadline => {
+                Ok(Err(Failure::Retry(status))) if Instant::now() + backoff.delay() >= deadline => {
                     return Err(Error::unavailable(&status));
                 }
-                Ok(Err(Failure::Retry(_))) => sleep(RETRY_DELAY).await,
+                Ok(Err(Failure::Retry(_))) => backoff.wait().await,
                 Err(_) => return Err(Error::unavailable(&Status::deadline_exceeded("lease renewal timed out"))),
             }
         };
@@ -227,6 +226,7 @@ impl Renewer {
     async fn keep_alive(&mut self, mut expires: Instant, mut interval: Duration) -> Error {
         loop {
             sleep(interval).await;
+            let mut backoff = Backoff::URGENT;
             let renewed = loop {
                 match timeout_at(expires, self.renew()).await {
                     Ok(Ok(renewed)) => break renewed,
@@ -234,10 +234,10 @@ impl Renewer {
                     Ok(Err(Failure::Denied(status))) => return lost(self.id, status.message()),
                     Ok(Err(Failure::Retry(status))) => {
                         tracing::debug!(lease = self.id, %status, "renewal failed");
-                        if Instant::now() + RETRY_DELAY >= expires {
+                        if Instant::now() + backoff.delay() >= expires {
                             return lost(self.id, "not renewed within its TTL");
                         }
-                        sleep(RETRY_DELAY).await;
+                        backoff.wait().await;
                     }
                     Err(_) => return lost(self.id, "not renewed within its TTL"),
                 }

@@ -10,6 +10,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::sync::watch;
 
@@ -18,9 +19,6 @@ use crate::watch::unavailable;
 
 /// Keys per request of a list. It is halved while the responses are too large.
 const PAGE_KEYS: i64 = 1000;
-
-/// The delay before the prefix is listed again.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// How long [`Mirror::wait_for`] waits for an event before it asks the store whether one is due.
 const EVENT_WAIT: Duration = Duration::from_millis(250);
@@ -215,7 +213,7 @@ async fn subscribe(store: &AnyStore, prefix: &[u8]) -> Result<(State, Watch), Er
         if !events.has_ended() {
             return Ok((listed?, events));
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        tokio::time::sleep(Backoff::BACKGROUND.delay()).await;
     }
 }
 
@@ -278,7 +276,7 @@ impl Follower {
 
     async fn subscribe_when_available(&self) -> Result<(State, Watch), Error> {
         loop {
-            tokio::time::sleep(RETRY_DELAY).await;
+            tokio::time::sleep(Backoff::BACKGROUND.delay()).await;
             match subscribe(&self.store, &self.prefix).await {
                 Err(Error::Unavailable { .. } | Error::Rejected { code: Code::ResourceExhausted, .. }) => {}
                 outcome => return outcome,

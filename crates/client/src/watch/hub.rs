@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -36,9 +37,6 @@ const COMMANDS_MAX: usize = 64;
 
 /// The capacity of the stream's request channel. Further requests wait in the outbox, at most a few per watch.
 const REQUESTS_MAX: usize = 32;
-
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Appears in a cancel reason, in grpc-go's format, when the member is temporarily unable to authorize the watch.
 const UNAVAILABLE: &str = "code = Unavailable";
@@ -139,7 +137,8 @@ struct Hub {
     creating: VecDeque<(i64, Key)>,
     outbox: VecDeque<WatchRequest>,
     stream_state: StreamState,
-    backoff: Duration,
+    /// `None` until a stream fails, because the first retry is immediate.
+    backoff: Option<Backoff>,
     /// The time of the last response, or of the create request that started the current wait for confirmations.
     last_activity: Instant,
     /// The last key and stream id assigned. Ids are never reused, so a late event for a canceled watch cannot be
@@ -161,7 +160,7 @@ impl Hub {
             creating: VecDeque::new(),
             outbox: VecDeque::new(),
             stream_state: StreamState::Idle,
-            backoff: Duration::ZERO,
+            backoff: None,
             last_activity: Instant::now(),
             last_key: 0,
             last_id: 0,
@@ -329,11 +328,12 @@ impl Hub {
             let keys: Vec<Key> = self.watches.keys().copied().collect();
             keys.into_iter().for_each(|key| self.end(key, error.clone()));
         }
-        self.restart();
+        let delay = self.backoff.as_mut().map_or(Duration::ZERO, Backoff::advance);
+        self.restart(delay);
     }
 
     /// Drops the stream, and schedules a new one if any watch needs it.
-    fn restart(&mut self) {
+    fn restart(&mut self, delay: Duration) {
         let is_broken = |_: &Key, watch: &mut Watch| watch.binding == Binding::Stream && watch.confirm.is_none();
         for (_, watch) in self.watches.extract_if(is_broken) {
             *watch.end.lock() = Some(unavailable("the watch stream was lost"));
@@ -346,9 +346,9 @@ impl Hub {
         }
         self.stream_state = match self.watches.is_empty() {
             true => StreamState::Idle,
-            false => StreamState::Waiting(Instant::now() + self.backoff.mul_f64(rand::random_range(0.5..1.0))),
+            false => StreamState::Waiting(Instant::now() + delay),
         };
-        self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.backoff.get_or_insert_with(|| Backoff::REQUEST.with_jitter(rand::random()));
     }
 
     fn on_response(&mut self, response: WatchResponse) {
@@ -388,7 +388,7 @@ impl Hub {
         if self.creating.is_empty() {
             // Reset only when all watches are confirmed. Otherwise a member that accepts some watches and rejects
             // others would be retried without backoff.
-            self.backoff = Duration::ZERO;
+            self.backoff = None;
         }
         let Some(watch) = self.watches.get_mut(&key) else {
             // The watch was dropped while its request was in flight.
@@ -421,8 +421,7 @@ impl Hub {
             || (reason.ends_with(text::PERMISSION_DENIED) && !watch.token_backoff.was_rejected());
         let Some(delay) = may_be_stale.then(|| watch.token_backoff.next()).flatten() else { return false };
         self.transport.invalidate_token();
-        self.backoff = delay;
-        self.restart();
+        self.restart(delay);
         true
     }
 

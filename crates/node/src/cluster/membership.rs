@@ -12,6 +12,7 @@ use crate::raft::{MemberNode, ProposeError, RaftMember};
 use crate::{Config, Error};
 use pb::member_change::Change;
 use quorate_core::{Command, MemberAttributes, MemberId};
+use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::Replica;
 use quorate_proto::peer as pb;
 use quorate_proto::quorum::{Loss, Vote, Votes};
@@ -27,9 +28,6 @@ pub(crate) const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member is active if it has responded within this many election timeouts.
 const ACTIVE_ELECTIONS: u32 = 2;
-
-/// How long to wait for another change to finish.
-const BUSY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// How long a promotion waits for an active learner to catch up.
 const LEARNER_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -121,6 +119,7 @@ impl QueuedChange {
             await_learner(&self.group, &self.config, MemberId::new(id)).await;
         }
         let _guard = self.group.changing.lock().await;
+        let mut backoff = Backoff::URGENT;
         let outcome = loop {
             // The caller is gone and the change has not started.
             if self.reply.is_closed() {
@@ -128,7 +127,7 @@ impl QueuedChange {
             }
             match self.attempt().await {
                 // A previous leader's change is not committed yet.
-                Ok(None) => tokio::time::sleep(BUSY_BACKOFF).await,
+                Ok(None) => backoff.wait().await,
                 Ok(Some(done)) => break Ok(done),
                 Err(error) => break Err(error),
             }
@@ -204,6 +203,7 @@ fn most_up_to_date(
 /// Raft accepts any target and blocks writes until there is a new leader, which for a non-voter would be forever.
 pub(crate) async fn move_leader(group: &Group, target: MemberId, timeout: Duration) -> bool {
     let moved = async {
+        let mut backoff = Backoff::URGENT;
         loop {
             // Keep a concurrent change from removing the target's vote.
             let queued = group.changing.lock().await;
@@ -211,7 +211,7 @@ pub(crate) async fn move_leader(group: &Group, target: MemberId, timeout: Durati
                 return group.transfer_leadership(target, timeout).await;
             }
             drop(queued);
-            tokio::time::sleep(BUSY_BACKOFF).await;
+            backoff.wait().await;
         }
     };
     tokio::time::timeout(timeout, moved).await.unwrap_or(false)
@@ -385,8 +385,9 @@ fn count(members: &[Member]) -> (usize, usize) {
 /// rejected. Waits for the leader to notice, but only while the learner is active.
 async fn await_learner(group: &Group, config: &Config, id: MemberId) {
     let caught_up = async {
+        let mut backoff = Backoff::URGENT;
         while !may_vote(group, config, id).await && active(group, config)(id) {
-            tokio::time::sleep(BUSY_BACKOFF).await;
+            backoff.wait().await;
         }
     };
     // On timeout, `promote` rejects the request.
@@ -498,7 +499,7 @@ mod tests {
         let node = start_alone(&dir).await;
         let added = node.member_add(vec!["http://127.0.0.1:1".into()], false).await.unwrap().body.0;
         assert!(!added.is_learner);
-        assert!(!move_leader(node.group(), added.id, BUSY_BACKOFF * 3).await);
+        assert!(!move_leader(node.group(), added.id, Backoff::URGENT.longest() * 3).await);
         node.group().write(Command::LeaseCheckpoint { remaining: Vec::new() }).await.expect("still the leader");
         node.shutdown().await;
     }
@@ -533,14 +534,14 @@ mod tests {
             assert!(removal.as_mut().now_or_never().is_none());
             let first_step = async {
                 while !crate::raft::is_joint(&group.state.store.membership()).unwrap() {
-                    tokio::time::sleep(BUSY_BACKOFF).await;
+                    tokio::time::sleep(Backoff::URGENT.longest()).await;
                 }
             };
             tokio::time::timeout(Duration::from_secs(10), first_step).await.expect("joint consensus is reached");
         }
         // The next change is the first in the queue.
         let later = async {
-            tokio::time::sleep(BUSY_BACKOFF * 5).await;
+            tokio::time::sleep(Backoff::URGENT.longest() * 5).await;
             drop(queued);
         };
         let (added, ()) = tokio::join!(nodes[1].member_add(vec!["http://127.0.0.1:1".into()], true), later);
@@ -565,7 +566,7 @@ mod tests {
         let second = Node::start(second).await.unwrap();
         let is_ready = async {
             while !may_vote(group, &Config::default(), added).await {
-                tokio::time::sleep(BUSY_BACKOFF).await;
+                tokio::time::sleep(Backoff::URGENT.longest()).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(20), is_ready).await.expect("it catches up");
@@ -574,7 +575,7 @@ mod tests {
         drop(queued);
         let promoted = async {
             while !find(group, added).unwrap().voter {
-                tokio::time::sleep(BUSY_BACKOFF).await;
+                tokio::time::sleep(Backoff::URGENT.longest()).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(20), promoted).await.expect("the member is promoted");

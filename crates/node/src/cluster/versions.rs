@@ -9,6 +9,7 @@ use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{ClusterVersion, ClusterVersions, Command};
+use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use std::sync::Weak;
 use std::time::Duration;
@@ -20,9 +21,6 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the leader checks until a version is agreed.
 const INITIAL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The longest time between two checks of whether all members support compression.
-const SUPPORT_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// Keeps the cluster version current. Runs until the group is dropped.
 pub(crate) struct VersionMonitor {
@@ -91,10 +89,9 @@ async fn statuses_of_others(group: &Group) -> Result<Vec<Option<pb::MemberStatus
 /// Lets this member compress once all members run a version that can. Each compresses only its own files, so this
 /// needs no log entry.
 pub(crate) async fn wait_for_compression_support(group: Weak<Group>) {
-    let mut delay = INITIAL_INTERVAL;
+    let mut backoff = Backoff::BACKGROUND;
     loop {
-        tokio::time::sleep(delay).await;
-        delay = (delay * 2).min(SUPPORT_INTERVAL_MAX);
+        backoff.wait().await;
         let Some(group) = group.upgrade() else { return };
         let compression = group.peers().compression();
         if compression.is_supported_by_all() || all_support_compression(&group).await == Ok(true) {

@@ -3,14 +3,13 @@
 use crate::data_dir::error::DataDirError;
 use crate::env::Env;
 use crate::{Config, Error};
+use quorate_endpoint::Backoff;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long startup waits for a locked data directory or engine, whose previous owner may still be exiting.
 pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-
-pub(super) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn lock_data_dir(config: &Config, env: &dyn Env) -> Result<Box<dyn Send + Sync>, Error> {
     let dir = &config.data_dir;
@@ -50,10 +49,11 @@ pub(crate) fn lock_if_used(dir: &Path, env: &dyn Env) -> Result<Option<Box<dyn S
 async fn lock_with_retry(dir: &Path, env: &dyn Env) -> std::io::Result<Box<dyn Send + Sync>> {
     env.disk().create_dir_all(dir)?;
     let deadline = Instant::now() + LOCK_TIMEOUT;
+    let mut backoff = Backoff::URGENT;
     loop {
         match env.lock_dir(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && Instant::now() < deadline => {
-                tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
             outcome => return outcome,
         }

@@ -2,10 +2,11 @@
 
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
 use crate::data_dir::identity::DataIdentity;
-use crate::data_dir::lock::{LOCK_RETRY_INTERVAL, LOCK_TIMEOUT};
+use crate::data_dir::lock::LOCK_TIMEOUT;
 use crate::env::Env;
 use crate::{Config, Error};
 use quorate_core::GroupId;
+use quorate_endpoint::Backoff;
 use quorate_storage::{EngineConfig, EngineError, StorageError, Store, StoreConfig};
 use quorate_wal::{Completion, WalError, WalOptions};
 use std::path::PathBuf;
@@ -72,10 +73,11 @@ pub(crate) async fn open_store_with_retry(
     check_bytes_max: u64,
 ) -> Result<Arc<Store>, StorageError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
+    let mut backoff = Backoff::URGENT;
     loop {
         match crate::env::blocking(|| try_open_store(config, env, ciphers, check_bytes_max)) {
             Err(StorageError::Engine(EngineError::InUse { .. })) if Instant::now() < deadline => {
-                tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
             outcome => return outcome,
         }

@@ -5,13 +5,11 @@ use crate::Error;
 use crate::peer::fleet_call::{decode, encode};
 use pb::request::Kind;
 use quorate_core::{GroupId, MemberId};
+use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1 as pb;
 use std::time::Duration;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The delay before a request is sent to the leader again.
-const LEADER_BACKOFF: Duration = Duration::from_millis(100);
 
 impl Fleet {
     /// Serves any request but `Recover`, which is for [`crate::recovery`].
@@ -92,6 +90,7 @@ impl Fleet {
     {
         let cluster = self.cluster();
         let submitted = async {
+            let mut backoff = Backoff::URGENT;
             let response = loop {
                 if let Some(leader) = cluster.role().leader {
                     match send(leader.get()).await {
@@ -99,7 +98,7 @@ impl Fleet {
                         response => break response?,
                     }
                 }
-                tokio::time::sleep(LEADER_BACKOFF).await;
+                backoff.wait().await;
             };
             if let Some(rejection) = response.rejection {
                 return Err(KeyspaceError::from_rejection(rejection));

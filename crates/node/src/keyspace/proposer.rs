@@ -15,6 +15,7 @@ use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::codec::BatchEncoder;
 use quorate_core::{MemberId, Term};
+use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use std::collections::VecDeque;
@@ -31,9 +32,6 @@ const ENTRY_BYTES_MAX: usize = 1 << 20;
 
 /// The most commands in one batch.
 const BATCH_COMMANDS_MAX: usize = 4096;
-
-/// The delay before retrying a batch that was not proposed.
-const RESEND_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A batch forwarded by another member.
 pub(super) struct Forwarded {
@@ -295,14 +293,14 @@ impl Retry {
 
     /// Requeues the batches after a role change or a backoff.
     async fn send_on_role_change(self, mut role: watch::Receiver<Role>) {
-        let _ = tokio::time::timeout(RESEND_BACKOFF, role.changed()).await;
+        let _ = tokio::time::timeout(Backoff::URGENT.delay(), role.changed()).await;
         self.send();
     }
 }
 
 /// Requeues batches that Raft did not accept, after a backoff.
 async fn reclaim_unsent(state: Arc<GroupState>, own: Vec<u64>, term: Term, mut retries: Retry) {
-    tokio::time::sleep(RESEND_BACKOFF).await;
+    tokio::time::sleep(Backoff::URGENT.delay()).await;
     retries.batches.extend(own.into_iter().filter_map(|seq| state.waiters.unsent(seq, term)));
     retries.send();
 }
@@ -339,7 +337,7 @@ async fn collect_responses(
         }
     }
     if unsent {
-        tokio::time::sleep(RESEND_BACKOFF).await;
+        tokio::time::sleep(Backoff::URGENT.delay()).await;
     }
     retries.send();
 }

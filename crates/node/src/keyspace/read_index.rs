@@ -11,6 +11,7 @@ use crate::peer::{Peers, Pipeline, Slot};
 use crate::raft::{LogId, ProposeError, RaftGroup, Role};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
+use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use std::sync::Arc;
@@ -18,9 +19,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-
-/// The delay before retrying a round that reached no leader.
-const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A round that takes longer than this is counted as slow.
 const SLOW_ROUND: Duration = Duration::from_secs(1);
@@ -97,6 +95,7 @@ impl ReadIndexBatcher {
     async fn round(&self) -> Result<LogId, Error> {
         let deadline = Instant::now() + self.timeout;
         let mut roles = self.role.clone();
+        let mut backoff = Backoff::URGENT;
         loop {
             if let Some(error) = self.state.failure() {
                 return Err(error);
@@ -111,8 +110,7 @@ impl ReadIndexBatcher {
             {
                 return Ok(index);
             }
-            let backoff = RETRY_BACKOFF.min(remaining);
-            let _ = tokio::time::timeout(backoff, roles.changed()).await;
+            let _ = tokio::time::timeout(backoff.advance().min(remaining), roles.changed()).await;
         }
     }
 

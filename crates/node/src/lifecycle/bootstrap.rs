@@ -12,7 +12,7 @@ use crate::{Config, EngineKind, Error, InitialClusterState};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_core::{ClusterId, MemberId};
-use quorate_endpoint::{Endpoint, same_endpoints};
+use quorate_endpoint::{Backoff, Endpoint, same_endpoints};
 use quorate_proto::peer as pb;
 use quorate_wal::Disk;
 use std::collections::BTreeMap;
@@ -27,9 +27,6 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeout for one member's cluster info response, including the leader's confirmation.
 const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Backoff before querying all peers again.
-const JOIN_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Interval between warnings while a peer URL is served by another cluster.
 const MISMATCH_LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -99,6 +96,7 @@ async fn form_cluster(config: &Config, env: &dyn Env) -> Result<DataIdentity, Er
     // An older cluster may still be shutting down on these ports. No identity is stored while waiting, so a member that
     // was started with the wrong flags can be restarted with the right ones.
     let mut next_warning = tokio::time::Instant::now();
+    let mut backoff = Backoff::REQUEST;
     while let Some(mismatch) = find_cluster_mismatch(env, &members, me, cluster).await? {
         if tokio::time::Instant::now() >= next_warning {
             next_warning = tokio::time::Instant::now() + MISMATCH_LOG_INTERVAL;
@@ -108,7 +106,7 @@ async fn form_cluster(config: &Config, env: &dyn Env) -> Result<DataIdentity, Er
                  Otherwise check --initial-cluster and --initial-cluster-token"
             );
         }
-        tokio::time::sleep(JOIN_BACKOFF).await;
+        backoff.wait().await;
     }
     let initial_members = members.into_iter().map(|(id, (_, urls))| (id, urls)).collect();
     Ok(new_identity(config, env, cluster, me, initial_members))
@@ -185,6 +183,7 @@ where
 {
     let mut leaderless = None;
     let attempt = async {
+        let mut backoff = Backoff::REQUEST;
         loop {
             let mut queries: FuturesUnordered<_> =
                 others.iter().map(async |url| (url, query(url.clone()).await)).collect();
@@ -198,7 +197,7 @@ where
                     Err(error) => tracing::info!(url, %error, "cannot fetch cluster info from peer"),
                 }
             }
-            tokio::time::sleep(JOIN_BACKOFF).await;
+            backoff.wait().await;
         }
     };
     tokio::time::timeout(JOIN_TIMEOUT, attempt).await.map_err(|_elapsed| {

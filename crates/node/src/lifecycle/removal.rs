@@ -14,12 +14,10 @@ use crate::integrity::rebuild;
 use crate::recovery::Recovery;
 use crate::replica::stored_replica_ids;
 use crate::{Config, Error};
+use quorate_endpoint::Backoff;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 use tokio::sync::watch;
-
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The wait is logged once in this many attempts.
 const LOG_EVERY: u32 = 30;
@@ -32,6 +30,7 @@ pub(super) async fn stop_when_removed(
     rpc: Option<Arc<Rpc>>,
     stopped: watch::Sender<Option<Error>>,
 ) {
+    let mut backoff = Backoff::BACKGROUND;
     let mut reason = loop {
         let reason = expulsion.wait().await;
         let Some(recovery) = recovery.upgrade() else { return };
@@ -40,7 +39,7 @@ pub(super) async fn stop_when_removed(
         }
         drop(recovery);
         expulsion.dismiss();
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        backoff.wait().await;
     };
     let mut released = wait_for_release(&config, env.as_ref(), rpc.as_deref()).await;
     if let Some(recovery) = recovery.upgrade().filter(|_| released.is_ok() && rpc.is_some()) {
@@ -66,6 +65,7 @@ pub(super) async fn wait_for_release(config: &Config, env: &dyn Env, autopilot: 
     let identity = identity.ok_or_else(|| missing_identity(&config.data_dir))?;
     let others = blocking(|| rebuild::others(config, env, &identity));
     let mut released = BTreeSet::new();
+    let mut backoff = Backoff::BACKGROUND;
     for attempt in (0..LOG_EVERY).cycle() {
         let needed = &blocking(|| stored_replica_ids(config, env))? - &released;
         if needed.is_empty() || blocking(|| has_retirement_notice(config, env)) {
@@ -82,7 +82,7 @@ pub(super) async fn wait_for_release(config: &Config, env: &dyn Env, autopilot: 
                  replicas; see `quorate keyspace list`"
             );
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        backoff.wait().await;
     }
     Ok(())
 }

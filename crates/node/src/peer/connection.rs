@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{GroupId, MemberId};
+use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use std::collections::HashMap;
 use std::io;
@@ -30,9 +31,6 @@ const PENDING_REQUESTS_MAX: usize = 8192;
 
 /// Maximum requests per write.
 const WRITE_BATCH: usize = 256;
-
-/// Delay between dial attempts.
-const REDIAL_BACKOFF: Duration = Duration::from_millis(50);
 
 const CLOSED_IN_HANDSHAKE: &str = "it closed the connection during the handshake, as a member does until it has joined";
 
@@ -424,7 +422,7 @@ impl Link {
                         probes.reset_after(self.idle_timeout.min(PROBE_INTERVAL));
                         self.reject(outgoing, &error);
                         // Requests queued during the backoff are for the same unreachable member, so fail them too.
-                        tokio::time::sleep(REDIAL_BACKOFF).await;
+                        tokio::time::sleep(Backoff::URGENT.longest()).await;
                         while let Ok(outgoing) = queue.try_recv() {
                             self.reject(outgoing, &error);
                         }

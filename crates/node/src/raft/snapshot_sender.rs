@@ -10,6 +10,7 @@ use crate::peer::{Connection, PeerError, Peers, SNAPSHOT_RESUME_TIMEOUT, await_r
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{GroupId, MemberId};
+use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
 use quorate_storage::{ExportPosition, Exporter, StorageError};
@@ -28,8 +29,6 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout of the final step, in which the receiver writes a row for each key and makes the snapshot durable.
 pub(super) const END_TIMEOUT: Duration = Duration::from_secs(600);
-
-const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SendError {
@@ -74,10 +73,11 @@ impl<'a> SnapshotSender<'a> {
         };
         let mut outcome = self.attempt(connection, &begin).await;
         begin.resume = true;
+        let mut backoff = Backoff::REQUEST;
         while let Err(SendError::Peer(error)) = &outcome
             && self.may_resume_after(error)
         {
-            tokio::time::sleep(RECONNECT_INTERVAL).await;
+            backoff.wait().await;
             outcome = match self.peers.connect_for_snapshot(self.target, END_TIMEOUT).await {
                 Ok(connection) => self.attempt(connection, &begin).await,
                 Err(error) => Err(error.into()),

@@ -18,7 +18,9 @@ use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
 use quorate_core::codec::{Entry as Commands, decode_entry};
-use quorate_core::{Command, Delta, KeyRange, MemberId, Op, Rejection, Reply, Request, Revision, SystemChange, Txn, View};
+use quorate_core::{
+    Command, Delta, KeyRange, MemberId, Op, Rejection, Reply, Request, Revision, SystemChange, Txn, View,
+};
 use quorate_proto::fleet_v1::{Stamp, TermMark};
 use quorate_storage::{Applied, Installer, SharedRecords, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
 use quorate_wal::GroupLog;

@@ -5,14 +5,12 @@
 
 use crate::Error;
 use crate::data_dir::storage::wal_completion;
+use quorate_endpoint::Backoff;
 use quorate_storage::Store;
 use quorate_wal::GroupLog;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
-
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(32);
 
 /// How long a restart waits for the WAL, which blocks while its disk is full.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,14 +18,14 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The next attempt to start a replica.
 pub(crate) struct Restart {
     due: Instant,
-    backoff: Duration,
+    backoff: Backoff,
     /// The store that failed.
     store: Weak<Store>,
 }
 
 impl Default for Restart {
     fn default() -> Self {
-        Self { due: Instant::now(), backoff: BACKOFF_MIN, store: Weak::new() }
+        Self { due: Instant::now(), backoff: Backoff::COSTLY, store: Weak::new() }
     }
 }
 
@@ -39,8 +37,7 @@ impl Restart {
     }
 
     pub fn postpone(&mut self) {
-        self.due = Instant::now() + self.backoff;
-        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        self.due = Instant::now() + self.backoff.advance();
     }
 
     /// The engine stays locked until the last request has dropped the old store.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::{Client, Code, Error};
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::*;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -15,7 +16,6 @@ use crate::time_input;
 
 /// Minimum timeout of one renewal attempt before another member is tried.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(300);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Subcommands of `lease`.
 #[derive(Debug, Clone, Subcommand)]
@@ -163,6 +163,7 @@ async fn keep_alive(args: KeepAliveArgs, context: &Context) -> Result<(), CliErr
 /// Renews a lease, retrying on any member until `until`; renewals are idempotent. Returns the response and the new
 /// expiry time. A TTL of 0 in the response means that the lease does not exist.
 async fn renew(client: &Client, id: i64, until: Instant) -> Result<(LeaseKeepAliveResponse, Instant), Error> {
+    let mut backoff = Backoff::URGENT;
     loop {
         // Count the TTL from before the request is sent, so that this estimate is never later than the server's.
         let sent = Instant::now();
@@ -173,7 +174,7 @@ async fn renew(client: &Client, id: i64, until: Instant) -> Result<(LeaseKeepAli
                 let ttl = Duration::from_secs(u64::try_from(response.ttl).unwrap_or_default());
                 return Ok((response, sent + ttl));
             }
-            Err(Error::Unavailable { .. }) if Instant::now() + RETRY_DELAY < until => sleep(RETRY_DELAY).await,
+            Err(Error::Unavailable { .. }) if Instant::now() + backoff.delay() < until => backoff.wait().await,
             Err(error) => return Err(error),
         }
     }

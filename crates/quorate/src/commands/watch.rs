@@ -6,11 +6,11 @@
 use std::ffi::OsString;
 use std::io;
 use std::process::Stdio;
-use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Command, FromArgMatches as _};
 use quorate_client::{Client, Code, Error};
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use quorate_proto::mvccpb::Event;
@@ -27,7 +27,6 @@ use crate::key_range::prefix_range;
 use crate::options::{bytes, with_go_flag_syntax};
 use crate::output::{Reply, event_type_name, print_line};
 
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Consecutive auth rejections to retry before giving up. A member that has just started may reject even a fresh token.
 const AUTH_RETRIES_MAX: u32 = 12;
 /// Errors that mean the auth token is unknown or stale.
@@ -291,7 +290,7 @@ impl Watcher {
             if !std::mem::replace(&mut outage, true) {
                 eprintln!("watch interrupted, retrying ({reason})");
             }
-            tokio::time::sleep(RETRY_DELAY).await;
+            tokio::time::sleep(Backoff::BACKGROUND.delay()).await;
         }
     }
 

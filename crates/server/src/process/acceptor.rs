@@ -11,10 +11,9 @@ use crate::http::{Dispatcher, StartupGate};
 use crate::limits::Limiter;
 use crate::readiness::Readiness;
 use crate::telemetry::close::CloseReason;
-use crate::transport::listener::{
-    ACCEPT_BACKOFF, ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket,
-};
+use crate::transport::listener::{ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket};
 use crate::transport::{self, ConnectionPermit, SendProgress, Stream, Transport, finish_handshake, poll_on_wake};
+use quorate_endpoint::Backoff;
 use quorate_node::env;
 use quorate_tls::Accepted;
 use std::io;
@@ -132,7 +131,7 @@ impl Acceptor {
             };
             if let Err(error) = accepted {
                 tracing::warn!(address = listener.address(), %error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                tokio::time::sleep(Backoff::URGENT.longest()).await;
             }
         }
     }

@@ -4,11 +4,11 @@
 
 use quorate_core::auth::{PasswordHash, ROOT_ROLE, ROOT_USER};
 use quorate_core::{AuthCommand, Rejection};
+use quorate_endpoint::Backoff;
 use quorate_node::{Error, Node};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Root's first password hash. As in `/etc/shadow`, it is not the hash of any password. A user that is created with no
@@ -19,6 +19,7 @@ const LOCKED: &str = "!";
 /// cannot write, so it waits for a voter to do that, or for its own promotion.
 pub(super) async fn wait_until_enabled(node: &Node) {
     let mut next_warning = Instant::now();
+    let mut backoff = Backoff::REQUEST;
     while !node.auth().enabled() {
         let Err(error) = enable(node).await else { continue };
         if Instant::now() >= next_warning {
@@ -29,7 +30,7 @@ pub(super) async fn wait_until_enabled(node: &Node) {
                 tracing::warn!(%error, "--enable-auth: cannot enable authentication yet; clients must wait");
             }
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        backoff.wait().await;
     }
 }
 

@@ -5,14 +5,11 @@
 
 use super::grpc::Proxy;
 use quorate_client::{Client, ConnectOptions, Error, GetOptions, Member, PutOptions};
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::{MemberListResponse, ResponseHeader};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Delay before retrying a failed or expired registration.
-const REGISTER_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Maximum number of proxies in a member list response.
 const PROXIES_MAX: i64 = 1000;
@@ -32,11 +29,12 @@ impl Registration {
     }
 
     pub async fn run(self) {
+        let mut backoff = Backoff::BACKGROUND;
         while !self.proxy.stopping.is_cancelled() {
             if let Err(error) = self.register().await {
                 tracing::warn!(key = self.key, %error, "this proxy is not registered");
             }
-            self.proxy.stopping.run_until_cancelled(tokio::time::sleep(REGISTER_BACKOFF)).await;
+            self.proxy.stopping.run_until_cancelled(backoff.wait()).await;
         }
     }
 

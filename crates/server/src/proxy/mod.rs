@@ -21,8 +21,8 @@ pub use tcp::Gateway;
 
 use crate::error::StartError;
 use crate::os::fd_limit;
-use crate::transport::listener::{ACCEPT_BACKOFF, configure_socket};
-use quorate_endpoint::Endpoint;
+use crate::transport::listener::configure_socket;
+use quorate_endpoint::{Backoff, Endpoint};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
@@ -92,7 +92,7 @@ impl BoundedListener {
                 Ok((stream, from)) => return Accepted { stream, from, permit },
                 Err(error) => tracing::warn!(%error, "cannot accept a connection"),
             }
-            tokio::time::sleep(ACCEPT_BACKOFF).await;
+            tokio::time::sleep(Backoff::URGENT.longest()).await;
         }
     }
 }

@@ -16,8 +16,6 @@ const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The connection limit of the metrics and health listeners. It is separate so that clients exhausting their own limit
 /// cannot make the member look dead.
 pub const PROBE_CONNECTIONS_MAX: usize = 256;
-/// The backoff after a failed accept, which avoids spinning when file descriptors run out.
-pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// What a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -58,7 +58,11 @@ impl SnapshotMeta {
         let bad = || rows::corrupt(b"snapshot", "the header cannot be decoded");
         let found = Decoder::new(content).u32().ok_or_else(bad)?;
         if !(META_VERSION..=META_VERSION_RECEIPTS).contains(&found) {
-            return Err(StorageError::NewerFormat { place: "snapshot".to_owned(), found, known: META_VERSION_RECEIPTS });
+            return Err(StorageError::NewerFormat {
+                place: "snapshot".to_owned(),
+                found,
+                known: META_VERSION_RECEIPTS,
+            });
         }
         Self::parse(content).ok_or_else(bad)
     }

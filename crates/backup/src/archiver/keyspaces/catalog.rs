@@ -3,7 +3,7 @@
 //! The placement of the replicas is not archived, because a restored cluster has other members.
 
 use super::super::POLL_INTERVAL;
-use super::super::bases::Backoff;
+use super::super::bases::Retries;
 use super::super::context::{Context, now_ms};
 use super::super::encryption;
 use super::super::status::Task;
@@ -43,7 +43,7 @@ impl<'a> CatalogWriter<'a> {
     }
 
     pub(in crate::archiver) async fn run(&mut self) -> Infallible {
-        let mut backoff = Backoff::default();
+        let mut backoff = Retries::default();
         loop {
             let outcome = self.upload().await;
             let delay = backoff.after(outcome.is_ok()).map_or(POLL_INTERVAL, |delay| delay.min(RETRY_MAX));

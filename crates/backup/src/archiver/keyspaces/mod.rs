@@ -11,7 +11,7 @@ mod leader;
 mod packs;
 pub(super) mod retention;
 
-use super::bases::{self, Backoff, BaseKind};
+use super::bases::{self, BaseKind, Retries};
 use super::context::Context;
 use super::status::{StatusReader, Task};
 use crate::error::Result;
@@ -90,7 +90,7 @@ struct Tail {
 
 #[derive(Default)]
 struct BaseAttempts {
-    backoff: Backoff,
+    backoff: Retries,
     /// Set after a failure.
     retry_at: Option<Instant>,
 }

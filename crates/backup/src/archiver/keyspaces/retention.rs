@@ -3,7 +3,7 @@
 //! Each keyspace keeps its last base before the cutoff and everything after it. A deleted keyspace keeps that until its
 //! deletion has expired too. A pack goes once none of its parts is needed, which the log indexes decide.
 
-use super::super::bases::{Backoff, check_interval};
+use super::super::bases::{Retries, check_interval};
 use super::super::context::{Context, now_ms};
 use super::super::status::Task;
 use crate::catalog::{list, origin, point_order};
@@ -22,7 +22,7 @@ pub(in crate::archiver) async fn run(
     context: &Context,
     mut timelines: watch::Receiver<Option<TimelineId>>,
 ) -> Infallible {
-    let mut backoff = Backoff::default();
+    let mut backoff = Retries::default();
     loop {
         let timeline = *timelines.borrow_and_update();
         let outcome = match timeline.filter(|_| context.is_cluster() && !context.options.retention.is_zero()) {

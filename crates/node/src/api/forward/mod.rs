@@ -13,12 +13,9 @@ pub(super) use serve::accept_calls;
 use crate::peer::fleet_call;
 use crate::{Error, Keyspace, WithHeader};
 use quorate_core::MemberId;
+use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::call::Kind;
 use quorate_proto::fleet_v1::{self as pb, CallReply};
-use std::time::Duration;
-
-/// The delay before the replicas are tried again.
-pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Whether a call may be sent again if its outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,6 +47,7 @@ impl Keyspace {
         let call = pb::Call { keyspace_id: self.id.get(), caller: codec::caller_to_pb(&self.caller), kind: Some(kind) };
         let timeout = self.running.group.options.write_timeout;
         let deadline = tokio::time::Instant::now() + timeout;
+        let mut backoff = Backoff::URGENT;
         loop {
             for member in calls.in_order_of_preference(self.holders()?) {
                 let outcome = tokio::time::timeout(timeout, Box::pin(self.send(member, call.clone()))).await;
@@ -70,7 +68,7 @@ impl Keyspace {
                 let failure = self.running_replica().and_then(|local| local.check_running().err());
                 return Err(failure.unwrap_or(Error::NoLeader));
             }
-            tokio::time::sleep(RETRY_BACKOFF).await;
+            backoff.wait().await;
         }
     }
 

@@ -3,11 +3,12 @@
 //! It remembers the first revision that it has not delivered, and starts from that whenever it changes its source.
 
 use super::{Event, WatchBatch, WatchError};
-use crate::api::forward::{Effect, RETRY_BACKOFF, codec};
+use crate::api::forward::{Effect, codec};
 use crate::api::local::LocalKeyspace;
 use crate::api::unexpected_reply;
 use crate::{Error, Keyspace, WatchCreate, WatchMessage, WatchStream, WithHeader};
 use quorate_core::{Caller, Revision};
+use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::CallReply;
 use quorate_proto::fleet_v1::call::Kind;
 use tokio::task::JoinSet;
@@ -94,7 +95,7 @@ impl WatchSource {
             None => {
                 self.stream = None;
                 // The replica may not yet show that it has stopped.
-                tokio::time::sleep(RETRY_BACKOFF).await;
+                tokio::time::sleep(Backoff::URGENT.longest()).await;
                 Ok(None)
             }
         }

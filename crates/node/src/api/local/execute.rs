@@ -11,13 +11,11 @@ use crate::raft::{AppliedReply, DeferredReply};
 use crate::{Error, WithHeader};
 use quorate_core::request_id::{Tag, enabling_command};
 use quorate_core::{Command, KeyRange, Op, Record, Reply, Txn, TxnReply, View};
+use quorate_endpoint::Backoff;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The delay before building a reply again, after other reads have held the memory for it.
-const MEMORY_BACKOFF: Duration = Duration::from_millis(20);
 
 impl LocalKeyspace {
     pub async fn execute(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
@@ -133,10 +131,11 @@ impl LocalKeyspace {
             return reply.map(Some);
         }
         let deadline = Instant::now() + self.group().options.write_timeout;
+        let mut backoff = Backoff::URGENT;
         loop {
             let permit = self.replica.resources.long_reads.acquire().await?;
             match self.read_on_thread(view.clone(), permit, read.clone()).await {
-                Err(Error::TooManyAnswerBytes) if Instant::now() < deadline => tokio::time::sleep(MEMORY_BACKOFF).await,
+                Err(Error::TooManyAnswerBytes) if Instant::now() < deadline => backoff.wait().await,
                 Err(Error::TooManyAnswerBytes | Error::AnswerTooLarge { .. }) => {
                     tracing::warn!(
                         parent: &self.group().state.span,

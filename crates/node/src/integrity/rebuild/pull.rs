@@ -18,6 +18,7 @@ use crate::trash::Trash;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Alarm, AlarmKind, GroupId, MemberId, Term};
+use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::Empty;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::peer as pb;
@@ -36,9 +37,6 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for connecting to a peer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Backoff before trying all peers again.
-const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Sends this member's state to rebuilding peers, one at a time.
 pub(crate) struct PullServer(Arc<Semaphore>);
@@ -140,13 +138,14 @@ pub(crate) async fn pull(
     tracing::warn!(why = marker.due, attempt = marker.attempts, "rebuilding this member before it rejoins the cluster");
     let log = wal.group(GroupId::DEFAULT.get());
     let purged = log.state().purged.map_or(0, |(_, index)| index);
+    let mut backoff = Backoff::BACKGROUND;
     let pulled = loop {
         match attempt(puller, &marker, purged, is_rolled_back).await {
             Ok(pulled) => break pulled,
             Err(removed @ Error::Removed(_)) => return Err(removed),
             Err(error) => tracing::warn!(%error, "cannot rebuild from peers yet"),
         }
-        tokio::time::sleep(RETRY_BACKOFF).await;
+        backoff.wait().await;
     };
     if is_rolled_back {
         blocking(|| keep_unless_contained(puller, &log, &pulled))?;

@@ -43,8 +43,6 @@ use tokio::sync::watch;
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
-const RETRY_DELAY: Duration = Duration::from_millis(50);
-
 /// The delay for a member that answers no pulses, in election timeouts. Its next answer normally ends that early.
 const SUSPENSION_ELECTIONS: u32 = 2;
 
@@ -286,7 +284,13 @@ impl RaftNetworkV2<Types> for Network {
         let liveness = self.liveness.clone();
         let target = self.target;
         let suspension = self.timeout * SUSPENSION_ELECTIONS;
-        let delay = move || if liveness.try_suspend_replication(target) { suspension } else { RETRY_DELAY };
+        let delay = move || {
+            if liveness.try_suspend_replication(target) {
+                suspension
+            } else {
+                quorate_endpoint::Backoff::URGENT.longest()
+            }
+        };
         Some(Backoff::new(std::iter::repeat_with(delay)))
     }
 }

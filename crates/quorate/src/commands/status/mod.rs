@@ -11,6 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_client::health::{Assessment, Liveness, Observation, Report, Scope, Severity, Thresholds, evaluate};
 use quorate_client::{Client, Error, KeyspaceStatus};
+use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::AuthStatusRequest;
 use quorate_proto::quorate_v1::BackupReport;
 use tokio::time::Instant;
@@ -19,8 +20,6 @@ use crate::context::{Context, EndpointSource};
 use crate::error::{CliError, Exit};
 use crate::output::print_line;
 use crate::{go_compat, hints};
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `status`.
 #[derive(Debug, Clone, Args)]
@@ -60,12 +59,13 @@ impl StatusArgs {
         let is_json = context.wants_json()?;
         let context = &context.for_outages();
         let started = Instant::now();
+        let mut backoff = Backoff::REQUEST;
         let status = loop {
             let status = Status::gather(context).await?;
             if status.is_complete() || self.wait.is_none_or(|wait| started.elapsed() >= wait) {
                 break status;
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            backoff.wait().await;
         };
         print_line(if is_json { json::render(&status).to_string() } else { text::render(&status) })?;
         if let Some(error) = &status.observation.quorum_error

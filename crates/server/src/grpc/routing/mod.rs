@@ -22,6 +22,7 @@ use forward::Forward;
 use http::{HeaderName, HeaderValue, Request, Response};
 use origin::Origin;
 use quorate_core::MemberId;
+use quorate_endpoint::Backoff;
 use quorate_node::{DEFAULT_KEYSPACE, Error, KeyspaceError, Node};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,6 @@ const NOT_SERVED_HEADER: HeaderName = HeaderName::from_static("quorate-not-serve
 
 /// How long a call waits for a replica that serves, and how often it looks for one.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
-const REPLICA_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Request extension: the named keyspace that the call is executed in.
 #[derive(Clone)]
@@ -142,6 +142,7 @@ async fn route(
     let deadline = Instant::now() + REPLICA_TIMEOUT;
     let routed = async {
         let mut call = Forward::read(&shared, method, origin, request).await?;
+        let mut backoff = Backoff::URGENT;
         loop {
             for member in members {
                 if let Some(response) = call.send(member).await? {
@@ -151,7 +152,7 @@ async fn route(
             if Instant::now() >= deadline || shared.stopping.is_cancelled() {
                 return Err(unavailable(&origin.keyspace));
             }
-            tokio::time::sleep(REPLICA_BACKOFF).await;
+            backoff.wait().await;
             members = match locate(&shared, &origin.keyspace, origin.is_forwarded).await? {
                 Location::Here(system) => {
                     return Ok(execute(shared.clone(), system, origin, call.into_local().into()).await);

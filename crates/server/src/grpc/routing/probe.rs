@@ -1,6 +1,6 @@
 //! Routes an HTTP health probe to the replica that would execute the keyspace's calls.
 
-use super::{KEYSPACE_HEADER, Location, REPLICA_BACKOFF, locate, tunnels, unavailable};
+use super::{KEYSPACE_HEADER, Location, locate, tunnels, unavailable};
 use crate::grpc::{SharedState, Source, prefix};
 use crate::method::Method;
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Limited};
 use quorate_core::MemberId;
+use quorate_endpoint::Backoff;
 use quorate_node::Node;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,7 @@ pub enum Probed {
 /// The keyspace does not exist, no replica is available, or the read of [`Probed::ReadSucceeded`] has failed.
 pub async fn probe(shared: &Arc<SharedState>, keyspace: &str, uri: &Uri, is_forwarded: bool) -> Result<Probed, Status> {
     let deadline = Instant::now() + REPLICA_TIMEOUT;
+    let mut backoff = Backoff::URGENT;
     loop {
         let members = match locate(shared, keyspace, is_forwarded).await? {
             Location::Here(node) => return Ok(Probed::Here(node)),
@@ -57,7 +59,7 @@ pub async fn probe(shared: &Arc<SharedState>, keyspace: &str, uri: &Uri, is_forw
         if Instant::now() >= deadline {
             return Err(unavailable(keyspace));
         }
-        tokio::time::sleep(REPLICA_BACKOFF).await;
+        backoff.wait().await;
     }
 }
 

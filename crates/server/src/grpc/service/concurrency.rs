@@ -21,6 +21,7 @@ use pb::response_op::Response;
 use quorate_core::{
     Compare, CompareResult as Is, CompareTarget as Target, DeleteRange, KeyRange, LeaseId, Op, Rejection, Revision, Txn,
 };
+use quorate_endpoint::Backoff;
 use quorate_node::{Error, Node, WatchControl, WatchCreate, WatchMessage, WatchStream};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
@@ -33,9 +34,6 @@ use tonic::{Code, Status};
 
 /// TTL of the lease that the server grants when the client supplies none. As in etcd, it is never renewed.
 const LEASE_TTL_SECONDS: i64 = 60;
-
-/// Delay before retrying after a transient failure.
-const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// How long to keep trying to delete an abandoned key. A longer outage needs an operator anyway.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -271,9 +269,10 @@ impl Waiter {
 
 /// Retries a read while the cluster is unavailable.
 async fn retry<T, F: Future<Output = Result<T, Status>>>(mut read: impl FnMut() -> F) -> Result<T, Status> {
+    let mut backoff = Backoff::REQUEST;
     loop {
         match read().await {
-            Err(failure) if failure.code() == Code::Unavailable => tokio::time::sleep(RETRY_BACKOFF).await,
+            Err(failure) if failure.code() == Code::Unavailable => backoff.wait().await,
             outcome => return outcome,
         }
     }
@@ -436,12 +435,13 @@ impl CleanupTask {
     }
 
     async fn retry_until_done(&self) {
+        let mut backoff = Backoff::REQUEST;
         while let Err(error) = self.attempt().await {
             if error == Error::Rejected(Rejection::LeaseNotFound) {
                 return;
             }
             // Other errors may be transient: no leader, too many requests or an alarm.
-            tokio::time::sleep(RETRY_BACKOFF).await;
+            backoff.wait().await;
         }
     }
 

@@ -16,6 +16,7 @@ use crate::telemetry::metrics::{Counter, code_name};
 use crate::telemetry::rotating_file::RotatingFile;
 use crate::telemetry::timestamp;
 use bytes::Bytes;
+use quorate_endpoint::Backoff;
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,8 +29,6 @@ use tonic::Code;
 const WRITE_BYTES_MAX: usize = 1 << 20;
 /// By how much the lines of canceled calls, which cannot wait, may exceed the capacity of the queue.
 const OVERFLOW_BYTES_MAX: usize = 16 << 20;
-/// Delay before retrying a failed write.
-const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Minimum interval between log messages about failed writes.
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long shutdown waits for queued lines to be written.
@@ -325,6 +324,7 @@ impl Writer {
 
     /// Retries until the write succeeds. Meanwhile the queue fills up and, by design, applies backpressure.
     fn write(&mut self, bytes: &[u8]) {
+        let mut backoff = Backoff::BACKGROUND;
         while let Err(error) = self.file.append(bytes) {
             self.metrics.failures.increment();
             self.metrics.failing.store(true, Relaxed);
@@ -336,7 +336,7 @@ impl Writer {
             if self.messages.is_closed() {
                 return;
             }
-            std::thread::sleep(RETRY_BACKOFF);
+            std::thread::sleep(backoff.advance());
         }
         if self.metrics.failing.swap(false, Relaxed) {
             tracing::warn!(path = %self.path.display(), "the audit log can be written again");

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_client::{Client, Code, Error};
+use quorate_endpoint::Backoff;
 
 use crate::context::Context;
 use crate::error::{CliError, describe};
@@ -24,7 +25,6 @@ use survey::{Survey, survey};
 
 /// How long one change is retried. Covers an election, and the 5 s for which etcd wants all peers connected.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Arguments of `member scale-down`.
 #[derive(Debug, Clone, Args)]
@@ -145,10 +145,11 @@ impl From<Error> for AttemptError {
 /// Repeats `attempt` after transient errors, for up to [`REMOVAL_TIMEOUT`].
 async fn retry<F: Future<Output = Result<(), AttemptError>>>(attempt: impl Fn() -> F) -> Result<(), String> {
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    let mut backoff = Backoff::REQUEST;
     loop {
         match attempt().await {
             Ok(()) => return Ok(()),
-            Err(AttemptError::Transient(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
+            Err(AttemptError::Transient(_)) if Instant::now() < deadline => backoff.wait().await,
             Err(AttemptError::Transient(reason) | AttemptError::Permanent(reason)) => return Err(reason),
         }
     }
