@@ -20,7 +20,7 @@ pub struct BrowseOptions {
     separator: Bytes,
     start: Bytes,
     limit: u32,
-    revision: i64,
+    pub(crate) revision: i64,
     serializable: bool,
 }
 
@@ -238,9 +238,14 @@ impl Client {
         request.value = put.value;
         request.prev_kv = put.prev_kv;
         request.ignore_value = put.ignore_value;
-        request.ttl_seconds = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
+        request.ttl_seconds = whole_seconds(ttl);
         let response = self.browse().put_with_ttl(request).await?;
         let put = PutResponse { revision: revision_of(response.header), prev_kv: response.prev_kv };
         Ok(TtlPutResponse { put, lease: response.lease, ttl_seconds: response.ttl_seconds })
     }
+}
+
+/// Rounds a TTL up.
+pub(crate) fn whole_seconds(ttl: Duration) -> i64 {
+    i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX)
 }

@@ -4,6 +4,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::lease::SharedStream;
+use crate::store::provider::UpdateQueues;
+use crate::store::{Db, Store};
 use crate::transport::Transport;
 use crate::watch::HubSender;
 use crate::{ConnectOptions, Error};
@@ -27,6 +29,7 @@ pub struct Client {
     pub(crate) timeout: Duration,
     pub(crate) watch_hub: Arc<OnceLock<HubSender>>,
     pub(crate) keep_alives: SharedStream,
+    pub(crate) update_queues: UpdateQueues,
 }
 
 impl Client {
@@ -50,7 +53,18 @@ impl Client {
     }
 
     fn new(transport: Arc<Transport>, timeout: Duration) -> Self {
-        Client { transport, timeout, watch_hub: Arc::default(), keep_alives: SharedStream::default() }
+        Client {
+            transport,
+            timeout,
+            watch_hub: Arc::default(),
+            keep_alives: SharedStream::default(),
+            update_queues: UpdateQueues::default(),
+        }
+    }
+
+    /// Returns the handle for reading and writing data, which shares this client's connections and timeout.
+    pub fn db(&self) -> Db {
+        self.to_any().into()
     }
 
     /// Returns a clone of this client with a different timeout per call.

@@ -59,6 +59,14 @@ impl Connection {
         }
     }
 
+    /// The latest connection that was opened, if its state is visible.
+    pub(crate) fn established(&self) -> Option<Established> {
+        match self {
+            Self::Managed { attempt, .. } => attempt.lock().as_ref()?.result.borrow().as_ref()?.as_ref().ok().cloned(),
+            Self::External(_) => None,
+        }
+    }
+
     /// Starts connecting if necessary. `on_failure` runs if an attempt started by this call fails.
     pub(crate) fn open(&self, on_failure: impl FnOnce() + Send + 'static) -> State {
         let (connector, patience, runtime, mut current) = match self {

@@ -2,7 +2,6 @@
 
 use std::future::{Ready, ready};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
@@ -19,6 +18,7 @@ use tonic::transport::{Channel, Endpoint as Settings};
 use tower_service::Service;
 
 use crate::handshake::{HandshakeError, ObservedStream};
+use crate::liveness::Liveness;
 use crate::selection::Selection;
 use crate::tls::Tls;
 use crate::{ConnectOptions, Error};
@@ -36,13 +36,23 @@ pub(crate) type Dialer = dyn Fn(&Endpoint) -> BoxFuture<'static, io::Result<Box<
 #[derive(Debug, Clone)]
 pub(crate) struct Established {
     pub(crate) channel: Channel,
-    closed: Arc<AtomicBool>,
+    liveness: Arc<Liveness>,
 }
 
 impl Established {
     /// Whether it accepts new requests.
     pub(crate) fn is_open(&self) -> bool {
-        !self.closed.load(Relaxed)
+        !self.liveness.is_closed()
+    }
+}
+
+/// Completes once the server of `connection` has frozen, and never without a connection. Cancel-safe.
+pub(crate) async fn frozen(connection: Option<&Established>, waiting_since: Instant, options: &ConnectOptions) {
+    match connection {
+        Some(Established { channel, liveness }) => {
+            liveness.frozen(channel, waiting_since, options.ping_timeout / 2).await
+        }
+        None => std::future::pending().await,
     }
 }
 
@@ -110,9 +120,9 @@ impl Connector {
             None => self.endpoint.dial(tls, |socket| socket.set_nodelay(true)).await?,
         };
         let (sender, handshake) = oneshot::channel();
-        let closed = Arc::new(AtomicBool::new(false));
-        let stream = Some(ObservedStream::new(stream, sender, closed.clone()));
-        let channel = self.settings.connect_with_connector(SingleUse { stream, closed: closed.clone() }).await;
+        let liveness = Arc::new(Liveness::new());
+        let stream = Some(ObservedStream::new(stream, sender, liveness.clone()));
+        let channel = self.settings.connect_with_connector(SingleUse { stream, liveness: liveness.clone() }).await;
         let handshake = async {
             match channel.as_ref().ok().filter(|_| self.is_for_outages) {
                 Some(channel) => tokio::select! {
@@ -128,7 +138,7 @@ impl Connector {
             timeout(self.timeout, handshake).await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, silent))?;
         // The handshake's error comes first because it is more specific than tonic's.
         match handshake {
-            Ok(Ok(())) => Ok(Established { channel: channel.map_err(io::Error::other)?, closed }),
+            Ok(Ok(())) => Ok(Established { channel: channel.map_err(io::Error::other)?, liveness }),
             Ok(Err(HandshakeError::Io(error))) => Err(error),
             Ok(Err(HandshakeError::ExpectsTls)) => {
                 let url = self.endpoint.to_string().replacen("://", "s://", 1);
@@ -159,7 +169,7 @@ impl fmt::Debug for Connector {
 /// Gives tonic one stream and fails its reconnects, which would send requests before SETTINGS arrive.
 struct SingleUse {
     stream: Option<ObservedStream>,
-    closed: Arc<AtomicBool>,
+    liveness: Arc<Liveness>,
 }
 
 impl Service<Uri> for SingleUse {
@@ -173,7 +183,7 @@ impl Service<Uri> for SingleUse {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         ready(self.stream.take().map(TokioIo::new).ok_or_else(|| {
-            self.closed.store(true, Relaxed);
+            self.liveness.close();
             io::Error::new(io::ErrorKind::NotConnected, "the connection was closed")
         }))
     }

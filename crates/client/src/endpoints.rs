@@ -39,7 +39,7 @@ const HEAD_START_OVER_EJECTED: Duration = Duration::from_secs(1);
 pub(crate) struct Backend {
     pub(crate) url: String,
     pub(crate) endpoint: Endpoint,
-    connection: Connection,
+    pub(crate) connection: Connection,
     health: Arc<Mutex<Health>>,
     /// Whether its member is a voter in the client's zone.
     is_local: AtomicBool,

@@ -96,6 +96,10 @@ pub enum Error {
         /// What is wrong, and where in the value.
         reason: String,
     },
+
+    /// The [fence](crate::store::Transaction::fence) of a transaction does not hold. Nothing was written.
+    #[error("the transaction's fence does not hold; its lock or leadership may be lost")]
+    Fenced,
 }
 
 impl Error {
@@ -109,7 +113,8 @@ impl Error {
             Error::InvalidArgument(_)
             | Error::WatchCanceled { .. }
             | Error::LeaseLost { .. }
-            | Error::InvalidValue { .. } => None,
+            | Error::InvalidValue { .. }
+            | Error::Fenced => None,
         }
     }
 

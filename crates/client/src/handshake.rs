@@ -6,12 +6,13 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use quorate_endpoint::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
+
+use crate::liveness::Liveness;
 
 const FRAME_HEADER_BYTES: usize = 9;
 const SETTINGS: u8 = 0x4;
@@ -33,8 +34,8 @@ pub(crate) struct ObservedStream {
     stream: Box<dyn Stream>,
     /// Dropped unused if the server closes the connection first.
     handshake: Option<oneshot::Sender<Result<(), HandshakeError>>>,
-    /// Set on GOAWAY and when the connection ends.
-    closed: Arc<AtomicBool>,
+    /// Closed on GOAWAY and when the connection ends.
+    liveness: Arc<Liveness>,
     header: Vec<u8>,
     payload_bytes_left: usize,
 }
@@ -43,9 +44,9 @@ impl ObservedStream {
     pub(crate) fn new(
         stream: Box<dyn Stream>,
         handshake: oneshot::Sender<Result<(), HandshakeError>>,
-        closed: Arc<AtomicBool>,
+        liveness: Arc<Liveness>,
     ) -> Self {
-        Self { stream, handshake: Some(handshake), closed, header: Vec::new(), payload_bytes_left: 0 }
+        Self { stream, handshake: Some(handshake), liveness, header: Vec::new(), payload_bytes_left: 0 }
     }
 
     fn finish_handshake(&mut self, result: Result<(), HandshakeError>) {
@@ -56,6 +57,7 @@ impl ObservedStream {
     }
 
     fn observe(&mut self, mut bytes: &[u8]) {
+        self.liveness.record_read();
         while !bytes.is_empty() {
             let (header, rest) = bytes.split_at(bytes.len().min(FRAME_HEADER_BYTES - self.header.len()));
             self.header.extend(header);
@@ -70,7 +72,7 @@ impl ObservedStream {
                 self.finish_handshake(Err(HandshakeError::NotHttp2));
             }
             if kind == GOAWAY {
-                self.closed.store(true, Relaxed);
+                self.liveness.close();
             }
             let skipped = rest.len().min(self.payload_bytes_left);
             self.payload_bytes_left -= skipped;
@@ -93,7 +95,7 @@ impl ObservedStream {
 
 impl Drop for ObservedStream {
     fn drop(&mut self) {
-        self.closed.store(true, Relaxed);
+        self.liveness.close();
     }
 }
 
@@ -135,7 +137,7 @@ impl AsyncWrite for ObservedStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.closed.store(true, Relaxed);
+        self.liveness.close();
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
@@ -162,9 +164,9 @@ mod tests {
                 (&[TLS_ALERT, 3, 3, 0, 2, 2, 50], ("Ok(Err(ExpectsTls))", false)),
             ] {
                 let (sender, mut handshake) = oneshot::channel();
-                let mut stream = ObservedStream::new(Box::new(tokio::io::empty()), sender, Arc::default());
+                let mut stream = ObservedStream::new(Box::new(tokio::io::empty()), sender, Arc::new(Liveness::new()));
                 bytes.chunks(size).for_each(|chunk| stream.observe(chunk));
-                assert_eq!((&*format!("{:?}", handshake.try_recv()), stream.closed.load(Relaxed)), expected);
+                assert_eq!((&*format!("{:?}", handshake.try_recv()), stream.liveness.is_closed()), expected);
             }
         }
     }

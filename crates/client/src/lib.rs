@@ -1,26 +1,22 @@
 //! An async client for Quorate and any other server that implements the etcd v3 API.
 //!
 //! ```no_run
-//! use quorate_client::{Client, ConnectOptions, GetOptions};
+//! use quorate_client::{Client, ConnectOptions};
 //!
 //! # async fn example() -> Result<(), quorate_client::Error> {
 //! let endpoints = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"];
-//! let client = Client::connect(endpoints, ConnectOptions::new()).await?;
+//! let db = Client::connect(endpoints, ConnectOptions::new()).await?.db();
 //!
-//! client.put("config/mode", "fast", None).await?;
-//! for kv in client.get("config/", GetOptions::new().prefix()).await?.kvs {
+//! db.put("config/mode", "fast").await?;
+//! let mut config = db.scan("config/").await?;
+//! while let Some(kv) = config.next().await.transpose()? {
 //!     println!("{:?} = {:?}", kv.key, kv.value);
-//! }
-//!
-//! let mut watch = client.watch("config/mode", None).await?;
-//! while let Some(batch) = watch.next().await {
-//!     println!("{:?}", batch?.events);
 //! }
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! The [`store`] module adds typed values, `update` and mirrors, in a trait that an embedded keyspace implements too.
+//! [`Db`] is the handle for data. An embedded node returns the same type. [`Client`] also administers the cluster.
 //!
 //! # Behaviour
 //!
@@ -61,6 +57,7 @@ mod keyspace_restore;
 mod keyspaces;
 mod kv;
 mod lease;
+mod liveness;
 mod lock;
 mod maintenance;
 mod options;
@@ -102,6 +99,7 @@ pub use quorate_proto::quorate_v1::{
 pub use quorate_proto::v3electionpb::LeaderResponse;
 pub use recovery::RecoveryPlan;
 pub use session::Session;
+pub use store::Db;
 #[cfg(feature = "tls")]
 pub use tls::TlsOptions;
 pub use tonic::Code;

@@ -16,6 +16,15 @@ impl Session {
     pub async fn lock(&self, name: impl Into<Vec<u8>>) -> Result<LockGuard, Error> {
         Ok(LockGuard { entry: QueueEntry::acquire(&self.shared, name.into(), Vec::new()).await? })
     }
+
+    /// Takes the lock `name` if it is free, and returns `None` if it has a holder, which may be this session.
+    ///
+    /// # Errors
+    /// As for [`lock`](Session::lock), or [`Error::Unavailable`] if the cluster does not respond in time.
+    pub async fn try_lock(&self, name: impl AsRef<[u8]>) -> Result<Option<LockGuard>, Error> {
+        let name = name.as_ref();
+        Ok(QueueEntry::try_acquire(&self.shared, name).await?.map(|entry| LockGuard { entry }))
+    }
 }
 
 /// A held lock. It is released on [`unlock`](LockGuard::unlock), on drop (in the background), or when the session ends.

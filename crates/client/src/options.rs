@@ -104,6 +104,9 @@ impl ConnectOptions {
 
     /// Sets the interval between HTTP/2 pings on active connections, and how long to wait for an acknowledgement before
     /// closing the connection. Defaults 10 s and 3 s. Servers reject intervals below 5 s.
+    ///
+    /// With several endpoints, a call or a watch that has heard nothing for 750 ms also sends a health check. If the
+    /// server stays silent for half of `timeout`, reads, watches, locks and updates move to another endpoint.
     pub fn ping(mut self, interval: Duration, timeout: Duration) -> Self {
         self.ping_interval = interval;
         self.ping_timeout = timeout;

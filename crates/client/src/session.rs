@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::error::text;
 use crate::lease::{KeepAlive, lost};
 use crate::store::{AnyStore, Store};
+use crate::watch::unavailable;
 use crate::{Client, Compare, Error, Is, Op, OpResponse, PutOptions, Txn, TxnResponse, WatchOptions};
 
 /// How long an abandoned put may still be applied. This is longer than the server's request timeout.
@@ -169,15 +170,8 @@ pub(crate) struct QueueEntry {
 impl QueueEntry {
     /// Joins the queue and waits until this entry is the oldest.
     pub(crate) async fn acquire(session: &Arc<Shared>, name: Vec<u8>, value: Vec<u8>) -> Result<Self, Error> {
-        let number = session.key_count.fetch_add(1, Ordering::Relaxed);
         let prefix = queue_prefix(&name);
-        let mut key = [&prefix[..], format!("{:x}", session.lease()).as_bytes()].concat();
-        // The first key is named as in etcd's clients, which use one key per session and name.
-        if number > 0 {
-            key.extend_from_slice(format!("-{number}").as_bytes());
-        }
-        let mut entry =
-            QueueEntry { session: session.clone(), key, revision: None, unresolved_puts: 0, released: false };
+        let mut entry = Self::new(session, &prefix);
         let outcome = tokio::select! {
             biased;
             error = session.lost() => Err(error),
@@ -186,19 +180,44 @@ impl QueueEntry {
         outcome.map(|()| entry)
     }
 
-    async fn enqueue_and_wait(&mut self, prefix: Vec<u8>, value: Vec<u8>) -> Result<(), Error> {
+    /// Joins the queue only if it is empty. Fails if that cannot be decided within the store's timeout.
+    pub(crate) async fn try_acquire(session: &Arc<Shared>, name: &[u8]) -> Result<Option<Self>, Error> {
+        let prefix = queue_prefix(name);
+        let mut entry = Self::new(session, &prefix);
+        let revision = tokio::select! {
+            biased;
+            error = session.lost() => Err(error),
+            outcome = entry.enqueue(Compare::missing(prefix).prefix(), Vec::new()) => outcome,
+            () = sleep(session.store.0.timeout()) => Err(unavailable("timed out trying to take the lock")),
+        }?;
+        Ok((revision != 0).then_some(entry))
+    }
+
+    fn new(session: &Arc<Shared>, prefix: &[u8]) -> Self {
+        let number = session.key_count.fetch_add(1, Ordering::Relaxed);
+        let mut key = [prefix, format!("{:x}", session.lease()).as_bytes()].concat();
+        // The first key is named as in etcd's clients, which use one key per session and name.
+        if number > 0 {
+            key.extend_from_slice(format!("-{number}").as_bytes());
+        }
+        QueueEntry { session: session.clone(), key, revision: None, unresolved_puts: 0, released: false }
+    }
+
+    /// Creates the key if `condition` holds, which it must not once the key exists. Returns the key's create revision,
+    /// or 0 if there is no key.
+    async fn enqueue(&mut self, condition: Compare, value: Vec<u8>) -> Result<i64, Error> {
         let store = &self.session.store.clone();
         let put = PutOptions::new().lease(self.session.lease());
         // Idempotent: a retry finds the key and reads it.
         let txn = Txn::new()
-            .when([Compare::missing(&self.key[..])])
+            .when([condition])
             .then([Op::put(&self.key[..], value, put)])
             .or_else([Op::get(&self.key[..], None)]);
         let mut backoff = Backoff::REQUEST.with_jitter(rand::random());
         let response = loop {
             // Count the put first, because this future may be dropped during the call.
             self.unresolved_puts += 1;
-            let outcome = store.txn(txn.clone()).await;
+            let outcome = store.send_recoverable(txn.clone()).await;
             if !matches!(outcome, Err(Error::UnknownOutcome { .. })) {
                 self.unresolved_puts -= 1;
             }
@@ -208,7 +227,13 @@ impl QueueEntry {
             }
         };
         let revision = create_revision_of(&response);
-        self.revision = Some(revision);
+        self.revision = (revision != 0).then_some(revision);
+        Ok(revision)
+    }
+
+    async fn enqueue_and_wait(&mut self, prefix: Vec<u8>, value: Vec<u8>) -> Result<(), Error> {
+        let revision = self.enqueue(Compare::missing(&self.key[..]), value).await?;
+        let store = &self.session.store;
         while let Some((predecessor, seen)) = self.predecessor(&prefix, revision).await? {
             wait_for_delete(store, predecessor, seen).await?;
         }
@@ -286,7 +311,7 @@ impl QueueEntry {
         let store = self.session.store.clone();
         let key = self.key.clone();
         let outcome = tokio::select! {
-            outcome = retry_until_available(|| store.delete(key.clone())) => outcome.map(drop),
+            outcome = delete_key(&store, &key) => outcome.map(drop),
             // The key is deleted with its lease.
             _ = self.session.lost() => Ok(()),
         };
@@ -329,7 +354,7 @@ impl KeyCleanup {
         let delete = async {
             let mut backoff = Backoff::REQUEST.with_jitter(rand::random());
             loop {
-                match retry_until_available(|| store.delete(key.clone())).await.map(|response| response.deleted) {
+                match delete_key(&store, &key).await {
                     Ok(deleted) => {
                         let applied_puts = if confirmed { 0 } else { deleted };
                         if applied_puts >= unresolved_puts || started.elapsed() >= ABANDONED_PUT_TIMEOUT {
@@ -376,6 +401,12 @@ async fn retry_until_available<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
+/// Deletes a queue key as soon as the cluster is available. Returns 1 if it existed, and otherwise 0.
+async fn delete_key(store: &AnyStore, key: &[u8]) -> Result<i64, Error> {
+    let txn = Txn::new().when([Compare::exists(key)]).then([Op::delete(key, None)]);
+    Ok(retry_until_available(|| store.send_recoverable(txn.clone())).await?.succeeded.into())
+}
+
 /// Returns the create revision of a queue key from the response to its transaction.
 fn create_revision_of(response: &TxnResponse) -> i64 {
     match response.responses.first() {
@@ -397,7 +428,7 @@ async fn wait_for_delete(store: &AnyStore, key: Bytes, seen: i64) -> Result<(), 
             Some(Ok(_)) => return Ok(()),
             Some(Err(error)) if error.is_compacted() => return Ok(()),
             Some(Err(error)) => return Err(error),
-            None => return Err(crate::watch::unavailable("the runtime is shutting down")),
+            None => return Err(unavailable("the runtime is shutting down")),
         }
     }
 }

@@ -4,6 +4,7 @@
 
 use std::error::Error as _;
 use std::marker::PhantomData;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use tonic_prost::ProstCodec;
 
 use crate::auth::{Auth, Token, TokenBackoff};
 use crate::codec::UnaryCodec;
+use crate::connector::frozen;
 use crate::endpoints::{self, Backend, Endpoints, connect_any, prefer_leader};
 use crate::error::{Verdict, classify, is_retryable_read, is_tls_rejection, is_token_error};
 use crate::placement::{Placement, PlacementLookup};
@@ -41,6 +43,8 @@ pub(crate) enum Effect {
     Read,
     /// Must not be executed twice.
     Write,
+    /// A write whose caller can resolve an unknown outcome, so it need not wait for a frozen server.
+    RecoverableWrite,
 }
 
 /// An RPC method and its retry properties.
@@ -228,7 +232,8 @@ impl Transport {
                 let grpc = grpc(channel).await?;
                 K::send(grpc, request, path(method.path)).await
             };
-            let result = timeout_at(until, attempt).await.unwrap_or_else(|_| Err(timed_out(&endpoint)));
+            let can_fail_over = method.effect != Effect::Write && attempts.endpoints.len() > 1;
+            let result = self.response(&endpoint, until, can_fail_over, pin!(attempt)).await;
             if attempts.seeks_leader {
                 // After any rejection the others get calls again, because this member alone may be at a limit.
                 endpoint.set_leader(result.as_ref().is_ok_and(|it| it.metadata().contains_key(LEADER_METADATA)));
@@ -236,6 +241,22 @@ impl Transport {
             if let Some(result) = attempts.handle_result(&endpoint, result) {
                 return result.map(Response::into_inner);
             }
+        }
+    }
+
+    /// Waits for `attempt` until `deadline`, or with `can_fail_over` only until the endpoint turns out to be frozen.
+    async fn response<T>(
+        &self,
+        endpoint: &Backend,
+        deadline: Instant,
+        can_fail_over: bool,
+        attempt: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let connection = can_fail_over.then(|| endpoint.connection.established()).flatten();
+        tokio::select! {
+            biased;
+            result = attempt => result,
+            _ = timeout_at(deadline, frozen(connection.as_ref(), Instant::now(), &self.options)) => Err(timed_out(endpoint)),
         }
     }
 
@@ -265,7 +286,8 @@ impl Transport {
             let request = self.request(method, requests, token.as_ref(), None);
             grpc.streaming(request, path(method.path), ProstCodec::default()).await
         };
-        match timeout_at(deadline, opening).await.unwrap_or_else(|_| Err(timed_out(&endpoint))) {
+        let can_fail_over = self.endpoints_for(method).len() > 1;
+        match self.response(&endpoint, deadline, can_fail_over, pin!(opening)).await {
             Ok(response) => {
                 endpoint.succeeded();
                 Ok((endpoint, response.into_inner()))
@@ -546,7 +568,7 @@ impl<'a> Attempts<'a> {
                 let left = self.deadline.saturating_duration_since(Instant::now());
                 self.deadline.min(Instant::now() + ATTEMPT_MIN.max(left / 2))
             }
-            Effect::Read | Effect::Write => self.deadline,
+            Effect::Read | Effect::Write | Effect::RecoverableWrite => self.deadline,
         }
     }
 
@@ -565,7 +587,7 @@ impl<'a> Attempts<'a> {
             (_, Verdict::NotProcessed) => true,
             (Effect::Read, Verdict::Unknown) if is_retryable_read(&status) => true,
             (Effect::Read, Verdict::Unknown) => return Some(Err(Error::rejected(&status))),
-            (Effect::Write, Verdict::Unknown) => false,
+            (Effect::Write | Effect::RecoverableWrite, Verdict::Unknown) => false,
         };
         endpoint.failed();
         tracing::debug!(endpoint = endpoint.url, path = self.method.path, %status, ?verdict, "attempt failed");

@@ -47,7 +47,7 @@ impl Client {
 /// ```
 #[derive(Debug, Clone, Default)]
 pub struct Txn {
-    request: pb::TxnRequest,
+    pub(crate) request: pb::TxnRequest,
 }
 
 impl Txn {

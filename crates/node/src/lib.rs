@@ -3,11 +3,11 @@
 //!
 //! ```
 //! # #[tokio::main]
-//! # async fn main() -> Result<(), quorate_node::Error> {
+//! # async fn main() -> Result<(), quorate_node::store::Error> {
 //! # let temporary = tempfile::tempdir().unwrap();
 //! # let dir = temporary.path();
 //! let node = quorate_node::Node::open(dir).await?;
-//! let db = node.keyspace();
+//! let db = node.db();
 //! db.put("k", "v").await?;
 //! assert_eq!(db.get("k").await?.unwrap().value, "v");
 //! node.shutdown().await;
@@ -15,11 +15,11 @@
 //! # }
 //! ```
 //!
-//! [`Node`] is the process: write-ahead log, peers, membership and maintenance. [`Keyspace`] is the data: keys,
-//! transactions, watches and leases. [`NodeBuilder`] configures a node, and [`kv`] has the request options.
+//! [`Node`] is the process: write-ahead log, peers, membership and maintenance. [`NodeBuilder`] configures one.
+//! `Db` is the data: keys, typed values, transactions, watches, mirrors and locks. The remote client returns the same
+//! type, so code that uses it runs both ways.
 //!
-//! A keyspace also implements `store::Store`, as the remote client does. That trait adds typed values, `update`, mirrors,
-//! locks and elections, and code that uses it runs both ways.
+//! Below it, [`Keyspace`] takes the request options in [`kv`], and needs no optional feature.
 //!
 //! # Data paths
 //!
@@ -73,6 +73,8 @@ mod snapshot;
 mod timeline;
 mod trash;
 
+#[cfg(feature = "store")]
+pub use api::TemporaryNode;
 #[doc(hidden)]
 pub use api::wire;
 pub use api::{
@@ -103,7 +105,7 @@ pub use keyspace::{lease_clock, watch};
 #[cfg(feature = "metrics")]
 pub use prometheus;
 #[cfg(feature = "store")]
-pub use quorate_client::store;
+pub use quorate_client::store::{self, Db};
 pub use quorate_core as core;
 #[cfg(feature = "encryption")]
 pub use quorate_crypto::{CryptoError, KeyId, Keyring, MasterKey};

@@ -64,15 +64,10 @@ pub fn rejected(rejection: Rejection) -> Status {
 
 /// Converts an error from selecting or managing a keyspace.
 pub fn keyspace_status(error: KeyspaceError) -> Status {
-    let code = match error {
-        KeyspaceError::Node(error) => return status(error),
-        KeyspaceError::NotFound(_) => Code::NotFound,
-        KeyspaceError::Exists(_) => Code::AlreadyExists,
-        KeyspaceError::Invalid(_) => Code::InvalidArgument,
-        KeyspaceError::Placement(_) | KeyspaceError::Upload(_) => Code::FailedPrecondition,
-        _ => Code::Unavailable,
-    };
-    Status::new(code, error.to_string())
+    match error {
+        KeyspaceError::Node(error) => status(error),
+        other => Status::new(wire::keyspace_status_code(&other), other.to_string()),
+    }
 }
 
 #[cfg(test)]

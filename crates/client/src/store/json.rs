@@ -1,10 +1,13 @@
 //! Typed values. They are stored as JSON, which the CLI, the console and other languages can read too.
 
+use std::marker::PhantomData;
+
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::finite::FiniteCheck;
-use super::{AnyStore, Error, KeyValue, update};
+use super::{Decode, Encode, Error, KeyValue};
 
 /// Some editors put this before a file that is then stored as a value.
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
@@ -17,7 +20,7 @@ pub fn from_json<T: DeserializeOwned>(kv: &KeyValue) -> Result<T, Error> {
     decode(&kv.key, &kv.value)
 }
 
-fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Error> {
+pub(super) fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(value.strip_prefix(UTF8_BOM).unwrap_or(value)).map_err(|error| invalid(key, &error))
 }
 
@@ -33,16 +36,20 @@ fn invalid(key: &[u8], error: &serde_json::Error) -> Error {
     Error::InvalidValue { key: key.to_vec(), reason: error.to_string() }
 }
 
-pub(super) async fn update<T: Serialize + DeserializeOwned>(
-    store: AnyStore,
-    key: Vec<u8>,
-    mut change: impl FnMut(Option<T>) -> T,
-) -> Result<T, Error> {
-    let change_bytes = |old: Option<&[u8]>| {
-        let new = encode(&key, &change(old.map(|old| decode(&key, old)).transpose()?))?;
-        // A type may write JSON that it cannot read, and then no later update would work.
-        decode::<T>(&key, &new).map(|_| Some(new))
-    };
-    let stored = update::run(store, key.clone(), change_bytes).await?;
-    decode(&key, &stored.unwrap_or_default())
+/// The encoding of a [`Scope`](super::Scope) whose values are the JSON of a `T`.
+#[derive(Debug)]
+pub struct Json<T>(PhantomData<fn() -> T>);
+
+impl<T: DeserializeOwned> Decode for Json<T> {
+    type Value = T;
+
+    fn decode(key: &[u8], stored: Bytes) -> Result<T, Error> {
+        decode(key, &stored)
+    }
+}
+
+impl<T: Serialize> Encode<T> for Json<T> {
+    fn encode(key: &[u8], value: &T) -> Result<Vec<u8>, Error> {
+        encode(key, value)
+    }
 }

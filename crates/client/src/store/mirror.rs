@@ -14,11 +14,8 @@ use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::sync::watch;
 
-use super::{AnyStore, Code, Error, Event, EventKind, GetOptions, KeyValue, Store, Watch, WatchOptions};
+use super::{AnyStore, Code, Error, Event, EventKind, GetOptions, KeyValue, Store, Watch, WatchOptions, items};
 use crate::watch::unavailable;
-
-/// Keys per request of a list. It is halved while the responses are too large.
-const PAGE_KEYS: i64 = 1000;
 
 /// How long [`Mirror::wait_for`] waits for an event before it asks the store whether one is due.
 const EVENT_WAIT: Duration = Duration::from_millis(250);
@@ -219,26 +216,15 @@ async fn subscribe(store: &AnyStore, prefix: &[u8]) -> Result<(State, Watch), Er
 
 /// Reads the prefix at one revision, in pages. Starts again if that revision is compacted meanwhile.
 async fn list(store: &AnyStore, prefix: &[u8]) -> Result<State, Error> {
-    let whole = GetOptions::new().prefix().request(prefix.to_vec());
-    let mut state = State::default();
-    let mut limit = PAGE_KEYS;
     loop {
-        let after_last = state.entries.keys().next_back().map(|last| [last, &b"\0"[..]].concat().into());
-        let key = after_last.unwrap_or_else(|| whole.key.clone());
-        let request = RangeRequest { key, limit, revision: state.revision, ..whole.clone() };
-        match store.clone().send_range(request).await {
-            Ok(page) => {
-                if state.revision == 0 {
-                    state.revision = page.revision;
-                }
-                page.kvs.into_iter().for_each(|kv| state.insert(kv));
-                if !page.more {
-                    return Ok(state);
-                }
+        let mut kvs = items::scan(store.clone(), GetOptions::new().prefix().request(prefix.to_vec())).await?;
+        let mut state = State { revision: kvs.revision(), ..State::default() };
+        loop {
+            match kvs.next().await {
+                None => return Ok(state),
+                Some(Err(error)) if error.is_compacted() => break,
+                Some(kv) => state.insert(kv?),
             }
-            Err(error) if error.is_compacted() => state = State::default(),
-            Err(error) if error.code() == Some(Code::ResourceExhausted) && limit > 1 => limit /= 2,
-            Err(error) => return Err(error),
         }
     }
 }

@@ -1,22 +1,26 @@
 //! One API for a remote cluster and an embedded keyspace.
 //!
-//! [`Client`](crate::Client) implements [`Store`], and so does the `Keyspace` of `quorate-node`, which re-exports this
-//! module. A function that takes any `Store` can run against an embedded node in a test, and a cluster in production:
+//! Both return a [`Db`], and `quorate-node` re-exports this module. A function that takes a `Db` can run against an
+//! embedded node in a test, and a cluster in production:
 //!
 //! ```
-//! use quorate_client::store::{Compare, Error, Op, Store, Txn};
+//! use quorate_client::store::{Compare, Db, Error, Op, Txn};
 //!
-//! async fn claim(db: &impl Store, job: &str, worker: &str) -> Result<bool, Error> {
+//! async fn claim(db: &Db, job: &str, worker: &str) -> Result<bool, Error> {
 //!     let txn = Txn::new().when([Compare::missing(job)]).then([Op::put(job, worker, None)]);
 //!     Ok(db.txn(txn).await?.succeeded)
 //! }
 //! ```
 //!
-//! Both types also have methods of their own with names such as `get`, which Rust prefers. To use the trait's, take
-//! `&impl Store`, or call [`Store::to_any`].
+//! `Db` is built on the [`Store`] trait, which `Client` and `Keyspace` implement too. Those two have methods of their
+//! own with names such as `get`, which Rust prefers to the trait's.
 
+mod commit;
+mod db;
+mod encoding;
 #[cfg(feature = "serde")]
 mod finite;
+mod items;
 #[cfg(feature = "serde")]
 mod json;
 mod leader;
@@ -24,22 +28,30 @@ mod mirror;
 #[doc(hidden)]
 pub mod provider;
 mod remote;
+mod scope;
+mod transaction;
 mod update;
 
 use std::sync::Arc;
 
+pub use bytes::Bytes;
 #[cfg(feature = "serde")]
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::db::Db;
+pub use self::encoding::{Decode, Encode, Raw};
+pub use self::items::Items;
 #[cfg(feature = "serde")]
-pub use self::json::from_json;
+pub use self::json::{Json, from_json};
 pub use self::leader::LeaderWatch;
 pub use self::mirror::Mirror;
 use self::provider::Provider;
+pub use self::scope::{Entry, Scope, ScopeMirror};
+pub use self::transaction::Transaction;
 pub use crate::{
     Batch, Code, Compare, DeleteOptions, DeleteResponse, Error, Event, EventKind, GetOptions, GetResponse,
-    GrantedLease, Is, KeepAlive, KeyValue, Leadership, LeaseInfo, LockGuard, Op, OpResponse, PutOptions, PutResponse,
-    Session, SortBy, Txn, TxnResponse, Watch, WatchOptions,
+    GrantedLease, Is, KeepAlive, KeyValue, KeyVersion, Leadership, LeaseInfo, LockGuard, Op, OpResponse, PutOptions,
+    PutResponse, Session, SortBy, TtlPutResponse, Txn, TxnResponse, Watch, WatchOptions,
 };
 
 /// A [`Store`] of either kind, for struct fields and for choosing at run time. Clones are cheap.
@@ -120,8 +132,11 @@ pub trait Store: Clone + Send + Sync + 'static {
     /// key, so returning it deletes the key.
     ///
     /// If another writer gets there first, `change` runs again on that writer's value. The key keeps its lease, and
-    /// nothing is written if the value stays the same. [`Error::UnknownOutcome`] is not retried, because that could
-    /// apply the change twice.
+    /// nothing is written if the value stays the same.
+    ///
+    /// If a response is lost, as in a failover, the call asks the cluster whether the write was applied, and tries again
+    /// only if it was not. [`Error::UnknownOutcome`] remains if no quorum responds within another timeout, and with
+    /// etcd or members of version 0.2.0.
     ///
     /// ```
     /// # async fn example(db: &impl quorate_client::store::Store) -> Result<(), quorate_client::Error> {
@@ -194,7 +209,7 @@ pub trait Store: Clone + Send + Sync + 'static {
         key: impl Into<Vec<u8>>,
         change: impl FnMut(Option<T>) -> T + Send,
     ) -> impl Future<Output = Result<T, Error>> + Send {
-        json::update(self.to_any(), key.into(), change)
+        update::run_typed::<Json<T>, T>(self.to_any(), key.into(), change)
     }
 
     /// Discards the history before `revision`.

@@ -16,15 +16,24 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::AnyStore;
+pub use super::update::{Queue, UpdateQueues};
 use crate::error::{Verdict, classify};
 pub use crate::watch::feed::WatchFeed;
-use crate::{DeleteResponse, Error, GetResponse, GrantedLease, PutResponse, TxnResponse, Watch};
+use crate::{DeleteResponse, Error, GetResponse, GrantedLease, KeyValue, PutResponse, Txn, TxnResponse, Watch};
 
 pub type Outcome<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 pub trait Provider: Debug + Send + Sync + 'static {
     /// The response is of the request's kind.
     fn execute(&self, request: Request) -> Outcome<'_, Response>;
+    /// Executes a write whose caller can resolve an unknown outcome.
+    fn execute_recoverable(&self, request: TxnRequest) -> Outcome<'_, Response> {
+        self.execute(Request::RequestTxn(request))
+    }
+    /// One page of a key's versions, from `revision` back. 0 is the latest.
+    fn history(&self, key: Vec<u8>, revision: i64) -> Outcome<'_, HistoryPage>;
+    fn put_with_ttl(&self, key: Vec<u8>, value: Vec<u8>, ttl: Duration) -> Outcome<'_, (PutResponse, GrantedLease)>;
+    fn update_queue(&self, key: &[u8]) -> Arc<Queue>;
     fn compact(&self, revision: i64) -> Outcome<'_, ()>;
     fn watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch>;
     /// A watch that ends instead of resuming wherever it might reach another database.
@@ -38,6 +47,15 @@ pub trait Provider: Debug + Send + Sync + 'static {
     fn renewals(&self) -> Box<dyn Renewals>;
     /// How long one call may take.
     fn timeout(&self) -> Duration;
+}
+
+#[derive(Debug)]
+pub struct HistoryPage {
+    pub revision: i64,
+    /// The revision of each write, newest first, with its pair unless it is a deletion.
+    pub versions: Vec<(i64, Option<KeyValue>)>,
+    /// Where the next page begins.
+    pub next: Option<i64>,
 }
 
 /// What the task of one keep-alive holds between its renewals.
@@ -84,6 +102,13 @@ impl AnyStore {
     pub(crate) async fn send_delete(self, request: DeleteRangeRequest) -> Result<DeleteResponse, Error> {
         let Response::ResponseDeleteRange(response) = self.0.execute(Request::RequestDeleteRange(request)).await?
         else {
+            return Err(mismatch());
+        };
+        Ok(response.into())
+    }
+
+    pub(crate) async fn send_recoverable(&self, txn: Txn) -> Result<TxnResponse, Error> {
+        let Response::ResponseTxn(response) = self.0.execute_recoverable(txn.request).await? else {
             return Err(mismatch());
         };
         Ok(response.into())

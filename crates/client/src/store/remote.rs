@@ -1,18 +1,21 @@
 //! Implements [`Store`] for the gRPC [`Client`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, TxnRequest, WatchCreateRequest};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::provider::{Outcome, Provider, Renewals};
+use super::provider::{HistoryPage, Outcome, Provider, Queue, Renewals};
 use super::{AnyStore, Store};
+use crate::browse::whole_seconds;
+use crate::transport::{Effect, Method};
 use crate::watch::Binding;
-use crate::{Client, GrantedLease, Watch};
+use crate::{BrowseOptions, Client, GrantedLease, PutOptions, PutResponse, Watch};
 
 impl Store for Client {
     fn to_any(&self) -> AnyStore {
@@ -36,6 +39,40 @@ impl Provider for Remote {
                 Request::RequestTxn(request) => kv.txn(request).await.map(Response::ResponseTxn),
             }
         })
+    }
+
+    fn execute_recoverable(&self, request: TxnRequest) -> Outcome<'_, Response> {
+        let method = Method { path: "/etcdserverpb.KV/Txn", effect: Effect::RecoverableWrite, needs_leader: true };
+        Box::pin(
+            async move { self.0.transport.unary(method, request, self.0.timeout).await.map(Response::ResponseTxn) },
+        )
+    }
+
+    fn history(&self, key: Vec<u8>, revision: i64) -> Outcome<'_, HistoryPage> {
+        Box::pin(async move {
+            let page = self.0.history(key, BrowseOptions::new().revision(revision)).await?;
+            let versions = page.items.into_iter().map(|version| (version.revision, version.kv)).collect();
+            Ok(HistoryPage { revision: page.revision, versions, next: page.next.map(|next| next.revision) })
+        })
+    }
+
+    fn put_with_ttl(&self, key: Vec<u8>, value: Vec<u8>, ttl: Duration) -> Outcome<'_, (PutResponse, GrantedLease)> {
+        Box::pin(async move {
+            match self.0.put_with_ttl(key.clone(), value.clone(), ttl, None).await {
+                // etcd needs two calls.
+                Err(error) if error.is_unimplemented() => {
+                    let lease = self.0.lease_grant(whole_seconds(ttl)).await?;
+                    Ok((self.0.put(key, value, PutOptions::new().lease(lease.id)).await?, lease))
+                }
+                outcome => {
+                    outcome.map(|done| (done.put, GrantedLease { id: done.lease, ttl_seconds: done.ttl_seconds }))
+                }
+            }
+        })
+    }
+
+    fn update_queue(&self, key: &[u8]) -> Arc<Queue> {
+        self.0.update_queues.of(key)
     }
 
     fn compact(&self, revision: i64) -> Outcome<'_, ()> {

@@ -1,22 +1,63 @@
 //! Read-modify-write of one key, by compare-and-swap on its revision.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
-use super::{AnyStore, Compare, Error, Is, Op, PutOptions, Store, Txn};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::timeout;
 
-/// After a conflict, a writer waits for a random part of a time that doubles between these limits. Otherwise every
-/// round of `n` writers would put `n` transactions in the log, for one success.
-const BACKOFF_MIN: Duration = Duration::from_millis(2);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+use super::commit::Committer;
+use super::{AnyStore, Compare, Decode, Encode, Error, GetOptions, Is, Op, PutOptions, Store, Txn};
+
+/// Lines up the updates that one client makes to each key. Otherwise every round of `n` tasks would put `n`
+/// transactions in the log, for one success.
+#[derive(Debug, Clone, Default)]
+pub struct UpdateQueues(Arc<Mutex<BTreeMap<Vec<u8>, Weak<Queue>>>>);
+
+/// The updates of one key. It exists while any of them runs.
+#[derive(Debug)]
+pub struct Queue {
+    turn: tokio::sync::Mutex<()>,
+    key: Vec<u8>,
+    queues: UpdateQueues,
+}
+
+impl UpdateQueues {
+    /// The queue for `key`.
+    pub fn of(&self, key: &[u8]) -> Arc<Queue> {
+        let mut queues = self.0.lock();
+        queues.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue =
+                Arc::new(Queue { turn: tokio::sync::Mutex::default(), key: key.to_vec(), queues: self.clone() });
+            queues.insert(key.to_vec(), Arc::downgrade(&queue));
+            queue
+        })
+    }
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        let mut queues = self.queues.0.lock();
+        // Another task may have replaced it already.
+        if queues.get(&self.key).is_some_and(|queue| queue.strong_count() == 0) {
+            queues.remove(&self.key);
+        }
+    }
+}
 
 pub(super) async fn run<E: From<Error>>(
     store: AnyStore,
     key: Vec<u8>,
     mut change: impl FnMut(Option<&[u8]>) -> Result<Option<Vec<u8>>, E>,
 ) -> Result<Option<Vec<u8>>, E> {
-    let mut backoff = BACKOFF_MIN;
+    let mut committer = Committer::new(&store);
+    let queue = store.0.update_queue(&key);
+    // The queue only saves conflicts. During an outage, its calls must not time out one after the other.
+    let _turn = timeout(store.0.timeout(), queue.turn.lock()).await;
     loop {
-        let current = store.get(key.clone()).await?;
+        let mut read = store.get_with(key.clone(), GetOptions::new()).await?;
+        let current = read.kvs.pop();
         let old = current.as_ref().map(|kv| &kv.value[..]);
         let new = change(old)?;
         if new.as_deref() == old {
@@ -29,10 +70,24 @@ pub(super) async fn run<E: From<Error>>(
             None => Op::delete(key.clone(), None),
         };
         let is_unchanged = Compare::mod_revision(key.clone(), Is::Equal, current.mod_revision);
-        if store.txn(Txn::new().when([is_unchanged]).then([write])).await?.succeeded {
+        if committer.commit(Txn::new().when([is_unchanged]).then([write]), &key, read.revision).await? {
             return Ok(new);
         }
-        tokio::time::sleep(backoff.mul_f64(rand::random_range(0.0..1.0))).await;
-        backoff = BACKOFF_MAX.min(backoff * 2);
     }
+}
+
+/// As [`run`], with the values in the encoding `E`.
+pub(super) async fn run_typed<E: Decode + Encode<V>, V>(
+    store: AnyStore,
+    key: Vec<u8>,
+    mut change: impl FnMut(Option<E::Value>) -> V,
+) -> Result<E::Value, Error> {
+    let decode = |stored: &[u8]| E::decode(&key, Bytes::copy_from_slice(stored));
+    let change_bytes = |old: Option<&[u8]>| {
+        let new = E::encode(&key, &change(old.map(decode).transpose()?))?;
+        // A type may write what it cannot read, and then no later update would work.
+        decode(&new).map(|_| Some(new))
+    };
+    let stored = run(store, key.clone(), change_bytes).await?;
+    E::decode(&key, stored.unwrap_or_default().into())
 }

@@ -3,7 +3,7 @@
 use crate::cluster::membership;
 use crate::env::{Env, OsEnv};
 use crate::lifecycle::ShutdownGuard;
-use crate::{Config, EngineKind, Error, InitialClusterState, Node, NodeOptions, Retention};
+use crate::{Autopilot, Config, EngineKind, Error, InitialClusterState, Node, NodeOptions, Retention};
 use futures::TryFutureExt;
 #[cfg(feature = "encryption")]
 use quorate_crypto::Keyring;
@@ -30,7 +30,7 @@ impl Node {
             initial_cluster: Vec::new(),
             ..Config::default()
         };
-        NodeBuilder { config, options: NodeOptions::default(), env: Arc::new(OsEnv::new()) }
+        NodeBuilder { config, options: NodeOptions::default(), autopilot: None, env: Arc::new(OsEnv::new()) }
     }
 }
 
@@ -53,6 +53,7 @@ impl Node {
 pub struct NodeBuilder {
     config: Config,
     options: NodeOptions,
+    autopilot: Option<Autopilot>,
     env: Arc<dyn Env>,
 }
 
@@ -78,7 +79,7 @@ impl NodeBuilder {
 
     /// Sets the name and peer URL of every member, this one included. The default is this member alone.
     ///
-    /// The list applies only at the first start. To grow an existing database, use [autopilot](crate::Autopilot) or
+    /// The list applies only at the first start. To grow an existing database, use [autopilot](Self::autopilot) or
     /// [`Node::member_add`].
     pub fn initial_cluster(
         mut self,
@@ -100,8 +101,14 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets optional features, such as autopilot. Keeps an earlier [keyring](Self::encryption) or
-    /// [retention](Self::retention) unless they have one.
+    /// Lets the members find each other, join, and replace themselves after losing a disk.
+    pub fn autopilot(mut self, autopilot: Autopilot) -> Self {
+        self.autopilot = Some(autopilot);
+        self
+    }
+
+    /// Sets optional features. Keeps an earlier [keyring](Self::encryption) or [retention](Self::retention) unless they
+    /// have one.
     pub fn options(mut self, options: NodeOptions) -> Self {
         let encryption = options.encryption.clone().or(self.options.encryption);
         let retention = options.retention.or(self.options.retention);
@@ -166,7 +173,8 @@ impl NodeBuilder {
     /// # Errors
     /// See [`Node::start`].
     pub async fn start(self) -> Result<Node, Error> {
-        let Self { mut config, options, env } = self;
+        let Self { mut config, mut options, autopilot, env } = self;
+        options.autopilot = autopilot.or(options.autopilot);
         if config.initial_cluster.is_empty() {
             let urls = config.initial_advertise_peer_urls.iter();
             config.initial_cluster = urls.map(|url| (config.name.clone(), url.clone())).collect();

@@ -5,6 +5,7 @@ use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::common::fair_share::{self, Bulk};
 use crate::env::ByteStream;
+use crate::env::in_real_time;
 use crate::fleet::placement::staying;
 use crate::fleet::{self, Fleet};
 use crate::raft::RaftMember;
@@ -91,7 +92,8 @@ impl Node {
         let is_creating = || self.fleet().catalog().is_ok_and(|it| it.find(name).is_some_and(|it| !it.is_ready));
         let mut changes = self.group().state.watch_membership();
         // After a timeout, the status tells what is missing.
-        let _ = tokio::time::timeout(CREATE_TIMEOUT, changes.wait_for(|_| !is_creating())).await;
+        let created = tokio::time::timeout(CREATE_TIMEOUT, changes.wait_for(|_| !is_creating()));
+        let _ = in_real_time(self.running().env.as_ref(), created).await;
         if is_first && self.running().autopilot.is_some() {
             self.wait_for_standbys().await;
         }
@@ -208,7 +210,7 @@ impl Node {
             if keyspace.is_local() || !is_expected_here || Instant::now() >= deadline {
                 return Ok(keyspace);
             }
-            tokio::time::sleep(OPEN_POLL).await;
+            in_real_time(self.running().env.as_ref(), tokio::time::sleep(OPEN_POLL)).await;
         }
     }
 

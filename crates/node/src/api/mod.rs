@@ -22,6 +22,8 @@ mod node;
 mod recovery;
 #[cfg(feature = "store")]
 mod store;
+#[cfg(feature = "store")]
+mod temporary;
 mod types;
 mod usage;
 #[doc(hidden)]
@@ -34,6 +36,8 @@ pub use leases::LeaseRenewer;
 pub use local::RangeReader;
 pub use membership::Downgrade;
 pub use node::Node;
+#[cfg(feature = "store")]
+pub use temporary::TemporaryNode;
 pub use types::{Header, LeaseTimeToLive, MaintenanceProgress, Status, WithHeader};
 pub use usage::QuotaUsage;
 

@@ -3,7 +3,7 @@
 use super::local::LocalKeyspace;
 use crate::cluster::membership;
 use crate::common::settings::Settings;
-use crate::env::{Env, OsEnv};
+use crate::env::{Env, OsEnv, in_real_time};
 use crate::keyspace::Group;
 use crate::lifecycle::{self, Running};
 use crate::{Config, Error, Keyspace, NodeOptions, WithHeader};
@@ -144,7 +144,7 @@ impl Node {
             }
         };
         tokio::select! {
-            () = ready => Ok(()),
+            () = in_real_time(self.running().env.as_ref(), ready) => Ok(()),
             error = self.stopped() => Err(error),
         }
     }

@@ -1,36 +1,88 @@
 //! Implements the client library's [`Store`] for an embedded [`Keyspace`]. Results and errors are those of gRPC.
 
 use super::{unexpected_reply, wire};
+use crate::env::in_real_time;
 use crate::kv::{self, WatchError};
-use crate::{Error, Keyspace, KeyspaceError, WithHeader};
+use crate::{Error, Keyspace, KeyspaceError, Node, TemporaryNode, WithHeader};
 use futures::future::BoxFuture;
-use quorate_client::store::provider::{Outcome, Provider, Renewals, WatchFeed, error_from_status};
-use quorate_client::store::{self, AnyStore, Batch, Event, EventKind, GrantedLease, Store, Watch};
-use quorate_core::{LeaseId, Op, Rejection, Revision, Txn};
+use quorate_client::store::provider::{HistoryPage, Outcome, Provider, Queue, Renewals, WatchFeed, error_from_status};
+use quorate_client::store::{self, AnyStore, Batch, Db, Event, EventKind, GrantedLease, PutResponse, Store, Watch};
+use quorate_core::{LeaseId, Op, Revision, Txn};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{LeaseTimeToLiveResponse, WatchCreateRequest};
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 impl Store for Keyspace {
     fn to_any(&self) -> AnyStore {
-        AnyStore::from_provider(Embedded(self.clone()))
+        AnyStore::from_provider(Embedded::new(self.clone(), None))
+    }
+}
+
+impl Keyspace {
+    /// Returns the handle for this keyspace's data, which a remote client returns too.
+    pub fn db(&self) -> Db {
+        self.to_any().into()
+    }
+}
+
+impl Node {
+    /// Returns the handle for the default keyspace's data, which a remote client returns too.
+    pub fn db(&self) -> Db {
+        self.keyspace().db()
+    }
+}
+
+impl TemporaryNode {
+    /// As [`Node::db`]. The handle keeps the node running.
+    pub fn db(&self) -> Db {
+        AnyStore::from_provider(Embedded::new(self.keyspace(), Some(self.clone()))).into()
+    }
+}
+
+/// Lets one function open a node and use its [`Db`] with one error type.
+impl From<Error> for store::Error {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Fatal(message) | Error::Removed(message) => {
+                Self::Rejected { code: Code::FailedPrecondition, message }
+            }
+            other => error_from_status(&status(&other), true),
+        }
+    }
+}
+
+impl From<KeyspaceError> for store::Error {
+    fn from(error: KeyspaceError) -> Self {
+        match error {
+            KeyspaceError::Node(error) => error.into(),
+            other => error_from_status(&Status::new(wire::keyspace_status_code(&other), other.to_string()), true),
+        }
     }
 }
 
 #[derive(Clone, Debug)]
-struct Embedded(Keyspace);
+struct Embedded {
+    keyspace: Keyspace,
+    _owner: Option<TemporaryNode>,
+}
 
 fn status(error: &Error) -> Status {
     Status::new(wire::status_code(error), error.to_string())
 }
 
 impl Embedded {
+    fn new(keyspace: Keyspace, owner: Option<TemporaryNode>) -> Self {
+        Self { keyspace, _owner: owner }
+    }
+
     /// A stopped node and a deleted keyspace are permanent, so they are rejections, which nothing retries.
     fn check_open(&self) -> Result<(), store::Error> {
-        let Err(error) = self.0.check_open() else { return Ok(()) };
+        let Err(error) = self.keyspace.check_open() else { return Ok(()) };
         let code = if matches!(error, KeyspaceError::NotFound(_)) { Code::NotFound } else { Code::FailedPrecondition };
         Err(store::Error::Rejected { code, message: error.to_string() })
     }
@@ -42,22 +94,9 @@ impl Embedded {
     ) -> Outcome<'a, T> {
         Box::pin(async move {
             self.check_open()?;
-            call.await.map_err(|error| error_from_status(&status(&error), is_write))
+            let outcome = in_real_time(self.keyspace.running.env.as_ref(), pin!(call)).await;
+            outcome.map_err(|error| error_from_status(&status(&error), is_write))
         })
-    }
-
-    async fn run(&self, op: Op) -> Result<Response, Error> {
-        match op {
-            Op::Range(request) => {
-                let WithHeader { header, body } = self.0.range(request).await?;
-                Ok(Response::ResponseRange(wire::range_response(wire::header(header), body)))
-            }
-            Op::Txn(txn) => Ok(Response::ResponseTxn(wire::to_txn_response(self.0.execute(txn).await?))),
-            Op::Put(_) | Op::DeleteRange(_) => {
-                let mut reply = self.0.execute(Txn::of(op)).await?.body;
-                reply.responses.pop().map(wire::response_op).ok_or_else(|| unexpected_reply(&reply))
-            }
-        }
     }
 
     fn watch_error(&self, error: WatchError) -> store::Error {
@@ -98,29 +137,55 @@ fn event(event: kv::Event) -> Event {
     Event { kind, kv: wire::key_value(event.kv), prev_kv: event.prev_kv.map(wire::key_value) }
 }
 
-fn is_write(op: &Result<Op, Rejection>) -> bool {
-    match op {
-        Ok(Op::Put(_) | Op::DeleteRange(_)) => true,
-        Ok(Op::Txn(txn)) => !txn.is_read_only(),
-        Ok(Op::Range(_)) | Err(_) => false,
-    }
-}
-
 impl Provider for Embedded {
     fn execute(&self, request: Request) -> Outcome<'_, Response> {
-        let op = wire::op(request, self.0.running.config.txn_ops_max);
-        self.call(is_write(&op), async { self.run(op?).await })
+        match wire::op(request, self.keyspace.running.config.txn_ops_max) {
+            // A read has a future of its own, which is much smaller than a write's.
+            Ok(Op::Range(request)) => self.call(false, async {
+                let WithHeader { header, body } = self.keyspace.range(request).await?;
+                Ok(Response::ResponseRange(wire::range_response(wire::header(header), body)))
+            }),
+            Ok(Op::Txn(txn)) => self.call(!txn.is_read_only(), async {
+                Ok(Response::ResponseTxn(wire::to_txn_response(self.keyspace.execute(txn).await?)))
+            }),
+            op @ (Ok(Op::Put(_) | Op::DeleteRange(_)) | Err(_)) => self.call(true, async {
+                let mut reply = self.keyspace.execute(Txn::of(op?)).await?.body;
+                reply.responses.pop().map(wire::response_op).ok_or_else(|| unexpected_reply(&reply))
+            }),
+        }
+    }
+
+    fn history(&self, key: Vec<u8>, revision: i64) -> Outcome<'_, HistoryPage> {
+        self.call(false, async move {
+            let page = self.keyspace.history(key, kv::BrowseOptions::new().revision(Revision::new(revision))).await?;
+            let versions =
+                page.items.into_iter().map(|version| (version.revision.get(), version.kv.map(wire::key_value)));
+            let next = page.next.map(|next| next.revision.get());
+            Ok(HistoryPage { revision: page.revision.get(), versions: versions.collect(), next })
+        })
+    }
+
+    fn put_with_ttl(&self, key: Vec<u8>, value: Vec<u8>, ttl: Duration) -> Outcome<'_, (PutResponse, GrantedLease)> {
+        self.call(true, async move {
+            let done = self.keyspace.put_with_ttl(key, value, ttl, kv::PutOptions::new()).await?;
+            let lease = GrantedLease { id: done.lease.get(), ttl_seconds: done.ttl_seconds };
+            Ok((PutResponse { revision: done.put.revision.get(), prev_kv: None }, lease))
+        })
+    }
+
+    fn update_queue(&self, key: &[u8]) -> Arc<Queue> {
+        self.keyspace.running.update_queues.of(&[&self.keyspace.id.get().to_be_bytes(), key].concat())
     }
 
     fn compact(&self, revision: i64) -> Outcome<'_, ()> {
-        self.call(true, async move { self.0.compact(Revision::new(revision), false).await.map(drop) })
+        self.call(true, async move { self.keyspace.compact(Revision::new(revision), false).await.map(drop) })
     }
 
     fn watch(&self, request: WatchCreateRequest) -> Outcome<'_, Watch> {
         Box::pin(async move {
             self.check_open()?;
             let source =
-                self.0.open_watch(wire::watch_create(request)).await.map_err(|error| self.watch_error(error))?;
+                self.keyspace.open_watch(wire::watch_create(request)).await.map_err(|error| self.watch_error(error))?;
             let (feed, watch) = WatchFeed::new(source.created_revision().get());
             tokio::spawn(self.clone().feed(source, feed));
             Ok(watch)
@@ -129,18 +194,18 @@ impl Provider for Embedded {
 
     fn lease_grant(&self, ttl_seconds: i64) -> Outcome<'_, GrantedLease> {
         self.call(true, async move {
-            let (id, ttl_seconds) = self.0.lease_grant(LeaseId::NONE, ttl_seconds).await?.body;
+            let (id, ttl_seconds) = self.keyspace.lease_grant(LeaseId::NONE, ttl_seconds).await?.body;
             Ok(GrantedLease { id: id.get(), ttl_seconds })
         })
     }
 
     fn lease_revoke(&self, id: i64) -> Outcome<'_, ()> {
-        self.call(true, async move { self.0.lease_revoke(LeaseId::new(id)).await.map(drop) })
+        self.call(true, async move { self.keyspace.lease_revoke(LeaseId::new(id)).await.map(drop) })
     }
 
     fn lease_time_to_live(&self, id: i64) -> Outcome<'_, LeaseTimeToLiveResponse> {
         self.call(false, async move {
-            self.0.lease_time_to_live(LeaseId::new(id), true).await.map(wire::lease_time_to_live)
+            self.keyspace.lease_time_to_live(LeaseId::new(id), true).await.map(wire::lease_time_to_live)
         })
     }
 
@@ -149,20 +214,20 @@ impl Provider for Embedded {
     }
 
     fn timeout(&self) -> Duration {
-        self.0.running.group.options.write_timeout
+        self.keyspace.running.group.options.write_timeout
     }
 }
 
 impl Renewals for Embedded {
     fn ended(&self) -> BoxFuture<'static, ()> {
-        let mut stopped = self.0.running.stopped.subscribe();
+        let mut stopped = self.keyspace.running.stopped.subscribe();
         Box::pin(async move { drop(stopped.wait_for(Option::is_some).await) })
     }
 
     /// The deadline is for trying another member, which the keyspace does by itself.
     fn renew(&mut self, id: i64, _deadline: Instant) -> BoxFuture<'_, Result<i64, Status>> {
         Box::pin(async move {
-            let renewed = self.0.lease_keep_alive(LeaseId::new(id)).await;
+            let renewed = self.keyspace.lease_keep_alive(LeaseId::new(id)).await;
             renewed.map(|renewed| renewed.body).map_err(|error| status(&error))
         })
     }

@@ -7,6 +7,7 @@ use crate::cluster::Member;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::catch_up::may_vote;
 use crate::common::settings::Settings;
+use crate::env::in_real_time;
 use crate::keyspace::Group;
 use crate::raft::{MemberNode, ProposeError, RaftMember};
 use crate::{Config, Error};
@@ -96,7 +97,7 @@ pub(crate) async fn change(group: &Arc<Group>, config: &Arc<Settings>, change: C
     let (reply, outcome) = oneshot::channel();
     let queued = QueuedChange { group: Arc::clone(group), config: Arc::clone(config), change, reply };
     tokio::spawn(queued.run());
-    match tokio::time::timeout(CHANGE_TIMEOUT, outcome).await {
+    match tokio::time::timeout(CHANGE_TIMEOUT, in_real_time(group.state.env.as_ref(), outcome)).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(Error::Stopped),
         Err(_) => Err(Error::Timeout),

@@ -11,12 +11,14 @@ pub mod bulkhead;
 pub(crate) mod disk_reads;
 pub(crate) mod large_values;
 mod os;
+mod paused_clock;
 #[cfg_attr(not(feature = "tls"), path = "without_peer_tls.rs")]
 mod peer_tls;
 
 #[doc(hidden)]
 pub use disk_reads::allow_handoff;
 pub use os::{OsEnv, bind, bind_path, make_new_files_private};
+pub(crate) use paused_clock::in_real_time;
 #[cfg(feature = "tls")]
 pub use peer_tls::PeerTls;
 
@@ -151,6 +153,12 @@ pub trait Env: Send + Sync + 'static {
     /// The runtime cannot be created.
     fn runtime(&self) -> io::Result<Option<Handle>> {
         Ok(None)
+    }
+
+    /// Whether the calling task has a paused clock, while the node's own tasks run in real time.
+    #[doc(hidden)]
+    fn is_callers_clock_paused(&self) -> bool {
+        false
     }
 
     /// Runs a future that blocks on disk I/O or computation for a long time. In production it gets its own thread.

@@ -225,6 +225,18 @@ impl Env for OsEnv {
         self.runtime.handle().map(Some)
     }
 
+    fn is_callers_clock_paused(&self) -> bool {
+        if super::is_multi_thread() {
+            return false;
+        }
+        let before = tokio::time::Instant::now();
+        let real = Instant::now();
+        while real.elapsed().is_zero() {
+            std::hint::spin_loop();
+        }
+        before.elapsed().is_zero()
+    }
+
     fn spawn_dedicated(&self, name: &'static str, task: BoxFuture<()>) {
         // Use a separate runtime for timers, because the task may still have to write after the caller's has shut down.
         let run = move || {

@@ -2,6 +2,7 @@
 
 use super::{Fleet, KeyspaceError};
 use crate::Error;
+use crate::env::in_real_time;
 use crate::peer::fleet_call::{decode, encode};
 use pb::request::Kind;
 use quorate_core::{GroupId, MemberId};
@@ -106,7 +107,9 @@ impl Fleet {
             cluster.state.wait_applied(response.index).await?;
             Ok(response)
         };
-        let outcome = tokio::time::timeout(cluster.options.write_timeout, submitted).await;
+        let outcome =
+            tokio::time::timeout(cluster.options.write_timeout, in_real_time(self.env().as_ref(), Box::pin(submitted)))
+                .await;
         outcome.unwrap_or_else(|_elapsed| Err(cluster.timeout_error().into()))
     }
 }

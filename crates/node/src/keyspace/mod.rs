@@ -38,8 +38,7 @@ use self::watch::{History, ProgressJitter, WatchHub, WatchOptions};
 use crate::Error;
 use crate::common::fair_share::Share;
 use crate::common::stages::{self, Stage};
-use crate::env::Env;
-use crate::env::disk_reads;
+use crate::env::{Env, disk_reads, in_real_time};
 use crate::peer::Peers;
 use crate::raft::{
     AppliedReply, ProposeError, RaftGroup, RaftOptions, Role, entry_body, is_client_write, is_on_user_data, last_of,
@@ -282,7 +281,7 @@ impl Group {
             return Err(Error::TooManyWaiting);
         }
         let timeout = self.options.write_timeout + crate::env::large_values::extra_timeout(cost as usize);
-        let result = match tokio::time::timeout(timeout, outcome).await {
+        let result = match tokio::time::timeout(timeout, in_real_time(self.state.env.as_ref(), outcome)).await {
             Ok(Ok(result)) => result,
             Ok(Err(_dropped)) => Err(self.state.failure().unwrap_or(Error::Stopped)),
             Err(_elapsed) => Err(self.timeout_error()),
@@ -333,13 +332,24 @@ impl Group {
     pub(crate) async fn linearize(&self) -> Result<(), Error> {
         self.check_not_held()?;
         let began = Instant::now();
-        let index = self.reads.request().await;
+        let index = in_real_time(self.state.env.as_ref(), self.reads.request()).await;
         let confirmed = Instant::now();
         stages::record(Stage::ReadIndex, confirmed - began);
         let index = index?;
         let applied = tokio::time::timeout(self.options.read_timeout, self.state.wait_readable(index)).await;
         stages::record(Stage::Apply, confirmed.elapsed());
         applied.unwrap_or(Err(Error::TimeoutWaitAppliedIndex))
+    }
+
+    /// As [`Self::linearize`], but a sole voter stays on this thread. That does not show that Raft still works, so it
+    /// is not for health checks.
+    pub(crate) async fn linearize_read(&self) -> Result<(), Error> {
+        if !self.raft.is_current_without_quorum() {
+            return self.linearize().await;
+        }
+        // Otherwise a loop of reads would keep its thread forever.
+        tokio::task::coop::consume_budget().await;
+        Ok(())
     }
 
     /// Proposes a batch forwarded by another member, provided that this member is the leader in `term`.

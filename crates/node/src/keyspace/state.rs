@@ -11,7 +11,7 @@ use crate::Error;
 use crate::common::fair_share::{Share, cost_bytes};
 use crate::common::metrics::Histogram;
 use crate::common::supervisor::Supervisor;
-use crate::env::Env;
+use crate::env::{Env, in_real_time};
 use crate::keyspace::lease_clock::LeaseClock;
 use crate::keyspace::lease_time::LeaseTime;
 use crate::keyspace::watch::WatchHub;
@@ -296,7 +296,7 @@ impl GroupState {
         let mut applied = self.applied.subscribe();
         let mut failure = self.failure.subscribe();
         tokio::select! {
-            result = applied.wait_for(is_reached) => match result {
+            result = in_real_time(self.env.as_ref(), applied.wait_for(is_reached)) => match result {
                 Ok(_) => Ok(()),
                 Err(_) => Err(Error::Stopped),
             },

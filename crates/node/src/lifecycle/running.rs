@@ -8,7 +8,7 @@ use crate::cluster::health::Reporter;
 use crate::cluster::versions::RequestIdSupport;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
-use crate::env::Env;
+use crate::env::{Env, in_real_time};
 use crate::fleet::Fleet;
 use crate::keyspace::Group;
 use crate::recovery::Recovery;
@@ -36,6 +36,8 @@ pub(crate) struct Running {
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) request_id_support: RequestIdSupport,
+    #[cfg(feature = "store")]
+    pub(crate) update_queues: quorate_client::store::provider::UpdateQueues,
     pub(crate) wal: Wal,
     pub(crate) stopped: watch::Sender<Option<Error>>,
     /// The runtime that runs the node's tasks.
@@ -72,7 +74,7 @@ impl Running {
     /// This continues if the caller stops waiting for it.
     pub(crate) async fn shutdown(self: &Arc<Self>) {
         // An error means that the runtime has ended, and the node's tasks with it.
-        let _ = self.clone().begin_shutdown().await;
+        let _ = in_real_time(self.env.as_ref(), self.clone().begin_shutdown()).await;
     }
 
     /// Shuts the node down as soon as it fails. Otherwise it could stay the leader until its owner notices.

@@ -14,7 +14,7 @@ use crate::cluster::versions::RequestIdSupport;
 use crate::common::error::Context;
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
-use crate::env::{BoxFuture, Env};
+use crate::env::{BoxFuture, Env, in_real_time};
 use crate::fleet::{DEFAULT_KEYSPACE, Fleet};
 use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild::{PullServer, RebuildPermit};
@@ -43,11 +43,11 @@ pub(crate) fn start(config: Arc<Settings>, env: Arc<dyn Env>) -> BoxFuture<Resul
     Box::pin(async move {
         let runtime = env.runtime().context("cannot start the node's threads")?;
         let (caller, _is_waiting) = watch::channel(());
-        let starting = start_with_rebuild(config, env, Caller(caller));
+        let starting = start_with_rebuild(config, env.clone(), Caller(caller));
         let Some(runtime) = runtime else { return starting.await };
         // Tasks spawned during startup inherit this runtime.
         let starting = runtime.spawn(starting.map_ok(ShutdownGuard::new));
-        starting.await.context("node startup failed")?.map(ShutdownGuard::disarm)
+        in_real_time(env.as_ref(), starting).await.context("node startup failed")?.map(ShutdownGuard::disarm)
     })
 }
 
@@ -195,6 +195,8 @@ async fn start_once(
         recovery,
         tunnel_handler: service.tunnel_handler.clone(),
         request_id_support: RequestIdSupport::default(),
+        #[cfg(feature = "store")]
+        update_queues: Default::default(),
         runtime: Handle::current(),
         log_ended,
         _log_retries: log_retries,

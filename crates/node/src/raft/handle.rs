@@ -12,6 +12,7 @@ use super::log_store::LogStore;
 use super::network::{NetworkFactory, SnapshotSource};
 use super::purge::{PurgeTarget, purge_after_snapshot};
 use super::role::{Role, watch_role};
+use super::sole_voter::SoleVoter;
 use super::standing::snapshot_standing;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
 use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, StoredMembership, Types};
@@ -76,6 +77,7 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     purge_target: Arc<PurgeTarget>,
     pub(super) followers: Arc<FollowerAcks>,
     pub(super) matches: Arc<FollowerMatches>,
+    pub(super) sole_voter: Arc<SoleVoter>,
     /// The members that confirmed the latest read.
     pub(super) last_majority: Arc<Mutex<BTreeSet<MemberId>>>,
     durable: DurableMarks,
@@ -101,6 +103,7 @@ impl<H: ApplyHooks> Clone for RaftGroup<H> {
             purge_target: self.purge_target.clone(),
             followers: self.followers.clone(),
             matches: self.matches.clone(),
+            sole_voter: self.sole_voter.clone(),
             last_majority: self.last_majority.clone(),
             peers: self.peers.clone(),
             durable: self.durable.clone(),
@@ -146,6 +149,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let mut state_machine = StateMachine::new(store.clone(), hooks, durable.clone());
         state_machine.lineage = Some(lineage.clone());
         let last_index_at_start = log.state().last.map(|(_term, index)| index);
+        let sole_voter = network.sole_voter.clone();
+        // An earlier run may have sent or acknowledged any of them.
+        sole_voter.record_sent(last_index_at_start.unwrap_or(0));
         let mut log_store = LogStore::new(log.clone(), durable.clone());
         log_store.lineage = Some(lineage.clone());
         let early_commit = log_store.early_commit.clone();
@@ -163,6 +169,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             purge_target,
             followers,
             matches,
+            sole_voter,
             last_majority: Arc::default(),
             peers,
             durable,

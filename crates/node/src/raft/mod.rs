@@ -25,6 +25,7 @@ mod reply;
 mod role;
 mod runtime;
 mod snapshot_sender;
+mod sole_voter;
 mod standing;
 mod state_machine;
 #[cfg(test)]

@@ -14,7 +14,6 @@ use quorate_core::{Command, KeyRange, Op, Record, Reply, Txn, TxnReply, View};
 use quorate_endpoint::Backoff;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
 impl LocalKeyspace {
@@ -177,7 +176,7 @@ impl LocalKeyspace {
 
     async fn read_txn(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
         if !txn.is_serializable() {
-            self.group().linearize().await?;
+            self.group().linearize_read().await?;
         }
         let caller = self.caller.clone();
         let command = Command::Txn(txn);

@@ -8,4 +8,4 @@ mod status;
 
 pub use requests::*;
 pub use responses::*;
-pub use status::status_code;
+pub use status::{keyspace_status_code, status_code};

@@ -1,8 +1,20 @@
 //! The gRPC status code of each error. They match etcd's, because clients use them to decide whether to retry.
 
-use crate::Error;
+use crate::{Error, KeyspaceError};
 use quorate_core::Rejection;
 use tonic::Code;
+
+/// The code of a failure to select or manage a keyspace.
+pub fn keyspace_status_code(error: &KeyspaceError) -> Code {
+    match error {
+        KeyspaceError::Node(error) => status_code(error),
+        KeyspaceError::NotFound(_) => Code::NotFound,
+        KeyspaceError::Exists(_) => Code::AlreadyExists,
+        KeyspaceError::Invalid(_) => Code::InvalidArgument,
+        KeyspaceError::Placement(_) | KeyspaceError::Upload(_) => Code::FailedPrecondition,
+        KeyspaceError::NotServedHere { .. } | KeyspaceError::RestoreStalled { .. } => Code::Unavailable,
+    }
+}
 
 /// The code of a failed request.
 pub fn status_code(error: &Error) -> Code {

@@ -156,6 +156,7 @@ impl Network {
         let mut append = codec::append_to_pb(request);
         append.standing = self.standing(!self.is_introduced.load(Relaxed))?;
         self.filter.lock().append(&mut append).map_err(|error| network_error(error.to_string()))?;
+        self.sole_voter.record_sent(append.entries.last().map_or(0, |entry| entry.index));
         Ok(append)
     }
 

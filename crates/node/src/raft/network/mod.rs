@@ -13,6 +13,7 @@ use super::lineage::Lineage;
 use super::liveness::Liveness;
 use super::purge::PurgeTarget;
 use super::snapshot_sender::{END_TIMEOUT, SendError, SnapshotSender};
+use super::sole_voter::SoleVoter;
 use super::state_machine::{SmSnapshot, SnapshotHandle};
 use super::types::{MemberNode, Types, Vote};
 use crate::common::error_code::{NO_REPLICA, REMOVED};
@@ -63,6 +64,7 @@ pub(super) struct NetworkFactory {
     purge_target: Arc<PurgeTarget>,
     followers: Arc<FollowerAcks>,
     pub(super) matches: Arc<FollowerMatches>,
+    pub(super) sole_voter: Arc<SoleVoter>,
     /// Ends the streams that are open.
     pub(super) leadership_ended: watch::Sender<()>,
     pub(super) liveness: Arc<Liveness>,
@@ -88,6 +90,7 @@ impl NetworkFactory {
             purge_target,
             followers,
             matches: Arc::default(),
+            sole_voter: Arc::default(),
             leadership_ended: watch::Sender::default(),
             liveness: Arc::default(),
             lineage: None,
@@ -112,6 +115,7 @@ impl NetworkFactory {
             purge_target: self.purge_target.clone(),
             followers: self.followers.clone(),
             matches: self.matches.clone(),
+            sole_voter: self.sole_voter.clone(),
             leadership_ended: self.leadership_ended.clone(),
             liveness: self.liveness.clone(),
             lineage: self.lineage.clone(),
@@ -147,6 +151,7 @@ pub(super) struct Network {
     purge_target: Arc<PurgeTarget>,
     followers: Arc<FollowerAcks>,
     matches: Arc<FollowerMatches>,
+    sole_voter: Arc<SoleVoter>,
     leadership_ended: watch::Sender<()>,
     liveness: Arc<Liveness>,
     lineage: Option<Arc<Lineage>>,
