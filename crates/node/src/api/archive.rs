@@ -170,7 +170,7 @@ impl ArchiveSource {
 
     /// The ID of that keyspace.
     pub fn keyspace_id(&self) -> GroupId {
-        self.group().state.group
+        self.group().state.keyspace_id.into()
     }
 
     /// Whether both read the same run of the same replica. One that has restarted may have another history.

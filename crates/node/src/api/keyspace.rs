@@ -4,6 +4,7 @@ use super::forward::{Effect, codec};
 use super::local::LocalKeyspace;
 use super::unexpected_reply;
 use crate::cluster::membership;
+use crate::common::ids::KeyspaceId;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::keyspace::validate;
 use crate::keyspace::watch::{WatchControl, WatchStream};
@@ -13,7 +14,7 @@ use crate::{Config, Node};
 use crate::{Error, Header, KeyspaceError, RangeReader, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
-use quorate_core::{Caller, GroupId, MemberId, Op, OpReply, RangeReply, RangeRequest, Revision, Term, Txn, TxnReply};
+use quorate_core::{Caller, MemberId, Op, OpReply, RangeReply, RangeRequest, Revision, Term, Txn, TxnReply};
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::fleet_v1::call::Kind;
 use std::fmt;
@@ -47,7 +48,7 @@ use std::sync::Arc;
 pub struct Keyspace {
     pub(super) running: Arc<Running>,
     /// A keyspace that is created again under the same name has another.
-    pub(super) id: GroupId,
+    pub(super) id: KeyspaceId,
     pub(super) name: Arc<str>,
     pub(super) caller: Caller,
 }
@@ -182,10 +183,10 @@ impl Keyspace {
     }
 
     /// This member's replica of the keyspace `id`, if it serves writes and linearizable reads.
-    pub(super) fn find_serving(running: &Arc<Running>, id: GroupId, caller: Caller) -> Option<LocalKeyspace> {
+    pub(super) fn find_serving(running: &Arc<Running>, id: KeyspaceId, caller: Caller) -> Option<LocalKeyspace> {
         let fleet = &running.fleet;
         let replica = match id {
-            GroupId::DEFAULT => fleet.default.clone(),
+            KeyspaceId::DEFAULT => fleet.default.clone(),
             named => fleet.serving_replica(fleet.catalog().ok()?.get(named.get())?)?,
         };
         Some(LocalKeyspace { running: running.clone(), replica, caller }).filter(|it| it.check_serves_data().is_ok())
@@ -197,13 +198,13 @@ impl Keyspace {
 
     /// A learner of the default keyspace serves serializable reads, if it stores the data.
     pub(super) fn local_for_read(&self, is_serializable: bool) -> Option<LocalKeyspace> {
-        let has_default_data = self.id == GroupId::DEFAULT && !self.running.group.state.is_catalog_only();
+        let has_default_data = self.id == KeyspaceId::DEFAULT && !self.running.group.state.is_catalog_only();
         if is_serializable && has_default_data { self.running_replica() } else { self.local() }
     }
 
     /// This member's replica, whether it serves or not.
     pub(super) fn running_replica(&self) -> Option<LocalKeyspace> {
-        let replica = self.running.fleet.replica(self.id)?;
+        let replica = self.running.fleet.replica_of(self.id)?;
         Some(LocalKeyspace { running: self.running.clone(), replica, caller: self.caller.clone() })
     }
 
@@ -212,7 +213,7 @@ impl Keyspace {
         if let Some(reason) = self.running.stopped.borrow().clone() {
             return Err(reason.into());
         }
-        let exists = self.id == GroupId::DEFAULT || self.running.fleet.catalog()?.get(self.id.get()).is_some();
+        let exists = self.id == KeyspaceId::DEFAULT || self.running.fleet.catalog()?.get(self.id.get()).is_some();
         if exists { Ok(()) } else { Err(KeyspaceError::NotFound(self.name.to_string())) }
     }
 
@@ -220,7 +221,7 @@ impl Keyspace {
     pub(super) fn holders(&self) -> Result<Vec<MemberId>, Error> {
         self.check_open()
             .map_err(|error| if let KeyspaceError::Node(reason) = error { reason } else { Error::Stopped })?;
-        if self.id == GroupId::DEFAULT {
+        if self.id == KeyspaceId::DEFAULT {
             let members = membership::raft_members(&self.running.group)?;
             return Ok(members.into_iter().filter(|member| member.voter).map(|member| member.id).collect());
         }

@@ -4,6 +4,7 @@ use super::local::LocalKeyspace;
 use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::common::fair_share::{self, Bulk};
+use crate::common::ids::KeyspaceId;
 use crate::env::ByteStream;
 use crate::env::in_real_time;
 use crate::fleet::placement::staying;
@@ -12,7 +13,7 @@ use crate::raft::RaftMember;
 use crate::replica::Replica;
 use crate::{DEFAULT_KEYSPACE, Error, Keyspace, KeyspaceError, KeyspaceSettings, KeyspaceStatus, Node};
 use quorate_core::auth::PasswordHash;
-use quorate_core::{Caller, GroupId, MemberId};
+use quorate_core::{Caller, MemberId};
 use quorate_proto::fleet_v1 as pb;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::quorate_v1::{KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse};
@@ -203,7 +204,7 @@ impl Node {
         loop {
             let catalog = self.fleet().catalog()?;
             let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
-            let id = GroupId::new(record.id);
+            let id = KeyspaceId::new(record.id);
             let running = self.default.running.clone();
             let keyspace = Keyspace { running, id, name: name.into(), caller: self.caller_in(id) };
             let is_expected_here = staying(record).any(|replica| replica.member_id == self.member_id().get());
@@ -253,12 +254,12 @@ impl Node {
     }
 
     fn with_replica(&self, replica: Arc<Replica>) -> Self {
-        let caller = self.caller_in(replica.group.state.group);
+        let caller = self.caller_in(replica.group.state.keyspace_id);
         Self { default: LocalKeyspace { running: self.default.running.clone(), replica, caller } }
     }
 
-    fn caller_in(&self, keyspace: GroupId) -> Caller {
-        let keeps_caller = *self.caller() == Caller::System || keyspace == self.group().state.group;
+    fn caller_in(&self, keyspace: KeyspaceId) -> Caller {
+        let keeps_caller = *self.caller() == Caller::System || keyspace == self.group().state.keyspace_id;
         if keeps_caller { self.caller().clone() } else { Caller::Anonymous }
     }
 

@@ -152,7 +152,14 @@ impl Node {
         let timeout = group.options.write_timeout;
         let response = group
             .peers()
-            .call_once(leader, &urls.unwrap_or_default(), group.state.group, request, connect_timeout, timeout)
+            .call_once(
+                leader,
+                &urls.unwrap_or_default(),
+                group.state.keyspace_id.into(),
+                request,
+                connect_timeout,
+                timeout,
+            )
             .await;
         match response {
             Ok(PeerResponse::MemberChange(pb::MemberChangeReply { added, index })) => {

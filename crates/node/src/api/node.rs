@@ -63,7 +63,7 @@ impl Node {
     /// The default keyspace, or the one [selected](Node::in_keyspace), with the permissions of this handle's caller.
     pub fn keyspace(&self) -> Keyspace {
         let LocalKeyspace { running, replica, caller } = self.default.clone();
-        Keyspace { running, id: replica.group.state.group, name: replica.keyspace.as_str().into(), caller }
+        Keyspace { running, id: replica.group.state.keyspace_id, name: replica.keyspace.as_str().into(), caller }
     }
 
     /// Returns a handle to the same node that has the permissions of `caller`.

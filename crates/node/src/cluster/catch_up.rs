@@ -31,7 +31,7 @@ pub(crate) async fn may_vote(group: &Group, config: &Config, id: MemberId) -> bo
         return false;
     }
     let request = pb::request::Kind::Status(pb::StatusRequest::default());
-    let response = group.peers().call(id, group.state.group, request, config.election_timeout).await;
+    let response = group.peers().call(id, group.state.keyspace_id.into(), request, config.election_timeout).await;
     let Ok(pb::response::Kind::Status(status)) = response else { return false };
     status.committed_index.saturating_sub(status.applied_index) <= BACKLOG_ENTRIES
 }

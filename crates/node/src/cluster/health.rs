@@ -134,7 +134,7 @@ pub(crate) async fn query_all(
             Ok(local(group, config))
         } else {
             let request = PeerRequest::Status(request);
-            match group.peers().call(member.id, group.state.group, request, TIMEOUT).await {
+            match group.peers().call(member.id, group.state.keyspace_id.into(), request, TIMEOUT).await {
                 Ok(PeerResponse::Status(status)) => Ok(status),
                 Ok(_) => Err("unexpected response from member".into()),
                 Err(error) => Err(error.to_string()),

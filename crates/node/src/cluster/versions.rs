@@ -78,7 +78,7 @@ async fn statuses_of_others(group: &Group) -> Result<Vec<Option<pb::MemberStatus
     let others = membership::members(group)?.into_iter().filter(|member| member.id != group.state.member);
     let queries = others.map(|member| async move {
         let request = PeerRequest::Status(pb::StatusRequest::default());
-        match group.peers().call(member.id, group.state.group, request, TIMEOUT).await {
+        match group.peers().call(member.id, group.state.keyspace_id.into(), request, TIMEOUT).await {
             Ok(PeerResponse::Status(status)) => Some(status),
             Ok(_) | Err(_) => None,
         }

@@ -5,12 +5,12 @@
 //! name in `keyspaces/N.replica`. The list needs neither the catalog nor any engine, which may be corrupt.
 
 use crate::common::error::Context;
+use crate::common::ids::ReplicaId;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::read_text;
 use crate::env::Env;
 use crate::{Config, Error};
-use quorate_core::GroupId;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ pub(crate) const ENCRYPTING: &str = "encrypting";
 /// The files of one replica.
 pub(crate) struct StoredReplica {
     /// Its group in the WAL.
-    pub group: GroupId,
+    pub id: ReplicaId,
     pub keyspace: String,
     pub engine_dir: PathBuf,
 }
@@ -41,14 +41,14 @@ pub(crate) struct StoredReplica {
 /// Lists the default keyspace's replica, and then the others from oldest to newest. Blocks on the disk.
 pub(crate) fn stored_replicas(data_dir: &Path, env: &dyn Env) -> Result<Vec<StoredReplica>, Error> {
     let default =
-        StoredReplica { group: GroupId::DEFAULT, keyspace: DEFAULT_KEYSPACE.into(), engine_dir: data_dir.into() };
+        StoredReplica { id: ReplicaId::DEFAULT, keyspace: DEFAULT_KEYSPACE.into(), engine_dir: data_dir.into() };
     let mut replicas = vec![default];
     let dir = data_dir.join(KEYSPACES_DIR);
     for id in ids_with_marker(&dir, LIVE, env)? {
         let engine_dir = dir.join(id.to_string());
         let marker = read_text(env.disk().as_ref(), &engine_dir.with_extension(LIVE))?.unwrap_or_default();
         let keyspace = marker.lines().next().unwrap_or_default().to_owned();
-        replicas.push(StoredReplica { group: GroupId::new(id), keyspace, engine_dir });
+        replicas.push(StoredReplica { id: ReplicaId::new(id), keyspace, engine_dir });
     }
     Ok(replicas)
 }
@@ -65,7 +65,7 @@ pub(crate) fn ids_with_marker(dir: &Path, extension: &str, env: &dyn Env) -> Res
 
 impl StoredReplica {
     pub fn is_default(&self) -> bool {
-        self.group == GroupId::DEFAULT
+        self.id == ReplicaId::DEFAULT
     }
 
     /// The member's configuration, with this replica's engine in place of the default keyspace's.

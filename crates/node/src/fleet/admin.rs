@@ -8,8 +8,9 @@ use super::{Fleet, KeyspaceError};
 use crate::Error;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::cluster::membership;
+use crate::common::ids::KeyspaceId;
 use crate::raft;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Replica, Restore, Staged};
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceUpdateRequest};
 use tokio::sync::oneshot;
@@ -50,7 +51,7 @@ impl Fleet {
 
     /// Finds out which members are up, and their zones.
     pub(super) async fn survey_members(&self) -> Result<Survey, Error> {
-        self.survey(Some(GroupId::DEFAULT.get())).await
+        self.survey(Some(KeyspaceId::DEFAULT.get())).await
     }
 
     /// Checks a weight, a leader zone or a client CA against the members. An older version would drop them from the catalog.

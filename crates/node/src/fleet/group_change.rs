@@ -3,17 +3,18 @@
 use super::{Fleet, alarms};
 use crate::Error;
 use crate::cluster::membership;
+use crate::common::ids::KeyspaceId;
 use crate::common::version::API_VERSION;
 use crate::keyspace::Group;
 use crate::raft::{self, MemberNode};
 use quorate_core::auth::{PasswordHash, ROOT_ROLE, ROOT_USER};
-use quorate_core::{AuthCommand, Command, GroupId, MemberId};
+use quorate_core::{AuthCommand, Command, MemberId};
 use quorate_proto::fleet_v1::{GroupAction, GroupChange};
 
 impl Fleet {
     /// Fails without effect unless this member leads the keyspace, and the step was planned for its current membership.
     pub(super) async fn change_group(&self, change: GroupChange) -> Result<(), Error> {
-        let replica = self.replica(GroupId::new(change.keyspace_id)).filter(|replica| !replica.is_default());
+        let replica = self.replica_of(KeyspaceId::new(change.keyspace_id)).filter(|replica| !replica.is_default());
         let group = &replica.filter(|replica| replica.group.role().is_leader).ok_or(Error::NotLeader)?.group;
         let _changing = group.changing.try_lock().map_err(|_| Error::TooManyWaiting)?;
         group.linearize().await?;

@@ -9,13 +9,13 @@ use super::table::ReplicaTable;
 use super::{Fleet, alarms, named_replica, restore, settings};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::ids::ReplicaId;
 use crate::data_dir::identity::record_catalog;
 use crate::data_dir::replicas::stored_replicas;
 use crate::env::blocking;
 use crate::raft::Hold;
 use crate::replica::{MaintenancePool, Replica, ReplicaFiles, Restart, keyspace_span, sync_log};
 use futures::future::join_all;
-use quorate_core::GroupId;
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -180,7 +180,7 @@ impl Host {
             let may_be_deleted = is_new && catalog.predates_forced_cluster(id);
             let obstacle = disqualification(record, id, fleet.first_trusted_id)
                 .or(may_be_deleted.then_some("it is missing since the cluster was recovered"));
-            if let Some(replica) = fleet.replica(GroupId::new(id)) {
+            if let Some(replica) = fleet.replica(ReplicaId::new(id)) {
                 if obstacle.is_some() || due_recovery(record, id, &replica.group.state.store).is_some() {
                     self.stop_for_recovery(fleet, &replica).await?;
                 } else if named_replica::configure(fleet, &replica, record) {
@@ -215,11 +215,11 @@ impl Host {
         let mut due = Vec::new();
         if existing.iter().any(is_due) {
             due = blocking(|| stored_replicas(&fleet.config.data_dir, fleet.env().as_ref()))?;
-            due.retain(|replica| is_due(&replica.group.get()));
+            due.retain(|replica| is_due(&replica.id.get()));
         }
         let heirs = join_all(due.iter().map(|replica| fleet.find_heirs(catalog, replica))).await;
         for (replica, heirs) in due.iter().zip(heirs) {
-            let id = replica.group.get();
+            let id = replica.id.get();
             let retired = match heirs {
                 Some(heirs) => fleet.retire(replica, &heirs).await,
                 None => Ok(false),
@@ -241,7 +241,7 @@ impl Host {
         }
         // Opening the WAL finds the logs of deleted replicas again.
         let is_deleted = |id: &u32| {
-            *id != GroupId::DEFAULT.get()
+            *id != ReplicaId::DEFAULT.get()
                 && !existing.contains(id)
                 && (catalog.has_released(*id) || catalog.has_skipped(*id))
         };
@@ -297,7 +297,7 @@ async fn create(fleet: &Fleet, record: &KeyspaceRecord, id: u32) -> Result<(), E
 
 impl Fleet {
     pub(super) fn forget(&self, stopped: &Replica) {
-        self.replicas.write().remove(stopped.id);
+        self.replicas.write().remove(ReplicaId::new(stopped.id));
         self.changes.send_replace(());
     }
 

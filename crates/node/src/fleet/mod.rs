@@ -45,6 +45,7 @@ pub(crate) use status::{describe_replica, drain_progress, redact, statuses};
 
 use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::env::Env;
@@ -54,7 +55,6 @@ use crate::replica::{Replica, StartChecks};
 use crate::trash::Trash;
 use forwarded_calls::ForwardedCalls;
 use parking_lot::{Mutex, RwLock};
-use quorate_core::GroupId;
 use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, ReplicaState};
 use quorate_wal::Wal;
 use restore::{ArchiveAccess, Uploads};
@@ -173,19 +173,26 @@ impl Fleet {
         Ok(catalog.clone())
     }
 
-    /// The running replica that has this ID, or belongs to the keyspace with this ID.
-    pub fn replica(&self, id: GroupId) -> Option<Arc<Replica>> {
-        if id == GroupId::DEFAULT {
+    /// This member's running replica of a keyspace.
+    pub fn replica_of(&self, keyspace: KeyspaceId) -> Option<Arc<Replica>> {
+        let id =
+            if keyspace == KeyspaceId::DEFAULT { ReplicaId::DEFAULT } else { self.replicas.read().id_of(keyspace)? };
+        self.replica(id)
+    }
+
+    /// The replica with this ID, if it runs on this member.
+    pub fn replica(&self, id: ReplicaId) -> Option<Arc<Replica>> {
+        if id == ReplicaId::DEFAULT {
             Some(self.default.clone())
         } else {
-            self.replicas.read().get(id.get()).map(|row| row.replica.clone())
+            self.replicas.read().get(id).map(|row| row.replica.clone())
         }
     }
 
     /// This member's replica of a named keyspace, if it serves clients.
     pub fn serving_replica(&self, record: &KeyspaceRecord) -> Option<Arc<Replica>> {
         let listed = active_replicas(record).find(|replica| replica.member_id == self.me())?;
-        self.replica(GroupId::new(listed.id)).filter(|replica| replica.can_serve())
+        self.replica(ReplicaId::new(listed.id)).filter(|replica| replica.can_serve())
     }
 
     /// The running replicas of named keyspaces.

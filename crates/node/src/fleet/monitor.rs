@@ -14,10 +14,11 @@
 
 use super::{Fleet, Replica};
 use crate::cluster::membership;
+use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
 use crate::keyspace::Group;
 use futures::future::join_all;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -119,7 +120,7 @@ impl Monitor {
     fn observe_progress(&mut self, fleet: &Fleet, awake: &[Arc<Replica>], elapsed: Duration) {
         self.sampled.extend(awake.iter().map(|replica| replica.id));
         self.sampled.retain(|id| {
-            let Some(replica) = fleet.replica(GroupId::new(*id)) else { return false };
+            let Some(replica) = fleet.replica(ReplicaId::new(*id)) else { return false };
             let is_quiescent = replica.group.raft.is_quiescent();
             let is_up_to_date = replica.group.observe_progress(elapsed);
             !(is_quiescent && is_up_to_date)

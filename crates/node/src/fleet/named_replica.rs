@@ -2,6 +2,7 @@
 
 use super::{Fleet, founding, is_in_cluster_backup, recovered};
 use crate::common::error::Context;
+use crate::common::ids::KeyspaceId;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::env::blocking;
 use crate::integrity::corruption::HashRunner;
@@ -10,7 +11,7 @@ use crate::keyspace::{Group, group_options};
 use crate::raft::ElectionPermits;
 use crate::replica::{Launch, MaintenancePool, Replica, StartChecks, open_engine};
 use crate::{Config, Error};
-use quorate_core::{ClusterId, GroupId};
+use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, ReplicaState};
 use quorate_storage::Store;
 use quorate_wal::{GroupLog, LogState};
@@ -44,7 +45,7 @@ pub(super) async fn start(
     options.raft.uses_pulses = true;
     let launch = Launch {
         keyspace: &record.name,
-        keyspace_id: GroupId::new(record.id),
+        keyspace_id: KeyspaceId::new(record.id),
         cluster_id: cluster_id(fleet, record),
         member: fleet.cluster().state.member,
         config: &config,

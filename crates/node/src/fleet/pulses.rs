@@ -2,10 +2,11 @@
 
 use super::Fleet;
 use crate::Error;
+use crate::common::ids::{Recipient, ReplicaId};
 use crate::peer::fleet_call::{decode, encode};
 use crate::peer::{Peers, await_response};
 use crate::raft::Liveness;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{LedGroup, Pulse, PulseAnswer, Response};
 use std::collections::BTreeMap;
@@ -67,7 +68,7 @@ impl Batch {
     async fn send(self, peers: Arc<Peers>, from: MemberId, to: MemberId, timeout: Duration) {
         let sent = Instant::now();
         let request = encode(Kind::Pulse(Pulse { leader_id: from.get(), groups: self.groups.clone() }));
-        let response = await_response(peers.send_heartbeat(to, GroupId::DEFAULT, request), timeout).await;
+        let response = await_response(peers.send_heartbeat(to, Recipient::DEFAULT, request), timeout).await;
         // Earlier versions accept only a group that is up to date, or know no pulses at all. They get heartbeats.
         let from_earlier = |accepted| if accepted { PulseAnswer::UpToDate } else { PulseAnswer::NeedsHeartbeat };
         let answers: Vec<PulseAnswer> = match decode(response) {
@@ -89,7 +90,7 @@ impl Fleet {
         let now = Instant::now();
         let mut response = Response::default();
         for group in &pulse.groups {
-            let answer = match replicas.get(group.replica_id) {
+            let answer = match replicas.get(ReplicaId::new(group.replica_id)) {
                 Some(row) if row.liveness.accept_repeated_pulse(leader, group, now) => PulseAnswer::UpToDate,
                 Some(row) => row.replica.group.raft.answer_pulse(leader, group),
                 None => PulseAnswer::Absent,

@@ -5,10 +5,10 @@ use super::{Fleet, alarms};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::catch_up;
+use crate::common::ids::KeyspaceId;
 use crate::keyspace::Group;
 use crate::replica::Replica;
 use crate::{Config, raft};
-use quorate_core::GroupId;
 use quorate_proto::fleet_v1::{
     ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
 };
@@ -19,7 +19,7 @@ impl Fleet {
     pub(crate) fn report(&self, keyspace: Option<u32>) -> Result<MemberReport, Error> {
         let catalog = self.catalog()?;
         let running = match keyspace {
-            Some(id) => self.replica(GroupId::new(id)).into_iter().collect(),
+            Some(id) => self.replica_of(KeyspaceId::new(id)).into_iter().collect(),
             None => self.all_replicas(),
         };
         let running = running.iter().map(|replica| {
@@ -94,7 +94,8 @@ fn report(replica: &Replica, catalog: &Catalog, config: &Config) -> Result<Repli
     let group = &replica.group;
     let role = replica.group.role();
     let store = &group.state.store;
-    let listed = catalog.get(group.state.group.get()).and_then(|it| it.replicas.iter().find(|it| it.id == replica.id));
+    let listed =
+        catalog.get(group.state.keyspace_id.get()).and_then(|it| it.replicas.iter().find(|it| it.id == replica.id));
     let is_retired = listed.is_some_and(|listed| listed.state() == ReplicaState::Retired);
     let metrics = store.metrics();
     let failure = replica.failure();

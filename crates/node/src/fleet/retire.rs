@@ -32,7 +32,7 @@ const RECOVERED: &str = "the keyspace continued without some of this replica's w
 impl Fleet {
     /// Asks the keyspace's current replicas. `None` if the replica may yet be listed again.
     pub(super) async fn find_heirs(&self, catalog: &Catalog, replica: &StoredReplica) -> Option<Heirs> {
-        let id = replica.group.get();
+        let id = replica.id.get();
         let is_released = catalog.has_released(id);
         // A later keyspace of the same name has a higher ID.
         let Some(record) = catalog.find(&replica.keyspace).filter(|record| record.id < id) else {
@@ -61,9 +61,9 @@ impl Fleet {
 
     /// Stops the replica and deletes its files. Returns false if it has to stay until an heir responds or catches up.
     pub(crate) async fn retire(&self, replica: &StoredReplica, heirs: &Heirs) -> Result<bool, Error> {
-        let id = replica.group.get();
+        let id = replica.id.get();
         let _open = self.lock_open().await?;
-        let running = self.replica(replica.group);
+        let running = self.replica(replica.id);
         if let Some(running) = &running {
             if !running.stop().await {
                 return Err(Error::Timeout);
@@ -97,7 +97,7 @@ impl Fleet {
             None if !blocking(|| replica.has_engine_dir(env)) => return Ok(true),
             None => {
                 let ciphers = blocking(|| replica.engine_ciphers(self.ciphers.as_ref(), env))?;
-                match open_engine(&self.replica_config(replica.group.get()), env, ciphers, !may_be_unique).await {
+                match open_engine(&self.replica_config(replica.id.get()), env, ciphers, !may_be_unique).await {
                     Ok(store) => store,
                     // The group has replaced it for that reason.
                     Err(error) if error.is_corruption() && !may_be_unique => return Ok(true),
@@ -105,7 +105,7 @@ impl Fleet {
                 }
             }
         };
-        let log = self.wal.group(replica.group.get());
+        let log = self.wal.group(replica.id.get());
         let stored = Stored { store: &store, log: &log, ..self.cluster().raft.lineage.stored() };
         let own = stored.standing().map_err(Error::fatal)?;
         if is_empty(&own) || standings.iter().any(|heir| is_contained(&own, heir)) {

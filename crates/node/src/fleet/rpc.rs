@@ -2,10 +2,11 @@
 
 use super::{Fleet, KeyspaceError};
 use crate::Error;
+use crate::common::ids::Recipient;
 use crate::env::in_real_time;
 use crate::peer::fleet_call::{decode, encode};
 use pb::request::Kind;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1 as pb;
 use std::time::Duration;
@@ -59,7 +60,7 @@ impl Fleet {
             return self.report(keyspace_id).ok();
         }
         let request = encode(Kind::Report(pb::ReportRequest { keyspace_id }));
-        decode(self.cluster().peers().call(MemberId::new(member), GroupId::DEFAULT, request, REPORT_TIMEOUT).await)
+        decode(self.cluster().peers().call(MemberId::new(member), Recipient::DEFAULT, request, REPORT_TIMEOUT).await)
             .ok()?
             .report
     }
@@ -76,7 +77,9 @@ impl Fleet {
         let request = encode(request);
         let connect_timeout = options.raft.election;
         let timeout = options.write_timeout;
-        decode(peers.call_once(MemberId::new(member), &urls, GroupId::DEFAULT, request, connect_timeout, timeout).await)
+        decode(
+            peers.call_once(MemberId::new(member), &urls, Recipient::DEFAULT, request, connect_timeout, timeout).await,
+        )
     }
 
     /// Has the leader change the catalog, and waits until this member has applied the change.

@@ -7,7 +7,8 @@ use super::{DEFAULT_KEYSPACE, Fleet, settings};
 use crate::Error;
 use crate::cluster::catalog::{Catalog, votes};
 use crate::cluster::membership;
-use quorate_core::{GroupId, MemberId};
+use crate::common::ids::ReplicaId;
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
 use quorate_proto::quorum::Vote;
 use std::sync::atomic::Ordering;
@@ -40,7 +41,7 @@ impl Fleet {
         let is_rejoining = |listed: &Replica| {
             let votes = listed.member_id == self.me() && !listed.is_joining && listed.state() != ReplicaState::Retired;
             let has_rejoined =
-                || self.replica(GroupId::new(listed.id)).is_some_and(|it| it.can_serve() && it.group.has_leader());
+                || self.replica(ReplicaId::new(listed.id)).is_some_and(|it| it.can_serve() && it.group.has_leader());
             votes && !failures.contains_key(&listed.id) && !has_rejoined()
         };
         let mut records = catalog.keyspaces().filter(|record| record.is_ready);

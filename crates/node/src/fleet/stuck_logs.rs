@@ -5,8 +5,8 @@
 
 use super::Fleet;
 use crate::Error;
+use crate::common::ids::ReplicaId;
 use crate::env::blocking;
-use quorate_core::GroupId;
 use quorate_wal::RECORD_BODY_BYTES_MAX;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl Fleet {
                 continue;
             }
             // The maintenance of a quiescent replica does not look by itself.
-            if let Some(replica) = self.replica(GroupId::new(log.id())).filter(|it| it.group.raft.is_quiescent()) {
+            if let Some(replica) = self.replica(ReplicaId::new(log.id())).filter(|it| it.group.raft.is_quiescent()) {
                 replica.group.state.write_back_wanted.notify_one();
             }
             let bytes = log.bytes_after_purge();

@@ -3,9 +3,9 @@
 //!
 //! It verifies checksums only. Data cached by the operating system or the engine is read from that cache.
 
+use crate::common::ids::KeyspaceId;
 use crate::env::Env;
 use crate::keyspace::Group;
-use quorate_core::GroupId;
 use quorate_storage::Scrubber;
 use quorate_wal::{SealedSegment, Wal, WalError};
 use std::sync::atomic::Ordering::Relaxed;
@@ -140,7 +140,7 @@ fn log_fault(group: &Group, error: &WalError) {
 /// and whether this round is done with the engine.
 fn scrub_engine(default: &Group, scrubbed: &Group, scrubber: &mut Scrubber) -> (u64, bool) {
     let store = &scrubbed.state.store;
-    let keyspace_id = Some(scrubbed.state.group).filter(|id| *id != GroupId::DEFAULT).map(GroupId::get);
+    let keyspace_id = Some(scrubbed.state.keyspace_id).filter(|id| *id != KeyspaceId::DEFAULT).map(KeyspaceId::get);
     let report = |what: String| {
         default.state.metrics.scrub_faults.fetch_add(1, Relaxed);
         tracing::error!(what, keyspace_id, "the storage engine is corrupt");

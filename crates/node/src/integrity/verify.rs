@@ -204,7 +204,7 @@ impl ReplicaCheck<'_> {
             report(fault);
         };
         let rows = self.check(&replica, &mut report, progress)?.unwrap_or_default();
-        Ok(VerifiedReplica { keyspace: replica.keyspace, group: replica.group, rows, faults })
+        Ok(VerifiedReplica { keyspace: replica.keyspace, group: replica.id.into(), rows, faults })
     }
 
     /// `None` if the engine is missing or does not open.
@@ -215,7 +215,7 @@ impl ReplicaCheck<'_> {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Option<EngineCheck>, Error> {
         let dir = &replica.engine_dir;
-        let purged = self.log.purged.get(&replica.group.get()).map(|(_, index)| *index);
+        let purged = self.log.purged.get(&replica.id.get()).map(|(_, index)| *index);
         let engine = self.engine.and_then(|kind| Some((kind, kind.path(dir)?)));
         let Some((kind, path)) = engine.filter(|(_, path)| self.env.disk().open_read(path).is_ok()) else {
             if purged.is_some() {

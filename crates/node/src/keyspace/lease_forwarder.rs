@@ -4,12 +4,13 @@
 //! share socket writes and the leader's quorum check.
 
 use super::GroupState;
+use crate::common::ids::KeyspaceId;
 use crate::common::supervisor::Supervisor;
 use crate::peer::{Peers, Pipeline, Slot};
 use crate::raft::{RaftGroup, Role};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{GroupId, LeaseId};
+use quorate_core::LeaseId;
 use quorate_proto::peer as pb;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ impl LeaseForwarder {
     pub(super) fn spawn(
         supervisor: &Supervisor,
         peers: Arc<Peers>,
-        group: GroupId,
+        group: KeyspaceId,
         raft: RaftGroup<GroupState>,
         timeout: Duration,
     ) -> Self {
@@ -55,7 +56,7 @@ impl LeaseForwarder {
 #[derive(Clone)]
 struct LeaderClient {
     peers: Arc<Peers>,
-    group: GroupId,
+    group: KeyspaceId,
     role: watch::Receiver<Role>,
     timeout: Duration,
 }
@@ -89,7 +90,7 @@ impl LeaderClient {
         let request = |id: LeaseId| PeerRequest::LeaseRenew(pb::LeaseRenew { id: id.get() });
         let responses = tokio::select! {
             biased;
-            responses = self.peers.call_bulk(leader, self.group, ids, request, self.timeout) => responses,
+            responses = self.peers.call_bulk(leader, self.group.into(), ids, request, self.timeout) => responses,
             _ = role.wait_for(|role| role.leader != Some(leader)) => return Vec::new(),
         };
         let ttls = responses.into_iter().map(|response| match response {

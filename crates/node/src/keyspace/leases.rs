@@ -177,7 +177,10 @@ impl Group {
             if is_local {
                 return self.lease_as_leader(request).await;
             }
-            self.peers().call(leader, self.state.group, request.clone(), self.options.read_timeout).await.ok()
+            self.peers()
+                .call(leader, self.state.keyspace_id.into(), request.clone(), self.options.read_timeout)
+                .await
+                .ok()
         })
         .await
     }

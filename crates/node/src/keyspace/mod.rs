@@ -37,6 +37,7 @@ pub(crate) use tokens::Tokens;
 use self::watch::{History, ProgressJitter, WatchHub, WatchOptions};
 use crate::Error;
 use crate::common::fair_share::Share;
+use crate::common::ids::KeyspaceId;
 use crate::common::stages::{self, Stage};
 use crate::env::{Env, disk_reads, in_real_time};
 use crate::peer::Peers;
@@ -49,7 +50,7 @@ use bytes::Bytes;
 use lease_forwarder::LeaseForwarder;
 use proposal::Proposal;
 use proposer::{Forwarded, Proposer};
-use quorate_core::{Caller, Command, GroupId, MemberId, Record, Rejection, Reply, Rev, Revision, Term};
+use quorate_core::{Caller, Command, MemberId, Record, Rejection, Reply, Rev, Revision, Term};
 use quorate_storage::Store;
 use quorate_wal::GroupLog;
 use quota::Space;
@@ -126,7 +127,7 @@ pub(crate) struct Written {
 impl Group {
     /// Starts Raft and the tasks of the group.
     pub(crate) async fn start(
-        group: GroupId,
+        group: KeyspaceId,
         member: MemberId,
         env: Arc<dyn Env>,
         options: GroupOptions,

@@ -264,7 +264,7 @@ impl Proposer {
             match self.state.waiters.mark_sent(ready.first_seq, term) {
                 Mark::Send => {
                     let request = PeerRequest::Forward(pb::Forward { batch: ready.body, term: term.get() });
-                    responses.push((ready.first_seq, self.peers.send(leader, self.state.group, request)));
+                    responses.push((ready.first_seq, self.peers.send(leader, self.state.keyspace_id.into(), request)));
                 }
                 Mark::Later => later.push(ready),
                 Mark::Gone => {}

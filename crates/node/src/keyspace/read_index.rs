@@ -134,7 +134,7 @@ impl ReadIndexBatcher {
         }
         let leader = role.leader?;
         let request = PeerRequest::ReadIndex(pb::ReadIndex { reader: self.raft.replica_term() });
-        match self.peers.call(leader, self.state.group, request, self.timeout / 4).await {
+        match self.peers.call(leader, self.state.keyspace_id.into(), request, self.timeout / 4).await {
             Ok(PeerResponse::ReadIndex(pb::ReadIndexReply { log_id: Some(log_id) })) => Some(log_id.into()),
             Ok(_) | Err(_) => None,
         }

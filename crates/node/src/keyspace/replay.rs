@@ -57,6 +57,7 @@ async fn run(state: Arc<GroupState>, mut dropped: oneshot::Receiver<Infallible>)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::ids::KeyspaceId;
     use crate::env::OsEnv;
     use crate::keyspace::StoreHistory;
     use crate::keyspace::lease_time::LeaseTime;
@@ -134,7 +135,7 @@ mod tests {
         let history = Arc::new(StoreHistory(store.clone()));
         let hub = WatchHub::new(store.revision(), history, WatchOptions::default(), Arc::new(|interval| interval / 10));
         let state = GroupState::new(
-            GroupId::DEFAULT,
+            KeyspaceId::DEFAULT,
             MemberId::new(1),
             Arc::new(OsEnv::new()),
             store,

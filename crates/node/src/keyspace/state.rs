@@ -9,6 +9,7 @@ use super::tokens::Tokens;
 use super::waiters::{Ready, Waiters};
 use crate::Error;
 use crate::common::fair_share::{Share, cost_bytes};
+use crate::common::ids::KeyspaceId;
 use crate::common::metrics::Histogram;
 use crate::common::supervisor::Supervisor;
 use crate::env::{Env, in_real_time};
@@ -17,7 +18,7 @@ use crate::keyspace::lease_time::LeaseTime;
 use crate::keyspace::watch::WatchHub;
 use crate::raft::{AppliedBatch, ApplyHooks, ApplyTimes, LogId, is_catalog_only};
 use parking_lot::Mutex;
-use quorate_core::{Change, Command, GroupId, MemberId, Record, Revision, SystemChange, Term, Txn};
+use quorate_core::{Change, Command, MemberId, Record, Revision, SystemChange, Term, Txn};
 use quorate_storage::{Exporter, ReadView, SharedRecords, StorageError, Store};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -35,7 +36,7 @@ const PUBLISH_TOGETHER_RECORDS_MAX: usize = 1024;
 
 /// The shared state of one group.
 pub(crate) struct GroupState {
-    pub(crate) group: GroupId,
+    pub(crate) keyspace_id: KeyspaceId,
     pub(crate) member: MemberId,
     /// Names the keyspace in log lines. The group's own tasks run in it.
     pub(crate) span: tracing::Span,
@@ -136,7 +137,7 @@ pub(crate) struct GroupMetrics {
 impl GroupState {
     #[allow(clippy::too_many_arguments, reason = "called once, at start")]
     pub(super) fn new(
-        group: GroupId,
+        keyspace_id: KeyspaceId,
         member: MemberId,
         env: Arc<dyn Env>,
         store: Arc<Store>,
@@ -149,7 +150,7 @@ impl GroupState {
         share: Arc<Share>,
     ) -> Arc<Self> {
         let state = Arc::new(Self {
-            group,
+            keyspace_id,
             member,
             span: tracing::Span::current(),
             waiters: Waiters::new(env.random_u64()),
@@ -567,7 +568,7 @@ impl ApplyHooks for GroupState {
 
     fn fatal(&self, reason: &str) {
         tracing::error!(
-            group = self.group.get(),
+            group = self.keyspace_id.get(),
             reason,
             "stopping the Raft group: its state is unreadable or inconsistent"
         );

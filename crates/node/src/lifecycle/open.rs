@@ -5,6 +5,7 @@ use super::directory::{Directory, LockedWal};
 use super::encryption;
 use super::start_plan::{Data, Facts, StartPlan};
 use crate::cluster::autopilot::Rpc;
+use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
 use crate::data_dir::lock::lock_error;
@@ -17,7 +18,6 @@ use crate::recovery::force::Force;
 use crate::recovery::{has_other_timeline, rollback};
 use crate::replica::open_engine;
 use crate::{Config, Error};
-use quorate_core::GroupId;
 use quorate_storage::Store;
 use quorate_wal::Wal;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ pub(super) async fn recover(
             StartPlan::Force { store, rollback } => {
                 rollback::accept(config, env.as_ref(), rollback)?;
                 align_log(config, env.as_ref(), wal, &store).await?;
-                let log = wal.group(GroupId::DEFAULT.get());
+                let log = wal.group(ReplicaId::DEFAULT.get());
                 let cluster_id = identity.cluster_id.get();
                 let replica = Stored { cluster_id, member: identity.member_id, store: &store, log: &log };
                 let force = Force::check(config, env.as_ref(), replica, &markers.peer_urls).await?;
@@ -95,7 +95,7 @@ async fn read<'a>(config: &'a Settings, env: &dyn Env, directory: &Directory) ->
         None
     };
     let data = match open_engine(config, env, ciphers.as_ref(), !markers.rebuild_sources().is_empty()).await {
-        Ok(store) => match rebuild::gap_before_log(&wal.group(GroupId::DEFAULT.get()), &store) {
+        Ok(store) => match rebuild::gap_before_log(&wal.group(ReplicaId::DEFAULT.get()), &store) {
             Some(gap) => Data::Corrupt(format!(
                 "{gap}. A member with peers rebuilds itself (--self-rebuild). Otherwise restore the files, or remove \
                  the member (`quorate member remove`), add it again (`quorate member add`), and start it with an \
@@ -118,7 +118,7 @@ pub(super) async fn check_data(
     peers: &Peers,
 ) -> Result<(), Error> {
     let member = replica.member;
-    let checked = corruption::check_at_start(config, GroupId::DEFAULT, member, hashing, peers).await;
+    let checked = corruption::check_at_start(config, KeyspaceId::DEFAULT, member, hashing, peers).await;
     if matches!(checked, Ok(Some(_))) && has_other_timeline(env, replica).await? {
         return Ok(());
     }
@@ -149,7 +149,7 @@ async fn align_log(config: &Config, env: &dyn Env, wal: &Wal, store: &Store) -> 
         tracing::info!(index = durable.index, "the state is ahead of the log; the log now continues after it");
         Ok(())
     };
-    rebuild::align_log(&wal.group(GroupId::DEFAULT.get()), store.applied(), make_durable).await
+    rebuild::align_log(&wal.group(ReplicaId::DEFAULT.get()), store.applied(), make_durable).await
 }
 
 /// Schedules a rebuild if that is possible, and returns the error that ends this attempt to start.

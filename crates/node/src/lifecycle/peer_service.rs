@@ -8,6 +8,7 @@ use crate::cluster::health::{self, Reporter};
 use crate::cluster::membership::{self, ChangeOutcome};
 use crate::common::error::Context;
 use crate::common::error_code;
+use crate::common::ids::{KeyspaceId, Recipient, ReplicaId};
 use crate::common::settings::Settings;
 use crate::common::version::{API_VERSION, version_json};
 use crate::data_dir::identity::DataIdentity;
@@ -26,7 +27,7 @@ use bytes::Bytes;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use prost::Message;
-use quorate_core::{GroupId, MemberId, Revision, Term};
+use quorate_core::{MemberId, Revision, Term};
 use quorate_proto::autopilot_v1::Envelope;
 use quorate_proto::fleet_v1;
 use quorate_proto::peer as pb;
@@ -71,8 +72,12 @@ impl Service {
         Ok(response?.encode_to_vec().into())
     }
 
-    fn group(&self, id: GroupId) -> Result<Arc<Group>, pb::Failure> {
-        self.fleet.replica(id).map(|replica| replica.group.clone()).ok_or_else(|| no_replica(id))
+    fn replica(&self, id: Recipient) -> Option<Arc<Replica>> {
+        self.fleet.replica(ReplicaId::new(id.get())).or_else(|| self.fleet.replica_of(KeyspaceId::new(id.get())))
+    }
+
+    fn group(&self, id: Recipient) -> Result<Arc<Group>, pb::Failure> {
+        self.replica(id).map(|replica| replica.group.clone()).ok_or_else(|| no_replica(id))
     }
 
     fn check_hello(&self, hello: &pb::Hello) -> Option<(pb::Refusal, String)> {
@@ -312,14 +317,14 @@ impl PeerService for Service {
 
     fn appends(
         &self,
-        group: GroupId,
+        group: Recipient,
         reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
     ) -> Option<mpsc::Sender<(u64, pb::Append)>> {
         self.group(group).ok().filter(|group| !group.role().stopped).map(|group| group.raft.append_stream(reply))
     }
 
-    async fn handle(&self, group: GroupId, request: PeerRequest) -> PeerResponse {
-        let Some(replica) = self.fleet.replica(group) else { return PeerResponse::Failure(no_replica(group)) };
+    async fn handle(&self, group: Recipient, request: PeerRequest) -> PeerResponse {
+        let Some(replica) = self.replica(group) else { return PeerResponse::Failure(no_replica(group)) };
         match self.dispatch(&replica, request).await {
             Ok(response) => response,
             Err(error) => PeerResponse::Failure(failure(&error)),
@@ -328,7 +333,7 @@ impl PeerService for Service {
 
     async fn snapshot(
         &self,
-        group: GroupId,
+        group: Recipient,
         incoming: Option<Incoming>,
         request: PeerRequest,
     ) -> Result<(Option<Incoming>, pb::SnapshotReply), pb::Failure> {
@@ -377,7 +382,7 @@ impl PeerService for Service {
 
     fn pull(
         &self,
-        group: GroupId,
+        group: Recipient,
         outgoing: Option<Outgoing>,
         request: PeerRequest,
     ) -> Result<(Option<Outgoing>, PeerResponse), pb::Failure> {

@@ -4,13 +4,13 @@
 //! connection is dead, so resuming takes the transfer away from that one, whose late chunks then fail.
 
 use crate::Error;
+use crate::common::ids::KeyspaceId;
 use crate::common::rare_path;
 use crate::env::blocking;
 use crate::keyspace::{Group, GroupState};
 use crate::peer::SNAPSHOT_RESUME_TIMEOUT;
 use crate::peer::error::ProtocolError;
 use parking_lot::Mutex;
-use quorate_core::GroupId;
 use quorate_proto::peer as pb;
 use quorate_storage::{Installer, SnapshotMeta, StorageError};
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ struct Transfer {
 
 /// The latest transfer to each replica.
 #[derive(Default)]
-pub(crate) struct SnapshotReceiver(Mutex<BTreeMap<GroupId, Resumable>>);
+pub(crate) struct SnapshotReceiver(Mutex<BTreeMap<KeyspaceId, Resumable>>);
 
 struct Resumable {
     slot: Weak<Slot>,
@@ -48,7 +48,7 @@ impl SnapshotReceiver {
         let (is_connected, disconnected) = oneshot::channel();
         let mut transfers = self.0.lock();
         transfers.retain(|_, it| it.slot.strong_count() > 0);
-        transfers.insert(state.group, Resumable { slot: Arc::downgrade(&slot), _is_latest: is_latest });
+        transfers.insert(state.keyspace_id, Resumable { slot: Arc::downgrade(&slot), _is_latest: is_latest });
 
         let kept = slot.clone();
         let mut role = group.watch_role();
@@ -72,7 +72,7 @@ impl SnapshotReceiver {
     }
 
     fn resume(&self, state: &GroupState, begin: &pb::SnapshotBegin) -> Result<Transfer, Error> {
-        let slot = self.0.lock().get(&state.group).and_then(|it| it.slot.upgrade());
+        let slot = self.0.lock().get(&state.keyspace_id).and_then(|it| it.slot.upgrade());
         let is_same = |it: &mut Transfer| it.begin.vote == begin.vote && it.begin.meta == begin.meta;
         let transfer = slot.and_then(|slot| slot.lock().take_if(is_same)).ok_or_else(no_transfer)?;
         let records = transfer.installer.records();

@@ -12,6 +12,7 @@ use crate::cluster::expulsion::Expulsion;
 use crate::cluster::peer_links::{known_directory, on_rejection};
 use crate::cluster::versions::RequestIdSupport;
 use crate::common::error::Context;
+use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
 use crate::env::{BoxFuture, Env, in_real_time};
@@ -27,7 +28,6 @@ use crate::recovery::{Recovery, rollback};
 use crate::replica::{Launch, keyspace_span};
 use futures::TryFutureExt;
 use parking_lot::Mutex;
-use quorate_core::GroupId;
 use quorate_wal::LogState;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -105,7 +105,7 @@ async fn start_once(
         position_before_conversion = log.take().map(|log| log.wal.durable_end().position());
     };
     let forced = markers.is_forced();
-    let log = wal.group(GroupId::DEFAULT.get());
+    let log = wal.group(ReplicaId::DEFAULT.get());
     let has_run = log.state() != LogState::default();
     let stopped = watch::Sender::new(None);
     let expulsion = Expulsion::default();
@@ -141,7 +141,7 @@ async fn start_once(
     }
     let launch = Launch {
         keyspace: DEFAULT_KEYSPACE,
-        keyspace_id: GroupId::DEFAULT,
+        keyspace_id: KeyspaceId::DEFAULT,
         cluster_id: identity.cluster_id,
         member,
         config: &config,

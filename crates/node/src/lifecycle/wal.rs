@@ -2,6 +2,7 @@
 
 use super::running::SHUTDOWN_TIMEOUT;
 use crate::common::DISK_FULL_BACKOFF;
+use crate::common::ids::ReplicaId;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{self, DataIdentity};
 use crate::data_dir::replicas::{StoredReplica, stored_replicas};
@@ -12,7 +13,6 @@ use crate::lifecycle::error::StartError;
 use crate::raft::{LogId, last_of};
 use crate::replica::open_engine;
 use crate::{Config, Error};
-use quorate_core::GroupId;
 use quorate_wal::{FatalHook, LogState, Preparer, Wal, WalError, WalOptions};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -89,7 +89,7 @@ pub(super) async fn retry_space(wal: Wal) {
 /// A new member must not adopt an existing log, even its own from before a wipe. It would vote and apply based on it.
 pub(super) fn reject_stale_wal(wal: &Wal, wal_dir: &Path) -> Result<(), Error> {
     // An interrupted first start leaves an empty log.
-    if wal.group(GroupId::DEFAULT.get()).state() == LogState::default() {
+    if wal.group(ReplicaId::DEFAULT.get()).state() == LogState::default() {
         return Ok(());
     }
     Err(StartError::WalOfAnotherMember { dir: wal_dir.into() }.into())
@@ -110,7 +110,7 @@ async fn durable_positions(
     }
     for replica in stored_replicas(&config.data_dir, env)? {
         match durable_position(config, env, &replica, ciphers, others).await {
-            Ok(last) => positions.extend(last.map(|last| (replica.group.get(), (last.term.get(), last.index)))),
+            Ok(last) => positions.extend(last.map(|last| (replica.id.get(), (last.term.get(), last.index)))),
             Err(error) => tracing::warn!(
                 keyspace = replica.keyspace,
                 %error,

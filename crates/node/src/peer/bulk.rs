@@ -4,7 +4,8 @@
 //! need.
 
 use super::{PeerError, PeerRequest, PeerResponse, Peers, QUEUE_MAX, await_response};
-use quorate_core::{GroupId, MemberId};
+use crate::common::ids::Recipient;
+use quorate_core::MemberId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -27,7 +28,7 @@ impl Peers {
     pub(crate) async fn call_bulk<T: Copy + Send + 'static>(
         self: &Arc<Self>,
         member: MemberId,
-        group: GroupId,
+        group: Recipient,
         items: &[T],
         request: fn(T) -> PeerRequest,
         timeout: Duration,
@@ -54,7 +55,7 @@ impl Peers {
     async fn call_chunk(
         self: Arc<Self>,
         member: MemberId,
-        group: GroupId,
+        group: Recipient,
         requests: impl ExactSizeIterator<Item = PeerRequest>,
         timeout: Duration,
         mut reply: oneshot::Sender<Responses>,
@@ -95,7 +96,7 @@ mod tests {
         let ids = vec![1; 2 * WINDOW];
         let request = |id| PeerRequest::LeaseRenew(pb::LeaseRenew { id });
         let (responses, ()) =
-            tokio::join!(peers.call_bulk(MemberId::new(2), GroupId::DEFAULT, &ids, request, timeout), peer);
+            tokio::join!(peers.call_bulk(MemberId::new(2), Recipient::DEFAULT, &ids, request, timeout), peer);
         assert_eq!((responses.len(), sent.len()), (CHUNK, WINDOW));
         assert!(responses.iter().all(Result::is_ok));
     }

@@ -2,7 +2,8 @@
 
 use super::connection::Link;
 use super::{Outgoing, PeerError, PeerRequest, PeerResponse, Peers, QUEUE_MAX, ResponseReceiver, pb};
-use quorate_core::{GroupId, MemberId};
+use crate::common::ids::Recipient;
+use quorate_core::MemberId;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -33,7 +34,9 @@ impl Peers {
             queue
         });
         let (responder, response) = oneshot::channel();
-        queue.try_send(Outgoing { group: GroupId::DEFAULT, request, responder }).map_err(|_| PeerError::Overloaded)?;
+        queue
+            .try_send(Outgoing { group: Recipient::DEFAULT, request, responder })
+            .map_err(|_| PeerError::Overloaded)?;
         Ok(response)
     }
 }

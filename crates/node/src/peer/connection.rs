@@ -9,12 +9,13 @@ use super::{
     Identity, KnownDirectory, OnRejection, Outgoing, PeerError, PeerUrls, ResponseReceiver, Traffic, await_response,
     transfer_time,
 };
+use crate::common::ids::Recipient;
 use crate::env::{ByteStream, Env};
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use std::collections::HashMap;
@@ -43,7 +44,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Sends a request. A full queue or a lost connection is reported through the receiver.
-    pub(crate) fn send(&self, group: GroupId, request: PeerRequest) -> ResponseReceiver {
+    pub(crate) fn send(&self, group: Recipient, request: PeerRequest) -> ResponseReceiver {
         let (responder, receiver) = oneshot::channel();
         self.enqueue(Outgoing { group, request, responder });
         receiver
@@ -65,7 +66,7 @@ impl Connection {
     /// Sends a request and waits for the response.
     pub(crate) async fn call(
         &self,
-        group: GroupId,
+        group: Recipient,
         request: PeerRequest,
         timeout: Duration,
     ) -> Result<PeerResponse, PeerError> {
@@ -458,7 +459,7 @@ impl Link {
         let (responder, receiver) = oneshot::channel();
         tokio::spawn(time_response(receiver, self.traffic.clone()));
         Outgoing {
-            group: GroupId::DEFAULT,
+            group: Recipient::DEFAULT,
             request: PeerRequest::ClusterInfo(pb::ClusterInfo { confirm: false }),
             responder,
         }
@@ -533,7 +534,7 @@ mod tests {
         ));
         let (responder, _outcome) = oneshot::channel();
         let request = PeerRequest::Forward(pb::Forward { batch: vec![7; 100].into(), term: 1 });
-        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, request, responder }).await.is_ok());
+        assert!(queue.send(Outgoing { group: Recipient::DEFAULT, request, responder }).await.is_ok());
         let request: pb::Request = FrameReader::new(remote).next().await.unwrap();
         assert_eq!(request.id, 1);
     }
@@ -556,7 +557,7 @@ mod tests {
         ));
         let (responder, outcome) = oneshot::channel();
         let request = PeerRequest::Forward(pb::Forward { batch: vec![0; 100].into(), term: 1 });
-        assert!(queue.send(Outgoing { group: GroupId::DEFAULT, request, responder }).await.is_ok());
+        assert!(queue.send(Outgoing { group: Recipient::DEFAULT, request, responder }).await.is_ok());
         tokio::time::sleep(Duration::from_secs(1)).await;
         closed.notify_one();
         assert!(matches!(outcome.await, Ok(Err(PeerError::Lost))));

@@ -29,6 +29,7 @@ pub(crate) use server::{PeerService, no_replica, serve};
 pub(crate) use traffic::Traffic;
 pub(crate) use witness::Witness;
 
+use crate::common::ids::Recipient;
 #[cfg(feature = "metrics")]
 use crate::common::metrics::Scrape;
 use crate::data_dir::identity::DataIdentity;
@@ -36,7 +37,7 @@ use crate::env::{ByteStream, Env};
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::peer as pb;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -90,7 +91,7 @@ pub(crate) type ResponseReceiver = oneshot::Receiver<Result<PeerResponse, PeerEr
 
 /// A request that is queued for sending.
 pub(crate) struct Outgoing {
-    group: GroupId,
+    group: Recipient,
     request: PeerRequest,
     responder: oneshot::Sender<Result<PeerResponse, PeerError>>,
 }
@@ -321,16 +322,22 @@ impl Peers {
     }
 
     /// Sends a request. Requests to one member are sent in order.
-    pub(crate) fn send(&self, member: MemberId, group: GroupId, request: PeerRequest) -> ResponseReceiver {
+    pub(crate) fn send(&self, member: MemberId, group: Recipient, request: PeerRequest) -> ResponseReceiver {
         self.enqueue(member, group, request, false)
     }
 
     /// Sends a small request on the heartbeats' connection, so that it never waits behind appends or their dialing.
-    pub(crate) fn send_heartbeat(&self, member: MemberId, group: GroupId, request: PeerRequest) -> ResponseReceiver {
+    pub(crate) fn send_heartbeat(&self, member: MemberId, group: Recipient, request: PeerRequest) -> ResponseReceiver {
         self.enqueue(member, group, request, true)
     }
 
-    fn enqueue(&self, member: MemberId, group: GroupId, request: PeerRequest, is_heartbeat: bool) -> ResponseReceiver {
+    fn enqueue(
+        &self,
+        member: MemberId,
+        group: Recipient,
+        request: PeerRequest,
+        is_heartbeat: bool,
+    ) -> ResponseReceiver {
         let (responder, receiver) = oneshot::channel();
         let outgoing = Outgoing { group, request, responder };
         let rejected = match self.members.lock().get(&member) {
@@ -358,7 +365,7 @@ impl Peers {
     pub(crate) async fn call(
         &self,
         member: MemberId,
-        group: GroupId,
+        group: Recipient,
         request: PeerRequest,
         timeout: Duration,
     ) -> Result<PeerResponse, PeerError> {
@@ -419,7 +426,7 @@ impl Peers {
         &self,
         member: MemberId,
         urls: &[String],
-        group: GroupId,
+        group: Recipient,
         request: PeerRequest,
         connect_timeout: Duration,
         timeout: Duration,
@@ -493,7 +500,7 @@ impl Peers {
         };
         let connection = connection::connect(env, &dial, urls).await.map_err(|e| e.0)?;
         let request = PeerRequest::ClusterInfo(pb::ClusterInfo { confirm });
-        let PeerResponse::ClusterInfo(reply) = connection.call(GroupId::DEFAULT, request, timeout).await? else {
+        let PeerResponse::ClusterInfo(reply) = connection.call(Recipient::DEFAULT, request, timeout).await? else {
             return Err(PeerError::Lost);
         };
         Ok(reply)

@@ -6,12 +6,13 @@ use super::log_throttle::LogThrottle;
 use super::witness::{Direction, Positions};
 use super::{Traffic, Witness, autopilot};
 use crate::common::error_code::NO_REPLICA;
+use crate::common::ids::Recipient;
 use crate::env::{Accepted, BoxFuture, ByteStream, Listener};
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::autopilot_v1::Envelope;
 use quorate_proto::peer as pb;
 use std::collections::{HashMap, VecDeque};
@@ -71,17 +72,17 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     /// Opens an append stream for one group. See [`crate::raft::RaftGroup::append_stream`].
     fn appends(
         &self,
-        group: GroupId,
+        group: Recipient,
         reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
     ) -> Option<mpsc::Sender<(u64, pb::Append)>>;
 
     /// Handles every request other than appends, snapshots and pulls.
-    fn handle(&self, group: GroupId, request: PeerRequest) -> impl Future<Output = PeerResponse> + Send;
+    fn handle(&self, group: Recipient, request: PeerRequest) -> impl Future<Output = PeerResponse> + Send;
 
     /// Receives the next part of a snapshot. Called in request order.
     fn snapshot(
         &self,
-        group: GroupId,
+        group: Recipient,
         incoming: Option<Self::Incoming>,
         request: PeerRequest,
     ) -> impl Future<Output = Result<(Option<Self::Incoming>, pb::SnapshotReply), pb::Failure>> + Send;
@@ -89,7 +90,7 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     /// Returns the next part of this member's state to a rebuilding peer. Called in request order. Blocks on disk I/O.
     fn pull(
         &self,
-        group: GroupId,
+        group: Recipient,
         outgoing: Option<Self::Outgoing>,
         request: PeerRequest,
     ) -> Result<(Option<Self::Outgoing>, PeerResponse), pb::Failure>;
@@ -152,7 +153,7 @@ struct RequestTask<S> {
     service: Arc<S>,
     responses: mpsc::Sender<pb::Response>,
     id: u64,
-    group: GroupId,
+    group: Recipient,
     request: PeerRequest,
     _permit: OwnedSemaphorePermit,
 }
@@ -361,7 +362,7 @@ impl<S: PeerService> Session<S> {
                 }
             })?;
             self.positions.record(request.wal_position);
-            let group = GroupId::new(request.group);
+            let group = Recipient::new(request.group);
             let Some(kind) = request.kind else {
                 self.respond(request.id, failure("request type is not supported by this version")).await?;
                 continue;
@@ -397,7 +398,7 @@ impl<S: PeerService> Session<S> {
         }
     }
 
-    async fn append(&mut self, id: u64, group: GroupId, append: pb::Append) -> io::Result<()> {
+    async fn append(&mut self, id: u64, group: Recipient, append: pb::Append) -> io::Result<()> {
         if self.appends.get(&group.get()).is_none_or(mpsc::Sender::is_closed) {
             let responses = self.responses.clone();
             let reply = Box::new(move |id, result: Result<pb::AppendReply, String>| {
@@ -418,7 +419,7 @@ impl<S: PeerService> Session<S> {
             };
         }
         let Some(sender) = self.appends.get(&group.get()) else { return Ok(()) };
-        if group == GroupId::DEFAULT {
+        if group == Recipient::DEFAULT {
             if sender.send((id, append)).await.is_err() {
                 return self.respond(id, failure("raft has stopped")).await;
             }
@@ -429,7 +430,7 @@ impl<S: PeerService> Session<S> {
         Ok(())
     }
 
-    async fn spawn(&mut self, id: u64, group: GroupId, request: PeerRequest) -> io::Result<()> {
+    async fn spawn(&mut self, id: u64, group: Recipient, request: PeerRequest) -> io::Result<()> {
         let permit = self.permits.clone().acquire_owned().await.map_err(io::Error::other)?;
         let service = self.service.clone();
         let responses = self.responses.clone();
@@ -443,7 +444,7 @@ impl<S: PeerService> Session<S> {
 }
 
 /// The response to a request for a group that does not run here.
-pub(crate) fn no_replica(group: GroupId) -> pb::Failure {
+pub(crate) fn no_replica(group: Recipient) -> pb::Failure {
     pb::Failure { code: NO_REPLICA, text: format!("group {group} is not available on this member") }
 }
 

@@ -14,12 +14,13 @@ use super::follower_matches::Replication;
 use super::handle::RaftGroup;
 use super::state_machine::ApplyHooks;
 use super::types::{LogId, Membership, Types, Vote};
+use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use quorate_core::{GroupId, MemberId, Term};
+use quorate_core::{MemberId, Term};
 use quorate_proto::peer as pb;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -184,7 +185,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
             let keeps_up = matched.is_some_and(|index| entry.index <= index + LAG_ENTRIES_MAX);
             if keeps_up && !self.matches.has_lost_entries(follower, replication) {
                 // If it is lost, or the follower is too old to understand it, the commit arrives as usual.
-                drop(self.peers.send(follower, replica, pb::request::Kind::LeaderDurable(announcement)));
+                drop(self.peers.send(follower, replica.into(), pb::request::Kind::LeaderDurable(announcement)));
             }
         }
     }
@@ -209,12 +210,12 @@ fn announceable(metrics: &RaftMetrics<Types>, durable: LogId) -> Option<LogId> {
 }
 
 /// The followers that each form a majority with the leader, and the IDs of their replicas.
-fn quorum_partners(membership: &Membership, leader: MemberId) -> impl Iterator<Item = (MemberId, GroupId)> {
+fn quorum_partners(membership: &Membership, leader: MemberId) -> impl Iterator<Item = (MemberId, ReplicaId)> {
     let completes_majority = move |follower: &MemberId| {
         *follower != leader && is_majority(membership.get_joint_config(), |id| id == leader || id == *follower)
     };
     let partners = membership.voter_ids().filter(completes_majority);
-    partners.filter_map(|follower| Some((follower, GroupId::new(membership.get_node(&follower)?.replica))))
+    partners.filter_map(|follower| Some((follower, ReplicaId::new(membership.get_node(&follower)?.replica))))
 }
 
 #[cfg(test)]

@@ -2,15 +2,16 @@
 //!
 //! openraft checks this only with a debug assertion. A release build would stop replicating to that follower silently.
 
+use crate::common::ids::ReplicaId;
 use parking_lot::Mutex;
-use quorate_core::{GroupId, MemberId, Term};
+use quorate_core::{MemberId, Term};
 use std::collections::BTreeMap;
 
 /// One leader's replication to one replica. What a follower acknowledged counts only within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Replication {
     pub term: Term,
-    pub replica: GroupId,
+    pub replica: ReplicaId,
 }
 
 #[derive(Debug)]

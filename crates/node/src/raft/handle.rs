@@ -18,6 +18,7 @@ use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
 use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, StoredMembership, Types};
 use super::{append_stream, codec};
 use crate::common::error::{Context, FatalError};
+use crate::common::ids::KeyspaceId;
 use crate::common::rare_path;
 use crate::data_dir::storage::wal_completion;
 use crate::peer::Peers;
@@ -29,7 +30,7 @@ use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, Raft, Snapshot, SnapshotPolicy};
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_core::{GroupId, MemberId, Term};
+use quorate_core::{MemberId, Term};
 use quorate_proto::fleet_v1::Standing;
 use quorate_proto::peer as pb;
 use quorate_storage::{Installer, SnapshotMeta as StoredSnapshotMeta, Store};
@@ -83,7 +84,7 @@ pub(crate) struct RaftGroup<H: ApplyHooks> {
     durable: DurableMarks,
     pub(super) early_commit: Arc<EarlyCommit>,
     pub(super) id: MemberId,
-    group: GroupId,
+    group: KeyspaceId,
     pub(super) log: GroupLog,
     pub(super) store: Arc<Store>,
     pub(super) election: Duration,
@@ -122,7 +123,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// Starts Raft over the group's log and store.
     pub(crate) async fn start(
         id: MemberId,
-        group: GroupId,
+        group: KeyspaceId,
         options: &RaftOptions,
         log: GroupLog,
         store: Arc<Store>,
@@ -131,7 +132,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ) -> Result<Self, FatalError> {
         // A replica of a named keyspace campaigns only through `run_elections`.
         let replica = log.id();
-        let config = openraft::Config { enable_elect: group == GroupId::DEFAULT, ..raft_config(options) };
+        let config = openraft::Config { enable_elect: group == KeyspaceId::DEFAULT, ..raft_config(options) };
         let config = Arc::new(config.validate().map_err(io::Error::other)?);
         let purge_target = Arc::<PurgeTarget>::default();
         let followers = Arc::<FollowerAcks>::default();

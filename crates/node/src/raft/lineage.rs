@@ -7,6 +7,7 @@ use super::codec::{self, last_of};
 use super::liveness::Liveness;
 use super::standing::Stored;
 use super::types::LogId;
+use crate::common::ids::ReplicaId;
 use crate::peer::Peers;
 use crate::timeline::history::{self, fork_id, timeline_id};
 use crate::timeline::relation::{Relation, relation};
@@ -14,7 +15,7 @@ use crate::timeline::released;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::Standing;
 use quorate_storage::Store;
 use quorate_wal::GroupLog;
@@ -170,7 +171,7 @@ impl Lineage {
     /// Call it after the stored history has changed. A hold ends with the timeline that it was set on.
     pub(super) fn history_changed(&self) -> io::Result<()> {
         let history = history::read(&self.store.membership())?;
-        if self.log.id() == GroupId::DEFAULT.get() {
+        if self.log.id() == ReplicaId::DEFAULT.get() {
             self.peers.set_timeline(timeline_id(&history));
         }
         let mut state = self.state.lock();

@@ -14,13 +14,14 @@ use super::follower_matches::Replication;
 use super::handle::{ProposeError, RaftGroup};
 use super::state_machine::ApplyHooks;
 use super::types::{LogId, StoredMembership};
+use crate::common::ids::ReplicaId;
 use crate::peer::{PeerError, ResponseReceiver};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
-use quorate_core::{GroupId, MemberId, Term};
+use quorate_core::{MemberId, Term};
 use quorate_proto::peer as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,7 +94,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// A follower that has lost entries may have lost a vote too.
     fn add_evidence(&self, evidence: &mut Evidence, stated: pb::ReplicaTerm) {
-        let replication = Replication { term: evidence.term, replica: GroupId::new(stated.replica_id) };
+        let replication = Replication { term: evidence.term, replica: ReplicaId::new(stated.replica_id) };
         if !self.matches.has_lost_entries(MemberId::new(stated.member_id), replication) {
             evidence.add(stated);
         }
@@ -105,8 +106,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
     async fn check_terms(&self, mut evidence: Evidence) -> bool {
         let membership = evidence.membership.clone();
         let ask = |member: MemberId| -> Option<ResponseReceiver> {
-            let replica = GroupId::new(membership.membership().get_node(&member)?.replica);
-            Some(self.peers.send_heartbeat(member, replica, pb::request::Kind::TermCheck(pb::TermCheck {})))
+            let replica = ReplicaId::new(membership.membership().get_node(&member)?.replica);
+            Some(self.peers.send_heartbeat(member, replica.into(), pb::request::Kind::TermCheck(pb::TermCheck {})))
         };
         let missing = membership.membership().voter_ids().filter(|id| !evidence.members.contains(id));
         let (usual, mut others): (Vec<_>, Vec<_>) = missing.partition(|id| self.last_majority.lock().contains(id));

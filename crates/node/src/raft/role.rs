@@ -4,11 +4,12 @@ use super::leader_contact::LeaderContact;
 use super::liveness::Liveness;
 use super::state_machine::{ApplyHooks, StateMachine};
 use super::types::Types;
+use crate::common::ids::KeyspaceId;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use openraft::{Raft, ServerState};
-use quorate_core::{GroupId, MemberId, Term};
+use quorate_core::{MemberId, Term};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tracing::Instrument;
@@ -48,7 +49,7 @@ fn read_role(metrics: &RaftServerMetrics<Types>, replica: u32) -> Role {
 
 pub(super) fn watch_role<H: ApplyHooks>(
     raft: &Raft<Types, StateMachine<H>>,
-    group: GroupId,
+    group: KeyspaceId,
     replica: u32,
     contact: LeaderContact,
     liveness: Arc<Liveness>,
@@ -67,7 +68,7 @@ pub(super) fn watch_role<H: ApplyHooks>(
 struct RoleWatcher {
     metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     sender: watch::Sender<Role>,
-    group: GroupId,
+    group: KeyspaceId,
     replica: u32,
     contact: LeaderContact,
     liveness: Arc<Liveness>,
@@ -109,8 +110,8 @@ impl RoleWatcher {
 
 /// Logs leader changes, which operators check first when investigating an outage. The first leader logged after a
 /// restart may be the one from before it.
-fn log_role_change(group: GroupId, before: &Role, now: &Role, is_transfer: bool) {
-    let keyspace_id = (group != GroupId::DEFAULT).then_some(group.get());
+fn log_role_change(group: KeyspaceId, before: &Role, now: &Role, is_transfer: bool) {
+    let keyspace_id = (group != KeyspaceId::DEFAULT).then_some(group.get());
     match (before.leader, now.leader) {
         (None, None) => {}
         (Some(_), None) if is_transfer => {

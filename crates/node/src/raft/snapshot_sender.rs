@@ -5,11 +5,12 @@
 
 use super::codec;
 use super::types::Vote;
+use crate::common::ids::ReplicaId;
 use crate::env::blocking;
 use crate::peer::{Connection, PeerError, Peers, SNAPSHOT_RESUME_TIMEOUT, await_response};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use quorate_sabotage::rarely;
@@ -48,7 +49,7 @@ pub(super) enum SendError {
 pub(super) struct SnapshotSender<'a> {
     peers: &'a Peers,
     target: MemberId,
-    group: GroupId,
+    group: ReplicaId,
     export: Exporter,
     /// Where the receiver may be: at the end of the last acknowledged chunk, or of one that was sent after it.
     positions: VecDeque<ExportPosition>,
@@ -57,7 +58,7 @@ pub(super) struct SnapshotSender<'a> {
 }
 
 impl<'a> SnapshotSender<'a> {
-    pub fn new(peers: &'a Peers, target: MemberId, group: GroupId, export: Exporter) -> Self {
+    pub fn new(peers: &'a Peers, target: MemberId, group: ReplicaId, export: Exporter) -> Self {
         Self { peers, target, group, positions: [export.position()].into(), export, interrupted: None }
     }
 
@@ -94,7 +95,8 @@ impl<'a> SnapshotSender<'a> {
     }
 
     async fn attempt(&mut self, connection: Connection, begin: &pb::SnapshotBegin) -> Result<Vote, SendError> {
-        let response = connection.call(self.group, PeerRequest::SnapshotBegin(begin.clone()), CHUNK_TIMEOUT).await?;
+        let response =
+            connection.call(self.group.into(), PeerRequest::SnapshotBegin(begin.clone()), CHUNK_TIMEOUT).await?;
         // An earlier version always starts again, and reports no records.
         let pb::SnapshotReply { records: received, accepts_compressed, .. } = snapshot_reply(response)?;
         self.positions.retain(|position| position.records() == received);
@@ -105,7 +107,7 @@ impl<'a> SnapshotSender<'a> {
             while acknowledgements.len() < CHUNKS_INFLIGHT_MAX
                 && let Some(chunk) = blocking(|| self.next_chunk(accepts_compressed))?
             {
-                acknowledgements.push_back(connection.send(self.group, PeerRequest::SnapshotChunk(chunk)));
+                acknowledgements.push_back(connection.send(self.group.into(), PeerRequest::SnapshotChunk(chunk)));
                 self.positions.push_back(self.export.position());
                 tokio::task::yield_now().await;
             }
@@ -115,7 +117,7 @@ impl<'a> SnapshotSender<'a> {
             self.interrupted = None;
         }
         let end = PeerRequest::SnapshotEnd(pb::SnapshotEnd { records: self.export.position().records() });
-        let vote = snapshot_reply(connection.call(self.group, end, END_TIMEOUT).await?)?.vote;
+        let vote = snapshot_reply(connection.call(self.group.into(), end, END_TIMEOUT).await?)?.vote;
         vote.map(codec::vote_from_pb).ok_or(SendError::UnexpectedResponse)
     }
 

@@ -6,6 +6,7 @@ use super::handle::{RaftGroup, RaftOptions, raft_config};
 use super::log_store::LogStore;
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::{LogId, MemberNode, Types};
+use crate::common::ids::KeyspaceId;
 use crate::peer::Peers;
 use futures::FutureExt;
 use openraft::StorageError;
@@ -127,7 +128,8 @@ async fn leader_contact_is_recorded_while_the_disk_stalls() {
     let hooks = Arc::new(TestHooks::default());
     let store = Arc::new(store);
     let peers = Peers::for_test(election);
-    let group = RaftGroup::start(MemberId::new(1), GroupId::DEFAULT, &options, log, store, hooks, peers).await.unwrap();
+    let group =
+        RaftGroup::start(MemberId::new(1), KeyspaceId::DEFAULT, &options, log, store, hooks, peers).await.unwrap();
     let (replies, mut replied) = tokio::sync::mpsc::unbounded_channel();
     let appends = group.append_stream(move |id, _| {
         let _ = replies.send(id);
@@ -175,7 +177,7 @@ async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHook
     let store = Arc::new(store);
     let hooks = Arc::new(TestHooks::default());
     let peers = Peers::for_test(election);
-    RaftGroup::start(MemberId::new(1), GroupId::new(10), &options, log, store, hooks, peers).await.unwrap()
+    RaftGroup::start(MemberId::new(1), KeyspaceId::new(10), &options, log, store, hooks, peers).await.unwrap()
 }
 
 /// Does what the fleet does for a replica of a named keyspace.
@@ -247,7 +249,7 @@ async fn a_snapshot_that_the_log_covers_is_acknowledged_only_once_the_log_is_dur
     let hooks = Arc::new(TestHooks::default());
     let peers = Peers::for_test(election);
     let group =
-        RaftGroup::start(MemberId::new(1), GroupId::DEFAULT, &options, wal.group(0), store.clone(), hooks, peers)
+        RaftGroup::start(MemberId::new(1), KeyspaceId::DEFAULT, &options, wal.group(0), store.clone(), hooks, peers)
             .await
             .unwrap();
     let (replies, mut replied) = tokio::sync::mpsc::unbounded_channel();

@@ -105,14 +105,14 @@ impl Recovery {
         }
         let views = self.ask_everyone().await?.views;
         for replica in replicas {
-            let id = replica.group.get();
+            let id = replica.id.get();
             let is_current = |view: &&View| {
                 view.standing.cluster_id == self.identity.cluster_id.get() && view.catalog.has_released(id)
             };
             let heirs = views.iter().filter(is_current).filter_map(|view| view.named.get(&replica.keyspace));
             let standings =
                 heirs.filter(|heir| heir.keyspace_id < id).filter_map(|heir| heir.standing.clone()).collect();
-            let open = self.fleet.replica(replica.group).map(|running| running.group.state.store.clone());
+            let open = self.fleet.replica(replica.id).map(|running| running.group.state.store.clone());
             self.fleet.secure(&replica, open, &Heirs::Replicas { standings, predates_recovery: false }).await?;
         }
         Ok(())

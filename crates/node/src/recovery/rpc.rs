@@ -4,12 +4,12 @@ use super::Recovery;
 use super::picture::View;
 use crate::Error;
 use crate::common::error::Context;
+use crate::common::ids::Recipient;
 use crate::env::{Env, blocking};
 use crate::fleet::KeyspaceError;
 use crate::peer::{Identity, PeerError, Peers, fleet_call};
 use bytes::Bytes;
 use prost::Message;
-use quorate_core::GroupId;
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{MemberAddress, RecoveryRequest, RecoveryResponse};
 use quorate_proto::peer::request::Kind as PeerRequest;
@@ -38,7 +38,7 @@ pub(super) async fn call_at(
     let guest = Identity { cluster_id, ..Identity::default() };
     Peers::connect_once(env, &guest, urls, CONNECT_TIMEOUT, timeout)
         .await?
-        .call(GroupId::DEFAULT, request, timeout)
+        .call(Recipient::DEFAULT, request, timeout)
         .await
 }
 

@@ -9,6 +9,7 @@ use super::rpc::{self, call_at};
 use crate::Error;
 use crate::cluster::autopilot::Rpc;
 use crate::cluster::membership;
+use crate::common::ids::{Recipient, ReplicaId};
 use crate::env::{Env, blocking};
 use crate::peer::{PeerError, Peers, fleet_call};
 use crate::raft::{self, Stored};
@@ -16,7 +17,7 @@ use crate::replica::Replica;
 use crate::timeline::history::{self, fork_id};
 use crate::timeline::relation::{Relation, relation};
 use futures::future::join_all;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{
@@ -184,7 +185,7 @@ impl Recovery {
         };
         Ok(ReplicaView {
             id: replica.id,
-            keyspace_id: group.state.group.get(),
+            keyspace_id: group.state.keyspace_id.get(),
             keyspace: replica.keyspace.clone(),
             activity: self.rivals.activity(replica.id, fork_id(history::of(&standing))).unwrap_or(activity).into(),
             standing: Some(standing),
@@ -281,17 +282,21 @@ impl Recovery {
     async fn ask_one_briefly(&self, member: MemberAddress) -> Option<View> {
         let timeout = self.fleet.config.election_timeout;
         let request = rpc::encode(Step::View(ViewRequest { is_detailed: false }));
-        let view =
-            match self.fleet.cluster().peers().call(MemberId::new(member.id), GroupId::DEFAULT, request, timeout).await
-            {
-                // Whatever runs there may not accept this member.
-                Err(PeerError::Refused(_) | PeerError::NotConnected(_)) => {
-                    let (Answer::Current(view) | Answer::Earlier(view)) =
-                        ask(self.fleet.env().as_ref(), &member.peer_urls, false, timeout).await?;
-                    view
-                }
-                response => fleet_call::decode_as::<RecoveryResponse>(response).ok()?.view?,
-            };
+        let view = match self
+            .fleet
+            .cluster()
+            .peers()
+            .call(MemberId::new(member.id), Recipient::DEFAULT, request, timeout)
+            .await
+        {
+            // Whatever runs there may not accept this member.
+            Err(PeerError::Refused(_) | PeerError::NotConnected(_)) => {
+                let (Answer::Current(view) | Answer::Earlier(view)) =
+                    ask(self.fleet.env().as_ref(), &member.peer_urls, false, timeout).await?;
+                view
+            }
+            response => fleet_call::decode_as::<RecoveryResponse>(response).ok()?.view?,
+        };
         View::decode(view, Some(member.peer_urls)).ok()
     }
 
@@ -302,7 +307,8 @@ impl Recovery {
         views.extend(others);
         let rivals = self.rivals.get();
         let current = views[0].fork_id();
-        let has_moved_on = rivals.held.iter().any(|held| held.id == GroupId::DEFAULT.get() && held.fork_id != current);
+        let has_moved_on =
+            rivals.held.iter().any(|held| held.id == ReplicaId::DEFAULT.get() && held.fork_id != current);
         for remembered in rivals.members.iter().filter(|_| !has_moved_on) {
             let remembered = View::decode(remembered.clone(), None)?;
             let shares_url =

@@ -4,6 +4,7 @@
 use super::picture::{Kin, Picture, View};
 use super::{Recovery, rpc};
 use crate::Error;
+use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
 use crate::env::blocking;
 use crate::raft::{self, Hold};
@@ -12,7 +13,6 @@ use crate::timeline::course::Course;
 use crate::timeline::history::{self, fork_id};
 use crate::timeline::relation::{Relation, relation};
 use futures::future::join_all;
-use quorate_core::GroupId;
 use quorate_proto::fleet_v1::{Activity, HeldReplica, History, Rivals, Stamp};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -208,7 +208,7 @@ impl Round<'_> {
     fn steer_named(&mut self, picture: &Picture, default: &Kin, successor: Option<&View>) {
         let own = picture.own();
         for view in own.named.values().filter(|view| !own.has_given_up(view)) {
-            let Some(replica) = self.recovery.fleet.replica(GroupId::new(view.id)) else { continue };
+            let Some(replica) = self.recovery.fleet.replica(ReplicaId::new(view.id)) else { continue };
             let kin = picture.named_kin(default, 0, &view.keyspace, view.keyspace_id);
             let is_given_up =
                 |later: &View| later.standing.cluster_id != own.standing.cluster_id || later.has_given_up(view);
@@ -228,7 +228,7 @@ impl Round<'_> {
         // The replicas that are still to start have not been judged.
         if !has_started_replicas {
             let earlier = self.recovery.rivals.get();
-            let is_pending = |held: &&HeldReplica| self.recovery.fleet.replica(GroupId::new(held.id)).is_none();
+            let is_pending = |held: &&HeldReplica| self.recovery.fleet.replica(ReplicaId::new(held.id)).is_none();
             self.rivals.held.extend(earlier.held.iter().filter(is_pending));
             for view in &earlier.members {
                 if self.rivals.members.iter().all(|known| known.member != view.member) {

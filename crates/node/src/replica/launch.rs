@@ -3,13 +3,14 @@
 use super::Replica;
 use super::rate_limit::RateLimit;
 use super::retention::AutoCompactor;
+use crate::common::ids::KeyspaceId;
 use crate::env::{BoxFuture, Env};
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::keyspace::{Group, GroupOptions, Maintenance, Resources, inherit_alarm, maintenance_options};
 use crate::peer::Peers;
 use crate::{Config, Error, Retention};
 use parking_lot::Mutex;
-use quorate_core::{ClusterId, GroupId, MemberId};
+use quorate_core::{ClusterId, MemberId};
 use quorate_wal::{GroupLog, Wal};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -18,7 +19,7 @@ use tokio::sync::{Notify, watch};
 /// A replica whose files are open and consistent.
 pub(crate) struct Launch<'a> {
     pub keyspace: &'a str,
-    pub keyspace_id: GroupId,
+    pub keyspace_id: KeyspaceId,
     pub cluster_id: ClusterId,
     pub member: MemberId,
     /// With this replica's directory and its share of the caches.
@@ -66,7 +67,7 @@ impl Launch<'_> {
             defragmentation: Arc::default(),
             rate_limit: RateLimit::default(),
             settings: watch::Sender::default(),
-            has_caught_up: AtomicBool::new(self.keyspace_id == GroupId::DEFAULT),
+            has_caught_up: AtomicBool::new(self.keyspace_id == KeyspaceId::DEFAULT),
             tasks: Mutex::default(),
             stop_maintenance,
             maintenance_done,

@@ -36,7 +36,7 @@ impl StartChecks {
         let state = &group.state;
         let checked = tokio::time::timeout(TIMEOUT, async {
             let _permit = self.permits.acquire().await;
-            check_at_start(&self.config, state.group, state.member, &replica.hashing, group.peers()).await
+            check_at_start(&self.config, state.keyspace_id, state.member, &replica.hashing, group.peers()).await
         });
         // The store itself records a corrupt row that the hash has read.
         let has_diverged = matches!(checked.await, Ok(Ok(Some(mismatch))) if mismatch.by_majority);

@@ -143,7 +143,7 @@ fn open_log(
     ciphers: Option<&Ciphers>,
     env: &dyn Env,
 ) -> Result<GroupLog, Error> {
-    let group = replica.group.get();
+    let group = replica.id.get();
     let state_has = raft::last_of(store.applied()).map(|last| (group, (last.term.get(), last.index)));
     let options = WalOptions {
         node_nonce: identity.data_dir_id,

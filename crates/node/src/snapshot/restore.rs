@@ -6,6 +6,7 @@
 //! member.
 
 use crate::common::error::Context;
+use crate::common::ids::ReplicaId;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{self, configured_members, local_member, new_identity};
 use crate::data_dir::lock::lock_data_dir;
@@ -18,7 +19,7 @@ use crate::snapshot::{HashCheck, Opened, SnapshotFile};
 use crate::timeline::history;
 use crate::{Config, Error};
 use bytes::Bytes;
-use quorate_core::{ClusterId, GroupId, MemberId, Revision, Term};
+use quorate_core::{ClusterId, MemberId, Revision, Term};
 use quorate_crypto::Keyring;
 use quorate_proto::fleet_v1::{Fork, ForkCause};
 use quorate_storage::{HashKv, Installer, NewCluster, SnapshotMeta, Store};
@@ -365,7 +366,7 @@ async fn create_logs(
     let (wal, writer, _) = Wal::open(env.disk(), wal_options(config, wal_dir(config), identity, env), on_fatal)?;
     let LogId { term, index } = RESTORED_LOG_ID;
     let mut votes = Vec::new();
-    for id in [GroupId::DEFAULT.get()].iter().chain(replicas) {
+    for id in [ReplicaId::DEFAULT.get()].iter().chain(replicas) {
         let log = wal.group(*id);
         let (completion, durable) = wal_completion();
         log.purge(term.get(), index)?;

@@ -3,11 +3,12 @@
 use super::{browse, codec};
 use crate::api::local::LocalKeyspace;
 use crate::api::{unexpected_reply, wire};
+use crate::common::ids::KeyspaceId;
 use crate::lifecycle::Running;
 use crate::{Error, Header, Keyspace, LeaseTimeToLive, WatchCreate, WatchMessage, WithHeader};
 use bytes::Bytes;
 use prost::Message;
-use quorate_core::{GroupId, LeaseId, Op, OpReply, Revision, Txn, TxnReply};
+use quorate_core::{LeaseId, Op, OpReply, Revision, Txn, TxnReply};
 use quorate_proto::fleet_v1::call::Kind;
 use quorate_proto::fleet_v1::{Call, CallReply};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ pub(in crate::api) fn accept_calls(running: &Arc<Running>) {
 }
 
 pub(super) async fn serve(running: Arc<Running>, call: Call) -> CallReply {
-    let local = Keyspace::find_serving(&running, GroupId::new(call.keyspace_id), codec::caller(call.caller));
+    let local = Keyspace::find_serving(&running, KeyspaceId::new(call.keyspace_id), codec::caller(call.caller));
     let local = local.filter(|local| local.check_running().is_ok() && local.group().has_leader());
     let (Some(local), Some(kind)) = (local, call.kind) else { return codec::not_served() };
     execute(&local, kind).await.unwrap_or_else(|error| codec::failed(&error))

@@ -47,7 +47,7 @@ pub(super) fn add_named(running: &Running, out: &mut Scrape) {
     replicas.sort_by_cached_key(|replica| rank(is_healthy(replica), replica.rate_limit.admitted.load(Relaxed)));
     // A replica of a deleted keyspace may still run beside that of its namesake, and a series must be unique.
     let is_listed = |replica: &Replica| {
-        catalog.find(&replica.keyspace).is_none_or(|record| record.id == replica.group.state.group.get())
+        catalog.find(&replica.keyspace).is_none_or(|record| record.id == replica.group.state.keyspace_id.get())
     };
     let mut names = BTreeSet::new();
     let unique = replicas.iter().filter(|replica| is_listed(replica) && names.insert(replica.keyspace.as_str()));

@@ -4,6 +4,7 @@
 
 use super::continuation::Continuation;
 use super::staging::Files;
+use crate::common::ids::KeyspaceId;
 use crate::env::blocking;
 use crate::fleet::{DEFAULT_KEYSPACE, Fleet};
 use crate::raft::{self, ArchivedData, Provenance, Stored};
@@ -92,7 +93,9 @@ impl Fleet {
         let data_dir = dir.join(format!("{:016x}", env.random_u64()));
         let (files, _) = blocking(|| Files::create(env, dir, data_dir.clone())).map_err(Error::fatal)?;
         let config = Config { data_dir, engine: self.config.engine, ..Config::default() };
-        let replica = self.replica(keyspace.id).filter(|replica| !request.is_restore && replica.failure().is_none());
+        let replica = self
+            .replica_of(KeyspaceId::new(keyspace.id.get()))
+            .filter(|replica| !request.is_restore && replica.failure().is_none());
         let continuation = replica.as_ref().map(|replica| Continuation::new(replica.group.raft.lineage.stored()));
         let mut continuation = continuation.transpose().map_err(Error::fatal)?;
         let mut base_end = None;

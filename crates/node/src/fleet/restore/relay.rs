@@ -1,6 +1,7 @@
 //! Drives a restore from the member that the client calls. The data only passes through this member's memory, unless
 //! it is the one chosen for the first replica.
 
+use crate::common::ids::Recipient;
 use crate::fleet::admin::{check_available, new_record};
 use crate::fleet::loads::Loads;
 use crate::fleet::placement;
@@ -8,7 +9,7 @@ use crate::fleet::survey::{Condition, Survey};
 use crate::fleet::{Fleet, KeyspaceError, settings, statuses};
 use crate::peer::{Connection, fleet_call};
 use bytes::{Bytes, BytesMut};
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::upload::Step;
 use quorate_proto::fleet_v1::{self as pb, Create, KeyspaceRecord, UploadBegin, UploadState};
@@ -54,7 +55,8 @@ impl Target {
     async fn send(&self, step: Step) -> Result<UploadState, KeyspaceError> {
         let request = pb::Upload { id: self.upload_id, step: Some(step) };
         let Some(connection) = &self.connection else { return self.fleet.upload(request).await };
-        let response = connection.call(GroupId::DEFAULT, fleet_call::encode(Kind::Upload(request)), STEP_TIMEOUT).await;
+        let response =
+            connection.call(Recipient::DEFAULT, fleet_call::encode(Kind::Upload(request)), STEP_TIMEOUT).await;
         let response = fleet_call::decode(response).map_err(|_| unreachable(&self.member_name))?;
         match response.rejection {
             Some(rejection) => Err(KeyspaceError::from_rejection(rejection)),

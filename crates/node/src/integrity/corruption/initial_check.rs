@@ -3,13 +3,14 @@
 
 use super::majority::{HashComparison, comparable};
 use super::{HashRunner, of_reply};
+use crate::common::ids::KeyspaceId;
 use crate::peer::Peers;
 use crate::raft::members_of;
 use crate::{Config, Error};
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::peer as pb;
 use quorate_storage::HashKv;
 use std::path::Path;
@@ -36,7 +37,7 @@ pub(crate) struct HashMismatch {
 /// [`Error::Fatal`] if its own data cannot be read.
 pub(crate) async fn check_at_start(
     config: &Config,
-    group: GroupId,
+    group: KeyspaceId,
     me: MemberId,
     hashing: &HashRunner,
     peers: &Peers,
@@ -62,8 +63,8 @@ pub(crate) async fn check_at_start(
     let responses = join_all(others.iter().map(async |member| {
         let query = PeerRequest::Hash(request);
         // The memberships of named keyspaces have no addresses.
-        let urls = if group == GroupId::DEFAULT { member.node.peer_urls.clone() } else { peers.urls(member.id) };
-        let response = peers.call_once(member.id, &urls, group, query, CONNECT_TIMEOUT, HASH_TIMEOUT).await;
+        let urls = if group == KeyspaceId::DEFAULT { member.node.peer_urls.clone() } else { peers.urls(member.id) };
+        let response = peers.call_once(member.id, &urls, group.into(), query, CONNECT_TIMEOUT, HASH_TIMEOUT).await;
         match response {
             Ok(PeerResponse::Hash(reply)) => Some((member.id, of_reply(&reply))),
             Ok(_) => None,

@@ -191,7 +191,11 @@ async fn fetch_hash(group: &Group, member: &Member, revision: Revision) -> Optio
     let request = PeerRequest::Hash(pb::HashRequest { revision: revision.get(), at_once: false });
     let id = member.id;
     let urls = &member.peer_urls;
-    match group.peers().call_once(id, urls, group.state.group, request, CONNECT_TIMEOUT, HASH_TIMEOUT).await {
+    match group
+        .peers()
+        .call_once(id, urls, group.state.keyspace_id.into(), request, CONNECT_TIMEOUT, HASH_TIMEOUT)
+        .await
+    {
         Ok(PeerResponse::Hash(reply)) => Some(of_reply(&reply)),
         Ok(_) => None,
         Err(error) => {

@@ -210,7 +210,7 @@ impl IntegrityMonitor {
         }
         let leader = role.leader.ok_or(Error::NoLeader)?;
         let request = PeerRequest::Rebuild(pb::RebuildRequest { member_id: me.get() });
-        let response = group.peers().call(leader, group.state.group, request, PERMIT_TIMEOUT).await;
+        let response = group.peers().call(leader, group.state.keyspace_id.into(), request, PERMIT_TIMEOUT).await;
         match response {
             Ok(PeerResponse::Rebuild(reply)) if reply.refusal.is_empty() => {}
             Ok(PeerResponse::Rebuild(reply)) => {

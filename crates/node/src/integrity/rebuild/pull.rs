@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::cluster::expulsion::removed_message;
+use crate::common::ids::{Recipient, ReplicaId};
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::DataIdentity;
@@ -17,7 +18,7 @@ use crate::timeline::relation::is_contained;
 use crate::trash::Trash;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{Alarm, AlarmKind, GroupId, MemberId, Term};
+use quorate_core::{Alarm, AlarmKind, MemberId, Term};
 use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::Empty;
 use quorate_proto::fleet_v1::request::Kind;
@@ -136,7 +137,7 @@ pub(crate) async fn pull(
 ) -> Result<(), Error> {
     let Puller { config, env, .. } = *puller;
     tracing::warn!(why = marker.due, attempt = marker.attempts, "rebuilding this member before it rejoins the cluster");
-    let log = wal.group(GroupId::DEFAULT.get());
+    let log = wal.group(ReplicaId::DEFAULT.get());
     let purged = log.state().purged.map_or(0, |(_, index)| index);
     let mut backoff = Backoff::BACKGROUND;
     let pulled = loop {
@@ -223,7 +224,7 @@ async fn attempt(
 /// Has the peer commit a new entry, and returns its index.
 async fn commit_barrier(peer: &Connection) -> Result<u64, Error> {
     let request = fleet_call::encode(Kind::Barrier(Empty {}));
-    Ok(fleet_call::decode(peer.call(GroupId::DEFAULT, request, CHUNK_TIMEOUT).await)?.index)
+    Ok(fleet_call::decode(peer.call(Recipient::DEFAULT, request, CHUNK_TIMEOUT).await)?.index)
 }
 
 /// Receives one peer's state into a new engine next to the old one.
@@ -233,7 +234,7 @@ async fn receive(
     from: &Connection,
     begin: pb::PullBegin,
 ) -> Result<SnapshotMeta, Error> {
-    let call = async |request| from.call(GroupId::DEFAULT, request, CHUNK_TIMEOUT).await.map_err(Error::fatal);
+    let call = async |request| from.call(Recipient::DEFAULT, request, CHUNK_TIMEOUT).await.map_err(Error::fatal);
     let unexpected = || ProtocolError::UnexpectedPullResponse.into();
     let PeerResponse::PullBegin(pb::PullBeginReply { meta }) = call(PeerRequest::PullBegin(begin)).await? else {
         return Err(unexpected());

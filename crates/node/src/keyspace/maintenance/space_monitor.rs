@@ -2,9 +2,10 @@
 
 use super::disk_capacity::{Capacity, DiskUsage};
 use super::index_memory::{IndexShare, tombstone_allowance};
+use crate::common::ids::KeyspaceId;
 use crate::keyspace::quota::{HYSTERESIS_PERCENT, SpaceStatus};
 use crate::keyspace::{Group, GroupState};
-use quorate_core::{Command, GroupId};
+use quorate_core::Command;
 use quorate_storage::{EngineUsage, StorageError, Store};
 use quorate_wal::Wal;
 use std::sync::{Arc, Weak};
@@ -113,7 +114,7 @@ impl SpaceMonitor {
         }
         // A replica that is still joining would block the writes of a keyspace that does not need it yet, and could
         // clear its alarm only after it has applied the whole log. The reconciler moves it elsewhere instead.
-        let is_joining = self.state.group != GroupId::DEFAULT && group.role().is_learner;
+        let is_joining = self.state.keyspace_id != KeyspaceId::DEFAULT && group.role().is_learner;
         if !raised && is_joining && has_memory {
             return Ok(());
         }

@@ -3,6 +3,7 @@
 //! The follower responds in order, so only the oldest append has a timer.
 
 use super::{Network, RpcResult, network_error, rpc_error};
+use crate::common::ids::ReplicaId;
 use crate::peer::{PeerError, ResponseReceiver, extra_slots, transfer_time};
 use crate::raft::codec;
 use crate::raft::follower_matches::Replication;
@@ -14,7 +15,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use prost::Message as _;
-use quorate_core::{GroupId, Term};
+use quorate_core::Term;
 use quorate_proto::peer as pb;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
@@ -164,7 +165,7 @@ impl Network {
         let vote = request.vote;
         let at = Instant::now();
         // etcd's threshold. Appends count too, because openraft omits heartbeats while it replicates.
-        if self.group == GroupId::DEFAULT
+        if self.group == ReplicaId::DEFAULT
             && self.traffic.append_sent(vote.leader_id().term, at).is_some_and(|gap| gap > 2 * self.heartbeat_interval)
         {
             self.peers.late_heartbeats.fetch_add(1, Relaxed);
@@ -175,9 +176,9 @@ impl Network {
         let matched = self.matches.index(self.target, self.replication(vote));
         let request = PeerRequest::Append(append);
         let response = if self.is_heartbeat {
-            self.peers.send_heartbeat(self.target, self.group, request)
+            self.peers.send_heartbeat(self.target, self.group.into(), request)
         } else {
-            self.peers.send(self.target, self.group, request)
+            self.peers.send(self.target, self.group.into(), request)
         };
         Ok(InflightAppend { vote, at, bytes, is_catalog_only, matched, response })
     }

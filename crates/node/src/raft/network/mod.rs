@@ -17,6 +17,7 @@ use super::sole_voter::SoleVoter;
 use super::state_machine::{SmSnapshot, SnapshotHandle};
 use super::types::{MemberNode, Types, Vote};
 use crate::common::error_code::{NO_REPLICA, REMOVED};
+use crate::common::ids::ReplicaId;
 use crate::env::blocking;
 use crate::peer::{PeerError, Peers, Traffic};
 use bytes::Bytes;
@@ -33,7 +34,7 @@ use openraft::raft::{
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
-use quorate_core::{GroupId, MemberId};
+use quorate_core::MemberId;
 use quorate_proto::peer as pb;
 use quorate_storage::Store;
 use std::future::Future;
@@ -98,9 +99,9 @@ impl NetworkFactory {
     }
 
     fn client(&self, target: MemberId, node: &MemberNode, is_heartbeat: bool) -> Network {
-        let group = GroupId::new(node.replica);
+        let group = ReplicaId::new(node.replica);
         // Only the default keyspace's membership has URLs.
-        if group == GroupId::DEFAULT {
+        if group == ReplicaId::DEFAULT {
             self.peers.set_urls(target, node.peer_urls.clone());
         }
         Network {
@@ -142,7 +143,7 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
 pub(super) struct Network {
     peers: Arc<Peers>,
     source: SnapshotSource,
-    group: GroupId,
+    group: ReplicaId,
     target: MemberId,
     filter: Mutex<Filter>,
     traffic: Arc<Traffic>,
@@ -165,7 +166,7 @@ pub(super) struct Network {
 
 impl Network {
     async fn call(&self, request: PeerRequest, timeout: Duration) -> RpcResult<PeerResponse> {
-        let result = self.peers.call(self.target, self.group, request, timeout).await;
+        let result = self.peers.call(self.target, self.group.into(), request, timeout).await;
         if let Err(PeerError::Failed(failure)) = &result
             && failure.code == REMOVED
         {

@@ -1,8 +1,10 @@
 use super::*;
+use crate::common::ids::Recipient;
 use crate::env::{Env, OsEnv};
 use crate::peer::{Identity, PeerService, serve};
 use futures::StreamExt;
 use openraft::raft::AppendError;
+use quorate_core::GroupId;
 use quorate_proto::autopilot_v1::Envelope;
 use quorate_storage::StoreConfig;
 use quorate_storage::engine::MemoryEngine;
@@ -47,7 +49,7 @@ impl PeerService for SlowPeer {
 
     fn appends(
         &self,
-        _: GroupId,
+        _: Recipient,
         reply: Box<dyn Fn(u64, Result<pb::AppendReply, String>) + Send>,
     ) -> Option<mpsc::Sender<(u64, pb::Append)>> {
         let (sender, mut appends) = mpsc::channel(16);
@@ -61,7 +63,7 @@ impl PeerService for SlowPeer {
         Some(sender)
     }
 
-    async fn handle(&self, _: GroupId, request: PeerRequest) -> PeerResponse {
+    async fn handle(&self, _: Recipient, request: PeerRequest) -> PeerResponse {
         if let PeerRequest::Hash(_) = request {
             std::future::pending::<()>().await;
         }
@@ -70,14 +72,14 @@ impl PeerService for SlowPeer {
 
     async fn snapshot(
         &self,
-        _: GroupId,
+        _: Recipient,
         _: Option<()>,
         _: PeerRequest,
     ) -> Result<(Option<()>, pb::SnapshotReply), pb::Failure> {
         Err(pb::Failure::default())
     }
 
-    fn pull(&self, _: GroupId, _: Option<()>, _: PeerRequest) -> Result<(Option<()>, PeerResponse), pb::Failure> {
+    fn pull(&self, _: Recipient, _: Option<()>, _: PeerRequest) -> Result<(Option<()>, PeerResponse), pb::Failure> {
         Err(pb::Failure::default())
     }
 }
@@ -119,7 +121,7 @@ async fn hash_request_is_canceled_when_its_connection_closes() {
     let identity = Identity { cluster_id: 1, member_id: MemberId::new(1), data_dir_id: 1, ..Identity::default() };
     let timeout = Duration::from_secs(10);
     let connection = Peers::connect_once(&env, &identity, &[url], timeout, timeout).await.unwrap();
-    let _answer = connection.send(GroupId::DEFAULT, PeerRequest::Hash(pb::HashRequest::default()));
+    let _answer = connection.send(Recipient::DEFAULT, PeerRequest::Hash(pb::HashRequest::default()));
     let wait_for_ref_count = async |count: usize| {
         while Arc::strong_count(&peer) != count {
             tokio::time::sleep(Duration::from_millis(10)).await;
