@@ -4,6 +4,7 @@
 use crate::cluster::catalog::Catalog;
 use crate::fleet::is_in_cluster_backup;
 use crate::keyspace::{Backup, Group};
+use crate::snapshot::error::SnapshotError;
 use crate::timeline::history;
 use crate::{Error, Node, raft};
 use bytes::Bytes;
@@ -390,7 +391,7 @@ impl BaseExport {
         source.node.default.check_running()?;
         let group = source.group();
         if group.archive_hold.disk_is_low() && group.state.store.compacted() > self.meta.compacted {
-            return Err(Error::Fatal("the disk is low, and the base snapshot would delay a compaction".into()));
+            return Err(SnapshotError::DiskLow.into());
         }
         Ok(exporter.next(bytes_max)?)
     }

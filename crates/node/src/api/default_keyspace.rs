@@ -1,5 +1,6 @@
 //! The data methods of [`Node`], which use this member's replica and never forward.
 
+use super::unexpected_reply;
 use crate::keyspace::watch::{WatchControl, WatchStream};
 #[cfg(doc)]
 use crate::{Config, Keyspace};
@@ -35,9 +36,7 @@ impl Node {
         let response = self.txn(Txn::of(Op::Put(put))).await?;
         match response.body.responses.into_iter().next() {
             Some(OpReply::Put { prev_kv, .. }) => Ok(WithHeader { header: response.header, body: prev_kv }),
-            Some(OpReply::Range { .. } | OpReply::DeleteRange { .. } | OpReply::Txn(_)) | None => {
-                Err(Error::Fatal("unexpected reply to a put".into()))
-            }
+            other => Err(unexpected_reply(&other)),
         }
     }
 
@@ -51,9 +50,7 @@ impl Node {
             Some(OpReply::DeleteRange { deleted, prev_kvs, .. }) => {
                 Ok(WithHeader { header: response.header, body: (deleted, prev_kvs) })
             }
-            Some(OpReply::Range { .. } | OpReply::Put { .. } | OpReply::Txn(_)) | None => {
-                Err(Error::Fatal("unexpected reply to a delete".into()))
-            }
+            other => Err(unexpected_reply(&other)),
         }
     }
 

@@ -42,7 +42,8 @@ pub use types::{Header, LeaseTimeToLive, MaintenanceProgress, Status, WithHeader
 pub use usage::QuotaUsage;
 
 use crate::Error;
+use crate::common::error::FatalError;
 
 fn unexpected_reply(reply: &impl std::fmt::Debug) -> Error {
-    Error::Fatal(format!("unexpected reply from the state machine: {reply:?}"))
+    FatalError::UnexpectedReply { reply: format!("{reply:?}") }.into()
 }

@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::common::error::Context;
+use crate::common::error::FatalError;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::fleet_v1::{CatalogChange, CatalogHeader, IdRange, KeyspaceRecord, Replica, ReplicaState, Row};
@@ -177,7 +178,7 @@ pub(crate) fn votes(record: &KeyspaceRecord, is_up: impl Fn(&Replica) -> bool) -
 }
 
 fn out_of_ids() -> Error {
-    Error::fatal("the catalog has used all its IDs")
+    FatalError::CatalogFull.into()
 }
 
 /// Changes to one version of the catalog, which become one log entry.

@@ -1,5 +1,6 @@
 //! Node configuration, including all limits.
 
+use crate::common::config_error::ConfigError;
 use crate::{Error, StartProgress};
 pub use quorate_storage::EngineKind;
 use std::path::PathBuf;
@@ -183,7 +184,7 @@ impl Config {
             ("inflight_bytes_max (--max-proposal-bytes)", self.inflight_bytes_max, INFLIGHT_BYTES_MIN),
         ] {
             if value < min {
-                return Err(Error::Fatal(format!("{name} must be at least {min}")));
+                return Err(ConfigError::TooSmall { name, min }.into());
             }
         }
         self.request_bytes_max = self.request_bytes_max.min(REQUEST_BYTES_MAX);

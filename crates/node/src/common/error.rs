@@ -110,8 +110,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Treats any failure as fatal, keeping its message.
-    pub(crate) fn fatal(error: impl Display) -> Self {
+    /// The conversion of the private error types. [`Error`] cannot gain variants, so it keeps only their message.
+    pub(crate) fn fatal(error: impl std::error::Error) -> Self {
         Self::Fatal(error.to_string())
     }
 }
@@ -150,6 +150,20 @@ pub(crate) enum FatalError {
     Invalid(String),
     #[error("{context}: {source}")]
     Failed { context: String, source: Box<dyn std::error::Error + Send + Sync> },
+    #[error("unexpected reply from the state machine: {reply}")]
+    UnexpectedReply { reply: String },
+    #[error("the catalog has used all its IDs")]
+    CatalogFull,
+    #[error("the task {name:?} panicked; please report this bug, and restart")]
+    TaskPanicked { name: &'static str },
+    #[error("this member is outside the keyspace's zones")]
+    OutsideZones,
+    #[error("Raft has stopped: {reason}; restart the member")]
+    RaftStopped { reason: String },
+    #[error("cannot listen for peers on {url}: {reason} (--listen-peer-urls)")]
+    CannotListen { url: String, reason: String },
+    #[error("the WAL is blocked")]
+    WalBlocked,
 }
 
 /// Names the operation or the file that an error is about.

@@ -1,5 +1,6 @@
 //! Optional features of a node. They are separate from [`Config`], which cannot gain fields compatibly.
 
+use crate::common::config_error::ConfigError;
 use crate::common::urls;
 use crate::{Config, Error};
 use quorate_crypto::Keyring;
@@ -146,16 +147,14 @@ impl NodeOptions {
     pub fn check(&self, config: &Config, peers_authenticated: bool) -> Result<(), Error> {
         let is_valid = |zone: &str| (1..=ZONE_BYTES_MAX).contains(&zone.len()) && !zone.contains(char::is_control);
         if self.zone.as_deref().is_some_and(|zone| !is_valid(zone)) {
-            return Err(Error::Fatal(format!("--zone must be 1 to {ZONE_BYTES_MAX} bytes without control characters")));
+            return Err(ConfigError::Zone { bytes_max: ZONE_BYTES_MAX }.into());
         }
         if matches!(self.retention, Some(Retention::Period(Duration::ZERO) | Retention::Revisions(0))) {
-            return Err(Error::Fatal(
-                "the retention must not be zero; to keep all history, use `Retention::Forever`".into(),
-            ));
+            return Err(ConfigError::ZeroRetention.into());
         }
         self.autopilot
             .iter()
             .try_for_each(|autopilot| autopilot.check(config, peers_authenticated))
-            .map_err(Error::Fatal)
+            .map_err(|reason| ConfigError::Autopilot(reason).into())
     }
 }

@@ -3,9 +3,9 @@
 //! The API has two, because [`Config`] cannot gain fields. They are checked and merged here, before anything is written.
 
 use super::urls;
+use crate::common::config_error::ConfigError;
 use crate::{Config, Error, NodeOptions};
 use std::ops::Deref;
-use std::time::Duration;
 
 /// A valid configuration. It dereferences to its [`Config`].
 pub(crate) struct Settings {
@@ -13,26 +13,11 @@ pub(crate) struct Settings {
     pub options: NodeOptions,
 }
 
-/// Why a node cannot start with a configuration.
-#[derive(Debug, thiserror::Error)]
-enum Invalid {
-    #[error("{0}")]
-    PeerUrl(String),
-    #[error(
-        "--election-timeout[{}ms] should be at least as 5 times as --heartbeat-interval[{}ms]",
-        .election.as_millis(),
-        .heartbeat.as_millis()
-    )]
-    ShortElection { election: Duration, heartbeat: Duration },
-    #[error("this build has no {0}; enable the `{0}` feature of quorate-node")]
-    MissingFeature(&'static str),
-}
-
 impl Settings {
     /// For `peers_authenticated`, see [`NodeOptions::check`].
     pub fn new(config: Config, options: NodeOptions, peers_authenticated: bool) -> Result<Self, Error> {
         let mut base = config.normalized()?;
-        check(&base, &options).map_err(Error::fatal)?;
+        check(&base, &options)?;
         options.check(&base, peers_authenticated)?;
         if options.autopilot.is_some() {
             base.initial_cluster.clear();
@@ -55,18 +40,21 @@ impl Deref for Settings {
     }
 }
 
-fn check(config: &Config, options: &NodeOptions) -> Result<(), Invalid> {
+fn check(config: &Config, options: &NodeOptions) -> Result<(), ConfigError> {
     for url in config.listen_peer_urls.iter().chain(&config.initial_advertise_peer_urls) {
-        urls::address(url).map_err(Invalid::PeerUrl)?;
+        urls::address(url).map_err(ConfigError::PeerUrl)?;
     }
     if config.election_timeout < config.heartbeat_interval * 5 {
-        return Err(Invalid::ShortElection { election: config.election_timeout, heartbeat: config.heartbeat_interval });
+        return Err(ConfigError::ShortElection {
+            election: config.election_timeout,
+            heartbeat: config.heartbeat_interval,
+        });
     }
     if !config.engine.is_available() {
-        return Err(Invalid::MissingFeature(config.engine.name()));
+        return Err(ConfigError::MissingFeature(config.engine.name()));
     }
     if options.encryption.is_some() && !cfg!(feature = "encryption") {
-        return Err(Invalid::MissingFeature("encryption"));
+        return Err(ConfigError::MissingFeature("encryption"));
     }
     Ok(())
 }

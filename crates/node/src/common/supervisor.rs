@@ -4,6 +4,7 @@
 //! belongs to, which is the node or one replica.
 
 use crate::Error;
+use crate::common::error::FatalError;
 use futures::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ impl Supervisor {
         let supervised = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
             // The panic hook has reported the message and the location.
             if outcome.is_err() {
-                stop_owner(Error::Fatal(format!("the task {name:?} panicked; please report this bug, and restart")));
+                stop_owner(FatalError::TaskPanicked { name }.into());
             }
         });
         supervised.instrument(self.span.clone())

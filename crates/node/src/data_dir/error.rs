@@ -53,6 +53,31 @@ pub(crate) enum DataDirError {
     InUse { dir: PathBuf },
     #[error("{dir}: cannot use the data directory: {source}")]
     Inaccessible { dir: PathBuf, source: io::Error },
+    #[cfg(not(feature = "encryption"))]
+    #[error("this build cannot encrypt; enable the `encryption` feature of quorate-node")]
+    CannotEncrypt,
+    #[cfg(not(feature = "encryption"))]
+    #[error("{dir} is encrypted; enable the `encryption` feature of quorate-node")]
+    CannotDecrypt { dir: PathBuf },
+    #[error("{dir}: cannot replace the storage engine: {error}")]
+    EngineNotReplaced { dir: PathBuf, error: io::Error },
+    #[error(
+        "{dir}: this member cannot rejoin, because {reason}. Start it with --self-rebuild, or remove it and add it \
+         again with an empty data directory"
+    )]
+    RolledBack { dir: PathBuf, reason: &'static str },
+    #[error(
+        "{dir} holds a database of one member, and the other members of `initial_cluster` have formed a second \
+         one; stop them, save any data that you need from them and empty their directories, and then grow this \
+         database with autopilot or `Node::member_add`"
+    )]
+    SecondDatabase { dir: PathBuf },
+    #[error(
+        "{path} was deleted or replaced while the member was running, so a restart would lose its writes: put it \
+         back, or replace the member (`quorate member replace`). If this is the only member, first save what \
+         remains with `quorate snapshot save --data-dir DIR --wal-dir /dev/null`"
+    )]
+    FileLost { path: PathBuf },
 }
 
 impl From<DataDirError> for Error {

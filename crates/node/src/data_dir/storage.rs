@@ -1,6 +1,7 @@
 //! Translates the configuration into WAL options and an open store.
 
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::lock::LOCK_TIMEOUT;
 use crate::env::Env;
@@ -52,18 +53,18 @@ pub(crate) fn create_replacement(
     env: &dyn Env,
     ciphers: Option<&Ciphers>,
 ) -> Result<Arc<Store>, Error> {
-    let dir = env.begin_replacement(&config.data_dir).map_err(|error| replacement_error(config, &error))?;
+    let dir = env.begin_replacement(&config.data_dir).map_err(|error| replacement_error(config, error))?;
     let engine = EngineConfig::with_cache(config.effective_engine_cache_bytes());
     let engine = env.open_engine(config.engine, &dir, engine).map_err(Error::fatal)?;
     // Engines do not sync the directory entries of new files, and the caller may commit to the swap before it begins.
     for dir in [&dir, &config.data_dir] {
-        env.disk().sync_dir(dir).map_err(|error| replacement_error(config, &error))?;
+        env.disk().sync_dir(dir).map_err(|error| replacement_error(config, error))?;
     }
     Ok(Arc::new(Store::open(with_ciphers(engine, ciphers), GroupId::DEFAULT, StoreConfig::default())?))
 }
 
-pub(crate) fn replacement_error(config: &Config, error: &std::io::Error) -> Error {
-    Error::Fatal(format!("{}: cannot replace the storage engine: {error}", config.data_dir.display()))
+pub(crate) fn replacement_error(config: &Config, error: std::io::Error) -> Error {
+    DataDirError::EngineNotReplaced { dir: config.data_dir.clone(), error }.into()
 }
 
 pub(crate) async fn open_store_with_retry(

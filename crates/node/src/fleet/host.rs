@@ -9,6 +9,7 @@ use super::table::ReplicaTable;
 use super::{Fleet, alarms, named_replica, restore, settings};
 use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::error::FatalError;
 use crate::common::ids::ReplicaId;
 use crate::data_dir::identity::record_catalog;
 use crate::data_dir::replicas::stored_replicas;
@@ -287,7 +288,7 @@ impl Host {
 async fn create(fleet: &Fleet, record: &KeyspaceRecord, id: u32) -> Result<(), Error> {
     // The member may have restarted in another zone since the leader chose it.
     if !settings::allows_zone(record, fleet.config.options.zone.as_deref().unwrap_or_default()) {
-        return Err(Error::fatal("this member is outside the keyspace's zones"));
+        return Err(FatalError::OutsideZones.into());
     }
     if let Some(restore) = record.restore.filter(|restore| restore.replica_id == id) {
         return restore::create_first_replica(fleet, &record.name, restore).await;

@@ -3,6 +3,7 @@
 use super::Fleet;
 use crate::Error;
 use crate::env::Env;
+use crate::fleet::restore::error::RestoreError;
 use crate::raft::{self, MemberNode, NewTimeline, Stored};
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{Fork, ForkCause, KeyspaceRecord, LogPosition, Recovery};
@@ -47,9 +48,7 @@ pub(super) async fn begin_timeline(
     let archived = fleet.take_fetched(recovery.fetch_id, keyspace, replica)?;
     // The keyspace must not serve with less than the operator was promised.
     if archived.is_none() && recovery.fetch_id != 0 {
-        return Err(Error::fatal(
-            "its recovery from the backup was interrupted; run that `quorate recover` command again",
-        ));
+        return Err(RestoreError::RecoveryInterrupted.into());
     }
     let timeline = NewTimeline {
         fork: new_fork(fleet.env().as_ref(), ForkCause::Recovered, recovery.start.unwrap_or_default()),

@@ -36,6 +36,7 @@ pub(crate) use tokens::Tokens;
 
 use self::watch::{History, ProgressJitter, WatchHub, WatchOptions};
 use crate::Error;
+use crate::common::error::FatalError;
 use crate::common::fair_share::Share;
 use crate::common::ids::KeyspaceId;
 use crate::common::stages::{self, Stage};
@@ -415,7 +416,7 @@ async fn fail_with_raft(state: Arc<GroupState>, raft: RaftGroup<GroupState>) {
     // A closed channel also means that Raft has stopped.
     let _ = role.wait_for(|role| role.stopped).await;
     let reason = raft.stop_reason().unwrap_or_else(|| "no reason given".into());
-    state.fail(Error::Fatal(format!("Raft has stopped: {reason}; restart the member")));
+    state.fail(FatalError::RaftStopped { reason }.into());
 }
 
 /// Serves watch history from the store.

@@ -8,6 +8,7 @@ use super::quota::LeaderSpace;
 use super::tokens::Tokens;
 use super::waiters::{Ready, Waiters};
 use crate::Error;
+use crate::common::error::FatalError;
 use crate::common::fair_share::{Share, cost_bytes};
 use crate::common::ids::KeyspaceId;
 use crate::common::metrics::Histogram;
@@ -572,7 +573,7 @@ impl ApplyHooks for GroupState {
             reason,
             "stopping the Raft group: its state is unreadable or inconsistent"
         );
-        self.fail(Error::Fatal(reason.to_owned()));
+        self.fail(FatalError::Invalid(reason.to_owned()).into());
     }
 
     fn has_stopped(&self) -> bool {

@@ -12,7 +12,7 @@
 //! which deletes the plaintext, or [`convert_skipped`] succeeds at a later start.
 
 use super::bootstrap::reject_missing_wal;
-use crate::common::error::Context;
+use crate::common::error::{Context, FatalError};
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{DataIdentity, store_identity};
 use crate::data_dir::lock::lock_wal_dir_with_retry;
@@ -20,6 +20,7 @@ use crate::data_dir::replicas::{ENCRYPTING, KEYSPACES_DIR, StoredReplica, UNENCR
 use crate::data_dir::storage::{create_replacement, open_store_with_retry, replacement_error, wal_dir};
 use crate::data_dir::text_file::{remove_file, write_text};
 use crate::env::Env;
+use crate::lifecycle::error::StartError;
 use crate::{Config, Error};
 use quorate_crypto::Keyring;
 use quorate_storage::{StorageError, Store};
@@ -95,7 +96,7 @@ async fn install(config: &Config, env: &dyn Env) -> Result<(), Error> {
 }
 
 fn install_copy(config: &Config, env: &dyn Env) -> Result<(), Error> {
-    env.finish_replacement(config.engine, &config.data_dir).map_err(|error| replacement_error(config, &error))
+    env.finish_replacement(config.engine, &config.data_dir).map_err(|error| replacement_error(config, error))
 }
 
 fn replicas_with_engines(config: &Config, env: &dyn Env) -> Result<Vec<StoredReplica>, Error> {
@@ -120,11 +121,7 @@ pub(super) async fn stage(
         if let Err(error) = discard_staged(config, env) {
             tracing::warn!(%error, "cannot remove the partial encrypted copy");
         }
-        return Err(Error::Fatal(format!(
-            "{}: cannot encrypt the data directory, which needs space for a second copy; it is still unencrypted and \
-             opens without a key: {cause}",
-            config.data_dir.display()
-        )));
+        return Err(StartError::EncryptionFailed { dir: config.data_dir.clone(), cause }.into());
     }
     store_identity(
         config,
@@ -161,7 +158,13 @@ async fn copy_all(
                 discard_copy(&config, env);
                 write_text(disk.as_ref(), &markers_dir, &replica.marker(UNENCRYPTED), &format!("{error}\n"))?;
             }
-            Err(error) => return Err(Error::Fatal(format!("keyspace {}: {error}", replica.keyspace))),
+            Err(error) => {
+                return Err(FatalError::Failed {
+                    context: format!("keyspace {}", replica.keyspace),
+                    source: error.into(),
+                }
+                .into());
+            }
         }
     }
     Ok(())

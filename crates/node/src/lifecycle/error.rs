@@ -25,9 +25,9 @@ pub(crate) enum StartError {
     )]
     WalOfAnotherMember { dir: PathBuf },
     #[error(
-        "{dir}: found {path} but no {IDENTITY_FILE}: a `snapshot restore` was interrupted (remove the directory and \
-         restore again), or the file was lost (restore it, or remove the member and add it again with an empty data \
-         directory)"
+        "{dir}: found {path} but no {IDENTITY_FILE}: a `snapshot restore` was interrupted, or a `backup restore` \
+         (remove the directory and restore again), or the file was lost (restore it, or remove the member and add it \
+         again with an empty data directory)"
     )]
     DataWithoutIdentity { dir: PathBuf, path: PathBuf },
     #[error(
@@ -53,6 +53,11 @@ pub(crate) enum StartError {
          --initial-cluster-state existing and an empty data directory"
     )]
     AlreadyBootstrapped { me: MemberId },
+    #[error(
+        "{dir}: cannot encrypt the data directory, which needs space for a second copy; it is still unencrypted \
+         and opens without a key: {cause}"
+    )]
+    EncryptionFailed { dir: PathBuf, cause: Error },
 }
 
 impl From<StartError> for Error {

@@ -5,6 +5,7 @@
 
 use crate::Error;
 use crate::common::stop_signal::stop;
+use crate::data_dir::error::DataDirError;
 use crate::env::Env;
 use crate::keyspace::Group;
 use quorate_wal::{DiskFile, Wal};
@@ -44,13 +45,7 @@ impl FileMonitor {
             && self.group.strong_count() > 0
         {
             let Some(path) = self.lost_path() else { continue };
-            let reason = format!(
-                "{} was deleted or replaced while the member was running, so a restart would lose its writes: put it \
-                 back, or replace the member (`quorate member replace`). If this is the only member, first save what \
-                 remains with `quorate snapshot save --data-dir DIR --wal-dir /dev/null`",
-                path.display()
-            );
-            stop(&self.stopped, Error::Fatal(reason));
+            stop(&self.stopped, DataDirError::FileLost { path }.into());
             // Raft runs until the owner shuts the node down, and must not acknowledge more entries meanwhile.
             self.wal.close();
         }

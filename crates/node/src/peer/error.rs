@@ -22,6 +22,8 @@ pub(crate) enum ProtocolError {
     SnapshotIncomplete { sent: u64, records: u64 },
     #[error("this snapshot transfer is no longer in progress")]
     SnapshotAbandoned,
+    #[error("a member's view has no standing")]
+    NoStanding,
 }
 
 impl From<ProtocolError> for Error {

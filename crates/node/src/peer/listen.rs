@@ -1,5 +1,6 @@
 //! Binds the peer listeners.
 
+use crate::common::error::FatalError;
 use crate::common::urls;
 use crate::env::{Env, Listener};
 use crate::{Config, Error};
@@ -9,7 +10,7 @@ pub(crate) async fn open_listeners(config: &Config, env: &dyn Env) -> Result<Vec
     for url in &config.listen_peer_urls {
         listeners.push(env.listen(url.clone()).await.map_err(|error| {
             let reason = urls::listen_error_message(&error);
-            Error::Fatal(format!("cannot listen for peers on {url}: {reason} (--listen-peer-urls)"))
+            FatalError::CannotListen { url: url.clone(), reason }
         })?);
     }
     Ok(listeners)

@@ -6,6 +6,7 @@
 
 use crate::Error;
 use crate::common::bounded_view::BoundedView;
+use crate::common::error::FatalError;
 use quorate_core::{Command, Delta, Effects, Rejection, Reply, Request, Revision, Txn, View};
 use quorate_sabotage::rarely;
 use quorate_storage::{ReadView, Store, Writer};
@@ -25,7 +26,7 @@ impl AppliedReply {
     pub fn into_ready(self) -> Result<Reply, Error> {
         match self {
             Self::Ready(reply) => Ok(reply),
-            Self::Deferred(_) => Err(Error::fatal("unexpected reply from the state machine: that of a transaction")),
+            Self::Deferred(_) => Err(FatalError::UnexpectedReply { reply: "that of a transaction".into() }.into()),
         }
     }
 }

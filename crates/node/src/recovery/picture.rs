@@ -3,6 +3,7 @@
 use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::fleet::recovered::disqualification;
+use crate::peer::error::ProtocolError;
 use crate::raft::{RaftMember, members_of};
 use crate::timeline::course::{Family, Seen};
 use crate::timeline::history;
@@ -39,7 +40,7 @@ impl View {
         Ok(Self {
             has_answered: answered_at.is_some(),
             member: MemberAddress { peer_urls: answered_at.unwrap_or(member.peer_urls), ..member },
-            standing: default.standing.clone().ok_or_else(|| Error::fatal("a member's view has no standing"))?,
+            standing: default.standing.clone().ok_or(ProtocolError::NoStanding)?,
             default,
             named: view.named_replicas.into_iter().map(|replica| (replica.keyspace.clone(), replica)).collect(),
             raft_members: members_of(&view.membership)?,

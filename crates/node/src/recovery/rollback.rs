@@ -10,6 +10,7 @@ use crate::cluster::catalog::Catalog;
 use crate::common::rare_path;
 use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::generation::Generation;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{Env, blocking};
@@ -88,11 +89,7 @@ fn write_generation(config: &Config, env: &dyn Env, known: DiskMark) -> Result<(
 /// Records the rollback that `known` shows, and returns the error with which the node stops.
 pub(crate) fn record(config: &Config, env: &dyn Env, known: DiskMark) -> Error {
     if !rebuild::is_enabled(config) {
-        return Error::Fatal(format!(
-            "{}: this member cannot rejoin, because {REASON}. Start it with --self-rebuild, or remove it and add it \
-             again with an empty data directory",
-            config.data_dir.display()
-        ));
+        return DataDirError::RolledBack { dir: config.data_dir.clone(), reason: REASON }.into();
     }
     let recorded = write_generation(config, env, known);
     recorded.err().unwrap_or_else(|| Error::Rebuild(format!("the member rebuilds itself from the others: {REASON}")))

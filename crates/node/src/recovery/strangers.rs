@@ -5,6 +5,7 @@ use super::picture::{Picture, View};
 use crate::Error;
 use crate::cluster::membership::published_attributes;
 use crate::common::rare_path;
+use crate::data_dir::error::DataDirError;
 use crate::timeline::relation::{Relation, relation};
 use quorate_core::Revision;
 
@@ -58,12 +59,7 @@ impl Recovery {
         if self.fleet.strangers.lock().is_empty() || !self.is_member_list_ignored()? {
             return Ok(());
         }
-        Err(Error::Fatal(format!(
-            "{} holds a database of one member, and the other members of `initial_cluster` have formed a second one; \
-             stop them, save any data that you need from them and empty their directories, and then grow this \
-             database with autopilot or `Node::member_add`",
-            self.fleet.config.data_dir.display()
-        )))
+        Err(DataDirError::SecondDatabase { dir: self.fleet.config.data_dir.clone() }.into())
     }
 
     pub fn warn_if_member_list_is_ignored(&self) -> Result<(), Error> {

@@ -12,6 +12,7 @@ use crate::env::blocking;
 use crate::fleet::settings::allows_zone;
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError};
 use crate::timeline::relation::{Relation, relation};
+use crate::trash::error::TrashError;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_proto::fleet_v1::TrashOffer;
@@ -76,7 +77,7 @@ impl Recovery {
     pub(super) fn read_offer(&self, id: u64) -> Result<Vec<Bytes>, Error> {
         match &mut *self.transfers.offered.lock() {
             Some((current, export)) if *current == id => Ok(export.next_encoded(CHUNK_BYTES, true)?),
-            Some(_) | None => Err(Error::fatal("it no longer offers that entry of its trash")),
+            Some(_) | None => Err(TrashError::NotOffered.into()),
         }
     }
 
@@ -89,7 +90,7 @@ impl Recovery {
             return Ok(());
         }
         if offer.is_encrypted && self.identity.data_key.is_none() {
-            return Err(Error::fatal("it has no encryption key").into());
+            return Err(Error::from(TrashError::NoKey).into());
         }
         let meta = SnapshotMeta::decode(&offer.meta).map_err(Error::from)?;
         entry.reason = format!("{}; from {}, which has left", entry.reason, sender.name);

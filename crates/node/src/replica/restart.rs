@@ -4,6 +4,7 @@
 //! restarts alone. Replacing the replica is not enough, because a full disk can stop a majority of them.
 
 use crate::Error;
+use crate::common::error::FatalError;
 use crate::data_dir::storage::wal_completion;
 use quorate_endpoint::Backoff;
 use quorate_storage::Store;
@@ -53,5 +54,5 @@ pub(crate) async fn sync_log(log: &GroupLog) -> Result<(), Error> {
     let (completion, durable) = wal_completion();
     log.save_vote(vote, completion)?;
     let durable = tokio::time::timeout(SYNC_TIMEOUT, durable).await;
-    Ok(durable.map_err(|_| Error::fatal("the WAL is blocked"))?.map_err(|_| Error::Stopped)??)
+    Ok(durable.map_err(|_| FatalError::WalBlocked)?.map_err(|_| Error::Stopped)??)
 }

@@ -25,6 +25,17 @@ pub(crate) enum SnapshotError {
     NotAMember { member: MemberId },
     #[error("cannot import into the {engine} engine; use redb or sled")]
     UnsuitableEngine { engine: &'static str },
+    #[error("the disk is low, and the base snapshot would delay a compaction")]
+    DiskLow,
+    #[error("the snapshot's contents differ from its planned layout: {error}")]
+    LayoutChanged { error: String },
+    #[error("a log entry cannot be decoded: {error}; use the version that wrote it")]
+    UndecodableEntry { error: quorate_core::codec::CodecError },
+    #[error(
+        "this member is catalog-only and has none of the keys; use the data directory of a voter, or select a \
+         named keyspace with --keyspace"
+    )]
+    CatalogOnly,
 }
 
 impl From<SnapshotError> for Error {

@@ -7,6 +7,7 @@
 use super::etcd::{self, Elements};
 use super::{RegionSums, database};
 use crate::Error;
+use crate::snapshot::error::SnapshotError;
 use bytes::Bytes;
 use prost::Message;
 use quorate_bolt::{BucketPlan, Plan, Writer};
@@ -175,5 +176,5 @@ fn put_bucket(writer: &mut Writer, elements: &Elements, out: &mut Vec<u8>) -> Re
 }
 
 fn plan_mismatch(error: quorate_bolt::PlanMismatch) -> Error {
-    Error::Fatal(format!("the snapshot's contents differ from its planned layout: {error}"))
+    SnapshotError::LayoutChanged { error: error.to_string() }.into()
 }

@@ -7,6 +7,7 @@ use super::SnapshotReader;
 use super::restore::{self, NewStore, Restored};
 use crate::data_dir::identity::{self, configured_members, local_member};
 use crate::env::Env;
+use crate::snapshot::error::SnapshotError;
 use crate::{Config, Error};
 use bytes::Bytes;
 use quorate_core::codec::decode_entry;
@@ -112,9 +113,7 @@ impl Replay {
         if commands.is_empty() {
             return Ok(true);
         }
-        let entry = decode_entry(commands).map_err(|error| {
-            Error::Fatal(format!("a log entry cannot be decoded: {error}; use the version that wrote it"))
-        })?;
+        let entry = decode_entry(commands).map_err(|error| SnapshotError::UndecodableEntry { error })?;
         let mut writer = self.target.store.writer();
         let applied = writer.applied();
         let compacted = writer.compacted();

@@ -176,10 +176,7 @@ fn reject_catalog_only(store: &Store, member: MemberId) -> Result<(), Error> {
     // A member that has applied its own removal is no longer listed. If it was catalog-only, it has never stored a key.
     let has_only_catalog = store.revision() == Revision::INITIAL && !store.catalog().is_empty();
     if flag.unwrap_or(has_only_catalog) {
-        return Err(Error::fatal(
-            "this member is catalog-only and has none of the keys; use the data directory of a voter, or select a \
-             named keyspace with --keyspace",
-        ));
+        return Err(SnapshotError::CatalogOnly.into());
     }
     Ok(())
 }

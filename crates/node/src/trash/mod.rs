@@ -4,6 +4,8 @@
 //! key outlives the member's. `trash/ID.entry` describes a complete entry, and `trash/ID.partial` marks one that is
 //! being written or purged. Nothing but an operator's purge deletes a complete entry.
 
+pub(crate) mod error;
+
 use crate::common::error::Context;
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
@@ -13,6 +15,7 @@ use crate::data_dir::text_file::{read_message, remove_file, write_message, write
 use crate::env::Env;
 use crate::raft::{self, Stored};
 use crate::timeline::history::{self, recency, timeline_id};
+use crate::trash::error::TrashError;
 use crate::{Config, Error};
 use parking_lot::Mutex;
 use quorate_proto::quorate_v1::TrashEntry;
@@ -174,13 +177,13 @@ impl Trash {
     pub fn begin(&self, mut entry: TrashEntry, needed_bytes: u64, neighbour: &Store) -> Result<Partial<'_>, Error> {
         // The ID becomes a file name, and may come from a peer.
         if entry.id.is_empty() || !entry.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(Error::Fatal(format!("{:?} is not the ID of an entry of the trash", entry.id)));
+            return Err(TrashError::InvalidId { id: entry.id.clone() }.into());
         }
         if self.config.engine.path(&self.dir).is_none() {
-            return Err(Error::fatal("the memory engine has no trash"));
+            return Err(TrashError::MemoryEngine.into());
         }
         if neighbour.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < needed_bytes) {
-            return Err(Error::Fatal(format!("the trash needs {needed_bytes} bytes of free disk space for a copy")));
+            return Err(TrashError::NoSpace { needed_bytes }.into());
         }
         let disk = self.env.disk();
         disk.create_dir_all(&self.dir)
@@ -205,7 +208,7 @@ impl Trash {
         let store = open_store(&config, self.env.as_ref(), ciphers.as_ref())?;
         match raft::last_of(store.applied()) {
             Some(_) => Ok(store),
-            None => Err(Error::Fatal(format!("{}: the engine's files are missing", config.data_dir.display()))),
+            None => Err(TrashError::FilesMissing { dir: config.data_dir.clone() }.into()),
         }
     }
 

@@ -188,7 +188,7 @@ mod tests {
         for error in REJECTIONS.iter().copied().map(Error::Rejected).chain(limits) {
             assert_eq!(outcome(failed(&error)), Err(Failure::Final(error)));
         }
-        for error in [Error::LeaderChanged, Error::TimeoutLeaderFailure, Error::Stopped, Error::fatal("disk")] {
+        for error in [Error::LeaderChanged, Error::TimeoutLeaderFailure, Error::Stopped, Error::Fatal("disk".into())] {
             assert_eq!(outcome(failed(&error)), Err(Failure::Unknown(Error::Timeout)), "{error}");
         }
     }

@@ -2,21 +2,20 @@
 
 use super::Ciphers;
 use crate::Error;
+use crate::data_dir::error::DataDirError;
 use crate::data_dir::identity::DataIdentity;
 use quorate_crypto::{CryptoError, Keyring};
 use std::path::Path;
 
-const ADVICE: &str = "enable the `encryption` feature of quorate-node";
-
 impl Ciphers {
     /// A program can have a keyring if it also depends on `quorate-crypto`.
     pub fn generate(_keyring: &Keyring) -> Result<Self, Error> {
-        Err(Error::Fatal(format!("this build cannot encrypt; {ADVICE}")))
+        Err(DataDirError::CannotEncrypt.into())
     }
 
     pub fn unlock(dir: &Path, identity: &DataIdentity, _keyring: Option<&Keyring>) -> Result<Option<Self>, Error> {
         match identity.data_key {
-            Some(_) => Err(Error::Fatal(format!("{} is encrypted; {ADVICE}", dir.display()))),
+            Some(_) => Err(DataDirError::CannotDecrypt { dir: dir.into() }.into()),
             None => Ok(None),
         }
     }

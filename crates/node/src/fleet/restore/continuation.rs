@@ -1,6 +1,7 @@
 //! Checks that an archived log continues a replica's own. A copy of the cluster has all the same IDs, so only the
 //! entries and the recorded histories can tell.
 
+use super::error::RestoreError;
 use crate::raft::{self, Stored};
 use crate::timeline::history::{self, recency};
 use crate::timeline::relation::{Relation, relation};
@@ -49,7 +50,7 @@ impl<'a> Continuation<'a> {
 
     /// Takes the history of the archive's base, and its last entry. Returns the end of the replica's log, if the
     /// archive is known to have all the writes up to there.
-    pub fn finish(self, history: &History, end: LogPosition) -> Result<Option<LogPosition>, &'static str> {
+    pub fn finish(self, history: &History, end: LogPosition) -> Result<Option<LogPosition>, RestoreError> {
         let own = &self.own;
         let archived = Standing {
             cluster_id: own.cluster_id,
@@ -59,10 +60,10 @@ impl<'a> Continuation<'a> {
             ..Standing::default()
         };
         if self.is_contradicted || !matches!(relation(own, &archived), Relation::Same | Relation::Successor) {
-            return Err("its log does not continue the survivor's, so a copy of this cluster may have written it");
+            return Err(RestoreError::OtherLog);
         }
         if !own.is_catalog_only && recency(Some(end)) < recency(own.last_log) {
-            return Err("the survivor's log is more recent");
+            return Err(RestoreError::BehindSurvivor);
         }
         let is_shown_by_history = history.root != 0 && own.unapplied_write.is_none();
         Ok(own.last_log.filter(|_| is_shown_by_history || (self.has_last_entry && !self.has_overwritten)))

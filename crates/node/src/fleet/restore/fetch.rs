@@ -6,6 +6,7 @@ use super::continuation::Continuation;
 use super::staging::Files;
 use crate::common::ids::KeyspaceId;
 use crate::env::blocking;
+use crate::fleet::restore::error::RestoreError;
 use crate::fleet::{DEFAULT_KEYSPACE, Fleet};
 use crate::raft::{self, ArchivedData, Provenance, Stored};
 use crate::snapshot::archive_reader::{ArchiveReader, ArchivedKeyspace};
@@ -60,13 +61,13 @@ impl ArchiveAccess {
 
 impl Fleet {
     pub(crate) async fn fetch(&self, request: &Fetch) -> Result<Vec<FetchOutcome>, Error> {
-        let reader = self.archive.reader().ok_or_else(|| Error::fatal("it has no --backup-url"))?;
-        let history = reader.history(&request.timeline).await.map_err(Error::Fatal)?;
+        let reader = self.archive.reader().ok_or(RestoreError::NoBackupUrl)?;
+        let history = reader.history(&request.timeline).await.map_err(RestoreError::Archive)?;
         let mut outcomes = Vec::new();
         for id in &request.keyspaces {
             let outcome = match history.keyspaces.iter().find(|keyspace| keyspace.id.get() == *id) {
                 Some(keyspace) => self.fetch_keyspace(request, keyspace).await,
-                None => Err(Error::fatal("the backup no longer has this keyspace")),
+                None => Err(RestoreError::NotInBackup.into()),
             };
             outcomes.push(match outcome {
                 Ok(keys) => FetchOutcome { keys, error: String::new() },
@@ -113,15 +114,15 @@ impl Fleet {
                 }
             };
             let mut replay = keyspace.log.replay(Box::new(begin), Box::new(observe));
-            std::future::poll_fn(|task| blocking(|| replay.as_mut().poll(task))).await.map_err(Error::Fatal)?
+            std::future::poll_fn(|task| blocking(|| replay.as_mut().poll(task))).await.map_err(RestoreError::Archive)?
         };
         // Its authentication may not be on yet.
         if keyspace.name != DEFAULT_KEYSPACE && !replay.has_version() {
-            return Err(Error::fatal("the backup ends while the keyspace was being created"));
+            return Err(RestoreError::BackupEndsEarly.into());
         }
         let end = log_end.or(base_end).unwrap_or_default();
         let history = history::read(replay.parent()).map_err(Error::fatal)?;
-        let covered_log = continuation.map_or(Ok(None), |check| check.finish(&history, end)).map_err(Error::fatal)?;
+        let covered_log = continuation.map_or(Ok(None), |check| check.finish(&history, end))?;
         let provenance = if request.is_restore {
             Provenance::EarlierCluster { timeline: request.timeline.clone() }
         } else {

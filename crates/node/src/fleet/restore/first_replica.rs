@@ -6,6 +6,7 @@ use crate::common::error::Context;
 use crate::data_dir::storage::wal_completion;
 use crate::env::blocking;
 use crate::fleet::Fleet;
+use crate::fleet::restore::error::RestoreError;
 use crate::raft::{self, LogId, MemberNode};
 use crate::replica::ReplicaFiles;
 use crate::snapshot::restore::RESTORED_LOG_ID;
@@ -23,7 +24,7 @@ pub(in crate::fleet) async fn create_first_replica(
     keyspace: &str,
     restore: Restore,
 ) -> Result<(), Error> {
-    let lost = || Error::fatal("the restore was interrupted; delete the keyspace and restore it again");
+    let lost = || Error::from(RestoreError::Interrupted);
     let Staged { store, files: staged } = fleet.uploads.take(restore.upload_id).ok_or_else(lost)?;
     let id = restore.replica_id;
     let nodes = [(MemberId::new(fleet.me()), MemberNode { replica: id, ..MemberNode::default() })].into();

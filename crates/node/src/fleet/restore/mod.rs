@@ -9,6 +9,7 @@
 //! replica is never created without that engine.
 
 mod continuation;
+pub(super) mod error;
 mod fetch;
 mod first_replica;
 mod relay;

@@ -8,6 +8,7 @@ use crate::Error;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::common::error::Context;
 use crate::data_dir::identity::configured_members;
+use crate::fleet::restore::error::RestoreError;
 use crate::fleet::settings;
 use crate::raft::{self, MemberNode};
 use crate::replica::ReplicaFiles;
@@ -116,7 +117,7 @@ impl ClusterReplay {
     /// # Errors
     /// [`Error::Fatal`] if no keyspace was begun, or the disk fails.
     pub fn finish_keyspace(&mut self, replay: Replay) -> Result<bool, Error> {
-        let (record, dir) = self.current.take().ok_or_else(|| Error::fatal("no keyspace is being restored"))?;
+        let (record, dir) = self.current.take().ok_or(RestoreError::NotBegun)?;
         let is_set_up = replay.has_version();
         if is_set_up {
             replay.clear_alarms();

@@ -13,6 +13,7 @@
 //! Only one member rebuilds at a time, and only while all others are active ([`RebuildPermit`]). A member makes at most
 //! [`ATTEMPTS_MAX`] consecutive attempts.
 
+mod error;
 mod marker;
 mod peers_file;
 mod permit;
@@ -27,6 +28,7 @@ use crate::cluster::membership;
 use crate::common::settings::Settings;
 use crate::env::Env;
 use crate::integrity::corruption::{self, HashComparison, HashRunner};
+use crate::integrity::rebuild::error::RebuildError;
 use crate::keyspace::Group;
 use crate::peer::error::ProtocolError;
 use crate::{Config, EngineKind, Error};
@@ -71,12 +73,12 @@ pub(crate) fn is_enabled(config: &Config) -> bool {
 pub(crate) fn schedule(config: &Config, env: &dyn Env, reason: &str, peer_urls: Vec<String>) -> Result<(), Error> {
     let before = RebuildMarker::read(&config.data_dir, env)?.unwrap_or_default();
     if before.attempts >= ATTEMPTS_MAX {
-        return Err(Error::Fatal(format!(
-            "{}: {reason}. The member has rebuilt itself {ATTEMPTS_MAX} times already and will not retry. Check the \
-             disk, then remove the member (`quorate member remove`), add it again (`quorate member add`), and start \
-             it with an empty data directory and --initial-cluster-state existing",
-            config.data_dir.display()
-        )));
+        return Err(RebuildError::TooManyAttempts {
+            dir: config.data_dir.clone(),
+            reason: reason.to_owned(),
+            attempts: ATTEMPTS_MAX,
+        }
+        .into());
     }
     let marker = RebuildMarker { attempts: before.attempts + 1, due: Some(reason.to_owned()), peer_urls };
     marker.write(&config.data_dir, env)

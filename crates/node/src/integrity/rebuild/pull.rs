@@ -10,6 +10,7 @@ use crate::data_dir::replicas::DEFAULT_KEYSPACE;
 use crate::data_dir::storage::{create_replacement, open_store, replacement_error};
 use crate::env::{Env, blocking};
 use crate::integrity::rebuild::RebuildMarker;
+use crate::integrity::rebuild::error::RebuildError;
 use crate::keyspace::Group;
 use crate::peer::error::ProtocolError;
 use crate::peer::{Compression, Connection, Identity, PeerError, Peers, fleet_call};
@@ -78,11 +79,10 @@ impl PullServer {
     }
 
     fn begin(&self, group: &Group, begin: pb::PullBegin) -> Result<Outgoing, Error> {
-        let reject = |reason: &str| Err(Error::fatal(reason));
         // A follower serves a pull only if it has no leader. An unreachable leader may be the requester itself, or may
         // also be waiting for a rebuild.
         if !group.role().is_leader && group.has_leader() {
-            return reject("not the leader; pull from the leader");
+            return Err(RebuildError::SourceNotLeader.into());
         }
         let corrupt = Alarm { member: group.state.member, kind: AlarmKind::Corrupt };
         let store = &group.state.store;
@@ -90,23 +90,23 @@ impl PullServer {
             || store.corruption().is_some()
             || store.alarms().contains(&corrupt)
         {
-            return reject("this member's own data may be corrupt");
+            return Err(RebuildError::SourceCorrupt.into());
         }
         if let Some(reason) = group.raft.lineage.hold_reason() {
-            return reject(&reason);
+            return Err(RebuildError::SourceHeld(reason.to_string()).into());
         }
         if group.state.is_catalog_only() {
-            return reject("this member does not store the default keyspace");
+            return Err(RebuildError::SourceCatalogOnly.into());
         }
         let Ok(permit) = self.0.clone().try_acquire_owned() else {
-            return reject("another member is rebuilding; only one may rebuild at a time");
+            return Err(RebuildError::SourceBusy.into());
         };
         let log = group.state.pin_log(group.state.applied().index);
         let mut export = group.state.export_data()?;
         raft::filter_snapshot(&mut export, MemberId::new(begin.member_id)).map_err(Error::fatal)?;
         let index = raft::last_of(export.meta().applied).map_or(0, |last| last.index);
         if index < begin.purged_index {
-            return reject("this member's state is older than the start of the requester's log");
+            return Err(RebuildError::SourceBehind.into());
         }
         tracing::info!(index, "sending state to a rebuilding member");
         Ok(Outgoing { export, keeps_compressed: begin.accepts_compressed, _log: log, _permit: permit })
@@ -152,7 +152,7 @@ pub(crate) async fn pull(
         blocking(|| keep_unless_contained(puller, &log, &pulled))?;
     }
     let applied = pulled.applied;
-    env.finish_replacement(config.engine, &config.data_dir).map_err(|error| replacement_error(config, &error))?;
+    env.finish_replacement(config.engine, &config.data_dir).map_err(|error| replacement_error(config, error))?;
     // The replacement engine is already durable.
     align_log(&log, applied, || Ok(())).await?;
     if is_rolled_back {
@@ -218,7 +218,7 @@ async fn attempt(
             Err(error) => failures.push(format!("{}: {error}", url[0])),
         }
     }
-    Err(Error::Fatal(if failures.is_empty() { "no other member is known".into() } else { failures.join("; ") }))
+    Err(if failures.is_empty() { RebuildError::NoSource } else { RebuildError::SourcesFailed(failures) }.into())
 }
 
 /// Has the peer commit a new entry, and returns its index.

@@ -1,0 +1,32 @@
+//! Why a configuration is invalid. The API reports it as [`Error::Fatal`].
+
+use crate::Error;
+use std::time::Duration;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("{0}")]
+    PeerUrl(String),
+    #[error(
+        "--election-timeout[{}ms] should be at least as 5 times as --heartbeat-interval[{}ms]",
+        .election.as_millis(),
+        .heartbeat.as_millis()
+    )]
+    ShortElection { election: Duration, heartbeat: Duration },
+    #[error("this build has no {0}; enable the `{0}` feature of quorate-node")]
+    MissingFeature(&'static str),
+    #[error("{name} must be at least {min}")]
+    TooSmall { name: &'static str, min: usize },
+    #[error("--zone must be 1 to {bytes_max} bytes without control characters")]
+    Zone { bytes_max: usize },
+    #[error("the retention must not be zero; to keep all history, use `Retention::Forever`")]
+    ZeroRetention,
+    #[error("{0}")]
+    Autopilot(String),
+}
+
+impl From<ConfigError> for Error {
+    fn from(error: ConfigError) -> Self {
+        Self::fatal(error)
+    }
+}
