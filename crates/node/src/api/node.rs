@@ -6,6 +6,7 @@ use crate::common::settings::Settings;
 use crate::env::{Env, OsEnv, in_real_time};
 use crate::keyspace::Group;
 use crate::lifecycle::{self, Running};
+use crate::replica::Replica;
 use crate::{Config, Error, Keyspace, NodeOptions, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
@@ -122,7 +123,7 @@ impl Node {
         let state = &self.running().group.state;
         let ready = async {
             // Before recovery, even a serializable read could return older state than this member has already served.
-            let mut recovered = std::pin::pin!(self.running().group.raft.wait_for_recovery());
+            let mut recovered = std::pin::pin!(Replica::catch_up(Arc::downgrade(&self.running().fleet.default)));
             loop {
                 match tokio::time::timeout(Duration::from_secs(10), &mut recovered).await {
                     Ok(true) => break,

@@ -6,10 +6,9 @@ use crate::common::ids::KeyspaceId;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::env::blocking;
 use crate::integrity::corruption::HashRunner;
-use crate::integrity::rebuild;
 use crate::keyspace::{Group, group_options};
 use crate::raft::ElectionPermits;
-use crate::replica::{Launch, MaintenancePool, Replica, StartChecks, open_engine};
+use crate::replica::{Launch, MaintenancePool, Replica, StartChecks, align_log, open_state};
 use crate::{Config, Error};
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, ReplicaState};
@@ -97,12 +96,9 @@ async fn open(fleet: &Fleet, record: &KeyspaceRecord, config: &Config, log: &Gro
     let dir = &config.data_dir;
     blocking(|| env.disk().create_dir_all(dir)).context(dir.display())?;
     let copies = record.replicas.iter().filter(|replica| replica.state() != ReplicaState::Retired).count();
-    let store = open_engine(config, env.as_ref(), fleet.ciphers.as_ref(), copies > 1).await.map_err(Error::fatal)?;
-    blocking(|| env.disk().sync_dir(dir)).context(dir.display())?;
-    if let Some(gap) = rebuild::gap_before_log(log, &store) {
-        return Err(Error::Fatal(gap));
-    }
-    rebuild::align_log(log, store.applied(), || blocking(|| store.flush()).map(drop).map_err(Error::fatal)).await?;
+    let store =
+        open_state(config, env.as_ref(), fleet.ciphers.as_ref(), log, copies > 1).await.map_err(Error::fatal)?;
+    align_log(config, env.as_ref(), log, &store).await?;
     if let Some(recovery) = recovered::due_recovery(record, log.id(), &store) {
         recovered::begin_timeline(fleet, &record.name, recovery, log, &store).await?;
     }

@@ -326,7 +326,11 @@ impl GroupState {
 
     /// Stops serving clients, because the local state may be wrong. The member still votes and appends to its log.
     pub(crate) fn quarantine(&self, reason: String) {
-        tracing::error!(parent: &self.span, reason, "member quarantined; it will rebuild from its peers");
+        if self.keyspace_id == KeyspaceId::DEFAULT {
+            tracing::error!(parent: &self.span, reason, "member quarantined; it will rebuild from its peers");
+        } else {
+            tracing::error!(parent: &self.span, reason, "replica quarantined; the cluster will replace it");
+        }
         // Only one task sets the reason, and only once.
         let _ = self.quarantine_reason.set(reason);
         self.hub.close();

@@ -5,10 +5,10 @@ use super::directory::{Directory, LockedWal};
 use super::encryption;
 use super::start_plan::{Data, Facts, StartPlan};
 use crate::cluster::autopilot::Rpc;
+use crate::common::error::FatalError;
 use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
-use crate::data_dir::lock::lock_error;
 use crate::env::Env;
 use crate::integrity::corruption::{self, HashRunner};
 use crate::integrity::rebuild;
@@ -16,10 +16,9 @@ use crate::peer::Peers;
 use crate::raft::{Stored, members_of};
 use crate::recovery::force::Force;
 use crate::recovery::{has_other_timeline, rollback};
-use crate::replica::open_engine;
+use crate::replica::{OpenError, align_log, open_state};
 use crate::{Config, Error};
 use quorate_storage::Store;
-use quorate_wal::Wal;
 use std::sync::Arc;
 
 /// Returns the default keyspace's state, ready to serve. The log either contains its last entry or starts after it.
@@ -37,9 +36,10 @@ pub(super) async fn recover(
     let store = loop {
         let plan = read(config, env.as_ref(), &directory).await?.decide(&directory.markers);
         let Directory { identity, ciphers, trash, wal, markers, .. } = &directory;
+        let log = wal.group(ReplicaId::DEFAULT.get());
         match plan {
             StartPlan::Resume(store) => {
-                align_log(config, env.as_ref(), wal, &store).await?;
+                align_log(config, env.as_ref(), &log, &store).await?;
                 break store;
             }
             StartPlan::Rebuild { marker, is_rolled_back } => {
@@ -55,7 +55,7 @@ pub(super) async fn recover(
             StartPlan::ReportRollback(known) => return Err(rollback::record(config, env.as_ref(), known)),
             StartPlan::Encrypt { store, keyring, rollback } => {
                 rollback::accept(config, env.as_ref(), rollback)?;
-                align_log(config, env.as_ref(), wal, &store).await?;
+                align_log(config, env.as_ref(), &log, &store).await?;
                 wal.close();
                 // An error means that the writer is gone.
                 let _ = directory.log_ended.clone().wait_for(|ended| *ended).await;
@@ -67,8 +67,7 @@ pub(super) async fn recover(
             }
             StartPlan::Force { store, rollback } => {
                 rollback::accept(config, env.as_ref(), rollback)?;
-                align_log(config, env.as_ref(), wal, &store).await?;
-                let log = wal.group(ReplicaId::DEFAULT.get());
+                align_log(config, env.as_ref(), &log, &store).await?;
                 let cluster_id = identity.cluster_id.get();
                 let replica = Stored { cluster_id, member: identity.member_id, store: &store, log: &log };
                 let force = Force::check(config, env.as_ref(), replica, &markers.peer_urls).await?;
@@ -94,16 +93,15 @@ async fn read<'a>(config: &'a Settings, env: &dyn Env, directory: &Directory) ->
     } else {
         None
     };
-    let data = match open_engine(config, env, ciphers.as_ref(), !markers.rebuild_sources().is_empty()).await {
-        Ok(store) => match rebuild::gap_before_log(&wal.group(ReplicaId::DEFAULT.get()), &store) {
-            Some(gap) => Data::Corrupt(format!(
-                "{gap}. A member with peers rebuilds itself (--self-rebuild). Otherwise restore the files, or remove \
-                 the member (`quorate member remove`), add it again (`quorate member add`), and start it with an \
-                 empty data directory and --initial-cluster-state existing"
-            )),
-            None => Data::Intact(store),
-        },
-        Err(error) if error.is_corruption() => Data::Corrupt(error.to_string()),
+    let log = wal.group(ReplicaId::DEFAULT.get());
+    let data = match open_state(config, env, ciphers.as_ref(), &log, !markers.rebuild_sources().is_empty()).await {
+        Ok(store) => Data::Intact(store),
+        Err(OpenError::BehindLog(gap)) => Data::Corrupt(format!(
+            "{gap}. A member with peers rebuilds itself (--self-rebuild). Otherwise restore the files, or remove the \
+             member (`quorate member remove`), add it again (`quorate member add`), and start it with an empty data \
+             directory and --initial-cluster-state existing"
+        )),
+        Err(OpenError::Engine(error)) if error.is_corruption() => Data::Corrupt(error.to_string()),
         Err(error) => return Err(Error::fatal(error)),
     };
     Ok(Facts { data, encrypt_with, rollback })
@@ -127,7 +125,7 @@ pub(super) async fn check_data(
         (Ok(None), _) => return Ok(()),
         (Ok(Some(mismatch)), _) => {
             let reason = "its data differs from that of a majority of the members".to_owned();
-            (Error::Fatal(mismatch.message), mismatch.by_majority.then_some(reason))
+            (FatalError::Invalid(mismatch.message).into(), mismatch.by_majority.then_some(reason))
         }
         (Err(error), corruption) => (error, corruption),
     };
@@ -138,24 +136,10 @@ pub(super) async fn check_data(
     Err(Error::Rebuild(failure.to_string()))
 }
 
-/// A follower applies committed entries even before its own log has synced them. If it crashes after an engine flush,
-/// the state is ahead of the log, which may still hold a deposed leader's entries at those indexes.
-async fn align_log(config: &Config, env: &dyn Env, wal: &Wal, store: &Store) -> Result<(), Error> {
-    // Engines do not sync the directory entry of a new file, and an earlier process may have crashed before it did.
-    // Without this, a power failure could lose the state after the log has been purged.
-    env.disk().sync_dir(&config.data_dir).map_err(|error| lock_error(&config.data_dir, error))?;
-    let make_durable = || {
-        let durable = store.flush().map_err(Error::fatal)?;
-        tracing::info!(index = durable.index, "the state is ahead of the log; the log now continues after it");
-        Ok(())
-    };
-    rebuild::align_log(&wal.group(ReplicaId::DEFAULT.get()), store.applied(), make_durable).await
-}
-
 /// Schedules a rebuild if that is possible, and returns the error that ends this attempt to start.
 fn rebuild_or_fail(config: &Config, env: &dyn Env, corruption: String, others: &[String]) -> Error {
     if !rebuild::is_enabled(config) || others.is_empty() {
-        return Error::Fatal(corruption);
+        return FatalError::Invalid(corruption).into();
     }
     rebuild::schedule(config, env, &corruption, others.to_vec()).err().unwrap_or(Error::Rebuild(corruption))
 }

@@ -1,14 +1,52 @@
-//! Opens a replica's engine, and decides how much of it to check first.
+//! Opens a replica's engine, checks it, and makes the log continue from it.
 
 use crate::data_dir::encryption::Ciphers;
+use crate::data_dir::lock::lock_error;
 use crate::data_dir::replicas::stored_replicas;
 use crate::data_dir::storage::open_store_with_retry;
 use crate::data_dir::text_file::write_text;
-use crate::env::Env;
-use crate::integrity::rebuild::SUSPECT_FILE;
+use crate::env::{Env, blocking};
+use crate::integrity::rebuild::{self, SUSPECT_FILE};
 use crate::{Config, Error};
 use quorate_storage::{StorageError, Store};
+use quorate_wal::GroupLog;
 use std::sync::Arc;
+
+/// Why a replica's state cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error(transparent)]
+    Engine(#[from] StorageError),
+    #[error("{0}")]
+    BehindLog(String),
+}
+
+/// Opens the engine as [`open_engine`] does, and checks that no entries are missing between it and `log`. Call
+/// [`align_log`] before Raft starts.
+pub(crate) async fn open_state(
+    config: &Config,
+    env: &dyn Env,
+    ciphers: Option<&Ciphers>,
+    log: &GroupLog,
+    has_other_replicas: bool,
+) -> Result<Arc<Store>, OpenError> {
+    let store = open_engine(config, env, ciphers, has_other_replicas).await?;
+    rebuild::gap_before_log(log, &store).map_or(Ok(store), |gap| Err(OpenError::BehindLog(gap)))
+}
+
+/// A follower applies committed entries even before its own log has synced them. If it crashes after an engine flush,
+/// the state is ahead of the log, which may still hold a deposed leader's entries at those indexes.
+pub(crate) async fn align_log(config: &Config, env: &dyn Env, log: &GroupLog, store: &Store) -> Result<(), Error> {
+    // Engines do not sync the directory entry of a new file, and an earlier process may have crashed before it did.
+    // Without this, a power failure could lose the state after the log has been purged.
+    blocking(|| env.disk().sync_dir(&config.data_dir)).map_err(|error| lock_error(&config.data_dir, error))?;
+    let make_durable = || {
+        let durable = blocking(|| store.flush()).map_err(Error::fatal)?;
+        tracing::info!(index = durable.index, "the state is ahead of the log; the log now continues after it");
+        Ok(())
+    };
+    rebuild::align_log(log, store.applied(), make_durable).await
+}
 
 /// Opens the engine in `config.data_dir`. If the keyspace has other replicas, checks all pages of an engine that is
 /// small or marked as suspect.

@@ -89,24 +89,31 @@ impl Launch<'_> {
 }
 
 impl Replica {
-    /// Lets the replica serve once it has regained its state, has applied the keyspace's setup and has no backlog. The
-    /// setup ends by setting the cluster version. Before that, authentication may not be on yet.
-    pub async fn catch_up(replica: Weak<Replica>) {
-        let Some((raft, state)) = replica.upgrade().map(|it| (it.group.raft.clone(), it.group.state.clone())) else {
-            return;
+    /// Waits until the replica has regained its state, and has no backlog. Returns false if it stops first.
+    ///
+    /// A named keyspace must also have applied its setup, which ends by setting the cluster version. Before that,
+    /// authentication may not be on yet.
+    pub async fn catch_up(replica: Weak<Replica>) -> bool {
+        let Some((raft, state)) =
+            replica.upgrade().map(|replica| (replica.group.raft.clone(), replica.group.state.clone()))
+        else {
+            return false;
         };
         if !raft.wait_for_recovery().await {
-            return;
+            return false;
         }
         let mut applied = state.watch_applied();
         while let Some(replica) = replica.upgrade() {
-            if state.store.versions().current.is_some() && !replica.group.has_backlog() {
-                return replica.has_caught_up.store(true, Ordering::Release);
+            let is_set_up = replica.is_default() || state.store.versions().current.is_some();
+            if is_set_up && !replica.group.has_backlog() {
+                replica.has_caught_up.store(true, Ordering::Release);
+                return true;
             }
             drop(replica);
             if applied.changed().await.is_err() {
-                return;
+                break;
             }
         }
+        false
     }
 }

@@ -12,7 +12,7 @@ mod restart;
 mod retention;
 mod start_check;
 
-pub(crate) use engine::{open_engine, suspect_all_engines};
+pub(crate) use engine::{OpenError, align_log, open_engine, open_state, suspect_all_engines};
 pub(crate) use files::{ReplicaFiles, has_replicas, stored_replica_ids};
 pub(crate) use launch::Launch;
 pub(crate) use maintenance_pool::MaintenancePool;

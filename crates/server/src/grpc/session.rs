@@ -8,9 +8,8 @@ use super::{MessageReader, SharedState};
 use crate::limits::{Limit, Limiter, Reservation};
 use crate::status::status;
 use bytes::Bytes;
-use quorate_node::{DEFAULT_KEYSPACE, Node};
+use quorate_node::Node;
 use std::sync::Arc;
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -79,36 +78,24 @@ pub struct StreamEnd {
 pub const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 
 /// Detects that the stream's keyspace has been without a leader for a prolonged time.
-enum LeaderLoss {
-    /// One task watches the default keyspace for all streams.
-    Notified(watch::Receiver<u64>),
-    /// A stream of a named keyspace looks for itself, so that a keyspace without streams needs no timer.
-    Polled { node: Node, next_check: Instant, leaderless_timeouts: u32 },
+/// Each stream looks for itself, so that a keyspace without streams needs no timer.
+struct LeaderLoss {
+    node: Node,
+    next_check: Instant,
+    leaderless_timeouts: u32,
 }
 
 impl LeaderLoss {
     fn new(ctx: &RequestContext) -> Self {
-        if ctx.system.keyspace_name() != DEFAULT_KEYSPACE {
-            return Self::Polled { node: ctx.system.clone(), next_check: Instant::now(), leaderless_timeouts: 0 };
-        }
-        let mut no_leader = ctx.no_leader.clone();
-        // Ignore leader losses from before the stream started.
-        no_leader.mark_unchanged();
-        Self::Notified(no_leader)
+        Self { node: ctx.system.clone(), next_check: Instant::now(), leaderless_timeouts: 0 }
     }
 
-    /// Returns false if no loss will ever be detected. Cancel-safe.
-    async fn detected(&mut self) -> bool {
-        match self {
-            Self::Notified(no_leader) => no_leader.changed().await.is_ok(),
-            Self::Polled { node, next_check, leaderless_timeouts } => {
-                while *leaderless_timeouts <= LEADERLESS_TIMEOUTS_MAX {
-                    tokio::time::sleep_until(*next_check).await;
-                    *next_check = Instant::now() + node.config().election_timeout;
-                    *leaderless_timeouts = if node.has_leader() { 0 } else { *leaderless_timeouts + 1 };
-                }
-                true
-            }
+    /// Cancel-safe.
+    async fn detected(&mut self) {
+        while self.leaderless_timeouts <= LEADERLESS_TIMEOUTS_MAX {
+            tokio::time::sleep_until(self.next_check).await;
+            self.next_check = Instant::now() + self.node.config().election_timeout;
+            self.leaderless_timeouts = if self.node.has_leader() { 0 } else { self.leaderless_timeouts + 1 };
         }
     }
 }
@@ -132,12 +119,9 @@ impl StreamEnd {
     /// Resolves when the stream must end, with the reason.
     pub async fn reached(&mut self, shared: &SharedState) -> Status {
         let leader_lost = async {
-            let notified = match &mut self.leader_loss {
+            match &mut self.leader_loss {
                 Some(loss) => loss.detected().await,
-                None => false,
-            };
-            if !notified {
-                std::future::pending::<()>().await;
+                None => std::future::pending().await,
             }
         };
         let deadline_passed = async {

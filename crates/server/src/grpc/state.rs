@@ -46,8 +46,6 @@ pub struct SharedState {
     pub txn_ops_max: usize,
     /// Requests that take longer are logged.
     pub slow_request: Duration,
-    /// Changes whenever the member has been without a leader for a prolonged time.
-    pub no_leader: tokio::sync::watch::Receiver<u64>,
     /// Maximum number of leases.
     pub leases_max: usize,
     /// Access rules for browsers.
@@ -94,7 +92,6 @@ impl SharedState {
         audit: Option<AuditLog>,
         traces: Option<Traces>,
         security: Arc<Security>,
-        no_leader: tokio::sync::watch::Receiver<u64>,
         stopping: CancellationToken,
     ) -> Self {
         Self {
@@ -108,7 +105,6 @@ impl SharedState {
             request_bytes_max: config.limits.request_bytes_max,
             txn_ops_max: config.node.txn_ops_max,
             slow_request: config.slow_request,
-            no_leader,
             leases_max: config.limits.leases_max,
             access: config.access.clone(),
             pprof: config.pprof,

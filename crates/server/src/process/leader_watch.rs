@@ -1,24 +1,19 @@
-//! Detects a prolonged loss of the leader, logs it, and notifies the streams whose clients require a leader
-//! (`hasleader`).
+//! Logs a prolonged loss of the leader, and its end.
 
 use crate::grpc::LEADERLESS_TIMEOUTS_MAX;
 use quorate_node::Node;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The background task. Streams hold the receivers of its channel.
+/// The background task.
 pub struct LeaderWatch {
     node: Node,
     election_timeout: Duration,
-    lost: watch::Sender<u64>,
 }
 
 impl LeaderWatch {
-    /// Creates the task, and a receiver whose value keeps changing while the leader is lost.
-    pub fn new(node: Node, election_timeout: Duration) -> (Self, watch::Receiver<u64>) {
-        let (lost, receiver) = watch::channel(0);
-        (Self { node, election_timeout, lost }, receiver)
+    pub fn new(node: Node, election_timeout: Duration) -> Self {
+        Self { node, election_timeout }
     }
 
     /// Runs until `stop` is cancelled.
@@ -39,9 +34,6 @@ impl LeaderWatch {
                     "no leader with a quorum; writes and linearizable reads fail until a majority of members is \
                      reachable"
                 );
-            }
-            if leaderless_timeouts > LEADERLESS_TIMEOUTS_MAX {
-                self.lost.send_modify(|times| *times += 1);
             }
         }
     }

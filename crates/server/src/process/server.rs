@@ -279,7 +279,7 @@ impl Server {
                 starting.await?
             }
         };
-        let (leader_watch, no_leader) = LeaderWatch::new(node.clone(), config.node.election_timeout);
+        let leader_watch = LeaderWatch::new(node.clone(), config.node.election_timeout);
         let shared = Arc::new(SharedState::new(
             node.clone(),
             tokens,
@@ -290,7 +290,6 @@ impl Server {
             audit,
             traces,
             security,
-            no_leader,
             stopping.clone(),
         ));
         #[cfg(feature = "backup")]
