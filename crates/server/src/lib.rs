@@ -3,25 +3,23 @@
 //!
 //! Raft and storage are behind [`quorate_node::Node`]; this crate converts, limits and measures requests. Sizes, counts
 //! and durations are all limited, so that one misbehaving client cannot exhaust the server.
+//!
+//! A request arrives in `transport`, is dispatched by `http`, and passes the `routing`, `layer` and `service` folders of
+//! `grpc` on its way to a keyspace. `request`, `auth` and `telemetry` serve all of those stages, and `process` starts
+//! them from a `config`.
 
 mod auth;
 mod config;
-mod connection;
 mod deprecated;
-mod discovery;
 mod error;
 mod grpc;
-mod headers;
 mod http;
 #[doc(hidden)]
 pub mod kubernetes;
-mod limits;
-mod method;
 mod os;
 mod process;
 pub mod proxy;
-mod readiness;
-mod status;
+mod request;
 mod telemetry;
 mod transport;
 pub mod version;

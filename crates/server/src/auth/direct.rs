@@ -1,7 +1,7 @@
 //! Recognizes an administrator while authentication is off, so that an ordinary client cannot fork a cluster.
 
 use super::GATEWAY_HEADER;
-use crate::connection::{Connection, Remote, Scope};
+use crate::request::connection::{Connection, Remote, Scope};
 use http::header::{FORWARDED, HOST, ORIGIN, VIA};
 use http::uri::Authority;
 use http::{HeaderName, Request};

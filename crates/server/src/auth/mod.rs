@@ -8,8 +8,8 @@ mod passwords;
 mod signature;
 mod tokens;
 
-use crate::connection::Connection;
-use crate::headers::TOKEN_HEADER;
+use crate::request::connection::Connection;
+use crate::request::headers::TOKEN_HEADER;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 pub use direct::DirectCaller;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -78,7 +78,7 @@ pub fn certificate_user<'a>(common_name: &'a str, keyspace: &str) -> Option<&'a 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::{Remote, Scope};
+    use crate::request::connection::{Remote, Scope};
 
     fn describe(headers: &[(&'static str, &'static str)], common_name: Option<&str>) -> String {
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();

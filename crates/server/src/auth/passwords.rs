@@ -4,8 +4,8 @@
 //! New passwords use argon2id with OWASP's recommended parameters (19 MiB, two passes). Imported hashes may be bcrypt.
 //! Unknown users are verified against a dummy hash, so that timing does not reveal whether a user exists.
 
-use crate::limits::{Limit, Limiter};
-use crate::status::status;
+use crate::request::limits::{Limit, Limiter};
+use crate::request::status::status;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier, SaltString};
 use argon2::{Argon2, PasswordHash as Argon2Hash};
 use base64::Engine;

@@ -6,7 +6,7 @@
 use super::jwt::Jwt;
 use crate::config::TokenKind;
 use crate::error::StartError;
-use crate::status::{rejected, status};
+use crate::request::status::{rejected, status};
 use quorate_core::auth::TokenId;
 use quorate_core::{AuthState, Caller, LogIndex, Rejection};
 use quorate_node::{Error, Header, Node};

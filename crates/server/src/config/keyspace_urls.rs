@@ -2,8 +2,8 @@
 
 use super::settings::Settings;
 use super::{ServerConfig, ServerOptions, urls};
-use crate::connection::Scope;
 use crate::error::StartError;
+use crate::request::connection::Scope;
 use quorate_endpoint::Endpoint;
 use quorate_node::DEFAULT_KEYSPACE;
 

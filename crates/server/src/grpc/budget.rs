@@ -2,7 +2,7 @@
 
 use crate::auth::Passwords;
 use crate::config::Limits;
-use crate::limits::{Backlog, Limiter};
+use crate::request::limits::{Backlog, Limiter};
 use crate::telemetry::activity::{self, Activity};
 use crate::telemetry::metrics::Traffic;
 use parking_lot::RwLock;

@@ -2,9 +2,9 @@
 
 use super::context::RequestContext;
 use super::{Encoding, MessageReader, OVERHEAD_BYTES, Source};
-use crate::limits::Limiter;
-use crate::method::Method;
-use crate::status::status;
+use crate::request::limits::Limiter;
+use crate::request::method::Method;
+use crate::request::status::status;
 use crate::telemetry::audit::Requester;
 use crate::telemetry::traces::CallSpan;
 use crate::transport::InlineExecutor;

@@ -4,7 +4,7 @@
 use crate::auth::{Credentials, DirectCaller, Password, certificate_user};
 use crate::grpc::routing::Selected;
 use crate::grpc::{Budget, Rule, SharedState};
-use crate::status::{rejected, status};
+use crate::request::status::{rejected, status};
 use http::HeaderValue;
 use quorate_core::{Caller, Rejection};
 use quorate_node::{Error, Node};

@@ -1,11 +1,11 @@
-//! Handles the calls that arrive before the member is [ready](crate::readiness). None of them reaches any data.
+//! Handles the calls that arrive before the member is [ready](crate::request::readiness). None of them reaches any data.
 
 use super::{SharedState, Source, selected_keyspace};
 use crate::auth::DirectCaller;
-use crate::limits::{Limit, Limiter};
-use crate::method::Method;
-use crate::readiness::Readiness;
-use crate::status::status;
+use crate::request::limits::{Limit, Limiter};
+use crate::request::method::Method;
+use crate::request::readiness::Readiness;
+use crate::request::status::status;
 use http::Request;
 use quorate_node::{DEFAULT_KEYSPACE, Error};
 use std::time::Duration;

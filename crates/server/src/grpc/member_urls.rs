@@ -5,7 +5,7 @@
 //! its member, so no URL may be listed twice; a live member would respond in place of a dead one.
 
 use super::context::RequestContext;
-use crate::connection::Scope;
+use crate::request::connection::Scope;
 use quorate_core::MemberId;
 use quorate_endpoint::Endpoint;
 use quorate_node::{Error, Member, WithHeader};

@@ -1,7 +1,7 @@
 //! gRPC message framing: a one-byte compression flag, a four-byte length, then the message. Requests may be compressed
 //! with gzip. Responses are never compressed.
 
-use crate::limits::{Limit, Limiter, Reservation};
+use crate::request::limits::{Limit, Limiter, Reservation};
 use crate::transport::{InlineExecutor, READ_TIMEOUT, RequestBody};
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::read::GzDecoder;

@@ -24,9 +24,9 @@ mod timeout;
 mod tracker;
 mod txn_scan;
 
-use crate::headers::STATUS_HEADER;
-use crate::method::Kind;
-use crate::readiness::NotReady;
+use crate::request::headers::STATUS_HEADER;
+use crate::request::method::Kind;
+use crate::request::readiness::NotReady;
 use crate::transport::Body;
 pub use budget::Budget;
 use call::{Call, UnaryCall};

@@ -3,9 +3,9 @@
 
 use super::SharedState;
 use super::context::RequestContext;
-use crate::method::Method;
 use crate::os::filesystem::Filesystem;
-use crate::status::status;
+use crate::request::method::Method;
+use crate::request::status::status;
 use crate::telemetry::metrics::{Histogram, Traffic};
 use crate::transport::tls::{self, expiries};
 use prost::Message;

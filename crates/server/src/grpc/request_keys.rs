@@ -1,7 +1,7 @@
 //! Finds the keys that a request is about without decoding it, for `quorate top` and the slow-request log.
 
 use super::txn_scan::{COMPARE, FAILURE, REQUEST_TXN, SUCCESS, next_field};
-use crate::method::Method;
+use crate::request::method::Method;
 
 /// A longer key is cut off.
 const KEY_BYTES_MAX: usize = 256;

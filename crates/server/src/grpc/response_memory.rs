@@ -1,7 +1,7 @@
 //! Counts large responses against the response memory limit until the client has received them.
 
 use super::Budget;
-use crate::limits::{Limiter, Reservation};
+use crate::request::limits::{Limiter, Reservation};
 use bytes::Bytes;
 use std::sync::Arc;
 

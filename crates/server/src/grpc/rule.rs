@@ -4,7 +4,7 @@
 //! This is the first of two checks. [`quorate_core::auth`] checks anything that depends on keys or replicated state
 //! when the request is read or applied.
 
-use crate::method::Method;
+use crate::request::method::Method;
 use quorate_core::{AuthState, Caller, Rejection};
 
 /// Who may call a method.

@@ -6,7 +6,7 @@ use super::layer::ListRuntime;
 use super::routing::Tunnels;
 use crate::auth::{Passwords, Tokens};
 use crate::config::{Access, ServerConfig};
-use crate::method::Method;
+use crate::request::method::Method;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_requests::SlowRequests;

@@ -7,7 +7,7 @@ use super::call::Call;
 use super::response_memory::{RESPONSE_BYTES_UNTRACKED, track_response};
 use super::session::Session;
 use super::{decode, encode};
-use crate::limits::Limit;
+use crate::request::limits::Limit;
 use crate::telemetry::audit::outcome;
 use crate::transport::{Body, StreamItem};
 use bytes::BytesMut;

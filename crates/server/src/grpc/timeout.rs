@@ -1,6 +1,6 @@
 //! Parses the `grpc-timeout` header: at most eight digits followed by a unit.
 
-use crate::headers::TIMEOUT_HEADER;
+use crate::request::headers::TIMEOUT_HEADER;
 use http::HeaderMap;
 use std::time::Duration;
 use tonic::Status;

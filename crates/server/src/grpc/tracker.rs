@@ -3,7 +3,7 @@
 use super::call::Call;
 use super::request_keys::RequestKeys;
 use crate::grpc::{Budget, SharedState};
-use crate::method::{Kind, Method};
+use crate::request::method::{Kind, Method};
 use crate::telemetry::activity::Usage;
 use crate::telemetry::audit::Requester;
 use crate::telemetry::traces::CallSpan;

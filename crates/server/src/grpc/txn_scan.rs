@@ -1,8 +1,8 @@
 //! Counts a transaction's operations before it is decoded. An operation can take two bytes on the wire and a hundred
 //! times that in memory, so an unchecked 2 MiB request could allocate hundreds of megabytes.
 
-use crate::method::Method;
-use crate::status::rejected;
+use crate::request::method::Method;
+use crate::request::status::rejected;
 use bytes::Buf;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use quorate_core::{Rejection, TXN_DEPTH_MAX};

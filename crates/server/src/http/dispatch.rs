@@ -2,10 +2,10 @@
 
 use super::{StartupGate, debug, drain, gateway, response};
 use crate::auth::DirectCaller;
-use crate::connection::{Connection, Scope};
 use crate::grpc;
-use crate::limits::Limit;
-use crate::readiness::{NotReady, Readiness};
+use crate::request::connection::{Connection, Scope};
+use crate::request::limits::Limit;
+use crate::request::readiness::{NotReady, Readiness};
 use crate::transport::listener::Serves;
 use crate::transport::{Body, ConnectionPermit, Handler, RequestBody, TooManyStreams};
 use axum::Router;

@@ -5,9 +5,9 @@
 
 use super::middleware::{get_only, get_or_head};
 use super::response::{Failure, HEALTHY};
-use crate::connection::{Connection, Scope};
 use crate::grpc::{self, Probed, SharedState};
-use crate::readiness::NotReady;
+use crate::request::connection::{Connection, Scope};
+use crate::request::readiness::NotReady;
 use crate::telemetry::health_checks::{CHECKS, Check, CheckKind};
 use axum::Router;
 use axum::extract::{FromRequestParts, State};

@@ -2,7 +2,7 @@
 
 use super::response::failure;
 use crate::config::Access;
-use crate::connection::Connection;
+use crate::request::connection::Connection;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::handler::Handler;

@@ -3,8 +3,8 @@
 use super::middleware::{check_host, check_origin, cors, discard_body, get_only, get_or_head, preflight, with_gzip};
 use super::response::{self, failure, not_found};
 use super::{console, debug, gateway, health, metrics};
-use crate::connection::{Connection, Scope};
 use crate::grpc::SharedState;
+use crate::request::connection::{Connection, Scope};
 use crate::transport::RequestBody;
 use crate::version;
 use axum::Router;

@@ -6,10 +6,10 @@
 
 use crate::auth::KeyspaceCa;
 use crate::config::{Limits, ServerConfig};
-use crate::connection::{Connection, Remote, Scope};
 use crate::http::{Dispatcher, StartupGate};
-use crate::limits::Limiter;
-use crate::readiness::Readiness;
+use crate::request::connection::{Connection, Remote, Scope};
+use crate::request::limits::Limiter;
+use crate::request::readiness::Readiness;
 use crate::telemetry::close::CloseReason;
 use crate::transport::listener::{ListenSocket, Listener, PROBE_CONNECTIONS_MAX, Serves, TlsMode, configure_socket};
 use crate::transport::{self, ConnectionPermit, SendProgress, Stream, Transport, finish_handshake, poll_on_wake};

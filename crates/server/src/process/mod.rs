@@ -5,6 +5,7 @@ mod acceptor;
 mod backup;
 mod check;
 mod data_dir;
+mod discovery;
 mod enable_auth;
 mod keyspace_reports;
 mod keyspace_tasks;

@@ -3,7 +3,6 @@
 use super::{data_dir, enable_auth, panics, tunnel_listener};
 use crate::auth::{Passwords, Tokens};
 use crate::config::{KEYSPACE_LISTEN_FLAG, KeyspaceUrls, ServerConfig, ServerOptions};
-use crate::connection::Scope;
 use crate::error::StartError;
 use crate::grpc::SharedState;
 use crate::http::{StartupGate, check_liveness};
@@ -13,7 +12,8 @@ use crate::process::acceptor::Acceptor;
 use crate::process::keyspace_tasks::KeyspaceTasks;
 use crate::process::leader_watch::LeaderWatch;
 use crate::process::url_publisher::UrlPublisher;
-use crate::readiness::{Readiness, until_waiting_for_peers};
+use crate::request::connection::Scope;
+use crate::request::readiness::{Readiness, until_waiting_for_peers};
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::log;
 use crate::telemetry::metrics::{Histogram, Metrics};

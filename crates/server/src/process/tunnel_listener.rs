@@ -1,6 +1,6 @@
 //! Presents the tunnels that other members open through the peer port as a listener.
 
-use crate::connection::Scope;
+use crate::request::connection::Scope;
 use crate::transport::listener::{Listener, Serves};
 use quorate_node::Node;
 use quorate_node::env::{self, Accepted, ByteStream};

@@ -4,7 +4,7 @@
 //! compaction and snapshots remain cluster-wide.
 
 use crate::grpc::decode;
-use crate::method::Method;
+use crate::request::method::Method;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::request_op::Request;

@@ -1,6 +1,6 @@
 //! Logs and counts the connections that a limit closes.
 
-use crate::connection::Remote;
+use crate::request::connection::Remote;
 use crate::telemetry::metrics::Counter;
 
 /// The limit that closed a connection.

@@ -2,8 +2,8 @@
 //! by index, and labels are formatted only during a scrape.
 
 use super::health_checks::CheckMetrics;
-use crate::limits::Limit;
-use crate::method::{Kind, Method};
+use crate::request::limits::Limit;
+use crate::request::method::{Kind, Method};
 use crate::telemetry::close::CloseCounters;
 use http::{HeaderMap, HeaderName};
 use quorate_node::metrics::Value;

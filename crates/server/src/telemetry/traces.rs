@@ -5,7 +5,7 @@
 
 use crate::config::{MILLION, TraceOptions};
 use crate::error::StartError;
-use crate::method::Method;
+use crate::request::method::Method;
 use http::HeaderMap;
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::{Span as _, SpanKind, Status as Outcome, Tracer, TracerProvider};

@@ -13,7 +13,7 @@ use super::request_body::{Pump, RequestBody};
 use super::wire::{Wire, WireState};
 use super::{Handler, Socket, Transport};
 use crate::config::Limits;
-use crate::limits::{Limiter, Reservation};
+use crate::request::limits::{Limiter, Reservation};
 use crate::transport::executor::InlineTasks;
 use crate::transport::send_progress::ChunkedBody;
 use crate::transport::{Body, InlineExecutor, SendProgress};

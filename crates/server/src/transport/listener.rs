@@ -1,9 +1,9 @@
 //! Opens the sockets that clients connect to.
 
 use crate::config::Endpoint;
-use crate::connection::Scope;
 use crate::error::StartError;
 use crate::os::socket_activation::InheritedSockets;
+use crate::request::connection::Scope;
 use quorate_node::env::{self, bind, bind_path};
 use rustix::net::sockopt;
 use std::io;

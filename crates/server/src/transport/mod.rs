@@ -36,7 +36,7 @@ pub use send_progress::{CHUNK_BYTES, SendProgress};
 pub use socket::{Socket, Stream};
 
 use crate::config::Limits;
-use crate::connection::Remote;
+use crate::request::connection::Remote;
 use crate::telemetry::close::CloseCounters;
 use error::Error;
 use futures::future::maybe_done;

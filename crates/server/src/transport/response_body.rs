@@ -1,6 +1,6 @@
 //! The body of every response: gRPC's messages and trailers, or plain HTTP.
 
-use crate::headers::STATUS_HEADER;
+use crate::request::headers::STATUS_HEADER;
 use bytes::Bytes;
 use futures::Stream;
 use http::{HeaderMap, HeaderValue};

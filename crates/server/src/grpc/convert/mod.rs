@@ -1,6 +1,6 @@
 //! Conversions between etcd's protobuf messages and the core types. Keys and values are moved, never copied.
 
-use crate::status::rejected;
+use crate::request::status::rejected;
 use bytes::Bytes;
 use quorate_core::auth::{Access, Permission, ROOT_ROLE, Role};
 use quorate_core::{Alarm, AlarmKind, KeyRange, OpReply, RangeRequest, Rejection, Revision, Txn, TxnReply};

@@ -3,15 +3,15 @@
 
 use super::{Handler, backlog};
 use crate::auth::Credentials;
-use crate::connection::Connection;
 use crate::grpc::call::Call;
 use crate::grpc::context::RequestContext;
 use crate::grpc::routing::Selected;
 use crate::grpc::{BoxedRequest, Budget, Encoding, SharedState, Source, timeout};
-use crate::headers::REQUIRES_LEADER_HEADER;
-use crate::limits::{Limit, Limiter};
-use crate::method::{Method, unknown_method};
-use crate::readiness::NotReady;
+use crate::request::connection::Connection;
+use crate::request::headers::REQUIRES_LEADER_HEADER;
+use crate::request::limits::{Limit, Limiter};
+use crate::request::method::{Method, unknown_method};
+use crate::request::readiness::NotReady;
 use crate::telemetry::audit::Requester;
 use crate::telemetry::metrics::client_api_minor;
 use crate::transport::Body;

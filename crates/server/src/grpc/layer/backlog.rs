@@ -1,10 +1,10 @@
-//! Applies the [backlog limit](crate::limits::Backlog) to writes of keys and to new leases. Reads, renewals and
+//! Applies the [backlog limit](crate::request::limits::Backlog) to writes of keys and to new leases. Reads, renewals and
 //! administration are exempt, so that leases survive an overload and an operator can act on it.
 
 use super::Handler;
 use crate::grpc::call::{Reply, UnaryCall};
-use crate::limits::Limit;
-use crate::method::Method;
+use crate::request::limits::Limit;
+use crate::request::method::Method;
 use std::sync::Arc;
 use tower::{ServiceExt, service_fn};
 

@@ -3,7 +3,7 @@
 use super::Handler;
 use crate::grpc::call::Call;
 use crate::grpc::timeout::deadline_exceeded;
-use crate::status::status;
+use crate::request::status::status;
 use crate::transport::Body;
 use tower::{ServiceExt, service_fn};
 

@@ -6,8 +6,8 @@
 use super::Handler;
 use crate::grpc::SharedState;
 use crate::grpc::call::{Reply, UnaryCall};
-use crate::method::Method;
-use crate::status::status;
+use crate::request::method::Method;
+use crate::request::status::status;
 use bytes::Bytes;
 use futures::FutureExt;
 use prost::Message;

@@ -3,7 +3,7 @@
 
 use super::Handler;
 use crate::grpc::call::Call;
-use crate::status::status;
+use crate::request::status::status;
 use crate::transport::Body;
 use futures::TryFutureExt;
 use tonic::Status;

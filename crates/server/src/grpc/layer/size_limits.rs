@@ -3,8 +3,8 @@
 use super::Handler;
 use crate::grpc::call::{Reply, UnaryCall};
 use crate::grpc::response_memory::{RESPONSE_BYTES_UNTRACKED, track_response, try_track_response};
-use crate::limits::Limit;
-use crate::status::{rejected, response_dropped};
+use crate::request::limits::Limit;
+use crate::request::status::{rejected, response_dropped};
 use bytes::Bytes;
 use quorate_core::Rejection;
 use std::sync::Arc;

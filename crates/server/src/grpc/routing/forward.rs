@@ -7,9 +7,9 @@ use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{
     Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, error_response, ok_response, track_response,
 };
-use crate::limits::{Limit, Limiter, Reservation};
-use crate::method::{Kind, Method};
-use crate::status::status;
+use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::method::{Kind, Method};
+use crate::request::status::status;
 use crate::transport::{Body, StreamItem};
 use bytes::Bytes;
 use futures::channel::oneshot;

@@ -13,10 +13,10 @@ pub use tunnels::Tunnels;
 
 use super::relay::LEADER_HEADER;
 use super::{BoxedRequest, SharedState, Source, error_response, serve_locally};
-use crate::connection::{Connection, Scope};
-use crate::limits::rate_limit_rejection;
-use crate::method::{Method, unknown_method};
-use crate::status::keyspace_status;
+use crate::request::connection::{Connection, Scope};
+use crate::request::limits::rate_limit_rejection;
+use crate::request::method::{Method, unknown_method};
+use crate::request::status::keyspace_status;
 use crate::transport::Body;
 use forward::Forward;
 use http::{HeaderName, HeaderValue, Request, Response};

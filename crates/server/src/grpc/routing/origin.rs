@@ -1,8 +1,8 @@
 //! Works out which keyspace a call selects, and carries its client's identity from one member to another.
 
-use crate::connection::{Connection, Remote, Scope};
 use crate::grpc::Source;
-use crate::status::keyspace_status;
+use crate::request::connection::{Connection, Remote, Scope};
+use crate::request::status::keyspace_status;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::uri::Authority;

@@ -2,7 +2,7 @@
 
 use super::{KEYSPACE_HEADER, Location, locate, tunnels, unavailable};
 use crate::grpc::{SharedState, Source, prefix};
-use crate::method::Method;
+use crate::request::method::Method;
 use bytes::Bytes;
 use futures::stream;
 use http::{HeaderValue, Request, Response, StatusCode, Uri};

@@ -4,7 +4,7 @@ use super::Rpc;
 use crate::auth::imported;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
-use crate::status::{rejected, status};
+use crate::request::status::{rejected, status};
 use quorate_core::auth::PasswordHash;
 use quorate_core::{AuthCommand, Rejection};
 use quorate_node::{Error, Header};

@@ -3,8 +3,8 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert::{header, key_value};
-use crate::limits::Limit;
-use crate::status::rejected;
+use crate::request::limits::Limit;
+use crate::request::status::rejected;
 use bytes::Bytes;
 use quorate_core::{Rejection, Revision};
 use quorate_node::kv::{BrowseOptions, KeyChange, KeyVersion, ListEntry, PrefixUsage, PutOptions};

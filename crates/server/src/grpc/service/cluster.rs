@@ -3,7 +3,7 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
-use crate::status::status;
+use crate::request::status::status;
 use quorate_core::MemberId;
 use quorate_proto::etcdserverpb as pb;
 

@@ -11,8 +11,8 @@
 use super::kv;
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::StreamEnd;
-use crate::limits::{Limit, Limiter, Reservation};
-use crate::status::status;
+use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::status::status;
 use bytes::Bytes;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};

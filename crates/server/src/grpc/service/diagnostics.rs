@@ -3,7 +3,7 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::report;
-use crate::status::status;
+use crate::request::status::status;
 use quorate_proto::quorate_v1 as pb;
 
 pub async fn member_zone(ctx: &RequestContext, _: pb::MemberZoneRequest) -> Rpc<pb::MemberZoneResponse> {

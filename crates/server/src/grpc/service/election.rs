@@ -8,7 +8,7 @@ use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
-use crate::status::unknown;
+use crate::request::status::unknown;
 use crate::transport::Body;
 use bytes::Bytes;
 use pb::request_op::Request::RequestDeleteRange;

@@ -2,7 +2,7 @@
 
 use super::Rpc;
 use crate::grpc::context::RequestContext;
-use crate::status::status;
+use crate::request::status::status;
 use quorate_node::{MemberHealth, Work};
 use quorate_proto::quorate_v1 as pb;
 

@@ -2,7 +2,7 @@
 
 use super::Rpc;
 use crate::grpc::context::RequestContext;
-use crate::status::keyspace_status;
+use crate::request::status::keyspace_status;
 use quorate_core::MemberId;
 use quorate_proto::quorate_v1 as pb;
 

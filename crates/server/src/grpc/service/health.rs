@@ -39,7 +39,7 @@ fn serving_status(ctx: &RequestContext) -> Result<ServingStatus, Status> {
         return Ok(ServingStatus::Serving);
     }
     if !node.is_replica_serving() {
-        return Err(crate::status::status(quorate_node::Error::Stopped));
+        return Err(crate::request::status::status(quorate_node::Error::Stopped));
     }
     let is_corrupt = node.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
     Ok(if node.has_leader() && !is_corrupt { ServingStatus::Serving } else { ServingStatus::NotServing })

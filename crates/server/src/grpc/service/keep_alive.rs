@@ -6,7 +6,7 @@
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
 use crate::grpc::{convert, decode};
-use crate::status::status;
+use crate::request::status::status;
 use crate::transport::Body;
 use bytes::Bytes;
 use quorate_core::LeaseId;

@@ -3,8 +3,8 @@
 use crate::grpc::decode;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
-use crate::method::Method;
-use crate::status::keyspace_status;
+use crate::request::method::Method;
+use crate::request::status::keyspace_status;
 use crate::telemetry::audit::outcome;
 use crate::transport::Body;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use super::Rpc;
 use crate::grpc::context::RequestContext;
-use crate::status::{keyspace_status, rejected};
+use crate::request::status::{keyspace_status, rejected};
 use quorate_core::auth::PasswordHash;
 use quorate_core::{MemberId, Rejection};
 use quorate_node::DEFAULT_KEYSPACE;

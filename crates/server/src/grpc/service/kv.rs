@@ -3,8 +3,8 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
-use crate::limits::Limit;
-use crate::status::{rejected, response_dropped, status, write_too_large};
+use crate::request::limits::Limit;
+use crate::request::status::{rejected, response_dropped, status, write_too_large};
 use quorate_core::{Op, Revision, Txn, TxnReply, check_delete, check_put};
 use quorate_node::{Error, Node, WithHeader};
 use quorate_proto::etcdserverpb as pb;

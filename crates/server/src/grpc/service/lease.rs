@@ -3,8 +3,8 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
-use crate::limits::Limit;
-use crate::status::status;
+use crate::request::limits::Limit;
+use crate::request::status::status;
 use quorate_core::LeaseId;
 use quorate_proto::etcdserverpb as pb;
 

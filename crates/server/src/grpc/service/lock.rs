@@ -4,7 +4,7 @@ use super::Rpc;
 use super::concurrency::Waiter;
 use super::kv;
 use crate::grpc::context::RequestContext;
-use crate::status::unknown;
+use crate::request::status::unknown;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};

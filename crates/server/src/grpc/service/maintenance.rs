@@ -3,7 +3,7 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
-use crate::status::status as failure;
+use crate::request::status::status as failure;
 use crate::telemetry::metrics::Counter;
 use crate::version;
 use quorate_core::{Alarm, MemberId, Revision};

@@ -3,7 +3,7 @@
 use super::{Rpc, extension};
 use crate::grpc::context::RequestContext;
 use crate::grpc::report;
-use crate::status::status;
+use crate::request::status::status;
 use prost::Message;
 use quorate_client::health::{self, Finding, Liveness, MemberObservation, Observation, Report, Thresholds};
 use quorate_node::{Error, MemberHealth, Node};

@@ -6,7 +6,7 @@
 use crate::grpc::convert;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
-use crate::status::status;
+use crate::request::status::status;
 use crate::transport::Body;
 use quorate_core::{RangeRequest, Revision, SortOrder, SortTarget};
 use quorate_node::RangeReader;

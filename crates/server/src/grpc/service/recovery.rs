@@ -3,7 +3,7 @@
 use super::Rpc;
 use crate::auth::DirectCaller;
 use crate::grpc::context::RequestContext;
-use crate::status::keyspace_status;
+use crate::request::status::keyspace_status;
 use quorate_node::KeyspaceRestore;
 use quorate_proto::quorate_v1 as pb;
 use tonic::Status;

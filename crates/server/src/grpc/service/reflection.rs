@@ -3,7 +3,7 @@
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
 use crate::grpc::{PREFIX_BYTES, decode, prefix};
-use crate::method::Method;
+use crate::request::method::Method;
 use crate::transport::Body;
 use bytes::Bytes;
 use http::Uri;

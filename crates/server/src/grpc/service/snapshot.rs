@@ -3,11 +3,11 @@
 //! A snapshot keeps compaction from removing the history that it has yet to send. A client that stops reading would
 //! therefore fill the quota, so its download is ended once a compaction waits for it.
 
-use crate::connection::Remote;
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::Session;
 use crate::grpc::stream::{Outbox, ResponseStream, body};
-use crate::status::status;
+use crate::request::connection::Remote;
+use crate::request::status::status;
 use crate::transport::Body;
 use crate::version;
 use bytes::Bytes;

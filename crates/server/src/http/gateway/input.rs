@@ -3,7 +3,7 @@
 use super::boundary::EndFinder;
 use crate::grpc::{Budget, OVERHEAD_BYTES, SharedState, read_timeout_error};
 use crate::http as plain_http;
-use crate::limits::{Limit, Limiter, Reservation};
+use crate::request::limits::{Limit, Limiter, Reservation};
 use crate::transport::{READ_TIMEOUT, RequestBody};
 use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;

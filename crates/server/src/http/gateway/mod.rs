@@ -23,10 +23,10 @@ mod websocket;
 pub use json_method::JsonMethod;
 
 use crate::auth::GATEWAY_HEADER;
-use crate::connection::Connection;
 use crate::grpc::{self, Budget, SharedState, Source};
-use crate::headers::TIMEOUT_HEADER;
 use crate::http as plain_http;
+use crate::request::connection::Connection;
+use crate::request::headers::TIMEOUT_HEADER;
 use crate::transport::{Body, RequestBody, StreamItem};
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
@@ -109,7 +109,7 @@ fn relies_on_certificate(shared: &SharedState, head: &request::Parts, path: &str
         .any(|name| head.headers.contains_key(*name));
     connection.is_some_and(|connection| connection.common_name.is_some())
         && !has_token
-        && crate::method::Method::from_path(path).is_some_and(|method| method.rule() != grpc::Rule::Open)
+        && crate::request::method::Method::from_path(path).is_some_and(|method| method.rule() != grpc::Rule::Open)
         && is_auth_enabled(shared, head)
 }
 

@@ -6,7 +6,7 @@ use super::input::{self, Input};
 use super::routes::Route;
 use super::{Call, reply};
 use crate::grpc::SharedState;
-use crate::limits::{Limit, Limiter, Reservation};
+use crate::request::limits::{Limit, Limiter, Reservation};
 use crate::transport::{Body, CHUNK_BYTES, ConnectionPermit, SendProgress};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::BoxStream;

@@ -5,9 +5,9 @@ mod backup;
 mod tls;
 
 use crate::grpc::SharedState;
-use crate::limits::{Limit, Limiter};
-use crate::method::Method;
 use crate::os::filesystem::Filesystem;
+use crate::request::limits::{Limit, Limiter};
+use crate::request::method::Method;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::close::CloseCounters;
 use crate::telemetry::health_checks::CHECKS;

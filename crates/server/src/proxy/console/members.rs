@@ -5,9 +5,9 @@
 
 use crate::grpc::relay::response_data;
 use crate::grpc::{Encoding, KEYSPACE_HEADER, MessageReader, Source};
-use crate::headers::{REQUIRES_LEADER_HEADER, TOKEN_HEADER};
 use crate::http::JsonMethod;
-use crate::limits::Limiter;
+use crate::request::headers::{REQUIRES_LEADER_HEADER, TOKEN_HEADER};
+use crate::request::limits::Limiter;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;

@@ -8,10 +8,10 @@ mod members;
 
 use super::{Accepted, BoundedListener};
 use crate::config::Limits;
-use crate::connection::Remote;
 use crate::error::StartError;
 use crate::http::response::{self, Failure};
 use crate::http::{JsonMethod, call_router, console_routes};
+use crate::request::connection::Remote;
 use crate::telemetry::close::CloseCounters;
 use crate::transport::{Body, Handler, RequestBody, Transport};
 use access::Access;

@@ -3,7 +3,7 @@
 mod prefix;
 mod table;
 
-use crate::connection::Remote;
+use crate::request::connection::Remote;
 use crate::telemetry::audit::Requester;
 use bytes::Bytes;
 use parking_lot::Mutex;

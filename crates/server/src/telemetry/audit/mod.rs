@@ -9,9 +9,9 @@
 mod subject;
 
 use crate::config::{AuditOptions, WhenFull};
-use crate::connection::Connection;
 use crate::error::StartError;
-use crate::method::Method;
+use crate::request::connection::Connection;
+use crate::request::method::Method;
 use crate::telemetry::metrics::{Counter, code_name};
 use crate::telemetry::rotating_file::RotatingFile;
 use crate::telemetry::timestamp;

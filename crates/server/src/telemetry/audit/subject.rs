@@ -1,6 +1,6 @@
 //! Extracts the subject of a request for the audit log: keys, leases, members and users, but never values or passwords.
 
-use crate::method::Method;
+use crate::request::method::Method;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;

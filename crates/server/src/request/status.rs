@@ -1,7 +1,7 @@
 //! Maps errors to gRPC statuses. Codes and messages match etcd's exactly, because clients match on the message and use
 //! the code to decide whether to retry.
 
-use crate::limits::Limit;
+use crate::request::limits::Limit;
 use quorate_core::Rejection;
 use quorate_node::{Error, KeyspaceError, wire};
 use std::borrow::Borrow;
