@@ -75,12 +75,12 @@ mod trash;
 
 #[cfg(feature = "store")]
 pub use api::TemporaryNode;
-#[doc(hidden)]
-pub use api::wire;
 pub use api::{
     Downgrade, Header, Keyspace, KeyspaceRestore, KeyspaceUpload, LeaseRenewer, LeaseTimeToLive, MaintenanceProgress,
     Node, NodeBuilder, QuotaUsage, RangeReader, RestoredKeyspace, Status, WithHeader, archive, kv,
 };
+#[doc(hidden)]
+pub use api::{LocalKeyspace, wire};
 pub use cluster::Member;
 pub use cluster::health::{MemberHealth, MemberState};
 pub use common::config::{Config, EngineKind, FsyncObserver, InitialClusterState, REQUEST_BYTES_MAX};

@@ -23,8 +23,8 @@ const SHARED_FEATURES: [&str; 2] = ["--features", "serde/rc"];
 
 /// rustdoc's JSON output is unstable. A wrapper enables it for rustdoc alone, so that dependencies are not rebuilt.
 const RUSTDOC_WRAPPER: &str = "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n";
-const RUSTDOC_FLAGS: &str =
-    "-Zunstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
+const RUSTDOC_FLAGS: &str = "-Zunstable-options --output-format=json --document-private-items \
+                             --document-hidden-items --cap-lints=allow --cfg=api_check";
 
 /// Builds what [`upgrade`] and [`api`] need from outside this tree: the releases' binaries and the API checker.
 ///

@@ -16,6 +16,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn auth_linearizable(&self) -> Result<WithHeader<Arc<AuthState>>, Error> {
         self.default.reject_on_learner()?;
         self.group().linearize().await?;
@@ -40,6 +41,7 @@ impl Node {
     /// # Errors
     /// [`Rejection::AuthNotEnabled`], [`Rejection::AuthFailed`] if the user was deleted, [`Rejection::AuthOldRevision`]
     /// if the password has since changed; as [`Node::txn`].
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn token_assign(
         &self,
         user: &str,
@@ -57,6 +59,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Rejection::InvalidAuthToken`]; no leader or no quorum in time.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn token_caller(&self, token: &TokenId, index: LogIndex) -> Result<Caller, Error> {
         let state = &self.group().state;
         if state.applied().index < index.get() {
@@ -73,7 +76,8 @@ impl Node {
     ///
     /// # Errors
     /// As [`AuthState::check_read`].
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn check_read(&self, range: &KeyRange) -> Result<(), Rejection> {
-        self.auth().check_read(self.caller(), range)
+        self.default.check_read(range)
     }
 }

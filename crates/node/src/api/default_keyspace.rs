@@ -66,6 +66,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`Keyspace::range_chunks`].
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn range_chunks(&self, request: RangeRequest) -> Result<RangeReader, Error> {
         self.default.range_chunks(request).await
     }
@@ -76,6 +77,7 @@ impl Node {
     }
 
     /// As [`Keyspace::header_at`], but only on this member's replica.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn header_at(&self, revision: Revision) -> Header {
         self.default.header_at(revision)
     }
@@ -97,6 +99,7 @@ impl Node {
     }
 
     /// As [`Keyspace::watch_stream`], but only on this member's replica.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn watch_stream(&self) -> (WatchControl, WatchStream) {
         self.default.watch_stream()
     }
@@ -126,12 +129,14 @@ impl Node {
     }
 
     /// As [`Keyspace::lease_count`], but only on this member's replica.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn lease_count(&self) -> usize {
         self.default.lease_count()
     }
 
     /// Whether this member is a learner that fails writes, renewals and linearizable reads with
     /// [`Error::NotSupportedForLearner`]. Learners that autopilot lets serve are not.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn rejects_as_learner(&self) -> bool {
         self.default.reject_on_learner() == Err(Error::NotSupportedForLearner)
     }
@@ -140,6 +145,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`Keyspace::lease_renewer`].
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn lease_renewer(&self) -> Result<LeaseRenewer, Error> {
         self.default.lease_renewer()
     }

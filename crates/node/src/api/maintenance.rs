@@ -50,6 +50,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn alarms_linearizable(&self) -> Result<WithHeader<Vec<Alarm>>, Error> {
         self.default.reject_on_learner()?;
         self.group().linearize().await?;
@@ -90,6 +91,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Rejection::Compacted`] if another compaction is applied meanwhile.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn compaction_hash(&self, revision: Revision) -> Result<Option<WithHeader<HashKv>>, Error> {
         self.default.check_running()?;
         self.default.check_root()?;

@@ -234,6 +234,7 @@ impl Node {
     /// # Errors
     /// [`Rejection::DowngradeTarget`], [`Rejection::DowngradeInProcess`]; [`Rejection::VersionUnknown`] if the members
     /// have not agreed on a version; as [`Node::txn`].
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub async fn downgrade(&self, request: Downgrade) -> Result<WithHeader<ClusterVersion>, Error> {
         self.default.reject_on_learner()?;
         self.check_cluster_admin()?;

@@ -33,7 +33,7 @@ pub use builder::NodeBuilder;
 pub use keyspace::Keyspace;
 pub use keyspace_restore::{KeyspaceRestore, KeyspaceUpload, RestoredKeyspace};
 pub use leases::LeaseRenewer;
-pub use local::RangeReader;
+pub use local::{LocalKeyspace, RangeReader};
 pub use membership::Downgrade;
 pub use node::Node;
 #[cfg(feature = "store")]

@@ -63,8 +63,13 @@ impl Node {
 
     /// The default keyspace, or the one [selected](Node::in_keyspace), with the permissions of this handle's caller.
     pub fn keyspace(&self) -> Keyspace {
-        let LocalKeyspace { running, replica, caller } = self.default.clone();
-        Keyspace { running, id: replica.group.state.keyspace_id, name: replica.keyspace.as_str().into(), caller }
+        self.default.forwarding()
+    }
+
+    /// This member's replica of that keyspace.
+    #[doc(hidden)]
+    pub fn local(&self) -> &LocalKeyspace {
+        &self.default
     }
 
     /// Returns a handle to the same node that has the permissions of `caller`.
@@ -80,6 +85,7 @@ impl Node {
 
     /// If this member rejects clients, returns the reason: it has to be rebuilt from its peers, takes part in a
     /// [recovery](Node::recover), or is on a side of a split brain that stays out.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn out_of_service(&self) -> Option<String> {
         self.default.out_of_service()
     }
@@ -176,6 +182,7 @@ impl Node {
 
     /// Whether this member rejects most requests because it is a learner. With autopilot, a learner serves or
     /// [forwards](Node::is_catalog_only) them once the cluster has a named keyspace.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn is_standby(&self) -> bool {
         self.status().is_learner && !self.default.serves_as_learner()
     }
@@ -202,6 +209,7 @@ impl Node {
     }
 
     /// Metrics of the runtime that runs the node's own tasks.
+    #[cfg_attr(not(api_check), doc(hidden))]
     pub fn runtime_metrics(&self) -> RuntimeMetrics {
         self.running().runtime.metrics()
     }

@@ -7,7 +7,7 @@ use crate::grpc::{Budget, Rule, SharedState};
 use crate::request::status::{rejected, status};
 use http::HeaderValue;
 use quorate_core::{Caller, Rejection};
-use quorate_node::{Error, Node};
+use quorate_node::{Error, LocalKeyspace, Node};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub struct RequestContext {
     credentials: Credentials,
     /// See [`Self::outliving_token`].
     outlives_token: bool,
-    /// The call's keyspace, acting on behalf of the client.
+    /// Administers the member and the call's keyspace on behalf of the client. For data, see [`Self::keyspace`].
     pub node: Node,
     /// The call's keyspace with full privileges. It hides [`SharedState::system`], which is always the default.
     pub system: Node,
@@ -176,13 +176,13 @@ impl RequestContext {
     pub async fn execute<R: Clone, T, F: Future<Output = Result<T, Error>>>(
         &self,
         request: R,
-        call: impl Fn(Node, R) -> F,
+        call: impl Fn(LocalKeyspace, R) -> F,
     ) -> Result<T, Status> {
         let Caller::User { auth_revision, .. } = self.node.caller() else {
-            return call(self.node.clone(), request).await.map_err(status);
+            return call(self.keyspace().clone(), request).await.map_err(status);
         };
         let mut last_revision = *auth_revision;
-        let mut outcome = call(self.node.clone(), request.clone()).await;
+        let mut outcome = call(self.keyspace().clone(), request.clone()).await;
         for _ in 0..REAUTHENTICATIONS_MAX {
             if !matches!(outcome, Err(Error::Rejected(Rejection::AuthOldRevision))) {
                 break;
@@ -193,9 +193,14 @@ impl RequestContext {
                 Caller::User { .. } => break,
                 Caller::System | Caller::Anonymous => {}
             }
-            outcome = call(ctx.node, request.clone()).await;
+            outcome = call(ctx.keyspace().clone(), request.clone()).await;
         }
         outcome.map_err(status)
+    }
+
+    /// The keys, leases and watches of the call's keyspace, with the client's permissions.
+    pub fn keyspace(&self) -> &LocalKeyspace {
+        self.node.local()
     }
 
     /// The authenticated user's name, if any.

@@ -9,13 +9,13 @@ use quorate_core::{KeyRange, Rejection, Revision, View, check_embedded_key, reso
 use quorate_storage::ReadView;
 
 impl LocalKeyspace {
-    pub async fn list(&self, prefix: Bytes, options: BrowseOptions) -> Result<Page<ListEntry>, Error> {
+    pub(in crate::api) async fn list(&self, prefix: Bytes, options: BrowseOptions) -> Result<Page<ListEntry>, Error> {
         let view = self.read_view(&browse::prefix_range(&prefix), options.serializable).await?;
         let query = query(&view, prefix, &options)?;
         Ok(self.page(&view, query.revision, browse::list(&view, &query), options))
     }
 
-    pub async fn history(&self, key: Bytes, options: BrowseOptions) -> Result<Page<KeyVersion>, Error> {
+    pub(in crate::api) async fn history(&self, key: Bytes, options: BrowseOptions) -> Result<Page<KeyVersion>, Error> {
         let range = KeyRange::Single(key);
         check_embedded_key(&range)?;
         let view = self.read_view(&range, options.serializable).await?;
@@ -36,12 +36,21 @@ impl LocalKeyspace {
         Ok(Page { next, ..self.page(&view, revision, Items { items, next: None }, options) })
     }
 
-    pub async fn diff(&self, prefix: Bytes, from: Revision, options: BrowseOptions) -> Result<Page<KeyChange>, Error> {
+    pub(in crate::api) async fn diff(
+        &self,
+        prefix: Bytes,
+        from: Revision,
+        options: BrowseOptions,
+    ) -> Result<Page<KeyChange>, Error> {
         let read = move |view: &ReadView, query: &Query| Ok(browse::diff(view, query, resolve_revision(view, from)?)?);
         self.scan(prefix, options, read).await
     }
 
-    pub async fn usage_page(&self, prefix: Bytes, options: BrowseOptions) -> Result<Page<PrefixUsage>, Error> {
+    pub(in crate::api) async fn usage_page(
+        &self,
+        prefix: Bytes,
+        options: BrowseOptions,
+    ) -> Result<Page<PrefixUsage>, Error> {
         self.scan(prefix, options, |view, query| Ok(browse::usage(view, query)?)).await
     }
 

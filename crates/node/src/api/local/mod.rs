@@ -1,4 +1,4 @@
-//! [`LocalKeyspace`]: executes requests on one replica of this member. The methods of [`Keyspace`](crate::Keyspace) that
+//! [`LocalKeyspace`]: executes requests on one replica of this member. The methods of [`Keyspace`] that
 //! have the same names document them.
 //!
 //! Every request is validated here or below, so gRPC, JSON, embedded and forwarded calls get the same checks.
@@ -17,8 +17,8 @@ use crate::keyspace::watch::{WatchControl, WatchCreate, WatchStream};
 use crate::keyspace::{Group, Written};
 use crate::lifecycle::Running;
 use crate::replica::Replica;
-use crate::{Error, Header, WithHeader};
-use quorate_core::{AuthState, Caller, Command, Rejection, Revision};
+use crate::{Error, Header, Keyspace, WithHeader};
+use quorate_core::{AuthState, Caller, Command, KeyRange, Rejection, Revision};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -26,8 +26,10 @@ use tokio::time::Instant;
 /// How often to check whether a physical compaction has finished.
 const COMPACTION_POLL: Duration = Duration::from_millis(10);
 
+/// Internal: this is public only for `quorate-server`, and may change in any release.
+#[doc(hidden)]
 #[derive(Clone)]
-pub(super) struct LocalKeyspace {
+pub struct LocalKeyspace {
     pub(super) running: Arc<Running>,
     pub(super) replica: Arc<Replica>,
     pub(super) caller: Caller,
@@ -40,6 +42,16 @@ impl LocalKeyspace {
 
     pub(super) fn with_caller(&self, caller: Caller) -> Self {
         Self { running: self.running.clone(), replica: self.replica.clone(), caller }
+    }
+
+    /// The same keyspace, through the handle that forwards calls if this replica stops serving.
+    pub fn forwarding(&self) -> Keyspace {
+        let Self { running, replica, caller } = self.clone();
+        Keyspace { running, id: replica.group.state.keyspace_id, name: replica.keyspace.as_str().into(), caller }
+    }
+
+    pub fn check_read(&self, range: &KeyRange) -> Result<(), Rejection> {
+        self.auth().check_read(&self.caller, range)
     }
 
     pub fn header(&self) -> Header {
@@ -86,7 +98,7 @@ impl LocalKeyspace {
     pub(super) fn check_watch(&self, create: &WatchCreate) -> Result<(), Error> {
         self.check_running()?;
         self.check_serves_data()?;
-        Ok(self.auth().check_read(&self.caller, &create.range)?)
+        Ok(self.check_read(&create.range)?)
     }
 
     pub(super) async fn write(&self, command: Command) -> Result<Written, Error> {

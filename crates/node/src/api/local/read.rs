@@ -59,7 +59,7 @@ impl LocalKeyspace {
     }
 
     /// Opens a view in which the caller may read `range`.
-    pub async fn read_view(&self, range: &KeyRange, serializable: bool) -> Result<ReadView, Error> {
+    pub(super) async fn read_view(&self, range: &KeyRange, serializable: bool) -> Result<ReadView, Error> {
         if !serializable {
             self.check_serves_data()?;
             self.group().linearize_read().await?;
@@ -71,7 +71,7 @@ impl LocalKeyspace {
     }
 
     /// Executes a read that cannot be split into steps: inline if it is short, otherwise on a dedicated thread.
-    pub async fn read<T: Send + 'static>(
+    pub(super) async fn read<T: Send + 'static>(
         &self,
         read: impl Fn(&BoundedView<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<WithHeader<T>, Error> {
@@ -100,7 +100,7 @@ impl LocalKeyspace {
     }
 
     /// Executes a long read of `view` on a dedicated thread.
-    pub async fn read_on_thread<T: Send + 'static>(
+    pub(super) async fn read_on_thread<T: Send + 'static>(
         &self,
         view: ReadView,
         permit: ReadPermit,

@@ -36,7 +36,8 @@ macro_rules! response {
 
 pub async fn list(ctx: &RequestContext, request: pb::ListRequest) -> Rpc<pb::ListResponse> {
     let call = (request.prefix, options!(request).separator(request.separator).start(request.start));
-    let page = ctx.execute(call, |node, (prefix, options)| async move { node.keyspace().list(prefix, options).await });
+    let page = ctx
+        .execute(call, |keyspace, (prefix, options)| async move { keyspace.forwarding().list(prefix, options).await });
     let page = page.await?;
     response!(ListResponse, page, entries = entry)
 }
@@ -46,7 +47,8 @@ pub async fn history(ctx: &RequestContext, request: pb::HistoryRequest) -> Rpc<p
         return Err(rejected(Rejection::EmptyKey));
     }
     let call = (request.key.clone(), options!(request));
-    let page = ctx.execute(call, |node, (key, options)| async move { node.keyspace().history(key, options).await });
+    let page =
+        ctx.execute(call, |keyspace, (key, options)| async move { keyspace.forwarding().history(key, options).await });
     let page = page.await?;
     let mut response = pb::HistoryResponse::default();
     response.header = Some(header(page.header));
@@ -60,16 +62,20 @@ pub async fn history(ctx: &RequestContext, request: pb::HistoryRequest) -> Rpc<p
 pub async fn diff(ctx: &RequestContext, request: pb::DiffRequest) -> Rpc<pb::DiffResponse> {
     let from = Revision::new(request.from_revision);
     let call = (request.prefix, options!(request).start(request.start));
-    let page = ctx
-        .execute(call, |node, (prefix, options)| async move { node.keyspace().diff(prefix, from, options).await })
+    let page =
+        ctx.execute(call, |keyspace, (prefix, options)| async move {
+            keyspace.forwarding().diff(prefix, from, options).await
+        })
         .await?;
     response!(DiffResponse, page, changes = change)
 }
 
 pub async fn usage(ctx: &RequestContext, request: pb::UsageRequest) -> Rpc<pb::UsageResponse> {
     let call = (request.prefix, options!(request).separator(request.separator).start(request.start));
-    let page = ctx
-        .execute(call, |node, (prefix, options)| async move { node.keyspace().usage_page(prefix, options).await })
+    let page =
+        ctx.execute(call, |keyspace, (prefix, options)| async move {
+            keyspace.forwarding().usage_page(prefix, options).await
+        })
         .await?;
     response!(UsageResponse, page, prefixes = prefix_usage)
 }
@@ -82,7 +88,7 @@ pub async fn put_with_ttl(ctx: &RequestContext, request: pb::PutWithTtlRequest) 
     let Ok(seconds @ 1..) = u64::try_from(ttl_seconds) else {
         return Err(Status::invalid_argument("the TTL must be positive"));
     };
-    if ctx.node.lease_count() >= ctx.leases_max {
+    if ctx.keyspace().lease_count() >= ctx.leases_max {
         return Err(Limit::Leases.rejection());
     }
     if prev_kv && ctx.budget.response_bytes.is_full() {
@@ -91,12 +97,12 @@ pub async fn put_with_ttl(ctx: &RequestContext, request: pb::PutWithTtlRequest) 
     let options = if prev_kv { PutOptions::new().prev_kv() } else { PutOptions::new() };
     let options = if ignore_value { options.keep_value() } else { options };
     let written = ctx
-        .execute((key, value, options), |node, (key, value, options)| async move {
-            node.keyspace().put_with_ttl(key, value, Duration::from_secs(seconds), options).await
+        .execute((key, value, options), |keyspace, (key, value, options)| async move {
+            keyspace.forwarding().put_with_ttl(key, value, Duration::from_secs(seconds), options).await
         })
         .await?;
     let mut response = pb::PutWithTtlResponse::default();
-    response.header = Some(header(ctx.node.header_at(written.put.revision)));
+    response.header = Some(header(ctx.keyspace().header_at(written.put.revision)));
     response.prev_kv = written.put.prev_kv.map(key_value);
     response.lease = written.lease.get();
     response.ttl_seconds = written.ttl_seconds;

@@ -22,7 +22,7 @@ use quorate_core::{
     Compare, CompareResult as Is, CompareTarget as Target, DeleteRange, KeyRange, LeaseId, Op, Rejection, Revision, Txn,
 };
 use quorate_endpoint::Backoff;
-use quorate_node::{Error, Node, WatchControl, WatchCreate, WatchMessage, WatchStream};
+use quorate_node::{Error, LocalKeyspace, WatchControl, WatchCreate, WatchMessage, WatchStream};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use std::sync::Arc;
@@ -293,7 +293,7 @@ impl Watch {
         ranges: impl IntoIterator<Item = KeyRange>,
         deletes_only: bool,
     ) -> Self {
-        let (control, stream) = ctx.node.watch_stream();
+        let (control, stream) = ctx.keyspace().watch_stream();
         for range in ranges {
             control.create(WatchCreate {
                 watch_id: 0,
@@ -343,7 +343,7 @@ async fn wait_for_delete(ctx: &RequestContext, keys: [Bytes; 2], seen: i64) -> R
 /// another member writes an identical key. If the put's outcome is not known in time, any key is left to that retry or
 /// to lease expiry, as in etcd.
 struct CleanupGuard {
-    node: Node,
+    keyspace: LocalKeyspace,
     target: Option<CleanupTarget>,
     permit: Option<Reservation<Arc<Limiter>>>,
     tasks: TaskTracker,
@@ -366,7 +366,7 @@ impl CleanupGuard {
         Ok(Self {
             // Cleanup runs with system privileges: the server put the key, and the client may since have lost access to
             // it.
-            node: ctx.system.clone(),
+            keyspace: ctx.system.local().clone(),
             target: session.is_implicit.then(|| CleanupTarget::Lease(LeaseId::new(session.lease))),
             permit: Some(permit),
             tasks: ctx.detached.clone(),
@@ -404,7 +404,7 @@ impl Drop for CleanupGuard {
     fn drop(&mut self) {
         if let Some(target) = self.target.take() {
             let task = CleanupTask {
-                node: self.node.clone(),
+                keyspace: self.keyspace.clone(),
                 target,
                 stopping: self.stopping.clone(),
                 _permit: self.permit.take(),
@@ -416,7 +416,7 @@ impl Drop for CleanupGuard {
 
 /// Runs until the cleanup succeeds, [`CLEANUP_TIMEOUT`] passes or the server shuts down.
 struct CleanupTask {
-    node: Node,
+    keyspace: LocalKeyspace,
     target: CleanupTarget,
     stopping: CancellationToken,
     _permit: Option<Reservation<Arc<Limiter>>>,
@@ -447,14 +447,14 @@ impl CleanupTask {
 
     async fn attempt(&self) -> Result<(), Error> {
         match &self.target {
-            CleanupTarget::Lease(id) => self.node.lease_revoke(*id).await.map(drop),
+            CleanupTarget::Lease(id) => self.keyspace.lease_revoke(*id).await.map(drop),
             CleanupTarget::Key(key, revision) => {
                 // INVARIANT(one-holder): a request that takes over the entry rewrites the key, which makes this compare
                 // fail.
                 let range = KeyRange::Single(key.clone());
                 let compare = Compare { range: range.clone(), result: Is::Equal, target: Target::Mod(*revision) };
                 let delete = Op::DeleteRange(DeleteRange { range, prev_kv: false });
-                self.node.txn(Txn { compares: vec![compare], ..Txn::of(delete) }).await.map(drop)
+                self.keyspace.execute(Txn { compares: vec![compare], ..Txn::of(delete) }).await.map(drop)
             }
         }
     }

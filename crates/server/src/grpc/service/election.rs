@@ -13,7 +13,7 @@ use crate::transport::Body;
 use bytes::Bytes;
 use pb::request_op::Request::RequestDeleteRange;
 use quorate_core::{Change, KeyRange, Record, Rejection};
-use quorate_node::{Error, Node};
+use quorate_node::{Error, LocalKeyspace};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v3electionpb::{
@@ -163,7 +163,7 @@ async fn step(ctx: &mut RequestContext, name: &Bytes, phase: &mut Phase, out: &m
 /// Ends the stream if the client may no longer read the election. A watch does not check that by itself.
 async fn check_access(ctx: &RequestContext, name: &Bytes) -> Result<(), Status> {
     let (start, end) = range_of(name);
-    let check = |node: Node, range| ready(node.check_read(&range).map_err(Error::Rejected));
+    let check = |keyspace: LocalKeyspace, range| ready(keyspace.check_read(&range).map_err(Error::Rejected));
     ctx.reauthenticate().await?.execute(KeyRange::Interval { start, end }, check).await
 }
 
@@ -194,6 +194,6 @@ fn follow(ctx: &RequestContext, key: Bytes, seen: i64) -> Phase {
 }
 
 fn send(ctx: &RequestContext, revision: i64, kv: KeyValue, out: &mut Outbox) {
-    let header = pb::ResponseHeader { revision, ..convert::header(ctx.node.header()) };
+    let header = pb::ResponseHeader { revision, ..convert::header(ctx.keyspace().header()) };
     out.push(&LeaderResponse { header: Some(header), kv: Some(kv) });
 }

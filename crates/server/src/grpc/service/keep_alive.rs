@@ -22,7 +22,7 @@ const FLUSH_BYTES: usize = 16 << 10;
 /// Opens a keep-alive stream. It outlives its token, but each renewal is checked against the user's current
 /// permissions.
 pub fn keep_alive(session: Session) -> Body {
-    let renewer = session.ctx.node.lease_renewer();
+    let renewer = session.ctx.keyspace().lease_renewer();
     body(KeepAlives { session, renewer, queued: Vec::new(), renewed: VecDeque::new(), header: None, end: None })
 }
 

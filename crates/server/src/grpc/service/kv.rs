@@ -6,7 +6,7 @@ use crate::grpc::convert;
 use crate::request::limits::Limit;
 use crate::request::status::{rejected, response_dropped, status, write_too_large};
 use quorate_core::{Op, Revision, Txn, TxnReply, check_delete, check_put};
-use quorate_node::{Error, Node, WithHeader};
+use quorate_node::{Error, LocalKeyspace, WithHeader};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
@@ -17,14 +17,14 @@ pub async fn put(ctx: &RequestContext, request: pb::PutRequest) -> Rpc<pb::PutRe
 }
 
 pub async fn compact(ctx: &RequestContext, request: pb::CompactionRequest) -> Rpc<pb::CompactionResponse> {
-    let reply = ctx.node.compact(Revision::new(request.revision), request.physical).await.map_err(status)?;
+    let reply = ctx.keyspace().compact(Revision::new(request.revision), request.physical).await.map_err(status)?;
     Ok(pb::CompactionResponse { header: Some(convert::header(reply.header)) })
 }
 
 /// Reads a range.
 pub async fn range(ctx: &RequestContext, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
     let request = convert::range_request(request)?;
-    let reply = ctx.execute(request, |node, request| async move { node.range(request).await }).await?;
+    let reply = ctx.execute(request, |keyspace, request| async move { keyspace.range(request).await }).await?;
     Ok(convert::range_response(convert::header(reply.header), reply.body))
 }
 
@@ -52,8 +52,8 @@ pub async fn txn(ctx: &RequestContext, request: pb::TxnRequest) -> Result<pb::Tx
 async fn execute_txn(ctx: &RequestContext, txn: Txn) -> Result<WithHeader<TxnReply>, Status> {
     check_response_capacity(ctx, &txn)?;
     let is_write = !txn.is_read_only();
-    let call = |node: Node, txn| async move {
-        match node.txn_or_drop_reply(txn).await {
+    let call = |keyspace: LocalKeyspace, txn| async move {
+        match keyspace.execute_or_drop_reply(txn).await {
             Err(Error::AnswerTooLarge { bytes_max, .. }) if is_write => Ok(Err(write_too_large(bytes_max))),
             outcome => outcome.map(Ok),
         }

@@ -16,7 +16,7 @@ use tonic::Status;
 const WRONG_VERSION: &str = "etcdserver: wrong downgrade target version format";
 
 pub async fn member_status(ctx: &RequestContext, _: pb::StatusRequest) -> Rpc<pb::StatusResponse> {
-    let header = ctx.node.header();
+    let header = ctx.keyspace().header();
     let status = ctx.node.status();
     let mut errors = Vec::new();
     if status.leader.is_none() {
@@ -67,7 +67,7 @@ pub async fn alarm(ctx: &RequestContext, request: pb::AlarmRequest) -> Rpc<pb::A
     };
     // As in etcd, setting "no alarm" changes nothing.
     let Some(kind) = kind else {
-        return Ok(pb::AlarmResponse { header: Some(convert::header(ctx.node.header())), alarms: Vec::new() });
+        return Ok(pb::AlarmResponse { header: Some(convert::header(ctx.keyspace().header())), alarms: Vec::new() });
     };
     let alarm = Alarm { member: MemberId::new(request.member_id), kind };
     let reply = ctx.node.alarm_set(alarm, active).await.map_err(failure)?;

@@ -25,7 +25,7 @@ pub async fn range_stream(session: Session, request: pb::RangeRequest) -> Result
     if !request.is_streamable() {
         return sorted_range_stream(session, request).await;
     }
-    match session.ctx.execute(request, |node, request| async move { node.range_chunks(request).await }).await {
+    match session.ctx.execute(request, |keyspace, request| async move { keyspace.range_chunks(request).await }).await {
         Ok(reader) => {
             Ok(body(RangeResponses { session, reader: Some(reader), chunk_keys: FIRST_CHUNK_KEYS, keys_left }))
         }
@@ -36,7 +36,7 @@ pub async fn range_stream(session: Session, request: pb::RangeRequest) -> Result
 /// Serves a sort target without an order, which etcd accepts. Sorting needs the whole result in memory, so this has
 /// the response limit of `Range`.
 async fn sorted_range_stream(session: Session, request: RangeRequest) -> Result<Body, (Session, Status)> {
-    match session.ctx.execute(request, |node, request| async move { node.range(request).await }).await {
+    match session.ctx.execute(request, |keyspace, request| async move { keyspace.range(request).await }).await {
         Ok(reply) => {
             let response = convert::range_response(convert::header(reply.header), reply.body);
             Ok(body(SortedResponses { session, response: Some(response) }))

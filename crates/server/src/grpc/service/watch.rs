@@ -24,7 +24,7 @@ const BATCH_BYTES: usize = 32 << 10;
 
 /// Opens a stream of watchers.
 pub fn watch(session: Session) -> Body {
-    let (control, stream) = session.ctx.node.watch_stream();
+    let (control, stream) = session.ctx.keyspace().watch_stream();
     body(WatchResponses {
         session,
         control,
@@ -162,13 +162,14 @@ impl WatchResponses {
         self.session.tracker.requester.user = None;
         let ctx = self.session.ctx.reauthenticate().await?;
         self.session.tracker.requester.user = ctx.user().map(str::to_owned);
-        ctx.execute(create.range.clone(), |node, range| ready(node.check_read(&range).map_err(Error::Rejected))).await
+        ctx.execute(create.range.clone(), |keyspace, range| ready(keyspace.check_read(&range).map_err(Error::Rejected)))
+            .await
     }
 
     /// Responds to the denied create requests at the head of the queue.
     fn send_denials(&mut self, out: &mut Outbox) {
         while let Some(Pending::Denied { reason }) = self.creates.front() {
-            let revision = self.session.ctx.node.header().revision;
+            let revision = self.session.ctx.keyspace().header().revision;
             out.push(&pb::WatchResponse {
                 created: true,
                 canceled: true,
@@ -180,7 +181,7 @@ impl WatchResponses {
     }
 
     fn response(&self, watch_id: i64, revision: Revision) -> pb::WatchResponse {
-        let header = self.session.ctx.node.header_at(revision);
+        let header = self.session.ctx.keyspace().header_at(revision);
         pb::WatchResponse { header: Some(convert::header(header)), watch_id, ..Default::default() }
     }
 
