@@ -25,6 +25,13 @@ pub struct KeyspaceOptions {
     pub(crate) settings: KeyspaceSettings,
 }
 
+impl From<KeyspaceSettings> for KeyspaceOptions {
+    /// Sets the fields that `settings` has.
+    fn from(settings: KeyspaceSettings) -> Self {
+        Self { settings }
+    }
+}
+
 impl KeyspaceOptions {
     /// Returns options that set nothing.
     pub fn new() -> Self {

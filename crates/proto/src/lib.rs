@@ -11,6 +11,8 @@
 mod nested;
 #[doc(hidden)]
 pub mod quorum;
+#[doc(hidden)]
+pub mod settings;
 mod span;
 #[doc(hidden)]
 pub mod state;

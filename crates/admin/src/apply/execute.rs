@@ -37,13 +37,13 @@ impl<'a> Executor<'a> {
             Operation::CreateKeyspace { keyspace, root_password } => {
                 let client = self.session(&cluster.keyspace, top).await?.client;
                 let password = root_password.map(|Secret(password)| password.as_str());
-                let response = client.keyspace_create(name, keyspace.settings.options(), password).await;
+                let response = client.keyspace_create(name, keyspace.settings.clone().into(), password).await;
                 wait_until_ready(&client, response.map_err(failed)?.keyspace.unwrap_or_default()).await?;
                 Ok(true)
             }
             Operation::UpdateKeyspace(keyspace) => {
                 let client = self.session(&cluster.keyspace, top).await?.client;
-                client.keyspace_update(name, keyspace.settings.options()).await.map_err(failed)?;
+                client.keyspace_update(name, keyspace.settings.clone().into()).await.map_err(failed)?;
                 Ok(true)
             }
             Operation::DeleteKeyspace { may_hold_data } => {

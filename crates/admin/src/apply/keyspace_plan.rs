@@ -5,9 +5,10 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use quorate_client::{KeyspaceSettings, KeyspaceStatus};
+use quorate_proto::settings::with_defaults;
 
 use super::change::{Action, Change, Kind};
-use super::desired::{Keyspace, Retention, Settings};
+use super::desired::Keyspace;
 use super::observe::is_unused;
 use super::step::{Operation, Steps};
 use super::text::{shown, size};
@@ -60,7 +61,7 @@ pub(super) fn update<'a>(
     cluster: &Surroundings,
     steps: &mut Steps<'a>,
 ) -> Result<(), Error> {
-    let current = current_settings(&status.settings.clone().unwrap_or_default());
+    let current = with_defaults(status.settings.clone().unwrap_or_default());
     if keyspace.settings.replicas > current.replicas {
         check_replicas(keyspace, cluster)?;
     }
@@ -131,45 +132,29 @@ fn check_replicas(keyspace: &Keyspace, cluster: &Surroundings) -> Result<(), Err
     }
 }
 
-fn current_settings(settings: &KeyspaceSettings) -> Settings {
-    Settings {
-        replicas: Some(settings.replicas()),
-        zones: Some(settings.zones.iter().flat_map(|zones| zones.names.clone()).collect()),
-        leader_zone: Some(settings.leader_zone().to_owned()),
-        weight: Some(settings.weight().max(1)),
-        quota_bytes: Some(settings.quota_bytes()),
-        requests_per_second: Some(settings.requests_per_second()),
-        retention: Some(match settings.retention_seconds() {
-            0 => Retention::Revisions(settings.retention_revisions()),
-            seconds => Retention::Seconds(seconds),
-        }),
-        backup_url: Some(settings.backup_url().to_owned()),
-        client_ca: Some(settings.client_ca().to_owned()),
-    }
-}
-
 /// The key and value of each setting. Two values have the same text exactly if they mean the same.
-fn described(settings: &Settings) -> [(&'static str, Option<String>); 9] {
-    let Settings {
+fn described(settings: &KeyspaceSettings) -> [(&'static str, Option<String>); 9] {
+    let KeyspaceSettings {
         replicas,
         zones,
         leader_zone,
         weight,
         quota_bytes,
         requests_per_second,
-        retention,
         backup_url,
         client_ca,
+        ..
     } = settings;
-    let zones = zones.as_ref().map(|zones| match zones.iter().map(shown).collect::<Vec<_>>() {
+    let zones = zones.as_ref().map(|zones| match zones.names.iter().map(shown).collect::<Vec<_>>() {
         names if names.is_empty() => "all".to_owned(),
         names => format!("[{}]", names.join(", ")),
     });
-    let retention = retention.map(|retention| match retention {
-        Retention::Seconds(0) | Retention::Revisions(0) => "default".to_owned(),
-        Retention::Seconds(seconds) => humantime::format_duration(Duration::from_secs(seconds)).to_string(),
-        Retention::Revisions(revisions) => format!("{revisions} revisions"),
-    });
+    let retention = match (settings.retention_seconds, settings.retention_revisions) {
+        (None, None) => None,
+        (Some(seconds @ 1..), _) => Some(humantime::format_duration(Duration::from_secs(seconds)).to_string()),
+        (_, Some(revisions @ 1..)) => Some(format!("{revisions} revisions")),
+        _ => Some("default".to_owned()),
+    };
     [
         ("replicas", replicas.map(|replicas| replicas.to_string())),
         ("zones", zones),

@@ -3,22 +3,14 @@
 use super::KeyspaceError;
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use quorate_proto::quorate_v1::KeyspaceSettings;
+use quorate_proto::settings::{
+    self, QUOTA_BYTES_MIN, REPLICAS_MAX, RETENTION_MAX, URL_BYTES_MAX, WEIGHT_MAX, ZONE_BYTES_MAX, ZONES_MAX,
+};
 
 pub use crate::data_dir::replicas::DEFAULT_KEYSPACE;
+pub(super) use quorate_proto::settings::KEYSPACES_MAX;
 
-/// A name must be a DNS label, so that a TLS server name can select it.
-const NAME_BYTES_MAX: usize = 63;
-pub(super) const KEYSPACES_MAX: usize = 4096;
 const REPLICAS_DEFAULT: usize = 3;
-const REPLICAS_MAX: u32 = 7;
-const WEIGHT_MAX: u32 = 1000;
-const ZONES_MAX: usize = 32;
-const ZONE_BYTES_MAX: usize = 128;
-/// An empty engine already uses a few pages.
-const QUOTA_BYTES_MIN: u64 = 1 << 20;
-/// About 136 years, or more revisions than any keyspace keeps.
-const RETENTION_MAX: u64 = u32::MAX as u64;
-const URL_BYTES_MAX: usize = 2048;
 
 pub(crate) fn invalid<T>(text: impl Into<String>) -> Result<T, KeyspaceError> {
     Err(KeyspaceError::Invalid(text.into()))
@@ -29,15 +21,7 @@ pub(crate) fn invalid<T>(text: impl Into<String>) -> Result<T, KeyspaceError> {
 /// # Errors
 /// [`KeyspaceError::Invalid`] unless it is 1 to 63 lowercase letters, digits and inner hyphens.
 pub fn check_name(name: &str) -> Result<(), KeyspaceError> {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_label = (1..=NAME_BYTES_MAX).contains(&name.len())
-        && name.bytes().all(is_allowed)
-        && !name.starts_with('-')
-        && !name.ends_with('-');
-    if is_label {
-        return Ok(());
-    }
-    invalid(format!("a keyspace name must be 1 to {NAME_BYTES_MAX} lowercase letters, digits and inner hyphens"))
+    settings::check_name(name).or_else(invalid)
 }
 
 /// The settings of a keyspace that specifies none, in a cluster of this size.
@@ -47,32 +31,13 @@ pub(super) fn defaults(members: usize) -> KeyspaceSettings {
     settings
 }
 
-/// Applies the fields that `update` has. The result leaves out every setting that is zero or empty.
+/// Checks `update`, and applies the fields that it has.
 pub(super) fn merge(old: &KeyspaceSettings, mut update: KeyspaceSettings) -> Result<KeyspaceSettings, KeyspaceError> {
     check(&update)?;
-    if let Some(zones) = &mut update.zones {
-        zones.names.sort();
-        zones.names.dedup();
+    if let Some(pem) = update.client_ca.as_mut().filter(|pem| !pem.is_empty()) {
+        *pem = read_client_ca(pem)?.pem;
     }
-    if update.retention_seconds.or(update.retention_revisions).is_none() {
-        update.retention_seconds = old.retention_seconds;
-        update.retention_revisions = old.retention_revisions;
-    }
-    let mut new = KeyspaceSettings::default();
-    new.replicas = update.replicas.or(old.replicas);
-    new.zones = update.zones.or_else(|| old.zones.clone()).filter(|zones| !zones.names.is_empty());
-    new.quota_bytes = update.quota_bytes.or(old.quota_bytes).filter(|bytes| *bytes > 0);
-    new.requests_per_second = update.requests_per_second.or(old.requests_per_second).filter(|rate| *rate > 0);
-    new.retention_seconds = update.retention_seconds.filter(|seconds| *seconds > 0);
-    new.retention_revisions = update.retention_revisions.filter(|revisions| *revisions > 0);
-    new.backup_url = update.backup_url.or_else(|| old.backup_url.clone()).filter(|url| !url.is_empty());
-    new.client_ca = match update.client_ca.as_deref() {
-        None => old.client_ca.clone(),
-        Some("") => None,
-        Some(pem) => Some(read_client_ca(pem)?.pem),
-    };
-    new.weight = update.weight.or(old.weight).filter(|weight| *weight > 1);
-    new.leader_zone = update.leader_zone.or_else(|| old.leader_zone.clone()).filter(|zone| !zone.is_empty());
+    let new = settings::merge(old.clone(), update);
     if let (Some(zone), Some(allowed)) = (&new.leader_zone, &new.zones)
         && !allowed.names.contains(zone)
     {

@@ -1,6 +1,7 @@
 //! `Keyspace`. The comments of its fields are what `kubectl explain` shows.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use quorate_proto::settings::{REPLICAS_MAX, WEIGHT_MAX, ZONES_MAX};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,16 +24,16 @@ pub struct KeyspaceSpec {
     #[schemars(transform = rule("self == oldSelf", "a keyspace cannot move to another cluster"))]
     pub cluster: String,
     /// The number of copies. The default is 3, or 1 in a cluster with one member.
-    #[schemars(range(min = 1, max = 7))]
+    #[schemars(range(min = 1, max = REPLICAS_MAX))]
     pub replicas: Option<u32>,
     /// The zones that may store it. Such a keyspace is not in the cluster's backup; set backupUrl.
-    #[schemars(length(max = 32), inner(pattern(ZONE)), transform = set, extend("default" = []))]
+    #[schemars(length(max = ZONES_MAX), inner(pattern(ZONE)), transform = set, extend("default" = []))]
     pub zones: Vec<String>,
     /// The zone in which the leader should be. The default is any.
     #[schemars(length(max = 63))]
     pub leader_zone: Option<String>,
     /// The share of a member relative to other busy keyspaces. The default is 1.
-    #[schemars(range(min = 1, max = 1000))]
+    #[schemars(range(min = 1, max = WEIGHT_MAX))]
     pub weight: Option<u32>,
     /// The size at which the keyspace raises its NOSPACE alarm, such as 2Gi.
     #[schemars(pattern(SIZE))]

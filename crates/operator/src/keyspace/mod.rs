@@ -13,7 +13,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::runtime::events::EventType;
-use quorate_client::{Client, Code};
+use quorate_client::{Client, Code, KeyspaceSettings};
 use serde_json::json;
 
 use crate::api::{KeyspaceSpec, QuorateCluster};
@@ -27,7 +27,6 @@ use crate::job::{JobState, RestoreJob};
 use crate::owner::Owner;
 use crate::pki::{Authority, random_secret};
 use plan::{Facts, Step};
-use settings::Settings;
 
 /// The cluster of a keyspace, and how to reach it.
 struct Host {
@@ -116,7 +115,7 @@ async fn converge(pass: &mut Pass<KeyspaceSpec>, host: &Host) -> Result<Progress
     let connection = host.connect().await?;
     let client = &connection.client;
     let name = pass.resource.name().to_owned();
-    let wanted = Settings::wanted(&pass.resource, &host.cluster)?;
+    let wanted = settings::wanted(&pass.resource, &host.cluster)?;
     let job = manifests::restore_job(&pass.resource, &host.cluster)?;
     let job_state = job.state(&pass.owner).await?;
     let found = find(client, &name).await?;
@@ -132,7 +131,11 @@ async fn converge(pass: &mut Pass<KeyspaceSpec>, host: &Host) -> Result<Progress
         Step::Create => {
             // Root logs in with its certificate, so nobody needs this password.
             let password = host.cluster.spec.auth.enabled.then(random_secret);
-            client.keyspace_create(&name, wanted.options(), password.as_deref()).await?.keyspace.unwrap_or_default()
+            client
+                .keyspace_create(&name, wanted.clone().into(), password.as_deref())
+                .await?
+                .keyspace
+                .unwrap_or_default()
         }
         Step::StartJob => {
             let password = json!({ "data": { "password": ByteString(random_secret().into_bytes()) } });
@@ -187,7 +190,7 @@ async fn manage(
     host: &Host,
     client: &Client,
     actual: quorate_client::KeyspaceStatus,
-    wanted: &Settings,
+    wanted: &KeyspaceSettings,
 ) -> Result<Progress, Error> {
     pass.status.state = Some(actual.state.clone());
     pass.report(Report::degraded(&health::keyspace_problems(&actual)));
@@ -203,8 +206,8 @@ async fn manage(
     pass.report(Report::new(READY, true, "Serving", "the keyspace has a quorum"));
 
     let settings = actual.settings.unwrap_or_default();
-    if Settings::actual(settings.clone()) != *wanted {
-        client.keyspace_update(&actual.name, wanted.options()).await?;
+    if settings::managed(settings.clone()) != *wanted {
+        client.keyspace_update(&actual.name, wanted.clone().into()).await?;
         pass.owner.event(EventType::Normal, "SettingsChanged", "changed the keyspace's settings").await;
     }
     client_ca::apply(&pass.owner, &pass.resource, host, client, settings.client_ca()).await?;

@@ -1,10 +1,9 @@
 //! A keyspace's settings. One that the spec leaves out returns to its default.
 
-use std::time::Duration;
-
 use k8s_openapi::jiff::SignedDuration;
 use quorate_admin::parse_size;
-use quorate_client::{KeyspaceOptions, KeyspaceSettings};
+use quorate_client::KeyspaceSettings;
+use quorate_proto::settings::{with_defaults, zone_list};
 
 use crate::api::{Keyspace, QuorateCluster};
 use crate::error::Error;
@@ -15,76 +14,32 @@ pub fn replicas(keyspace: &Keyspace, cluster: &QuorateCluster) -> u32 {
     keyspace.spec.replicas.unwrap_or(cluster.spec.members.min(3))
 }
 
-/// Zero and empty values select the defaults.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Settings {
-    replicas: u32,
-    zones: Vec<String>,
-    leader_zone: String,
-    weight: u32,
-    quota_bytes: u64,
-    requests_per_second: u32,
-    retention_seconds: u64,
-    retention_revisions: u64,
-    backup_url: String,
+/// Every setting but the client CA, which the spec does not have.
+pub fn wanted(keyspace: &Keyspace, cluster: &QuorateCluster) -> Result<KeyspaceSettings, Error> {
+    let spec = &keyspace.spec;
+    pod::check_store(&cluster.spec, spec.backup_url.as_deref().unwrap_or_default())?;
+    let invalid = |field: &str| Error::blocked("InvalidSpec", format!("spec.{field} is out of range"));
+    let seconds = |text: &str| u64::try_from(text.parse::<SignedDuration>().ok()?.as_secs()).ok();
+    let retention =
+        spec.retention.as_deref().map(|text| seconds(text).ok_or_else(|| invalid("retention"))).transpose()?;
+    let mut settings = KeyspaceSettings::default();
+    settings.replicas = Some(replicas(keyspace, cluster));
+    settings.zones = Some(zone_list(spec.zones.clone()));
+    settings.leader_zone.clone_from(&spec.leader_zone);
+    settings.weight = spec.weight;
+    settings.quota_bytes = spec.quota.as_deref().map(parse_size).transpose().map_err(|_| invalid("quota"))?;
+    settings.requests_per_second = spec.rate_limit;
+    settings.retention_revisions = spec.retention_revisions;
+    settings.retention_seconds = retention.filter(|_| settings.retention_revisions() == 0);
+    settings.backup_url.clone_from(&spec.backup_url);
+    Ok(managed(settings))
 }
 
-impl Settings {
-    pub fn wanted(keyspace: &Keyspace, cluster: &QuorateCluster) -> Result<Self, Error> {
-        let spec = &keyspace.spec;
-        pod::check_store(&cluster.spec, spec.backup_url.as_deref().unwrap_or_default())?;
-        let invalid = |field: &str| Error::blocked("InvalidSpec", format!("spec.{field} is out of range"));
-        let seconds = |text: &str| u64::try_from(text.parse::<SignedDuration>().ok()?.as_secs()).ok();
-        Ok(Self {
-            replicas: replicas(keyspace, cluster),
-            zones: sorted(spec.zones.clone()),
-            leader_zone: spec.leader_zone.clone().unwrap_or_default(),
-            weight: spec.weight.unwrap_or(1),
-            quota_bytes: spec.quota.as_deref().map_or(Ok(0), parse_size).map_err(|_| invalid("quota"))?,
-            requests_per_second: spec.rate_limit.unwrap_or(0),
-            retention_seconds: spec
-                .retention
-                .as_deref()
-                .map_or(Some(0), seconds)
-                .ok_or_else(|| invalid("retention"))?,
-            retention_revisions: spec.retention_revisions.unwrap_or(0),
-            backup_url: spec.backup_url.clone().unwrap_or_default(),
-        })
-    }
-
-    pub fn actual(settings: KeyspaceSettings) -> Self {
-        Self {
-            replicas: settings.replicas.unwrap_or(0),
-            zones: sorted(settings.zones.map(|zones| zones.names).unwrap_or_default()),
-            leader_zone: settings.leader_zone.unwrap_or_default(),
-            weight: settings.weight.unwrap_or(1),
-            quota_bytes: settings.quota_bytes.unwrap_or(0),
-            requests_per_second: settings.requests_per_second.unwrap_or(0),
-            retention_seconds: settings.retention_seconds.unwrap_or(0),
-            retention_revisions: settings.retention_revisions.unwrap_or(0),
-            backup_url: settings.backup_url.unwrap_or_default(),
-        }
-    }
-
-    pub fn options(&self) -> KeyspaceOptions {
-        let options = KeyspaceOptions::new()
-            .replicas(self.replicas)
-            .zones(&self.zones)
-            .leader_zone(&self.leader_zone)
-            .weight(self.weight)
-            .quota_bytes(self.quota_bytes)
-            .requests_per_second(self.requests_per_second)
-            .backup_url(&self.backup_url);
-        match self.retention_revisions {
-            0 => options.retention(Duration::from_secs(self.retention_seconds)),
-            revisions => options.retention_revisions(revisions),
-        }
-    }
-}
-
-fn sorted(mut zones: Vec<String>) -> Vec<String> {
-    zones.sort();
-    zones
+/// The form in which settings are compared with the [`wanted`] ones.
+pub fn managed(settings: KeyspaceSettings) -> KeyspaceSettings {
+    let mut settings = with_defaults(settings);
+    settings.client_ca = None;
+    settings
 }
 
 #[cfg(test)]
@@ -99,13 +54,13 @@ mod tests {
         let cluster = cluster(json!({ "members": 5 }));
         let mut settings = KeyspaceSettings::default();
         settings.replicas = Some(3);
-        assert_eq!(Settings::wanted(&keyspace(json!({})), &cluster).unwrap(), Settings::actual(settings.clone()));
+        assert_eq!(wanted(&keyspace(json!({})), &cluster).unwrap(), managed(settings.clone()));
 
         settings.quota_bytes = Some(2 << 30);
         settings.retention_seconds = Some(5400);
         settings.weight = Some(4);
         settings.leader_zone = Some("a".into());
         let spec = json!({ "quota": "2Gi", "retention": "1h30m", "weight": 4, "leaderZone": "a" });
-        assert_eq!(Settings::wanted(&keyspace(spec), &cluster).unwrap(), Settings::actual(settings));
+        assert_eq!(wanted(&keyspace(spec), &cluster).unwrap(), managed(settings));
     }
 }

@@ -8,10 +8,9 @@ use std::fmt;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::KeyspaceOptions;
+use quorate_client::KeyspaceSettings;
 use quorate_proto::Span;
 
 use super::text::{self, shown};
@@ -163,62 +162,7 @@ impl fmt::Display for Access {
 #[derive(Debug, Clone)]
 pub(super) struct Keyspace {
     pub name: String,
-    pub settings: Settings,
+    /// One that is absent is not managed.
+    pub settings: KeyspaceSettings,
     pub scope: Scope,
-}
-
-/// A setting that is `None` is not managed. Zero or empty selects the default.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Settings {
-    pub replicas: Option<u32>,
-    pub zones: Option<BTreeSet<String>>,
-    pub leader_zone: Option<String>,
-    pub weight: Option<u32>,
-    pub quota_bytes: Option<u64>,
-    pub requests_per_second: Option<u32>,
-    pub retention: Option<Retention>,
-    pub backup_url: Option<String>,
-    /// In PEM.
-    pub client_ca: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Retention {
-    Seconds(u64),
-    Revisions(u64),
-}
-
-impl Settings {
-    pub fn options(&self) -> KeyspaceOptions {
-        let mut options = KeyspaceOptions::new();
-        if let Some(replicas) = self.replicas {
-            options = options.replicas(replicas);
-        }
-        if let Some(zones) = &self.zones {
-            options = options.zones(zones);
-        }
-        if let Some(bytes) = self.quota_bytes {
-            options = options.quota_bytes(bytes);
-        }
-        if let Some(weight) = self.weight {
-            options = options.weight(weight);
-        }
-        if let Some(zone) = &self.leader_zone {
-            options = options.leader_zone(zone);
-        }
-        if let Some(requests) = self.requests_per_second {
-            options = options.requests_per_second(requests);
-        }
-        if let Some(url) = &self.backup_url {
-            options = options.backup_url(url);
-        }
-        if let Some(pem) = &self.client_ca {
-            options = options.client_ca(pem);
-        }
-        match self.retention {
-            Some(Retention::Seconds(seconds)) => options.retention(Duration::from_secs(seconds)),
-            Some(Retention::Revisions(revisions)) => options.retention_revisions(revisions),
-            None => options,
-        }
-    }
 }

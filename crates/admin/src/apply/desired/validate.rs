@@ -9,11 +9,16 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use quorate_client::KeyspaceSettings;
 use quorate_proto::Span;
+use quorate_proto::settings::{
+    KEYSPACES_MAX, QUOTA_BYTES_MIN, REPLICAS_MAX, RETENTION_MAX, URL_BYTES_MAX, WEIGHT_MAX, ZONE_BYTES_MAX, ZONES_MAX,
+    check_name, zone_list,
+};
 use serde_saphyr::Spanned;
 
 use super::document::{self, Document, Quantity, Text};
-use super::{Access, Desired, KeyRange, Keyspace, Permissions, Retention, Scope, Secret, Settings, User};
+use super::{Access, Desired, KeyRange, Keyspace, Permissions, Scope, Secret, User};
 use crate::apply::text::{self, shown, suggestion};
 use crate::apply::{DEFAULT_KEYSPACE, Error, RESCUE_USER_PREFIX, ROOT};
 use crate::parse_size;
@@ -21,15 +26,6 @@ use crate::parse_size;
 const PROBLEMS_MAX: usize = 20;
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 const NAME_BYTES_MAX: usize = 1024;
-const KEYSPACE_NAME_BYTES_MAX: usize = 63;
-const KEYSPACES_MAX: usize = 4096;
-const REPLICAS_MAX: u32 = 7;
-const WEIGHT_MAX: u32 = 1000;
-const ZONES_MAX: usize = 32;
-const ZONE_BYTES_MAX: usize = 128;
-const QUOTA_BYTES_MIN: u64 = 1 << 20;
-const RETENTION_MAX: u64 = u32::MAX as u64;
-const URL_BYTES_MAX: usize = 2048;
 
 /// Where a document came from, which decides where its passwords may come from.
 #[derive(Clone, Copy)]
@@ -214,9 +210,10 @@ impl Validator<'_> {
         Keyspace { name: keyspace.name.value, settings, scope }
     }
 
-    fn settings(&mut self, keyspace: &document::Keyspace) -> Settings {
-        let replicas = self.count("replicas", keyspace.replicas.as_ref(), 1..=REPLICAS_MAX);
-        let weight = self.count("weight", keyspace.weight.as_ref(), 1..=WEIGHT_MAX);
+    fn settings(&mut self, keyspace: &document::Keyspace) -> KeyspaceSettings {
+        let mut settings = KeyspaceSettings::default();
+        settings.replicas = self.count("replicas", keyspace.replicas.as_ref(), 1..=REPLICAS_MAX);
+        settings.weight = self.count("weight", keyspace.weight.as_ref(), 1..=WEIGHT_MAX);
         if let Some(zone) = keyspace.leader_zone.as_ref().filter(|zone| !zone.value.is_empty()) {
             self.zones(std::slice::from_ref(zone));
             let allowed = keyspace.zones.as_deref().unwrap_or_default();
@@ -224,17 +221,15 @@ impl Validator<'_> {
                 self.problem(zone, "leader-zone must be one of the keyspace's zones");
             }
         }
-        Settings {
-            leader_zone: keyspace.leader_zone.as_ref().map(|zone| zone.value.clone()),
-            weight,
-            replicas,
-            zones: keyspace.zones.as_ref().map(|zones| self.zones(zones)),
-            quota_bytes: keyspace.quota.as_ref().and_then(|quota| self.check(quota, parse_quota(&quota.value))),
-            requests_per_second: self.count("rate-limit", keyspace.rate_limit.as_ref(), 0..=u32::MAX),
-            retention: self.retention(keyspace),
-            backup_url: keyspace.backup_url.as_ref().and_then(|url| self.check(url, parse_backup_url(&url.value))),
-            client_ca: keyspace.client_ca_file.as_ref().and_then(|file| self.client_ca(file)),
-        }
+        settings.leader_zone = keyspace.leader_zone.as_ref().map(|zone| zone.value.clone());
+        settings.zones = keyspace.zones.as_ref().map(|zones| zone_list(self.zones(zones)));
+        settings.quota_bytes = keyspace.quota.as_ref().and_then(|quota| self.check(quota, parse_quota(&quota.value)));
+        settings.requests_per_second = self.count("rate-limit", keyspace.rate_limit.as_ref(), 0..=u32::MAX);
+        self.retention(keyspace, &mut settings);
+        settings.backup_url =
+            keyspace.backup_url.as_ref().and_then(|url| self.check(url, parse_backup_url(&url.value)));
+        settings.client_ca = keyspace.client_ca_file.as_ref().and_then(|file| self.client_ca(file));
+        settings
     }
 
     fn client_ca(&mut self, file: &Text) -> Option<String> {
@@ -280,18 +275,13 @@ impl Validator<'_> {
         None
     }
 
-    fn retention(&mut self, keyspace: &document::Keyspace) -> Option<Retention> {
-        let seconds = keyspace.retention.as_ref().and_then(|time| self.check(time, parse_seconds(&time.value)));
-        let Some(revisions) = &keyspace.retention_revisions else { return seconds.map(Retention::Seconds) };
-        let count = self.count("retention-revisions", Some(revisions), 0..=RETENTION_MAX)?;
-        match seconds.filter(|seconds| *seconds > 0) {
-            Some(seconds) => {
-                if count > 0 {
-                    self.problem(revisions, "give retention or retention-revisions, not both");
-                }
-                Some(Retention::Seconds(seconds))
-            }
-            None => Some(Retention::Revisions(count)),
+    fn retention(&mut self, keyspace: &document::Keyspace, settings: &mut KeyspaceSettings) {
+        settings.retention_seconds =
+            keyspace.retention.as_ref().and_then(|time| self.check(time, parse_seconds(&time.value)));
+        let Some(revisions) = &keyspace.retention_revisions else { return };
+        settings.retention_revisions = self.count("retention-revisions", Some(revisions), 0..=RETENTION_MAX);
+        if settings.retention_seconds() > 0 && settings.retention_revisions() > 0 {
+            self.problem(revisions, "give retention or retention-revisions, not both");
         }
     }
 }
@@ -352,13 +342,8 @@ fn check_keyspace_name(name: &str) -> Result<(), String> {
                     `quorate keyspace update`"
             .into());
     }
-    let is_label = name.len() <= KEYSPACE_NAME_BYTES_MAX
-        && name.trim_matches('-') == name
-        && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
-    if is_label {
-        return Ok(());
-    }
-    Err(format!("a keyspace name must be 1 to {KEYSPACE_NAME_BYTES_MAX} lowercase letters, digits and inner hyphens"))
+    // An empty name has been reported already.
+    if name.is_empty() { Ok(()) } else { check_name(name) }
 }
 
 fn parse_quota(Quantity(text): &Quantity) -> Result<u64, String> {

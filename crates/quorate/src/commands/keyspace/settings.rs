@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::KeyspaceOptions;
+use quorate_client::{KeyspaceOptions, KeyspaceSettings};
+use quorate_proto::settings::{WEIGHT_MAX, zone_list};
 use quorate_tls::ClientCa;
 
 use crate::error::CliError;
@@ -26,7 +27,7 @@ pub struct SettingArgs {
     leader_zone: Option<String>,
 
     /// Share of a member relative to other busy keyspaces, from 1 (the default) to 1000
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=i64::from(WEIGHT_MAX)))]
     weight: Option<u16>,
 
     /// Size at which NOSPACE is raised, such as 2GiB or 500MB; 0 for each member's --quota-backend-bytes
@@ -65,33 +66,18 @@ struct Size {
 
 impl SettingArgs {
     pub fn options(self) -> Result<KeyspaceOptions, CliError> {
-        let mut options = KeyspaceOptions::new();
-        if let Some(replicas) = self.replicas {
-            options = options.replicas(replicas);
-        }
-        if let Some(Zones(zones)) = self.zones {
-            options = options.zones(zones);
-        }
-        if let Some(Size { bytes }) = self.quota {
-            options = options.quota_bytes(bytes);
-        }
-        if let Some(weight) = self.weight {
-            options = options.weight(weight.into());
-        }
-        if let Some(zone) = self.leader_zone {
-            options = options.leader_zone(zone);
-        }
-        if let Some(requests) = self.rate_limit {
-            options = options.requests_per_second(requests);
-        }
+        let mut settings = KeyspaceSettings::default();
+        settings.replicas = self.replicas;
+        settings.zones = self.zones.map(|Zones(zones)| zone_list(zones));
+        settings.leader_zone = self.leader_zone;
+        settings.weight = self.weight.map(u32::from);
+        settings.quota_bytes = self.quota.map(|quota| quota.bytes);
+        settings.requests_per_second = self.rate_limit;
+        settings.retention_revisions = self.retention_revisions;
+        settings.backup_url = self.backup_url;
+        let mut options = KeyspaceOptions::from(settings);
         if let Some(retention) = self.retention {
             options = options.retention(retention);
-        }
-        if let Some(revisions) = self.retention_revisions {
-            options = options.retention_revisions(revisions);
-        }
-        if let Some(url) = self.backup_url {
-            options = options.backup_url(url);
         }
         Ok(match self.client_ca_file {
             None => options,
