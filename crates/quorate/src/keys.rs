@@ -1,6 +1,6 @@
 //! The encryption key options of the commands that read or write data files.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -68,6 +68,16 @@ impl KeyArgs {
             ids.extend(single.load().map_err(CliError::failed)?.iter().map(Keyring::current_id));
         }
         Ok(ids)
+    }
+
+    /// Fails if writing to `output` would replace one of the key files.
+    pub fn check_not_replaced_by(&self, output: &Path) -> Result<(), CliError> {
+        let Some(output) = output.canonicalize().ok().filter(|output| output.is_file()) else { return Ok(()) };
+        let KeySources { file, old_files, .. } = self.sources()?;
+        match file.iter().chain(&old_files).find(|key| key.canonicalize().is_ok_and(|key| key == output)) {
+            Some(key) => Err(CliError::usage(format!("{} is an encryption key; save to another file", key.display()))),
+            None => Ok(()),
+        }
     }
 
     fn sources(&self) -> Result<KeySources, CliError> {

@@ -67,7 +67,9 @@ impl Archive {
         location.forget_vanished();
         match timeline {
             _ if !catalogs.is_empty() => Ok(Self { location, catalogs, keyspaces }),
-            None => Err(BackupError::Target(format!("{url} holds no backup"))),
+            None => Err(BackupError::Target(format!(
+                "{url} holds no backup; give the URL that the members have as --backup-url"
+            ))),
             Some(id) => Err(BackupError::Target(format!("{url} has no timeline {id}; see `quorate backup list`"))),
         }
     }

@@ -196,6 +196,7 @@ impl SnapshotCommand {
         match self {
             Self::Save(SaveArgs { file, compress, directory: DirectoryArgs { data_dir, wal_dir }, keys }) => {
                 let path = file.path("snapshot save expects one argument")?;
+                keys.check_not_replaced_by(&path)?;
                 let keyring = keys.keyring()?;
                 let encoder = Encoder::new(compress, keyring.as_ref())?;
                 match data_dir {

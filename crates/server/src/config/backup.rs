@@ -26,3 +26,14 @@ pub(super) fn read(settings: &Settings, options: &mut ServerOptions) -> Result<(
     #[cfg(not(feature = "backup"))]
     Err(StartError::config("--backup-url needs the `backup` feature of the quorate-server crate"))
 }
+
+#[cfg(feature = "backup")]
+pub(super) fn warn_if_in_data_dir(mut config: super::ServerConfig, options: &ServerOptions) -> super::ServerConfig {
+    let archive = options.backup.as_ref().and_then(|backup| backup.url.local_path());
+    let data_dir = std::path::absolute(&config.node.data_dir).ok();
+    if archive.zip(data_dir).is_some_and(|(archive, data_dir)| archive.starts_with(data_dir)) {
+        let warning = "--backup-url is inside --data-dir, so losing or emptying that directory loses the backup too";
+        config.warnings.push(warning.into());
+    }
+    config
+}

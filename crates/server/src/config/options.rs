@@ -82,6 +82,8 @@ impl ServerOptions {
         options.keyspace_domain = keyspaces::domain(settings)?;
         options.advertised_keyspace_urls = keyspace_urls::read(settings, &config, &options)?;
         backup::read(settings, &mut options)?;
+        #[cfg(feature = "backup")]
+        let config = backup::warn_if_in_data_dir(config, &options);
         Ok((config, options))
     }
 }

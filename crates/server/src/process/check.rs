@@ -33,6 +33,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_backup_inside_the_data_directory_gets_a_warning() {
+        for (url, warns) in [("--backup-url=file:///data/backup", true), ("--backup-url=file:///data-backup", false)] {
+            let warnings = check(["--data-dir=/data", url].map(OsString::from), []).unwrap();
+            assert_eq!(warnings.iter().any(|warning| warning.contains("inside --data-dir")), warns, "{url}");
+        }
+    }
+
+    #[test]
     fn check_detects_missing_files_and_address_conflicts() {
         let rejection = |args: &[&str]| check(args.iter().map(OsString::from), []).unwrap_err().to_string();
         let missing = rejection(&["--cert-file=/missing/x.pem", "--key-file=/missing/x.key"]);
