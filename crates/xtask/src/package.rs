@@ -57,6 +57,10 @@ fn run_dependent(dir: &Path, git_url: Option<String>) -> Result<()> {
     let program = dir.join("dependent");
     files::write(&program.join("Cargo.toml"), manifest, 0o644)?;
     files::copy(&workspace_root().join("tests/programs/dependent.rs"), &program.join("src/main.rs"), 0o644)?;
+    // Unlike the workspace, it has no lock file, so it gets the newest versions.
+    exec(cargo_in(&program).arg("generate-lockfile"))?;
+    let versions = std::fs::read_to_string(program.join("Cargo.lock"))?.matches("name = \"aws-lc-sys\"").count();
+    anyhow::ensure!(versions == 1, "a dependent would compile AWS-LC {versions} times");
     for features in ["--features=default", "--no-default-features"] {
         exec(cargo_in(&program).args(["build", features]))?;
         let mut dependent = Command::new(target_dir().join("install/debug/dependent"));
