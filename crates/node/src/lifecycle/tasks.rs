@@ -9,6 +9,7 @@ use crate::cluster::membership;
 use crate::cluster::peer_links::{close_stray_links, watch_membership};
 use crate::cluster::removal_probe::RemovalProbe;
 use crate::cluster::versions::{VersionMonitor, wait_for_compression_support};
+use crate::common::error::FatalError;
 use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::common::supervisor::Supervisor;
@@ -59,6 +60,7 @@ impl Running {
         self.spawn("replica monitor", Monitor::new(fleet).run());
         self.spawn("pulses", send_pulses(Arc::downgrade(fleet)));
         self.spawn("reconciler", Reconciler::new(fleet, autopilot.clone()).run());
+        self.spawn("WAL watch", stop_if_wal_panics(self.log_ended.clone(), stopped.clone()));
         let files = FileMonitor::new(weak(), wal.clone(), &config.data_dir, env.as_ref(), stopped.clone());
         self.spawn_dedicated("quorate-files", files.run());
     }
@@ -100,6 +102,13 @@ pub(super) fn start_maintenance(config: &Config, env: &dyn Env, group: &Group, m
             }
         }),
     );
+}
+
+/// The writer starts before there is a node to supervise it. Unless it panics, it announces its end.
+async fn stop_if_wal_panics(mut ended: watch::Receiver<bool>, stopped: watch::Sender<Option<Error>>) {
+    if ended.wait_for(|ended| *ended).await.is_err() {
+        stop(&stopped, FatalError::TaskPanicked { name: "quorate-wal" }.into());
+    }
 }
 
 async fn watch_failure(

@@ -20,6 +20,7 @@ use super::{append_stream, codec};
 use crate::common::error::{Context, FatalError};
 use crate::common::ids::KeyspaceId;
 use crate::common::rare_path;
+use crate::common::supervisor::Supervisor;
 use crate::data_dir::storage::wal_completion;
 use crate::peer::Peers;
 use bytes::Bytes;
@@ -138,6 +139,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let followers = Arc::<FollowerAcks>::default();
         let election = options.election;
         let holder = hooks.clone();
+        let owner = Arc::downgrade(&hooks);
         let source = SnapshotSource { store: store.clone(), hold_log: Arc::new(move |index| holder.hold_log(index)) };
         let lineage = Lineage::new(id, store.clone(), log.clone(), peers.clone())?;
         let mut network = NetworkFactory::new(peers.clone(), source, options, purge_target.clone(), followers.clone());
@@ -182,7 +184,12 @@ impl<H: ApplyHooks> RaftGroup<H> {
             election,
             last_index_at_start,
         };
-        tokio::spawn(started.clone().run_early_commits());
+        let supervisor = Supervisor::new(tracing::Span::current(), move |error| {
+            if let Some(owner) = owner.upgrade() {
+                owner.fatal(&error.to_string());
+            }
+        });
+        supervisor.spawn("early commits", started.clone().run_early_commits());
         Ok(started)
     }
 

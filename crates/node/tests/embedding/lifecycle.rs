@@ -5,6 +5,7 @@ use futures::FutureExt;
 use quorate_node::store::Store;
 use quorate_node::{KeyspaceSettings, Retention};
 use std::net::TcpListener;
+use std::sync::Arc;
 
 /// Writes a key twice, and returns a check of whether the first version has been compacted.
 async fn overwrite(db: Keyspace) -> impl AsyncFn() -> bool {
@@ -95,4 +96,16 @@ async fn a_session_ends_with_its_node() {
     node.shutdown().await;
     assert!(!session.is_alive());
     assert!(lock.lost().await.to_string().contains("the node has stopped"));
+}
+
+#[tokio::test]
+async fn a_panic_in_the_wal_writer_stops_the_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let (arm, is_armed) = tokio::sync::watch::channel(false);
+    let observer = quorate_node::FsyncObserver(Arc::new(move |_| assert!(!*is_armed.borrow())));
+    let node =
+        Node::builder(dir.path()).configure(|config| config.fsync_observer = Some(observer)).open().await.unwrap();
+    arm.send_replace(true);
+    let _ = node.db().put("k", "v").await;
+    assert!(matches!(node.stopped().await, Error::Fatal(_)));
 }
