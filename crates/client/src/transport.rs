@@ -232,7 +232,9 @@ impl Transport {
                 let grpc = grpc(channel).await?;
                 K::send(grpc, request, path(method.path)).await
             };
-            let can_fail_over = method.effect != Effect::Write && attempts.endpoints.len() > 1;
+            // A second attempt on one endpoint waits, because its silence may be that of a slow network.
+            let can_fail_over =
+                method.effect != Effect::Write && attempts.endpoints.len() > 1 && !attempts.has_failed(&endpoint);
             let result = self.response(&endpoint, until, can_fail_over, pin!(attempt)).await;
             if attempts.seeks_leader {
                 // After any rejection the others get calls again, because this member alone may be at a limit.

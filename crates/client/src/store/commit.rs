@@ -56,7 +56,13 @@ impl<'a> Committer<'a> {
         let was_applied = loop {
             let id = RequestId { sent_after: revision, nonce: rand::random() };
             let ticket = if self.began.elapsed() >= PATIENCE { self.ticket } else { 0 };
-            match self.store.send_recoverable(txn.clone().then([id.tag(WRITE, key, ticket)])).await {
+            let tagged = txn.clone().then([id.tag(WRITE, key, ticket)]);
+            let outcome = match self.first_loss {
+                None => self.store.send_recoverable(tagged).await,
+                // A large write on a slow link looks like a frozen server, so this one gets the whole timeout.
+                Some(_) => tagged.execute(self.store.clone()).await,
+            };
+            match outcome {
                 // The read was too long ago for the server to track the request.
                 Ok(response) if verdict(&response) == Some(false) && response.revision > revision => {
                     revision = response.revision;

@@ -1,7 +1,7 @@
 //! [`TemporaryNode`]: a database for one test.
 
 use crate::common::error::Context;
-use crate::{Error, Node};
+use crate::{EngineKind, Error, Node, Retention};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, mpsc};
@@ -21,7 +21,7 @@ struct Owned {
 }
 
 impl Node {
-    /// Opens an empty database for a test. It listens on no port, and does not sync its writes to the disk.
+    /// Opens an empty database for a test. It listens on no port, and keeps its data in memory.
     ///
     /// It also works with tokio's clock paused. That clock then advances only as fast as real time while a call waits
     /// for the node. Leases always expire in real time.
@@ -30,7 +30,8 @@ impl Node {
     /// [`Error::Fatal`] if the system's temporary directory cannot be written.
     pub async fn temporary() -> Result<TemporaryNode, Error> {
         let dir = TempDir::with_prefix("quorate-").context("cannot create a temporary directory")?;
-        let builder = Self::builder(dir.path()).retention(crate::Retention::Forever).configure(|config| {
+        let builder = Self::builder(dir.path()).retention(Retention::Forever).configure(|config| {
+            config.engine = EngineKind::Memory;
             config.unsafe_no_fsync = true;
             config.wal_segment_bytes = WAL_SEGMENT_BYTES;
         });

@@ -5,6 +5,7 @@ use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::keyspace::Group;
 use quorate_core::{Command, MemberAttributes};
+use quorate_endpoint::Backoff;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub(crate) async fn publish(group: Weak<Group>, config: Arc<Settings>, identity:
         let command = Command::MemberPublish { member, attributes: attributes.clone() };
         if let Err(error) = group.write(command).await {
             tracing::debug!(%error, "cannot publish member attributes yet");
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            tokio::time::sleep(Backoff::BACKGROUND.delay()).await;
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::LocalKeyspace;
 use crate::api::leases::Target;
 use crate::api::unexpected_reply;
+use crate::env::in_real_time;
 use crate::keyspace::{LEASE_BYTES, Written};
 use crate::raft::AppliedReply;
 use crate::{Error, LeaseRenewer, LeaseTimeToLive, WithHeader};
@@ -20,7 +21,8 @@ impl LocalKeyspace {
         self.check_serves_data()?;
         let ids = self.permitted_prefix(&ids[..ids.len().min(LeaseRenewer::BATCH_MAX)]).await?;
         let header = self.header();
-        let body = if ids.is_empty() { Vec::new() } else { self.group().lease_renew(ids).await? };
+        let renewed = in_real_time(self.running.env.as_ref(), Box::pin(self.group().lease_renew(ids)));
+        let body = if ids.is_empty() { Vec::new() } else { renewed.await? };
         Ok(WithHeader { header, body })
     }
 
