@@ -64,6 +64,7 @@ mod pause;
 mod power;
 mod proxy;
 mod recover_command;
+mod request_ids;
 mod rolling;
 mod scale_down;
 mod secure_cluster;

@@ -18,6 +18,7 @@ use quorate_tests::engines::Engines;
 use quorate_tests::quorate::Quorate;
 
 use crate::compression::{self, ENABLED, SMALL_BUFFER, TRAINED, wait_for_log};
+use crate::request_ids::{assert_receipts, leave_receipts};
 
 /// The directories, by engine. The suffix is a format generation, or the commit that wrote them.
 const FIXTURES: &[(&str, Engines)] = &[
@@ -35,10 +36,12 @@ const FIXTURES: &[(&str, Engines)] = &[
     ("sled-4", Engines::Sled),
     ("redb-5-encrypted", Engines::Redb),
     ("sled-e691c067-encrypted", Engines::Sled),
+    ("redb-6", Engines::Redb),
+    ("sled-7-encrypted", Engines::Sled),
 ];
 
 /// Fixtures that include a snapshot file. Its format does not depend on the engine.
-const SNAPSHOTS: &[&str] = &["redb-d516861", "redb-3-encrypted"];
+const SNAPSHOTS: &[&str] = &["redb-d516861", "redb-3-encrypted", "redb-6"];
 
 /// The key of the fixtures that are named as encrypted.
 pub const KEY_FLAG: &str = "--encryption-key-command=echo Zml4dHVyZS1maXh0dXJlLWZpeHR1cmUtZml4dHVyZSE=";
@@ -148,6 +151,9 @@ async fn assert_usable(cluster: &Cluster) {
     for raised in alarms {
         let clear = alarm(AlarmAction::Deactivate, raised.member_id, raised.alarm());
         client.maintenance().alarm(clear).await.expect("clear the alarm");
+    }
+    if client.get("once", None).await.expect("a read").count > 0 {
+        assert_receipts(&client).await;
     }
     client.put("new", "1", None).await.expect("a put");
     client.auth().auth_enable(AuthEnableRequest {}).await.expect("authentication on");
@@ -266,6 +272,7 @@ async fn make_data_directories() {
     for (name, engines) in FIXTURES.iter().filter(|(name, _)| !file(name, "tar.gz").exists()) {
         let Some(mut cluster) = Cluster::start(spec(name, *engines).flag(SMALL_BUFFER)).await else { return };
         let client = connect(&cluster, None).await;
+        leave_receipts(&client).await;
         fill_compressed(&cluster, &client).await;
         // Ciphertext does not compress, so a large value would not fit the archive.
         fill(&client, if key_flag(name).is_some() { 2_000 } else { 120_000 }).await;

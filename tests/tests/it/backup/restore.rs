@@ -184,3 +184,18 @@ fn unpack_and_verify(archive: &Archive, name: &str) -> String {
     archive.run("verify", &[&key]).unwrap();
     key
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_skips_the_requests_that_the_cluster_skipped() {
+    use crate::request_ids::{assert_receipts, connect, leave_receipts};
+    let Some(archive) = Archive::new() else { return };
+    let Some(cluster) = Cluster::start(archive.spec(1)).await else { return };
+    archive.wait_for(put(&cluster, "before", "").await).await;
+    let client = connect(&cluster, 0).await;
+    leave_receipts(&client).await;
+    assert_receipts(&client).await;
+    archive.wait_for(put(&cluster, "after", "").await).await;
+    let restored = archive.restore(ClusterSpec::new(1), &[]).await;
+    assert_eq!(keys(&restored, 0).await, keys(&cluster, 0).await);
+    assert_receipts(&connect(&restored, 0).await).await;
+}
