@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use quorate_client::store::Store;
+use quorate_client::store::Db;
 use quorate_client::{Client, ConnectOptions};
 use quorate_node::{EngineKind, Node};
 use quorate_testkit::{Process, Server, free_address};
@@ -71,7 +71,7 @@ async fn raw_sled(dir: &Path, keys: &[String]) -> Result<()> {
     measure("Raw sled", keys, put, async |key| Ok(db.get(key)?.is_some())).await
 }
 
-async fn store(name: &str, db: &impl Store, keys: &[String]) -> Result<()> {
+async fn store(name: &str, db: &Db, keys: &[String]) -> Result<()> {
     let put = async |key: &str| Ok(db.put(key, VALUE).await.map(drop)?);
     measure(name, keys, put, async |key| Ok(db.get(key).await?.is_some())).await
 }
@@ -84,7 +84,7 @@ async fn remote(bin: &Path, dir: &Path, keys: &[String]) -> Result<()> {
     let _server = Process::start(command, dir.join("server.log"))?;
     let client = Client::connect([url], ConnectOptions::new()).await?;
     client.with_timeout(Duration::from_secs(30)).get("ready", None).await?;
-    store("Client on loopback, redb", &client, keys).await
+    store("Client on loopback, redb", &client.db(), keys).await
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -97,8 +97,17 @@ async fn main() -> Result<()> {
     raw_sled(dir.path(), &keys).await?;
     for engine in [EngineKind::Redb, EngineKind::Sled] {
         let node = Node::builder(dir.path().join(engine.name())).engine(engine).open().await?;
-        store(&format!("Embedded, {}", engine.name()), &node.keyspace(), &keys).await?;
+        store(&format!("Embedded, {}", engine.name()), &node.db(), &keys).await?;
         node.shutdown().await;
     }
-    remote(&arguments.bin, dir.path(), &keys).await
+    remote(&arguments.bin, dir.path(), &keys).await?;
+    let mut opens = Vec::new();
+    for _ in 0..21 {
+        let began = Instant::now();
+        let _node = Node::temporary().await?;
+        opens.push(began.elapsed());
+    }
+    opens.sort_unstable();
+    println!("\nA temporary node opens in a median of {:.1?}.", opens[opens.len() / 2]);
+    Ok(())
 }

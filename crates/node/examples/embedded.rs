@@ -5,7 +5,7 @@
 //! ```
 
 use quorate_node::Node;
-use quorate_node::kv::{Compare, Op, Txn, WatchOptions};
+use quorate_node::store::{Compare, Op, Txn, WatchOptions};
 use std::error::Error;
 
 #[tokio::main]
@@ -14,7 +14,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let data_dir = std::env::args().nth(1).map_or_else(|| temporary.path().join("data"), Into::into);
     // `Node::builder` has the settings for a member of a larger cluster.
     let node = Node::open(data_dir).await?;
-    let db = node.keyspace();
+    let db = node.db();
 
     let written = db.put("greeting", "hello").await?;
     println!("put greeting at revision {}", written.revision);

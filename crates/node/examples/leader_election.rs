@@ -7,20 +7,24 @@
 
 mod common;
 
-use quorate_node::store::{Op, Store, Txn};
+use quorate_node::Db;
 
-async fn work(db: &impl Store, name: &str) -> common::Result {
+async fn work(db: &Db, name: &str) -> common::Result {
     // If this process dies, the next candidate takes over within 10 seconds.
     let session = db.session(10).await?;
     let leadership = session.campaign("example/scheduler", name).await?;
     println!("{name} leads, with fencing token {}", leadership.token());
 
-    let write = Txn::new().when([leadership.is_held()]).then([Op::put("example/schedule", name, None)]);
-    assert!(db.txn(write).await?.succeeded);
+    db.transact(async |tx| {
+        tx.fence(leadership.is_held());
+        tx.put("example/schedule", name);
+        Ok(())
+    })
+    .await?;
     Ok(session.close().await?)
 }
 
-async fn example(db: impl Store) -> common::Result {
+async fn example(db: Db) -> common::Result {
     tokio::try_join!(work(&db, "a"), work(&db, "b"), work(&db, "c"))?;
     db.delete("example/schedule").await?;
     Ok(())

@@ -7,10 +7,8 @@
 
 mod common;
 
-use quorate_node::store::Store;
+use quorate_node::Db;
 use serde::{Deserialize, Serialize};
-
-const KEY: &str = "example/config/limits";
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Limits {
@@ -18,19 +16,20 @@ struct Limits {
     read_only: bool,
 }
 
-async fn example(db: impl Store) -> common::Result {
-    db.put_json(KEY, &Limits { connections: 100, read_only: false }).await?;
-    let mut config = db.mirror("example/config/").await?;
-    println!("started with {:?}", config.get_json::<Limits>(KEY)?);
+async fn example(db: Db) -> common::Result {
+    let limits = db.scope("example/limits/").json::<Limits>();
+    limits.put("web", &Limits { connections: 100, read_only: false }).await?;
+    let mut config = limits.mirror().await?;
+    println!("started with {:?}", config.get("web")?);
 
     // This changes one field, without overwriting a concurrent change to another.
-    let wanted = db.update_json(KEY, |old| Limits { read_only: true, ..old.unwrap_or_default() }).await?;
+    let wanted = limits.update("web", |old| Limits { read_only: true, ..old.unwrap_or_default() }).await?;
 
-    while config.get_json(KEY)?.as_ref() != Some(&wanted) {
+    while config.get("web")?.as_ref() != Some(&wanted) {
         config.changed().await?;
     }
     println!("now running with {wanted:?}");
-    db.delete(KEY).await?;
+    limits.delete("web").await?;
     Ok(())
 }
 

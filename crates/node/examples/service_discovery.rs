@@ -7,25 +7,32 @@
 
 mod common;
 
-use quorate_node::store::{Error, Mirror, PutOptions, Session, Store, from_json};
+use quorate_node::store::{Db, Error, Json, PutOptions, Scope, ScopeMirror, Session};
 use std::net::SocketAddr;
 
+fn registry(db: &Db) -> Scope<Json<SocketAddr>> {
+    db.scope("example/web/").json()
+}
+
 /// The instance stays listed for as long as its session lives.
-async fn register(db: &impl Store, address: SocketAddr) -> Result<Session, Error> {
+async fn register(db: &Db, address: SocketAddr) -> Result<Session, Error> {
     let session = db.session(10).await?;
-    db.put_json_with(format!("example/web/{address}"), &address, PutOptions::new().lease(session.lease())).await?;
+    registry(db).put_with(address.to_string(), &address, PutOptions::new().lease(session.lease())).await?;
     Ok(session)
 }
 
-async fn wait_for_instances(instances: &mut Mirror, count: usize) -> Result<Vec<SocketAddr>, Error> {
+async fn wait_for_instances(
+    instances: &mut ScopeMirror<Json<SocketAddr>>,
+    count: usize,
+) -> Result<Vec<SocketAddr>, Error> {
     while instances.len() != count {
         instances.changed().await?;
     }
-    instances.entries().iter().map(from_json).collect()
+    Ok(instances.entries()?.into_iter().map(|entry| entry.value).collect())
 }
 
-async fn example(db: impl Store) -> common::Result {
-    let mut instances = db.mirror("example/web/").await?;
+async fn example(db: Db) -> common::Result {
+    let mut instances = registry(&db).mirror().await?;
     let first = register(&db, "10.0.0.1:8080".parse()?).await?;
     let second = register(&db, "10.0.0.2:8080".parse()?).await?;
     println!("both are up: {:?}", wait_for_instances(&mut instances, 2).await?);

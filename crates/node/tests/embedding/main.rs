@@ -2,6 +2,9 @@
 
 mod growth;
 mod lifecycle;
+mod sole_voter;
+mod temporary;
+mod undocumented;
 
 use quorate_node::core::{Alarm, AlarmKind, AuthCommand, Caller, MemberId, Rejection};
 use quorate_node::kv::{

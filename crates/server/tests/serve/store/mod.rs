@@ -1,7 +1,10 @@
 //! Runs the same [`cases`] against every implementation of [`Store`].
 
 mod cases;
+mod db_cases;
 mod forwarding;
+mod manual;
+mod request_ids;
 
 use crate::harness;
 use futures::future::join_all;
@@ -42,7 +45,7 @@ impl Pair {
 }
 
 macro_rules! conformance {
-    ($($case:ident),* $(,)?) => {$(
+    ($cases:ident: $($case:ident),* $(,)?) => {$(
         mod $case {
             use super::*;
 
@@ -50,14 +53,14 @@ macro_rules! conformance {
             async fn embedded() {
                 let dir = tempfile::tempdir().unwrap();
                 let node = Node::open(dir.path()).await.unwrap();
-                cases::$case(node.keyspace().to_any()).await;
+                $cases::$case(node.keyspace().to_any()).await;
                 node.shutdown().await;
             }
 
             #[tokio::test(flavor = "multi_thread")]
             async fn forwarded() {
                 let pair = Pair::start().await;
-                cases::$case(pair.forwarded.to_any()).await;
+                $cases::$case(pair.forwarded.to_any()).await;
                 pair.stop().await;
             }
 
@@ -65,10 +68,11 @@ macro_rules! conformance {
             async fn remote() {
                 let server = harness::start(&[]).await;
                 let options = ConnectOptions::new().direct(false);
-                cases::$case(Client::connect([&server.address], options).await.unwrap().to_any()).await;
+                $cases::$case(Client::connect([&server.address], options).await.unwrap().to_any()).await;
             }
         }
     )*};
 }
 
-conformance!(keys, transactions, rejections, watches, leases, locks, elections, updates, typed_values, mirrors);
+conformance!(cases: keys, transactions, rejections, watches, leases, locks, elections, updates, typed_values, mirrors);
+conformance!(db_cases: borrowed_keys, scans, scopes, closure_transactions, try_locks, contended_updates, dropped_calls);

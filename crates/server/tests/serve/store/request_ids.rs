@@ -1,0 +1,114 @@
+//! Updates whose request or response is lost, and updates that compete from several members.
+
+use super::*;
+use quorate_client::Db;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+
+const VALUE: &[u8] = b"a value that the relay looks for";
+
+/// A request that the relay has taken off its connection. The client's side closes when `client` is dropped.
+struct Intercepted {
+    bytes: Vec<u8>,
+    server: TcpStream,
+    client: Option<TcpStream>,
+}
+
+impl Intercepted {
+    /// Sends the request on, and waits until the log has grown by it.
+    async fn deliver(&mut self, direct: &Client) {
+        let applied = async || direct.status(&direct.endpoints()[0]).await.unwrap().raft_applied_index;
+        let before = applied().await;
+        self.server.write_all(&self.bytes).await.unwrap();
+        while applied().await == before {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+/// Connects through a relay that intercepts the first request with [`VALUE`].
+async fn connect_through_relay(target: String) -> (Db, mpsc::Receiver<Intercepted>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (sender, intercepted) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let accept = async || (listener.accept().await.unwrap().0, TcpStream::connect(&target).await.unwrap());
+        let (mut client, mut server) = accept().await;
+        let mut bytes = Vec::new();
+        while !bytes.windows(VALUE.len()).any(|window| window == VALUE) {
+            server.write_all(&std::mem::replace(&mut bytes, Vec::with_capacity(1 << 16))).await.unwrap();
+            let mut response = Vec::with_capacity(1 << 16);
+            tokio::select! {
+                _ = client.read_buf(&mut bytes) => {}
+                _ = server.read_buf(&mut response) => client.write_all(&response).await.unwrap(),
+            }
+        }
+        // The end of the stream may be in a frame of its own.
+        let _ = tokio::time::timeout(Duration::from_millis(500), client.read_to_end(&mut bytes)).await;
+        sender.send(Intercepted { bytes, server, client: Some(client) }).await.unwrap();
+        let (mut client, mut server) = accept().await;
+        tokio::io::copy_bidirectional(&mut client, &mut server).await
+    });
+    (connect(&address).await.db(), intercepted)
+}
+
+async fn connect(address: &str) -> Client {
+    Client::connect([address], ConnectOptions::new().timeout(Duration::from_secs(60))).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_applies_once_whether_its_request_or_its_response_is_lost() {
+    let server = harness::start(&[]).await;
+    let direct = connect(&server.address).await;
+    let db = direct.db();
+    db.update("first", |_| Some(Vec::new())).await.unwrap();
+    for (key, is_late) in [("lost response", false), ("late request", true)] {
+        let (relayed, mut relay) = connect_through_relay(server.address.replace("http://", "")).await;
+        let update = tokio::spawn(async move { relayed.update(key, |_| Some(VALUE.to_vec())).await });
+        let mut request = relay.recv().await.unwrap();
+        // Once the key is deleted, the request's compare holds again, and a read shows no trace of it.
+        if !is_late {
+            request.deliver(&direct).await;
+            while db.delete(key).await.unwrap().deleted == 0 {}
+        }
+        drop(request.client.take());
+        assert_eq!(update.await.unwrap(), Ok(Some(VALUE.to_vec())), "{key}");
+        if is_late {
+            assert_eq!(db.delete(key).await.unwrap().deleted, 1);
+            request.deliver(&direct).await;
+        }
+        assert_eq!(db.get(key).await, Ok(None), "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_caller_is_not_starved_by_a_fast_one() {
+    let pair = Pair::start().await;
+    let is_done = AtomicBool::new(false);
+    let fast = async {
+        let mut updates = 0;
+        while !is_done.load(SeqCst) {
+            pair.local.db().update_json("n", |old| old.unwrap_or(0) + 1).await.unwrap();
+            updates += 1;
+        }
+        updates
+    };
+    let slow = async {
+        let db = pair.forwarded.db();
+        for _ in 0..5 {
+            let increment = db.transact(async |tx| {
+                let old = tx.get_json("n").await?.unwrap_or(0);
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                tx.put_json("n", &(old + 1))
+            });
+            tokio::time::timeout(Duration::from_secs(60), increment).await.unwrap().unwrap();
+        }
+        is_done.store(true, SeqCst);
+    };
+    let (updates, ()) = tokio::join!(fast, slow);
+    assert_eq!(pair.local.db().get_json("n").await, Ok(Some(updates + 5)));
+    pair.stop().await;
+}
