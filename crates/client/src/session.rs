@@ -4,12 +4,14 @@
 //! attached to that lease. The oldest key owns the name, and every other waiter watches its predecessor. etcd's clients
 //! use the same protocol, so the two interoperate.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_endpoint::Backoff;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -70,6 +72,8 @@ pub(crate) struct Shared {
     state: watch::Receiver<Option<Error>>,
     /// The number of queue keys generated so far.
     key_count: AtomicU64,
+    /// The queue keys whose entries were dropped, until the background has deleted them.
+    dropped_keys: Arc<Mutex<BTreeSet<Vec<u8>>>>,
     closed: AtomicBool,
 }
 
@@ -90,6 +94,7 @@ impl Session {
             keep_alive,
             state,
             key_count: AtomicU64::new(0),
+            dropped_keys: Arc::default(),
             closed: AtomicBool::new(false),
         };
         Ok(Session { shared: Arc::new(shared) })
@@ -184,10 +189,19 @@ impl QueueEntry {
     pub(crate) async fn try_acquire(session: &Arc<Shared>, name: &[u8]) -> Result<Option<Self>, Error> {
         let prefix = queue_prefix(name);
         let mut entry = Self::new(session, &prefix);
+        let mut dropped_keys = session.dropped_keys.lock().clone();
+        dropped_keys.retain(|key| key.starts_with(&prefix));
+        let attempt = async {
+            // A guard that this session has just dropped must not count as the holder.
+            for key in &dropped_keys {
+                delete_key(&session.store, key).await?;
+            }
+            entry.enqueue(Compare::missing(prefix).prefix(), Vec::new()).await
+        };
         let revision = tokio::select! {
             biased;
             error = session.lost() => Err(error),
-            outcome = entry.enqueue(Compare::missing(prefix).prefix(), Vec::new()) => outcome,
+            outcome = attempt => outcome,
             () = sleep(session.store.0.timeout()) => Err(unavailable("timed out trying to take the lock")),
         }?;
         Ok((revision != 0).then_some(entry))
@@ -330,9 +344,13 @@ impl Drop for QueueEntry {
         }
         let store = self.session.store.clone();
         let state = self.session.state.clone();
-        self.session
-            .runtime
-            .spawn(KeyCleanup { store, state, key: self.key.clone(), confirmed, unresolved_puts }.run());
+        let key = self.key.clone();
+        let dropped_keys = self.session.dropped_keys.clone();
+        dropped_keys.lock().insert(key.clone());
+        self.session.runtime.spawn(async move {
+            KeyCleanup { store, state, key: key.clone(), confirmed, unresolved_puts }.run().await;
+            dropped_keys.lock().remove(&key);
+        });
     }
 }
 

@@ -55,7 +55,7 @@ impl Transaction {
         Ok(kv.map(|kv| kv.value))
     }
 
-    /// Writes a key at the commit. A key that the transaction has read keeps its lease.
+    /// Writes a key at the commit. A key that the transaction has already read keeps its lease.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         self.0.state.lock().writes.insert(key.as_ref().to_vec(), Some(Bytes::copy_from_slice(value.as_ref())));
     }

@@ -1,7 +1,10 @@
 //! Read-modify-write of one key, by compare-and-swap on its revision.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -9,6 +12,9 @@ use tokio::time::timeout;
 
 use super::commit::Committer;
 use super::{AnyStore, Compare, Decode, Encode, Error, GetOptions, Is, Op, PutOptions, Store, Txn};
+
+/// How often a waiting call checks that its queue moves.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Lines up the updates that one client makes to each key. Otherwise every round of `n` tasks would put `n`
 /// transactions in the log, for one success.
@@ -19,6 +25,7 @@ pub struct UpdateQueues(Arc<Mutex<BTreeMap<Vec<u8>, Weak<Queue>>>>);
 #[derive(Debug)]
 pub struct Queue {
     turn: tokio::sync::Mutex<()>,
+    turns_begun: AtomicU64,
     key: Vec<u8>,
     queues: UpdateQueues,
 }
@@ -28,11 +35,32 @@ impl UpdateQueues {
     pub fn of(&self, key: &[u8]) -> Arc<Queue> {
         let mut queues = self.0.lock();
         queues.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let queue =
-                Arc::new(Queue { turn: tokio::sync::Mutex::default(), key: key.to_vec(), queues: self.clone() });
+            let queue = Arc::new(Queue {
+                turn: tokio::sync::Mutex::default(),
+                turns_begun: AtomicU64::new(0),
+                key: key.to_vec(),
+                queues: self.clone(),
+            });
             queues.insert(key.to_vec(), Arc::downgrade(&queue));
             queue
         })
+    }
+}
+
+impl Queue {
+    /// Gives up if the call in front is stuck in an outage, or is no longer polled. The queue only saves conflicts.
+    async fn wait_for_turn(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        let mut turn = pin!(self.turn.lock());
+        loop {
+            let turns_begun = self.turns_begun.load(Relaxed);
+            if let Ok(turn) = timeout(STALL_CHECK_INTERVAL, &mut turn).await {
+                self.turns_begun.fetch_add(1, Relaxed);
+                return Some(turn);
+            }
+            if self.turns_begun.load(Relaxed) == turns_begun {
+                return None;
+            }
+        }
     }
 }
 
@@ -53,8 +81,7 @@ pub(super) async fn run<E: From<Error>>(
 ) -> Result<Option<Vec<u8>>, E> {
     let mut committer = Committer::new(&store);
     let queue = store.0.update_queue(&key);
-    // The queue only saves conflicts. During an outage, its calls must not time out one after the other.
-    let _turn = timeout(store.0.timeout(), queue.turn.lock()).await;
+    let _turn = queue.wait_for_turn().await;
     loop {
         let mut read = store.get_with(key.clone(), GetOptions::new()).await?;
         let current = read.kvs.pop();

@@ -126,6 +126,9 @@ pub async fn try_locks(store: AnyStore) {
         assert_eq!(store.get_with("lock/", GetOptions::new().prefix()).await.unwrap().count, 1);
         winner.unlock().await.unwrap();
     }
+    for _ in 0..20 {
+        assert!(sessions[0].try_lock("lock").await.unwrap().is_some(), "a dropped guard does not hold the lock");
+    }
 }
 
 pub async fn contended_updates(store: AnyStore) {
@@ -162,5 +165,7 @@ pub async fn dropped_calls(store: AnyStore) {
     }
     let other = db.session(600).await.unwrap();
     drop(tokio::time::timeout(Duration::from_secs(60), other.lock("lock")).await.unwrap().unwrap());
-    assert!((1..=6).contains(&db.update_json("n", |old| old.unwrap_or(0) + 1).await.unwrap()));
+    let mut abandoned = db.update_json("n", |old| old.unwrap_or(0) + 1).boxed();
+    let _ = (&mut abandoned).now_or_never();
+    assert!((1..=7).contains(&db.update_json("n", |old| old.unwrap_or(0) + 1).await.unwrap()));
 }
