@@ -6,6 +6,7 @@ use crate::cluster::membership;
 use crate::common::version::API_VERSION;
 use crate::keyspace::Group;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{ClusterVersion, ClusterVersions, Command};
@@ -13,7 +14,6 @@ use quorate_endpoint::Backoff;
 use quorate_proto::peer as pb;
 use std::sync::Weak;
 use std::time::Duration;
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 /// Timeout for a member's version response.
@@ -115,8 +115,7 @@ pub(crate) struct RequestIdSupport(Mutex<Option<(Instant, bool)>>);
 impl RequestIdSupport {
     /// False if any member is older or does not respond. `cluster` is the default keyspace's group.
     pub async fn is_universal(&self, cluster: &Group) -> bool {
-        let mut known = self.0.lock().await;
-        if let Some((valid_until, is_universal)) = *known
+        if let Some((valid_until, is_universal)) = *self.0.lock()
             && Instant::now() < valid_until
         {
             return is_universal;
@@ -130,7 +129,7 @@ impl RequestIdSupport {
         };
         let is_universal = tokio::time::timeout(TIMEOUT, ask).await == Ok(Some(true));
         // While a member hangs, writes spend at most a tenth of their time here.
-        *known = Some((began + INITIAL_INTERVAL.max(began.elapsed() * 10), is_universal));
+        *self.0.lock() = Some((began + INITIAL_INTERVAL.max(began.elapsed() * 10), is_universal));
         is_universal
     }
 }

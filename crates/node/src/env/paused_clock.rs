@@ -6,6 +6,7 @@
 use super::Env;
 use std::pin::pin;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 const STEP: Duration = Duration::from_millis(1);
 
@@ -15,14 +16,18 @@ pub(crate) async fn in_real_time<T>(env: &dyn Env, work: impl Future<Output = T>
     let mut pacing = None;
     std::future::poll_fn(|context| {
         let poll = work.as_mut().poll(context);
-        if poll.is_pending()
-            && let Some(pacing) = pacing.get_or_insert_with(|| env.is_callers_clock_paused().then(|| Box::pin(pace())))
-        {
-            let _ = pacing.as_mut().poll(context);
+        if poll.is_pending() {
+            pacing.get_or_insert_with(|| env.is_callers_clock_paused().then(start_pacing));
         }
         poll
     })
     .await
+}
+
+/// Dropping the result stops it. It needs a task of its own: while a node's thread is in the middle of waking the caller's
+/// task, other wake-ups of that task have no effect, and the clock would jump.
+fn start_pacing() -> JoinSet<()> {
+    JoinSet::from_iter([pace()])
 }
 
 #[allow(clippy::disallowed_methods, reason = "only the real environment reports a paused clock")]

@@ -242,13 +242,13 @@ impl GroupState {
 
     /// Monotonic time.
     pub(crate) fn now(&self) -> Duration {
+        // The caller may be a test that has paused or advanced the clock of its own runtime.
+        let _node_clock = self.runtime.enter();
         self.start.elapsed()
     }
 
     /// Monotonic time for the lease clock.
     pub(super) fn lease_now(&self) -> Duration {
-        // The caller may be a test that has paused or advanced the clock of its own runtime.
-        let _node_clock = self.runtime.enter();
         self.lease_time.lock().at(self.now())
     }
 
@@ -364,7 +364,7 @@ impl GroupState {
 
     fn record_applied(&self, position: LogId) {
         self.applied_index.store(position.index, Ordering::Release);
-        self.applied_micros.store(self.now().as_micros() as u64, Ordering::Relaxed);
+        self.applied_micros.store(self.start.elapsed().as_micros() as u64, Ordering::Relaxed);
         self.applied.send_replace(position);
     }
 

@@ -16,7 +16,7 @@ async fn a_temporary_node_lasts_as_long_as_its_handles() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_clock_fails_no_call_and_expires_no_lease() {
+async fn a_paused_clock_affects_neither_calls_nor_leases() {
     let node = Node::temporary().await.unwrap();
     node.keyspace().put("k", "v").await.unwrap();
     node.create_keyspace("named", KeyspaceSettings::default(), None).await.unwrap();
@@ -35,5 +35,8 @@ async fn a_paused_clock_fails_no_call_and_expires_no_lease() {
         assert!(session.is_alive() && db.get("leased").await.unwrap().is_some());
         lock.unlock().await.unwrap();
     }
+    let db = node.db();
+    db.put_with_ttl("brief", "", Duration::ZERO).await.unwrap();
+    wait_until("a lease expires in real time", async || db.get("brief").await.unwrap().is_none()).await;
     node.delete_keyspace("named").await.unwrap();
 }

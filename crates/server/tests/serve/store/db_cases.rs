@@ -144,6 +144,8 @@ pub async fn contended_updates(store: AnyStore) {
 pub async fn dropped_calls(store: AnyStore) {
     let db = Db::from(store);
     let session = db.session(600).await.unwrap();
+    let mut abandoned = db.update_json("n", |old| old.unwrap_or(0) + 1).boxed();
+    let _ = (&mut abandoned).now_or_never();
     for polls in 1..=5 {
         let calls = [
             db.update_json("n", |old| old.unwrap_or(0) + 1).map(drop).boxed(),
@@ -165,7 +167,5 @@ pub async fn dropped_calls(store: AnyStore) {
     }
     let other = db.session(600).await.unwrap();
     drop(tokio::time::timeout(Duration::from_secs(60), other.lock("lock")).await.unwrap().unwrap());
-    let mut abandoned = db.update_json("n", |old| old.unwrap_or(0) + 1).boxed();
-    let _ = (&mut abandoned).now_or_never();
     assert!((1..=7).contains(&db.update_json("n", |old| old.unwrap_or(0) + 1).await.unwrap()));
 }
