@@ -137,7 +137,9 @@ async fn offline_commands_take_the_key_and_write_no_plaintext(engines: Engines) 
         let (_, error) = quorate.run_failing(&[args, key].concat());
         assert!(error.contains(expected), "{args:?}: {error}");
     };
-    rejects(&save, &[&plain, "--encryption-key-file", &plain], "is an encryption key");
+    for target in [plain.clone(), format!("file://{plain}")] {
+        rejects(&save, &[&target, "--encryption-key-file", &plain], "is an encryption key");
+    }
     for command in [&["snapshot", "status"][..], &["hashkv"]] {
         let of_sealed = quorate.run(&[command, &[&sealed, KEY_A]].concat()).expect("a summary");
         assert_eq!(of_sealed, quorate.run(&[command, &[&plain]].concat()).expect("a summary"));

@@ -196,7 +196,10 @@ impl SnapshotCommand {
         match self {
             Self::Save(SaveArgs { file, compress, directory: DirectoryArgs { data_dir, wal_dir }, keys }) => {
                 let path = file.path("snapshot save expects one argument")?;
-                keys.check_not_replaced_by(&path)?;
+                if let Storage::File(target) = Storage::parse(path.clone())? {
+                    keys.check_not_replaced_by(&target)?;
+                    keys.check_not_replaced_by(&target.with_added_extension("part"))?;
+                }
                 let keyring = keys.keyring()?;
                 let encoder = Encoder::new(compress, keyring.as_ref())?;
                 match data_dir {
