@@ -343,10 +343,10 @@ impl Group {
         applied.unwrap_or(Err(Error::TimeoutWaitAppliedIndex))
     }
 
-    /// As [`Self::linearize`], but a sole voter stays on this thread. That does not show that Raft still works, so it
-    /// is not for health checks.
-    pub(crate) async fn linearize_read(&self) -> Result<(), Error> {
-        if !self.raft.is_current_without_quorum() {
+    /// As [`Self::linearize`], but on a sole voter the embedding program stays on its thread. Clients' reads still go
+    /// through Raft, because etcd's tools take one as proof of health.
+    pub(crate) async fn linearize_read(&self, caller: &Caller) -> Result<(), Error> {
+        if *caller != Caller::System || !self.raft.is_current_without_quorum() {
             return self.linearize().await;
         }
         // Otherwise a loop of reads would keep its thread forever.

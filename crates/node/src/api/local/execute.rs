@@ -176,7 +176,7 @@ impl LocalKeyspace {
 
     async fn read_txn(&self, txn: Txn) -> Result<WithHeader<TxnReply>, Error> {
         if !txn.is_serializable() {
-            self.group().linearize_read().await?;
+            self.group().linearize_read(&self.caller).await?;
         }
         let caller = self.caller.clone();
         let command = Command::Txn(txn);

@@ -19,7 +19,7 @@ impl LocalKeyspace {
         validate::range(&request)?;
         if !request.serializable {
             self.check_serves_data()?;
-            self.group().linearize_read().await?;
+            self.group().linearize_read(&self.caller).await?;
         }
         let is_one_key = matches!(request.range, KeyRange::Single(_));
         if !is_one_key && !request.count_only && !request.is_streamable() {
@@ -62,7 +62,7 @@ impl LocalKeyspace {
     pub(super) async fn read_view(&self, range: &KeyRange, serializable: bool) -> Result<ReadView, Error> {
         if !serializable {
             self.check_serves_data()?;
-            self.group().linearize_read().await?;
+            self.group().linearize_read(&self.caller).await?;
         }
         self.check_running()?;
         let view = self.group().state.data_view()?;
