@@ -41,7 +41,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-sabotage",
         ],
     ),
-    ("quorate-backup", &["quorate-node", "quorate-compression", "quorate-core", "quorate-crypto"]),
+    ("quorate-backup", &["quorate-node", "quorate-compression", "quorate-core", "quorate-crypto", "quorate-endpoint"]),
     (
         "quorate-server",
         &[
@@ -59,7 +59,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-client", &["quorate-proto", "quorate-tls", "quorate-endpoint"]),
     (
         "quorate-admin",
-        &["quorate-bolt", "quorate-client", "quorate-crypto", "quorate-proto", "quorate-tls", "quorate-transfer"],
+        &[
+            "quorate-bolt",
+            "quorate-client",
+            "quorate-crypto",
+            "quorate-endpoint",
+            "quorate-proto",
+            "quorate-tls",
+            "quorate-transfer",
+        ],
     ),
     ("quorate-operator", &["quorate-admin", "quorate-client", "quorate-proto", "quorate-tls"]),
     (
