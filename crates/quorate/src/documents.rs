@@ -22,7 +22,7 @@ const ABSENT: &[&str] = &["etcdutl migrate"];
 
 /// Development tools that `cargo xtask` runs. Each declares its flags as fields with `#[arg(long)]`.
 const DEV_TOOLS: &[&str] = &[
-    "crates/sim/src/main.rs",
+    "tests/sim/src/main.rs",
     "tests/src/bin/quorate-chaos.rs",
     "benches/src/bin/quorate-bench.rs",
     "benches/src/bin/quorate-backup-bench.rs",

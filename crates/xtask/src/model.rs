@@ -1,4 +1,4 @@
-//! `cargo xtask model`: checks the models in `crates/model` with their larger bounds.
+//! `cargo xtask model`: checks the models in `tests/model` with their larger bounds.
 
 use anyhow::Result;
 

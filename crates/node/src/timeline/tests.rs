@@ -1,4 +1,4 @@
-//! Examples of each rule. `crates/model` checks how the rules work together.
+//! Examples of each rule. `tests/model` checks how the rules work together.
 
 use super::course::{Course, Family, Seen};
 use super::history;

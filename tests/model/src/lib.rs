@@ -8,7 +8,7 @@ mod check;
 mod shortcuts;
 /// The product's own source, so that the model cannot drift from it.
 #[cfg(test)]
-#[path = "../../node/src/timeline/mod.rs"]
+#[path = "../../../crates/node/src/timeline/mod.rs"]
 #[allow(dead_code)]
 mod timeline;
 #[cfg(test)]
