@@ -19,23 +19,10 @@ const FOLDERS: &[&str] = &[
     "data_dir",
     "env",
     "common",
-];
-
-/// What any folder may import from the crate root: items of `common`, and the deprecated aliases.
-const ROOT_ITEMS: &[&str] = &[
-    "Autopilot",
-    "Config",
-    "EngineKind",
-    "Error",
-    "InitialClusterState",
-    "NodeOptions",
-    "REQUEST_BYTES_MAX",
-    "Retention",
-    "StartProgress",
     "deprecated",
 ];
 
 #[test]
 fn folders_import_only_from_lower_layers() {
-    quorate_testkit::assert_layers(concat!(env!("CARGO_MANIFEST_DIR"), "/src"), &[FOLDERS, ROOT_ITEMS].concat());
+    quorate_testkit::assert_layers(concat!(env!("CARGO_MANIFEST_DIR"), "/src"), FOLDERS);
 }

@@ -1,12 +1,14 @@
 //! What a continuous backup needs from a node: its committed log, copies of its state, and a way to replay both into a
 //! new data directory. The `quorate-backup` crate is built on this module.
 
+use crate::api::Node;
 use crate::cluster::catalog::Catalog;
+use crate::common::error::Error;
 use crate::fleet::is_in_cluster_backup;
 use crate::keyspace::{Backup, Group};
+use crate::raft;
 use crate::snapshot::error::SnapshotError;
 use crate::timeline::history;
-use crate::{Error, Node, raft};
 use bytes::Bytes;
 use prost::Message;
 use quorate_core::{GroupId, Record, Revision, Term};

@@ -1,7 +1,8 @@
 //! The node's API for users, roles and tokens. Permissions are checked in [`quorate_core::auth`].
 
+use crate::api::{Node, WithHeader};
+use crate::common::error::Error;
 use crate::keyspace::{Written, auth_cost};
-use crate::{Error, Node, WithHeader};
 use quorate_core::auth::TokenId;
 use quorate_core::{AuthCommand, AuthState, Caller, Command, KeyRange, LogIndex, Rejection};
 use std::sync::Arc;

@@ -1,9 +1,12 @@
 //! Opens a node for a program that embeds it.
 
+use crate::api::Node;
 use crate::cluster::membership;
+use crate::common::config::{Config, EngineKind, InitialClusterState};
+use crate::common::error::Error;
+use crate::common::options::{Autopilot, NodeOptions, Retention};
 use crate::env::{Env, OsEnv};
 use crate::lifecycle::ShutdownGuard;
-use crate::{Autopilot, Config, EngineKind, Error, InitialClusterState, Node, NodeOptions, Retention};
 use futures::TryFutureExt;
 #[cfg(feature = "encryption")]
 use quorate_crypto::Keyring;
@@ -204,7 +207,7 @@ async fn adopt_peer_urls(node: &Node) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::KeyspaceSettings;
+    use quorate_proto::quorate_v1::KeyspaceSettings;
 
     #[tokio::test]
     async fn a_task_that_panics_stops_only_its_owner() {

@@ -1,10 +1,12 @@
 //! The data methods of [`Node`], which use this member's replica and never forward.
 
 use super::unexpected_reply;
-use crate::keyspace::watch::{WatchControl, WatchStream};
 #[cfg(doc)]
-use crate::{Config, Keyspace};
-use crate::{Error, Header, LeaseRenewer, LeaseTimeToLive, Node, RangeReader, WithHeader};
+use crate::api::Keyspace;
+use crate::api::{Header, LeaseRenewer, LeaseTimeToLive, Node, RangeReader, WithHeader};
+use crate::common::config::Config;
+use crate::common::error::Error;
+use crate::keyspace::watch::{WatchControl, WatchStream};
 #[cfg(doc)]
 use quorate_core::Rejection;
 use quorate_core::{

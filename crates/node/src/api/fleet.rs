@@ -1,10 +1,13 @@
 //! Recovers keyspaces and scales the cluster down.
 
+use crate::api::Node;
 use crate::cluster::membership;
-use crate::{Error, KeyspaceError, KeyspaceRecoverRequest, KeyspaceRecoverResponse, Node, ScaleDownResponse};
+use crate::common::error::Error;
+use crate::fleet::KeyspaceError;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::quorate_v1::ScaleDownRequest;
+use quorate_proto::quorate_v1::{KeyspaceRecoverRequest, KeyspaceRecoverResponse, ScaleDownResponse};
 use std::time::Duration;
 use tokio::time::Instant;
 

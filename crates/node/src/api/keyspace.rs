@@ -3,15 +3,18 @@
 use super::forward::{Effect, codec};
 use super::local::LocalKeyspace;
 use super::unexpected_reply;
+#[cfg(doc)]
+use crate::api::Node;
+use crate::api::{Header, RangeReader, WithHeader};
 use crate::cluster::membership;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::data_dir::identity::keyspace_cluster_id;
+use crate::fleet::KeyspaceError;
 use crate::keyspace::validate;
 use crate::keyspace::watch::{WatchControl, WatchStream};
 use crate::lifecycle::Running;
-#[cfg(doc)]
-use crate::{Config, Node};
-use crate::{Error, Header, KeyspaceError, RangeReader, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
 use quorate_core::{Caller, MemberId, Op, OpReply, RangeReply, RangeRequest, Revision, Term, Txn, TxnReply};

@@ -1,10 +1,12 @@
 //! Deletes, undeletes and purges keyspaces.
 
+use crate::api::Node;
 use crate::env::in_real_time;
+use crate::fleet::KeyspaceError;
 use crate::fleet::deletion::may_lack_copies;
-use crate::{KeyspaceDeleteResponse, KeyspaceError, KeyspaceUndeleteRequest, KeyspaceUndeleteResponse, Node};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
+use quorate_proto::quorate_v1::{KeyspaceDeleteResponse, KeyspaceUndeleteRequest, KeyspaceUndeleteResponse};
 use tokio::time::Instant;
 
 fn deletion(name: &str, purge: bool) -> KeyspaceDeleteRequest {

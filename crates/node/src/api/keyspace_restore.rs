@@ -1,9 +1,10 @@
 //! Restores a snapshot file into a new keyspace of the running cluster.
 
-use crate::fleet::Relay;
-use crate::{KeyspaceError, KeyspaceSettings, KeyspaceStatus, Node};
+use crate::api::Node;
+use crate::fleet::{KeyspaceError, Relay};
 use quorate_core::auth::PasswordHash;
 use quorate_proto::fleet_v1::UploadBegin;
+use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 const READ_BYTES: usize = 256 << 10;

@@ -3,7 +3,8 @@
 //! They are stored in that keyspace's member table. Every replica therefore knows them while their member is down, and
 //! while the default keyspace has no quorum. Versions that do not use the table still replicate it.
 
-use crate::{Error, Node};
+use crate::api::Node;
+use crate::common::error::Error;
 use quorate_core::{Command, MemberAttributes, MemberId};
 use std::collections::BTreeMap;
 

@@ -1,21 +1,22 @@
 //! Selects and manages named keyspaces.
 
 use super::local::LocalKeyspace;
+use crate::api::{Keyspace, Node};
 use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::common::fair_share::{self, Bulk};
 use crate::common::ids::KeyspaceId;
-use crate::env::ByteStream;
-use crate::env::in_real_time;
+use crate::env::{ByteStream, in_real_time};
 use crate::fleet::placement::staying;
-use crate::fleet::{self, Fleet};
+use crate::fleet::{self, DEFAULT_KEYSPACE, Fleet, KeyspaceError};
 use crate::raft::RaftMember;
 use crate::replica::Replica;
-use crate::{DEFAULT_KEYSPACE, Error, Keyspace, KeyspaceError, KeyspaceSettings, KeyspaceStatus, Node};
 use quorate_core::auth::PasswordHash;
 use quorate_core::{Caller, MemberId};
 use quorate_proto::fleet_v1 as pb;
 use quorate_proto::fleet_v1::request::Kind;
+use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus};
 use quorate_proto::quorate_v1::{KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse};
 use std::collections::BTreeMap;
 use std::io;

@@ -3,7 +3,8 @@
 use super::forward::Effect;
 use super::local::LocalKeyspace;
 use super::unexpected_reply;
-use crate::{Error, Keyspace, LeaseTimeToLive, WithHeader};
+use crate::api::{Keyspace, LeaseTimeToLive, WithHeader};
+use crate::common::error::Error;
 use quorate_core::LeaseId;
 #[cfg(doc)]
 use quorate_core::Rejection;

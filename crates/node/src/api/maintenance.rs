@@ -1,10 +1,12 @@
 //! Status, alarms, hashes, defragmentation and snapshots.
 
 use super::unexpected_reply;
+use crate::api::{MaintenanceProgress, Node, Status, WithHeader};
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::keyspace::Written;
+use crate::replica::Work;
 use crate::snapshot::SnapshotReader;
-use crate::{Error, MaintenanceProgress, Node, Status, WithHeader, Work};
 #[cfg(doc)]
 use quorate_core::Rejection;
 use quorate_core::{Alarm, Command, LogIndex, Reply, Revision};

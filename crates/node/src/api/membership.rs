@@ -1,10 +1,12 @@
 //! Membership changes, leadership transfer, member health and downgrades.
 
-use crate::cluster::health;
+use crate::api::{Node, WithHeader};
+use crate::cluster::health::MemberHealth;
 use crate::cluster::membership::{self, ChangeOutcome};
+use crate::cluster::{Member, health};
+use crate::common::error::Error;
 use crate::common::error_code;
 use crate::peer::PeerError;
-use crate::{Error, Member, MemberHealth, Node, WithHeader};
 use futures::future::BoxFuture;
 use pb::member_change::Change;
 use pb::request::Kind as PeerRequest;

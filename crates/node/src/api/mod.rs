@@ -41,8 +41,7 @@ pub use temporary::TemporaryNode;
 pub use types::{Header, LeaseTimeToLive, MaintenanceProgress, Status, WithHeader};
 pub use usage::QuotaUsage;
 
-use crate::Error;
-use crate::common::error::FatalError;
+use crate::common::error::{Error, FatalError};
 
 fn unexpected_reply(reply: &impl std::fmt::Debug) -> Error {
     FatalError::UnexpectedReply { reply: format!("{reply:?}") }.into()

@@ -1,13 +1,16 @@
 //! [`Node`]: starting, observing and stopping a member.
 
 use super::local::LocalKeyspace;
+use crate::api::{Keyspace, WithHeader};
 use crate::cluster::membership;
+use crate::common::config::Config;
+use crate::common::error::Error;
+use crate::common::options::NodeOptions;
 use crate::common::settings::Settings;
 use crate::env::{Env, OsEnv, in_real_time};
 use crate::keyspace::Group;
 use crate::lifecycle::{self, Running};
 use crate::replica::Replica;
-use crate::{Config, Error, Keyspace, NodeOptions, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
 use quorate_core::{Caller, ClusterId, MemberId};

@@ -1,11 +1,12 @@
 //! Recovers the cluster from a lost quorum or a split brain, and manages the trash.
 
-use crate::Error;
-use crate::{
-    KeyspaceError, KeyspaceRestore, KeyspaceStatus, Node, RecoverRequest, RecoverResponse, TrashListResponse,
-    TrashPurgeResponse,
-};
+use crate::api::{KeyspaceRestore, Node};
+use crate::common::error::Error;
+use crate::fleet::KeyspaceError;
 use quorate_proto::fleet_v1::{TrashRestore, UploadBegin};
+use quorate_proto::quorate_v1::{
+    KeyspaceStatus, RecoverRequest, RecoverResponse, TrashListResponse, TrashPurgeResponse,
+};
 
 impl Node {
     /// Brings back every keyspace that has lost its quorum, from the most recent replica that responds, and waits until

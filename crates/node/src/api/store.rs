@@ -2,9 +2,11 @@
 
 use super::forward::Effect;
 use super::{unexpected_reply, wire};
+use crate::api::kv::{self, WatchError};
+use crate::api::{Keyspace, Node, TemporaryNode, WithHeader};
+use crate::common::error::Error;
 use crate::env::in_real_time;
-use crate::kv::{self, WatchError};
-use crate::{Error, Keyspace, KeyspaceError, Node, TemporaryNode, WithHeader};
+use crate::fleet::KeyspaceError;
 use futures::future::BoxFuture;
 use quorate_client::store::provider::{HistoryPage, Outcome, Provider, Queue, Renewals, WatchFeed, error_from_status};
 use quorate_client::store::{self, AnyStore, Batch, Db, Event, EventKind, GrantedLease, PutResponse, Store, Watch};

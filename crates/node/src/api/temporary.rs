@@ -1,7 +1,9 @@
 //! [`TemporaryNode`]: a database for one test.
 
-use crate::common::error::Context;
-use crate::{EngineKind, Error, Node, Retention};
+use crate::api::Node;
+use crate::common::config::EngineKind;
+use crate::common::error::{Context, Error};
+use crate::common::options::Retention;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, mpsc};

@@ -1,8 +1,8 @@
 //! Response types of the API.
 
 #[cfg(doc)]
-use crate::Node;
-use crate::Work;
+use crate::api::Node;
+use crate::replica::Work;
 use bytes::Bytes;
 use quorate_core::{Alarm, ClusterId, ClusterVersions, LeaseId, LogIndex, MemberId, Revision, Term};
 

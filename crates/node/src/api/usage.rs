@@ -1,6 +1,6 @@
 //! How close this member is to its limits: the quota and the speed of its disk.
 
-use crate::Node;
+use crate::api::Node;
 use crate::keyspace::Group;
 use quorate_storage::{DiskSpace, EngineUsage};
 use std::time::Duration;

@@ -1,8 +1,6 @@
 //! The catalog: which keyspaces exist, and which members hold their replicas. The default keyspace replicates it.
 
-use crate::Error;
-use crate::common::error::Context;
-use crate::common::error::FatalError;
+use crate::common::error::{Context, Error, FatalError};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::fleet_v1::{

@@ -4,7 +4,7 @@
 //! The second comes from the replica: in a survey, or on request.
 
 use super::membership;
-use crate::Config;
+use crate::common::config::Config;
 use crate::keyspace::{BACKLOG_ENTRIES, Group};
 use quorate_core::MemberId;
 use quorate_proto::peer as pb;

@@ -1,9 +1,10 @@
 //! Collects the health of all members. Works on any member.
 
 use crate::cluster::membership;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::version::API_VERSION;
 use crate::keyspace::{Group, Stall};
-use crate::{Config, Error};
 use bytes::Bytes;
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;

@@ -6,11 +6,12 @@
 use crate::cluster::Member;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::catch_up::may_vote;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::env::in_real_time;
 use crate::keyspace::Group;
 use crate::raft::{MemberNode, ProposeError, RaftMember};
-use crate::{Config, Error};
 use pb::member_change::Change;
 use quorate_core::{Command, MemberAttributes, MemberId};
 use quorate_endpoint::Backoff;
@@ -412,8 +413,9 @@ pub(crate) fn proposed(result: Result<u64, ProposeError>) -> Result<Option<u64>,
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::Node;
+    use crate::common::config::InitialClusterState;
     use crate::reconcile::completion::INTERVAL as PROMOTE_INTERVAL;
-    use crate::{InitialClusterState, Node};
     use futures::FutureExt;
     use quorate_core::{Alarm, AlarmKind};
 

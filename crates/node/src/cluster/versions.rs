@@ -1,8 +1,8 @@
 //! Agrees on the cluster version and drives downgrades. The leader queries every member's version and commits the
 //! lowest. A feature is proposed only once its version is agreed, so members running different builds stay consistent.
 
-use crate::Error;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::common::version::API_VERSION;
 use crate::keyspace::Group;
 use futures::future::join_all;

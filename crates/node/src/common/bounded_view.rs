@@ -1,6 +1,6 @@
 //! A view that aborts a read once the read has used up its budget of time or memory.
 
-use crate::Error;
+use crate::common::error::Error;
 use bytes::Bytes;
 use quorate_core::{
     Alarm, AuthState, ClusterVersions, KeyMeta, KeyRange, KeyValue, Lease, LeaseId, Record, Rev, Revision, View,

@@ -1,7 +1,8 @@
 //! Node configuration, including all limits.
 
 use crate::common::config_error::ConfigError;
-use crate::{Error, StartProgress};
+use crate::common::error::Error;
+use crate::common::start_stage::StartProgress;
 pub use quorate_storage::EngineKind;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -294,7 +295,10 @@ mod tests {
             (Config { tail_bytes_max: 0, ..base.clone() }, "--write-buffer-bytes"),
             (Config { inflight_bytes_max: 1, ..base.clone() }, "--max-proposal-bytes"),
         ] {
-            assert!(crate::Node::start(config).await.is_err_and(|error| error.to_string().contains(name)), "{name}");
+            assert!(
+                crate::api::Node::start(config).await.is_err_and(|error| error.to_string().contains(name)),
+                "{name}"
+            );
             assert!(!base.data_dir.exists());
         }
     }

@@ -1,6 +1,6 @@
 //! Why a configuration is invalid. The API reports it as [`Error::Fatal`].
 
-use crate::Error;
+use crate::common::error::Error;
 use std::time::Duration;
 
 #[derive(Debug, thiserror::Error)]

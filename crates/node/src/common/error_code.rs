@@ -1,6 +1,6 @@
 //! Numeric error codes for peer messages, so that a follower can return the leader's error to its client.
 
-use crate::Error;
+use crate::common::error::Error;
 
 /// Errors that are sent between members. Never reuse a code for a different error.
 const TABLE: &[(u32, Error)] = &[

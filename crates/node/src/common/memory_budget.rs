@@ -1,6 +1,6 @@
 //! A limit on the memory that several tasks hold together.
 
-use crate::Error;
+use crate::common::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -1,8 +1,9 @@
 //! Optional features of a node. They are separate from [`Config`], which cannot gain fields compatibly.
 
+use crate::common::config::Config;
 use crate::common::config_error::ConfigError;
+use crate::common::error::Error;
 use crate::common::urls;
-use crate::{Config, Error};
 use quorate_crypto::Keyring;
 use std::fmt;
 use std::time::Duration;

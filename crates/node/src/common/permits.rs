@@ -1,6 +1,6 @@
 //! Limits how many jobs of one kind a member runs at once, without letting one keyspace starve the others.
 
-use crate::Error;
+use crate::common::error::Error;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -3,8 +3,10 @@
 //! The API has two, because [`Config`] cannot gain fields. They are checked and merged here, before anything is written.
 
 use super::urls;
+use crate::common::config::Config;
 use crate::common::config_error::ConfigError;
-use crate::{Config, Error, NodeOptions};
+use crate::common::error::Error;
+use crate::common::options::NodeOptions;
 use std::ops::Deref;
 
 /// A valid configuration. It dereferences to its [`Config`].

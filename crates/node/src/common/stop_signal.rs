@@ -1,6 +1,6 @@
 //! Lets any task stop the node. The first reason is the one that is reported.
 
-use crate::Error;
+use crate::common::error::Error;
 use tokio::sync::watch;
 
 pub(crate) fn stop(stopped: &watch::Sender<Option<Error>>, error: Error) {

@@ -3,8 +3,7 @@
 //! The server aborts on a panic, but a program that embeds a node keeps running. A task that panics there stops what it
 //! belongs to, which is the node or one replica.
 
-use crate::Error;
-use crate::common::error::FatalError;
+use crate::common::error::{Error, FatalError};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::panic::AssertUnwindSafe;

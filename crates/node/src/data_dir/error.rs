@@ -1,7 +1,7 @@
 //! Why a data directory cannot be used. The API reports it as [`Error::Fatal`].
 
 use super::identity::{FORMAT, FORMAT_SUBKEYS, IDENTITY_FILE};
-use crate::Error;
+use crate::common::error::Error;
 use std::io;
 use std::path::PathBuf;
 

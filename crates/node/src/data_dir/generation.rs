@@ -1,6 +1,6 @@
 //! The `GENERATION` file, which exists once the directory has been rolled back or has forced a new cluster.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, verify_checksum, with_checksum, write_text};
 use crate::env::Env;

@@ -1,10 +1,10 @@
 //! The `IDENTITY` file, which binds a data directory to one member, and the derivation of member and cluster ids.
 
-use crate::common::error::Context;
+use crate::common::config::{Config, EngineKind};
+use crate::common::error::{Context, Error};
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, verify_checksum, with_checksum, write_text};
 use crate::env::Env;
-use crate::{Config, EngineKind, Error};
 use quorate_core::{ClusterId, MemberId};
 use quorate_crypto::WrappedKey;
 use sha1::{Digest, Sha1};

@@ -1,8 +1,9 @@
 //! Locks the data and WAL directories, so that only one process uses each.
 
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::data_dir::error::DataDirError;
 use crate::env::Env;
-use crate::{Config, Error};
 use quorate_endpoint::Backoff;
 use std::path::Path;
 use std::time::Duration;

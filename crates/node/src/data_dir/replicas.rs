@@ -4,13 +4,13 @@
 //! directory itself. Replica `N` of a named keyspace is group `N`, with its engine in `keyspaces/N/` and the keyspace's
 //! name in `keyspaces/N.replica`. The list needs neither the catalog nor any engine, which may be corrupt.
 
-use crate::common::error::Context;
+use crate::common::config::Config;
+use crate::common::error::{Context, Error};
 use crate::common::ids::ReplicaId;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::read_text;
 use crate::env::Env;
-use crate::{Config, Error};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};

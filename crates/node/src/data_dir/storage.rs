@@ -1,11 +1,12 @@
 //! Translates the configuration into WAL options and an open store.
 
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::lock::LOCK_TIMEOUT;
 use crate::env::Env;
-use crate::{Config, Error};
 use quorate_core::GroupId;
 use quorate_endpoint::Backoff;
 use quorate_storage::{EngineConfig, EngineError, StorageError, Store, StoreConfig};

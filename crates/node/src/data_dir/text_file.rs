@@ -1,7 +1,6 @@
 //! Small checksummed files that are replaced atomically.
 
-use crate::Error;
-use crate::common::error::Context;
+use crate::common::error::{Context, Error};
 use prost::Message;
 use quorate_wal::{Disk, DiskFile};
 use std::io;

@@ -4,7 +4,7 @@
 //! worker that waited with it would stall unrelated requests, such as health probes.
 
 use super::{blocking, is_multi_thread};
-use crate::Error;
+use crate::common::error::Error;
 use std::cell::Cell;
 use tokio::sync::Semaphore;
 

@@ -1,8 +1,8 @@
 //! Reports a keyspace's alarms, and clears those of replicas that have left it or are down, which would otherwise block
 //! its writes forever.
 
-use crate::Error;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::keyspace::Group;
 use crate::replica::Replica;
 use futures::future::join_all;

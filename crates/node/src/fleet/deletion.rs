@@ -8,8 +8,8 @@ use super::named_replica::cluster_id;
 use super::settings::invalid;
 use super::survey::Survey;
 use super::{Fleet, KeyspaceError};
-use crate::NodeOptions;
 use crate::cluster::catalog::{Catalog, CatalogEdit, Deleted, votes};
+use crate::common::options::NodeOptions;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica};
 use quorate_proto::quorate_v1::{KeyspaceDeleteRequest, KeyspaceDeleteResponse, KeyspaceSettings};
 

@@ -1,6 +1,6 @@
 //! Errors of the calls that select and manage keyspaces.
 
-use crate::Error;
+use crate::common::error::Error;
 use quorate_core::{MemberId, Rejection};
 use quorate_proto::fleet_v1::{self as pb, RejectionKind};
 

@@ -4,7 +4,7 @@
 //! fails leaves nothing to clean up.
 
 use super::{Fleet, active_replicas, is_in_cluster_backup};
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

@@ -1,6 +1,6 @@
 //! What a member's keyspace handles share when they forward calls: the limits, and which members have failed them.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::env::BoxFuture;
 use parking_lot::Mutex;
 use quorate_core::MemberId;

@@ -3,7 +3,7 @@
 //! Every founder writes the same first entry before it runs Raft. openraft's own initialization has no effect once a
 //! replica has voted, so the loss of the first candidate would leave the others without a membership.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::data_dir::storage::wal_completion;
 use crate::keyspace::Group;
 use crate::raft::{self, MemberNode};

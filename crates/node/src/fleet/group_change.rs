@@ -1,8 +1,8 @@
 //! Executes the reconciler's steps on the leader of a keyspace.
 
 use super::{Fleet, alarms};
-use crate::Error;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::common::version::API_VERSION;
 use crate::keyspace::Group;

@@ -7,9 +7,8 @@
 use super::recovered::{disqualification, due_recovery};
 use super::table::ReplicaTable;
 use super::{Fleet, alarms, named_replica, restore, settings};
-use crate::Error;
 use crate::cluster::catalog::Catalog;
-use crate::common::error::FatalError;
+use crate::common::error::{Error, FatalError};
 use crate::common::ids::ReplicaId;
 use crate::data_dir::identity::record_catalog;
 use crate::data_dir::replicas::stored_replicas;

@@ -46,8 +46,8 @@ pub(crate) use settings::is_in_cluster_backup;
 pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
 pub(crate) use status::{describe_replica, drain_progress, redact, statuses};
 
-use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::error::Error;
 use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;

@@ -1,7 +1,8 @@
 //! Starts and configures the [`Replica`] of a named keyspace according to its record in the catalog.
 
 use super::{Fleet, founding, is_in_cluster_backup, recovered};
-use crate::common::error::Context;
+use crate::common::config::Config;
+use crate::common::error::{Context, Error};
 use crate::common::ids::KeyspaceId;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::env::blocking;
@@ -9,7 +10,6 @@ use crate::integrity::corruption::HashRunner;
 use crate::keyspace::{Group, group_options};
 use crate::raft::ElectionPermits;
 use crate::replica::{Launch, MaintenancePool, Replica, StartChecks, align_log, open_state};
-use crate::{Config, Error};
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, ReplicaState};
 use quorate_storage::Store;

@@ -1,7 +1,7 @@
 //! Ticks the [`Liveness`] of every replica, and sends each peer one pulse for all groups that this member leads.
 
 use super::Fleet;
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::ids::{Recipient, ReplicaId};
 use crate::peer::fleet_call::{decode, encode};
 use crate::peer::{Peers, await_response};

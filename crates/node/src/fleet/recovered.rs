@@ -1,7 +1,7 @@
 //! Starts or refuses to start a replica whose keyspace the catalog lists as [recovered](crate::recovery).
 
 use super::Fleet;
-use crate::Error;
+use crate::common::error::Error;
 use crate::env::Env;
 use crate::fleet::restore::error::RestoreError;
 use crate::raft::{self, MemberNode, NewTimeline, Stored};

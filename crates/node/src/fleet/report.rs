@@ -2,13 +2,14 @@
 
 use super::recovered::disqualification;
 use super::{Fleet, alarms};
-use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::catch_up;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::keyspace::Group;
+use crate::raft;
 use crate::replica::Replica;
-use crate::{Config, raft};
 use quorate_proto::fleet_v1::{
     ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
 };

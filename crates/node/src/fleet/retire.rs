@@ -5,8 +5,8 @@
 
 use super::recovered::disqualification;
 use super::{Fleet, active_replicas};
-use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::error::Error;
 use crate::data_dir::replicas::StoredReplica;
 use crate::env::blocking;
 use crate::raft::Stored;

@@ -1,7 +1,7 @@
 //! Sends and serves the requests of `fleet.proto`.
 
 use super::{Fleet, KeyspaceError};
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::ids::{KeyspaceId, Recipient};
 use crate::env::in_real_time;
 use crate::peer::fleet_call::{decode, encode};

@@ -1,7 +1,7 @@
 //! Divides a member's memory among the replicas of its named keyspaces.
 
 use super::Fleet;
-use crate::Config;
+use crate::common::config::Config;
 use crate::raft::TICKS_PER_ELECTION;
 use crate::replica::ReplicaFiles;
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! cost those keyspaces their quorum.
 
 use super::{DEFAULT_KEYSPACE, Fleet, settings};
-use crate::Error;
 use crate::cluster::catalog::{Catalog, votes};
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::common::ids::ReplicaId;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};

@@ -3,10 +3,9 @@
 use super::settings::{self, DEFAULT_KEYSPACE};
 use super::survey::{Condition, Survey};
 use super::{Fleet, KeyspaceError, alarms, cluster_id, placement};
-use crate::Error;
-use crate::cluster::Member;
 use crate::cluster::catalog::Catalog;
-use crate::cluster::membership;
+use crate::cluster::{Member, membership};
+use crate::common::error::Error;
 use crate::timeline::history;
 use quorate_core::{ClusterId, Revision};
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, Replica, ReplicaState};

@@ -4,7 +4,7 @@
 //! keyspace has no quorum, cannot. Its entries are copied to the end of the WAL instead.
 
 use super::Fleet;
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::ids::ReplicaId;
 use crate::env::blocking;
 use quorate_wal::RECORD_BODY_BYTES_MAX;

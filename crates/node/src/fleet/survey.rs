@@ -1,9 +1,9 @@
 //! [`Survey`]: what all members have reported about their replicas.
 
 use super::Fleet;
-use crate::Error;
 use crate::cluster::Member;
 use crate::cluster::membership::{self, ChangeOutcome};
+use crate::common::error::Error;
 use futures::future::join_all;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, MemberReport, Replica, ReplicaReport};
 use quorate_proto::peer::member_change::Change;

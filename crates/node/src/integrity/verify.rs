@@ -1,13 +1,14 @@
 //! Offline verification of a stopped member's identity, its write-ahead log and the storage engine of each of its
 //! replicas. Reports every fault with its location and changes nothing.
 
+use crate::common::config::EngineKind;
+use crate::common::error::Error;
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
 use crate::data_dir::identity::{self, IDENTITY_FILE};
 use crate::data_dir::lock::lock_if_used;
 use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::env::Env;
 use crate::raft::{self, check_entry};
-use crate::{EngineKind, Error};
 use bytes::Bytes;
 use quorate_core::{GroupId, Revision};
 use quorate_crypto::Keyring;

@@ -1,6 +1,6 @@
 //! Waits for the members to agree on a cluster version, which some commands require.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::keyspace::Group;
 use quorate_core::ClusterVersion;
 use std::time::Duration;

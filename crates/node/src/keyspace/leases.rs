@@ -6,7 +6,7 @@
 //! the process is suspended, or while renewals are stuck at the leader.
 
 use super::{Group, GroupState};
-use crate::Error;
+use crate::common::error::Error;
 use crate::keyspace::lease_clock::LeaseClock;
 use crate::keyspace::lease_time::LeaseTime;
 use crate::raft::Role;

@@ -3,8 +3,8 @@
 //! A read occupies its caller's thread only briefly at a time, and reads alone cannot exhaust memory. A step
 //! first runs on the records in memory. If it needs another, it runs again on a thread that may wait for the disk.
 
-use crate::Error;
 use crate::common::bounded_view::BoundedView;
+use crate::common::error::Error;
 use crate::common::fair_share::{self, Bulk, SMALL_BYTES_MAX, STEP_BYTES, Share};
 use crate::common::memory_budget::{Charge, MemoryBudget};
 use crate::common::permits::{Permit, Permits};

@@ -35,8 +35,7 @@ pub(crate) use state::{GroupMetrics, GroupState};
 pub(crate) use tokens::Tokens;
 
 use self::watch::{History, ProgressJitter, WatchHub, WatchOptions};
-use crate::Error;
-use crate::common::error::FatalError;
+use crate::common::error::{Error, FatalError};
 use crate::common::fair_share::Share;
 use crate::common::ids::KeyspaceId;
 use crate::common::stages::{self, Stage};

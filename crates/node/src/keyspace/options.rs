@@ -1,10 +1,11 @@
 //! Derives the options of a Raft group and of its maintenance from the configuration.
 
+use crate::common::config::Config;
+use crate::common::options::NodeOptions;
 use crate::env::Env;
 use crate::keyspace::watch::WatchOptions;
 use crate::keyspace::{GroupOptions, MaintenanceOptions, Resources};
 use crate::raft::RaftOptions;
-use crate::{Config, NodeOptions};
 use std::sync::Arc;
 use std::time::Duration;
 

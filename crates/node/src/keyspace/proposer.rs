@@ -373,7 +373,8 @@ impl NextEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, Node};
+    use crate::api::Node;
+    use crate::common::config::Config;
     use futures::FutureExt;
     use futures::future::{join, join_all};
     use quorate_core::{Caller, Command, MemberId, Op, Put, Txn};

@@ -11,8 +11,8 @@
 //! [`Maintenance`](super::Maintenance) both raises and clears the alarm for a full disk.
 
 use super::{Group, validate};
-use crate::Error;
 use crate::common::DISK_FULL_BACKOFF;
+use crate::common::error::Error;
 use bytes::Bytes;
 use quorate_core::codec::decode_batch;
 use quorate_core::{Alarm, AlarmKind, AuthCommand, Command, Op, Rejection, Term, Txn};

@@ -6,7 +6,7 @@
 
 use super::GroupOptions;
 use super::state::GroupState;
-use crate::Error;
+use crate::common::error::Error;
 use crate::peer::{Peers, Pipeline, Slot};
 use crate::raft::{LogId, ProposeError, RaftGroup, Role};
 use pb::request::Kind as PeerRequest;

@@ -3,7 +3,7 @@
 use super::long_read::LongReads;
 use super::maintenance::{FlushTurns, IndexMemory};
 use super::watch::WatchMemory;
-use crate::Config;
+use crate::common::config::Config;
 use crate::common::fair_share::Share;
 use crate::common::memory_budget::MemoryBudget;
 use crate::common::permits::Permits;

@@ -3,7 +3,7 @@
 //! A committed entry cannot be withdrawn, so every command that passes these checks fits in a WAL record and decodes on
 //! every member.
 
-use crate::Config;
+use crate::common::config::Config;
 use quorate_core::auth::Permission;
 use quorate_core::{
     AuthCommand, Caller, Command, CompareTarget, KeyRange, Op, RangeRequest, Rejection, Txn, check_embedded_key,

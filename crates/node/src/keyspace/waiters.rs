@@ -4,7 +4,7 @@
 //! in the log, so no command is executed twice.
 
 use super::quota::command_cost;
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::stages::{Stage, Stages};
 use crate::raft::{AppliedCommand, ApplyTimes};
 use bytes::Bytes;

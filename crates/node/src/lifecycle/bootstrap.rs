@@ -1,6 +1,8 @@
 //! Determines a member's identity at startup: reads it from the data directory, or forms or joins a cluster.
 
 use crate::cluster::autopilot::{self, Rpc};
+use crate::common::config::{Config, EngineKind, InitialClusterState};
+use crate::common::error::Error;
 use crate::common::start_stage::StartStage;
 use crate::data_dir::identity::{
     ConfiguredMembers, DataIdentity, cluster_id, configured_members, local_member, new_identity, stored_identity,
@@ -8,7 +10,6 @@ use crate::data_dir::identity::{
 use crate::env::Env;
 use crate::lifecycle::error::StartError;
 use crate::peer::{PeerError, Peers};
-use crate::{Config, EngineKind, Error, InitialClusterState};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_core::{ClusterId, MemberId};

@@ -5,8 +5,8 @@
 use super::start_plan::Markers;
 use super::wal::{open_wal, reject_stale_wal, retry_space};
 use super::{bootstrap, encryption};
-use crate::Error;
 use crate::cluster::autopilot::{self, Rpc};
+use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{self, DataIdentity};

@@ -12,7 +12,8 @@
 //! which deletes the plaintext, or [`convert_skipped`] succeeds at a later start.
 
 use super::bootstrap::reject_missing_wal;
-use crate::common::error::{Context, FatalError};
+use crate::common::config::Config;
+use crate::common::error::{Context, Error, FatalError};
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{DataIdentity, store_identity};
 use crate::data_dir::lock::lock_wal_dir_with_retry;
@@ -21,7 +22,6 @@ use crate::data_dir::storage::{create_replacement, open_store_with_retry, replac
 use crate::data_dir::text_file::{remove_file, write_text};
 use crate::env::Env;
 use crate::lifecycle::error::StartError;
-use crate::{Config, Error};
 use quorate_crypto::Keyring;
 use quorate_storage::{StorageError, Store};
 use quorate_wal::{StagedLog, Wal};

@@ -1,6 +1,6 @@
 //! Why a member refuses to start with its files and flags. The API reports it as [`Error::Fatal`].
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::data_dir::identity::IDENTITY_FILE;
 use quorate_core::MemberId;
 use std::path::PathBuf;

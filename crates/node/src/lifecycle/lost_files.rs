@@ -3,7 +3,7 @@
 //! Writes to open files keep succeeding, so the member would acknowledge writes that no restart can find. It stops in
 //! an orderly way instead of aborting, because the last flush saves the applied writes in the storage engines.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::stop_signal::stop;
 use crate::data_dir::error::DataDirError;
 use crate::env::Env;

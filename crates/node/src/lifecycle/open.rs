@@ -5,7 +5,8 @@ use super::directory::{Directory, LockedWal};
 use super::encryption;
 use super::start_plan::{Data, Facts, StartPlan};
 use crate::cluster::autopilot::Rpc;
-use crate::common::error::FatalError;
+use crate::common::config::Config;
+use crate::common::error::{Error, FatalError};
 use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
@@ -17,7 +18,6 @@ use crate::raft::{Stored, members_of};
 use crate::recovery::force::Force;
 use crate::recovery::{has_other_timeline, rollback};
 use crate::replica::{OpenError, align_log, open_state};
-use crate::{Config, Error};
 use quorate_storage::Store;
 use std::sync::Arc;
 

@@ -1,12 +1,11 @@
 //! Handles requests from peers.
 
 use super::snapshot_receiver::{Incoming, SnapshotReceiver};
-use crate::Error;
 use crate::cluster::autopilot::{self, Agent};
 use crate::cluster::expulsion::{removed_message, wiped_message};
 use crate::cluster::health::{self, Reporter};
 use crate::cluster::membership::{self, ChangeOutcome};
-use crate::common::error::Context;
+use crate::common::error::{Context, Error};
 use crate::common::error_code;
 use crate::common::ids::{KeyspaceId, Recipient, ReplicaId};
 use crate::common::settings::Settings;

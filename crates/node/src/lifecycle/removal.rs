@@ -6,6 +6,8 @@
 
 use crate::cluster::autopilot::{Rpc, has_retirement_notice};
 use crate::cluster::expulsion::Expulsion;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::data_dir::identity::{missing_identity, stored_identity};
@@ -13,7 +15,6 @@ use crate::env::{Env, blocking};
 use crate::integrity::rebuild;
 use crate::recovery::Recovery;
 use crate::replica::stored_replica_ids;
-use crate::{Config, Error};
 use quorate_endpoint::Backoff;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

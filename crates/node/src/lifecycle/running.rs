@@ -2,10 +2,10 @@
 
 use super::peer_service::TunnelHandler;
 use super::wal::close_wal;
-use crate::Error;
 use crate::cluster::autopilot::Agent;
 use crate::cluster::health::Reporter;
 use crate::cluster::versions::RequestIdSupport;
+use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{Env, in_real_time};

@@ -3,7 +3,7 @@
 //! A transfer belongs to one connection at a time. The sender may reconnect before this member notices that the old
 //! connection is dead, so resuming takes the transfer away from that one, whose late chunks then fail.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::common::rare_path;
 use crate::env::blocking;

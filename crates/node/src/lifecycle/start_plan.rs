@@ -3,14 +3,14 @@
 //! `--force-new-cluster` tends to be left in unit files, where every restart would evict the members that have joined
 //! since. It therefore takes effect once, and not again until the member has been started without it.
 
-use crate::common::error::Context;
+use crate::common::config::Config;
+use crate::common::error::{Context, Error};
 use crate::data_dir::generation::Generation;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::text_file::{read_text, remove_file};
 use crate::env::Env;
 use crate::integrity::rebuild::{self, RebuildMarker};
 use crate::recovery::rollback;
-use crate::{Config, Error};
 use quorate_crypto::Keyring;
 use quorate_proto::peer::DiskMark;
 

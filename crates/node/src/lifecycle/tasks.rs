@@ -9,7 +9,8 @@ use crate::cluster::membership;
 use crate::cluster::peer_links::{close_stray_links, watch_membership};
 use crate::cluster::removal_probe::RemovalProbe;
 use crate::cluster::versions::{VersionMonitor, wait_for_compression_support};
-use crate::common::error::FatalError;
+use crate::common::config::Config;
+use crate::common::error::{Error, FatalError};
 use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::common::supervisor::Supervisor;
@@ -21,7 +22,6 @@ use crate::keyspace::Group;
 use crate::peer::Witness;
 use crate::reconcile::Reconciler;
 use crate::recovery::{Recovery, rollback};
-use crate::{Config, Error};
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 

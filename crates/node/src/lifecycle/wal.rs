@@ -2,6 +2,8 @@
 
 use super::running::SHUTDOWN_TIMEOUT;
 use crate::common::DISK_FULL_BACKOFF;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::ids::ReplicaId;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{self, DataIdentity};
@@ -12,7 +14,6 @@ use crate::integrity::rebuild::RebuildMarker;
 use crate::lifecycle::error::StartError;
 use crate::raft::{LogId, last_of};
 use crate::replica::open_engine;
-use crate::{Config, Error};
 use quorate_wal::{FatalHook, LogState, Preparer, Wal, WalError, WalOptions};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

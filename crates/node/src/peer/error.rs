@@ -1,6 +1,6 @@
 //! A peer sent something that does not fit the state of the exchange. The API reports it as [`Error::Fatal`].
 
-use crate::Error;
+use crate::common::error::Error;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProtocolError {

@@ -1,7 +1,7 @@
 //! Carries the requests of `fleet.proto` in those of the peer protocol.
 
 use super::PeerError;
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::error_code;
 use pb::request::Kind;
 use prost::Message;

@@ -13,7 +13,7 @@ pub(super) const PREFACE: &[u8; 8] = b"QUORATE1";
 pub(super) const AUTOPILOT_PREFACE: &[u8; 8] = b"QUORATEA";
 
 /// Maximum frame size. An append holds a few MiB of entries, or one entry of up to the request limit plus overhead.
-pub(super) const FRAME_BYTES_MAX: usize = 2 * crate::REQUEST_BYTES_MAX;
+pub(super) const FRAME_BYTES_MAX: usize = 2 * crate::common::config::REQUEST_BYTES_MAX;
 
 const HEADER_BYTES: usize = 8;
 

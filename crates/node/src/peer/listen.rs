@@ -1,9 +1,9 @@
 //! Binds the peer listeners.
 
-use crate::common::error::FatalError;
+use crate::common::config::Config;
+use crate::common::error::{Error, FatalError};
 use crate::common::urls;
 use crate::env::{Env, Listener};
-use crate::{Config, Error};
 
 pub(crate) async fn open_listeners(config: &Config, env: &dyn Env) -> Result<Vec<Box<dyn Listener>>, Error> {
     let mut listeners = Vec::new();

@@ -9,7 +9,7 @@ use super::offline::{apply_whole_log, raise_term, reset_log_after};
 use super::standing::{Stored, log_continues, writes};
 use super::state_machine::{ApplyHooks, SnapshotHandle, copy_records};
 use super::types::{LogId, MemberNode, SnapshotMeta, Vote};
-use crate::Error;
+use crate::common::error::Error;
 use crate::env::blocking;
 use crate::timeline::history;
 use bytes::Bytes;

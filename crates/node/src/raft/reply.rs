@@ -4,9 +4,8 @@
 //! apply loads only a few values for each entry. The callers of the remaining transactions build their own replies
 //! afterwards, as reads of the revision before their write.
 
-use crate::Error;
 use crate::common::bounded_view::BoundedView;
-use crate::common::error::FatalError;
+use crate::common::error::{Error, FatalError};
 use quorate_core::{Command, Delta, Effects, Rejection, Reply, Request, Revision, Txn, View};
 use quorate_sabotage::rarely;
 use quorate_storage::{ReadView, Store, Writer};

@@ -3,9 +3,10 @@
 
 use crate::cluster::catch_up::may_vote;
 use crate::cluster::membership::{is_joint, proposed, raft_members};
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::fleet::alarms;
 use crate::keyspace::Group;
-use crate::{Config, Error};
 use quorate_core::{Command, MemberId};
 use std::collections::BTreeSet;
 use std::sync::Arc;

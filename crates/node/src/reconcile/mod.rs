@@ -15,9 +15,10 @@ mod voters;
 
 use crate::cluster::autopilot::Agent;
 use crate::cluster::{catch_up, membership};
+use crate::common::error::Error;
+use crate::common::options::Autopilot;
 use crate::fleet::survey::Survey;
 use crate::fleet::{Fleet, KeyspaceError};
-use crate::{Autopilot, Error};
 use observer::Observer;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::Replica;

@@ -1,9 +1,9 @@
 //! Follows each member's health during one term as leader, and gives the planners their view of it.
 
 use super::voters::{Data, Health, Intent, MemberView, Role, View};
-use crate::Error;
 use crate::cluster::autopilot::Agent;
 use crate::cluster::{Member, catch_up, membership};
+use crate::common::error::Error;
 use crate::fleet::Fleet;
 use crate::fleet::survey::Survey;
 use quorate_core::{MemberId, Term};

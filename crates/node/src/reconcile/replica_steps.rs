@@ -1,8 +1,8 @@
 //! Executes the steps that [`replicas`](super::replicas) chooses.
 
 use super::replicas::{Planner, Step};
-use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::error::Error;
 use crate::fleet::survey::Survey;
 use crate::fleet::{Fleet, KeyspaceError};
 use futures::{StreamExt, stream};

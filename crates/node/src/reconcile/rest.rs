@@ -3,9 +3,9 @@
 //! A change to the catalog or the membership, an alarm in the default keyspace, or a member that stops responding ends
 //! the rest at once. Anything else, such as one failed replica, is acted on later. Health checks make their own survey.
 
-use crate::Error;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::fleet::Fleet;
 use bytes::Bytes;
 use quorate_sabotage::rarely;

@@ -1,9 +1,9 @@
 //! Executes the steps that [`voters`](super::voters) chooses.
 
 use super::voters::Change;
-use crate::Error;
 use crate::cluster::autopilot::Agent;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::fleet::Fleet;
 use crate::keyspace::Group;
 use crate::raft::MemberNode;

@@ -9,7 +9,7 @@ use super::picture::{Picture, View};
 use super::plan::{Plan, first_revision, is_intact, plan};
 use super::rpc::BULK_TIMEOUT;
 use super::survivor::highest;
-use crate::Error;
+use crate::common::error::Error;
 use crate::env::blocking;
 use crate::fleet::KeyspaceError;
 use crate::timeline::history::recency;

@@ -5,8 +5,8 @@
 
 use super::Recovery;
 use super::picture::{Kin, Picture, View, is_free_in};
-use crate::Error;
 use crate::cluster::expulsion::removed_message;
+use crate::common::error::Error;
 use crate::data_dir::replicas::{DEFAULT_KEYSPACE, StoredReplica, stored_replicas};
 use crate::env::blocking;
 use crate::fleet::retire::Heirs;

@@ -6,8 +6,8 @@
 use super::picture::View;
 use super::survivor::{continue_catalog, fork_of_default, highest};
 use super::views::ask_at_start;
-use crate::Error;
 use crate::cluster::catalog::has_keyspaces;
+use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{Env, blocking};

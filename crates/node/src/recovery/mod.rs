@@ -29,8 +29,8 @@ mod watcher;
 
 pub(crate) use views::has_other_timeline;
 
-use crate::Error;
 use crate::cluster::expulsion::Expulsion;
+use crate::common::error::Error;
 use crate::data_dir::identity::DataIdentity;
 use crate::fleet::Fleet;
 use crate::raft::Hold;

@@ -5,9 +5,9 @@
 //! the reconciler adds new ones as usual.
 
 use super::Recovery;
-use crate::Error;
 use crate::cluster::catalog::CatalogEdit;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::fleet::settings::{DEFAULT_KEYSPACE, invalid};
 use crate::fleet::survey::{Condition, Survey};
 use crate::fleet::{KeyspaceError, describe_replica, named};

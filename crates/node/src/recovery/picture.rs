@@ -1,7 +1,7 @@
 //! [`Picture`]: the views of a cluster's members and of their relatives, sorted into keyspaces. Pure.
 
-use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::error::Error;
 use crate::fleet::recovered::disqualification;
 use crate::peer::error::ProtocolError;
 use crate::raft::{RaftMember, members_of};

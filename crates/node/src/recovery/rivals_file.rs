@@ -2,7 +2,7 @@
 //!
 //! Without it, a restart while the other side is down would put a replica back into service, or hide the rivalry.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::data_dir::text_file::{read_message, remove_file, write_message};
 use crate::env::blocking;
 use parking_lot::Mutex;

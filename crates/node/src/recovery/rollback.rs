@@ -7,6 +7,8 @@
 //! under new IDs. `docs/contributing/adr/2026-12-27-incidents.md` has the full argument.
 
 use crate::cluster::catalog::Catalog;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::rare_path;
 use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
@@ -17,7 +19,6 @@ use crate::env::{Env, blocking};
 use crate::integrity::rebuild;
 use crate::peer::{Identity, Peers, Witness};
 use crate::raft::members_of;
-use crate::{Config, Error};
 use futures::future::join_all;
 use quorate_core::MemberId;
 use quorate_proto::peer::DiskMark;

@@ -2,8 +2,7 @@
 
 use super::Recovery;
 use super::picture::View;
-use crate::Error;
-use crate::common::error::Context;
+use crate::common::error::{Context, Error};
 use crate::common::ids::Recipient;
 use crate::env::{Env, blocking};
 use crate::fleet::KeyspaceError;

@@ -2,8 +2,8 @@
 
 use super::Recovery;
 use super::picture::{Picture, View};
-use crate::Error;
 use crate::cluster::membership::published_attributes;
+use crate::common::error::Error;
 use crate::common::rare_path;
 use crate::data_dir::error::DataDirError;
 use crate::timeline::relation::{Relation, relation};

@@ -1,8 +1,8 @@
 //! A member's steps in the recovery of the default keyspace: leaving the old group, and beginning the new timeline.
 
 use super::Recovery;
-use crate::Error;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
+use crate::common::error::Error;
 use crate::env::Env;
 use crate::fleet::recovered::new_fork;
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError};

@@ -3,8 +3,8 @@
 use super::Recovery;
 use super::rpc::BULK_TIMEOUT;
 use super::trash_listing::listed_id;
-use crate::Error;
 use crate::cluster::catalog::{Catalog, Deleted};
+use crate::common::error::Error;
 use crate::env::blocking;
 use crate::fleet::{KeyspaceError, Relay};
 use crate::snapshot::{HashedSnapshot, SnapshotReader};

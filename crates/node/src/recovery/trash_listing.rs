@@ -4,8 +4,8 @@
 //! an election, the most recent among a majority of the copies has every acknowledged write.
 
 use super::Recovery;
-use crate::Error;
 use crate::cluster::catalog::{Deleted, votes};
+use crate::common::error::Error;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::fleet::KeyspaceError;
 use futures::future::join_all;

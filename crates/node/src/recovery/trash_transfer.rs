@@ -6,7 +6,7 @@
 use super::Recovery;
 use super::picture::View;
 use super::rpc::BULK_TIMEOUT;
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::rare_path;
 use crate::env::blocking;
 use crate::fleet::settings::allows_zone;

@@ -5,8 +5,8 @@
 use super::Recovery;
 use super::rpc::BULK_TIMEOUT;
 use super::trash_listing::{Listing, listed_id};
-use crate::Error;
 use crate::cluster::catalog::Deleted;
+use crate::common::error::Error;
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError, settings};
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{TrashRestore, UploadBegin};

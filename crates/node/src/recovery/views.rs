@@ -6,9 +6,9 @@
 use super::Recovery;
 use super::picture::{Picture, View};
 use super::rpc::{self, call_at};
-use crate::Error;
 use crate::cluster::autopilot::Rpc;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::common::ids::{Recipient, ReplicaId};
 use crate::env::{Env, blocking};
 use crate::peer::{PeerError, Peers, fleet_call};

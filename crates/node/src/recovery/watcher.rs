@@ -3,7 +3,7 @@
 
 use super::picture::{Kin, Picture, View};
 use super::{Recovery, rpc};
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
 use crate::env::blocking;

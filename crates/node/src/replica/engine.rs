@@ -1,5 +1,7 @@
 //! Opens a replica's engine, checks it, and makes the log continue from it.
 
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::lock::lock_error;
 use crate::data_dir::replicas::stored_replicas;
@@ -7,7 +9,6 @@ use crate::data_dir::storage::open_store_with_retry;
 use crate::data_dir::text_file::write_text;
 use crate::env::{Env, blocking};
 use crate::integrity::rebuild::{self, SUSPECT_FILE};
-use crate::{Config, Error};
 use quorate_storage::{StorageError, Store};
 use quorate_wal::GroupLog;
 use std::sync::Arc;

@@ -2,11 +2,11 @@
 //!
 //! `keyspaces/N.replica` exists from before either is written. Renaming it to `N.deleted` commits to their deletion.
 
-use crate::common::error::Context;
+use crate::common::config::Config;
+use crate::common::error::{Context, Error};
 use crate::data_dir::replicas::{KEYSPACES_DIR, LIVE, UNENCRYPTED, ids_with_marker};
 use crate::data_dir::text_file::{remove_file, write_text};
 use crate::env::Env;
-use crate::{Config, Error};
 use quorate_wal::Wal;
 use std::collections::BTreeSet;
 use std::path::PathBuf;

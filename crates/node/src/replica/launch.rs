@@ -3,12 +3,14 @@
 use super::Replica;
 use super::rate_limit::RateLimit;
 use super::retention::AutoCompactor;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
+use crate::common::options::Retention;
 use crate::env::{BoxFuture, Env};
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
 use crate::keyspace::{Group, GroupOptions, Maintenance, Resources, inherit_alarm, maintenance_options};
 use crate::peer::Peers;
-use crate::{Config, Error, Retention};
 use parking_lot::Mutex;
 use quorate_core::{ClusterId, MemberId};
 use quorate_wal::{GroupLog, Wal};

@@ -20,10 +20,11 @@ pub(crate) use restart::{Restart, sync_log};
 pub(crate) use start_check::StartChecks;
 
 use crate::cluster::membership;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::integrity::corruption::HashRunner;
 use crate::keyspace::{Group, Resources};
 use crate::raft::{RaftMember, members_of};
-use crate::{Config, Error};
 use parking_lot::Mutex;
 use quorate_core::{Alarm, AlarmKind, ClusterId};
 use quorate_proto::quorate_v1::KeyspaceSettings;

@@ -3,8 +3,7 @@
 //! After an I/O error the default keyspace ends the process, so that its supervisor restarts it. A named keyspace
 //! restarts alone. Replacing the replica is not enough, because a full disk can stop a majority of them.
 
-use crate::Error;
-use crate::common::error::FatalError;
+use crate::common::error::{Error, FatalError};
 use crate::data_dir::storage::wal_completion;
 use quorate_endpoint::Backoff;
 use quorate_storage::Store;

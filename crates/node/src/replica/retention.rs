@@ -1,7 +1,7 @@
 //! Auto-compaction, which retains either a period of history or a number of revisions. The task runs on every member,
 //! but only the leader compacts.
 
-use crate::Retention;
+use crate::common::options::Retention;
 use crate::keyspace::Group;
 use quorate_core::{Command, Revision};
 use quorate_proto::quorate_v1::KeyspaceSettings;

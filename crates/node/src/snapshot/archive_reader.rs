@@ -3,7 +3,7 @@
 //! Errors are sentences for the operator. Every call fails by itself if the store does not respond.
 
 use super::replay::{BaseInstall, Replay};
-use crate::Error;
+use crate::common::error::Error;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_core::{GroupId, Revision, Term};

@@ -14,7 +14,7 @@
 use super::etcd;
 use super::file::{HashCheck, InputFile, SECTOR_BYTES, SnapshotStatus};
 use super::live_keys::LiveKeys;
-use crate::Error;
+use crate::common::error::Error;
 use bytes::{Buf, Bytes};
 use quorate_core::Record;
 use quorate_core::codec::decode_record;

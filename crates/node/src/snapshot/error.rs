@@ -1,7 +1,7 @@
 //! Why a snapshot cannot be read, saved or restored. The API reports it as [`Error::Fatal`].
 
 use super::replica::NO_WAL;
-use crate::Error;
+use crate::common::error::Error;
 use quorate_core::MemberId;
 use std::path::PathBuf;
 

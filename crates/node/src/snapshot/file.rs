@@ -4,8 +4,7 @@
 use super::blocks::BlockFile;
 use super::database::{DatabaseFile, Scan};
 use super::encrypted::decrypted;
-use crate::Error;
-use crate::common::error::Context;
+use crate::common::error::{Context, Error};
 use crate::env::Env;
 use crate::snapshot::SNAPSHOT_MAGIC;
 use crate::snapshot::error::SnapshotError;

@@ -1,7 +1,7 @@
 //! Completes a snapshot file with the SHA-256 that etcd's tools expect at its end.
 
 use super::SnapshotReader;
-use crate::Error;
+use crate::common::error::Error;
 use crate::env::is_multi_thread;
 use bytes::Bytes;
 use quorate_crypto::Sha256;

@@ -6,7 +6,7 @@
 
 use super::etcd::{self, Elements};
 use super::{RegionSums, database};
-use crate::Error;
+use crate::common::error::Error;
 use crate::snapshot::error::SnapshotError;
 use bytes::Bytes;
 use prost::Message;

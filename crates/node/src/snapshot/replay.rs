@@ -5,10 +5,11 @@
 
 use super::SnapshotReader;
 use super::restore::{self, NewStore, Restored};
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::data_dir::identity::{self, configured_members, local_member};
 use crate::env::Env;
 use crate::snapshot::error::SnapshotError;
-use crate::{Config, Error};
 use bytes::Bytes;
 use quorate_core::codec::decode_entry;
 use quorate_core::{ClusterId, Delta, MemberId, Record, Request, Revision, SystemChange, View};

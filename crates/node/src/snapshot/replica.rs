@@ -5,7 +5,8 @@
 //! `--force-new-cluster`, including any that were never committed. Their clients were told no outcome.
 
 use super::{HashedSnapshot, SnapshotReader};
-use crate::common::error::Context;
+use crate::common::config::EngineKind;
+use crate::common::error::{Context, Error};
 use crate::data_dir::encryption::{Ciphers, with_ciphers};
 use crate::data_dir::identity::{self, DataIdentity};
 use crate::data_dir::lock::lock_if_used;
@@ -13,7 +14,6 @@ use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::env::Env;
 use crate::raft::{self, LogId};
 use crate::snapshot::error::SnapshotError;
-use crate::{EngineKind, Error};
 use bytes::Bytes;
 use quorate_core::{GroupId, MemberId, Revision};
 use quorate_crypto::Keyring;

@@ -5,7 +5,8 @@
 //! `IDENTITY` is written last and startup rejects data without it, so an interrupted restore is never mistaken for a
 //! member.
 
-use crate::common::error::Context;
+use crate::common::config::Config;
+use crate::common::error::{Context, Error};
 use crate::common::ids::ReplicaId;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{self, configured_members, local_member, new_identity};
@@ -17,7 +18,6 @@ use crate::raft::{self, LogId, MemberNode};
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::{HashCheck, Opened, SnapshotFile};
 use crate::timeline::history;
-use crate::{Config, Error};
 use bytes::Bytes;
 use quorate_core::{ClusterId, MemberId, Revision, Term};
 use quorate_crypto::Keyring;

@@ -1,8 +1,10 @@
 use super::etcd::{self, Elements, Imported};
 use super::{HashCheck, Opened, SnapshotReader, SnapshotStatus, snapshot_status};
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::env::{Env, OsEnv};
 use crate::raft::{self, MemberNode};
-use crate::{Config, Error, Restore};
+use crate::snapshot::restore::Restore;
 use bytes::Bytes;
 use expect_test::{expect, expect_file};
 use quorate_bolt::{BucketPlan, Plan, Writer};
@@ -440,9 +442,9 @@ async fn different_data_yields_a_different_cluster_id() {
         let snapshot = dir.path().join("s");
         std::fs::write(&snapshot, &file[..file.len() - 32]).unwrap();
         let config = Config { data_dir: dir.path().join("n"), ..Config::default() };
-        let _lock = crate::claim(&config, env.as_ref()).unwrap();
+        let _lock = crate::snapshot::restore::claim(&config, env.as_ref()).unwrap();
         let restore = Restore { snapshot, check_hash: false, revision_bump: 0, config };
-        clusters.push(crate::restore(&restore, &env, |_, _| ()).await.unwrap().cluster_id);
+        clusters.push(crate::snapshot::restore::restore(&restore, &env, |_, _| ()).await.unwrap().cluster_id);
     }
     assert_ne!(clusters[0], clusters[1]);
 }

@@ -3,8 +3,8 @@
 //! A copy whose deletion the catalog does not know, because a recovery has lost that, is treated like any other entry.
 
 use super::Trash;
-use crate::Error;
 use crate::cluster::catalog::Catalog;
+use crate::common::error::Error;
 use crate::raft::{self, Stored};
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use quorate_proto::quorate_v1::{DeletedReplica, TrashEntry};

@@ -1,6 +1,6 @@
 //! Why the trash cannot take or give a replica. The API reports it as [`Error::Fatal`].
 
-use crate::Error;
+use crate::common::error::Error;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]

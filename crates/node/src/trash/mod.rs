@@ -7,7 +7,8 @@
 mod deleted;
 pub(crate) mod error;
 
-use crate::common::error::Context;
+use crate::common::config::Config;
+use crate::common::error::{Context, Error};
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::{DataIdentity, missing_identity, store_identity, stored_identity};
@@ -17,7 +18,6 @@ use crate::env::Env;
 use crate::raft::{self, Stored};
 use crate::timeline::history::{self, recency, timeline_id};
 use crate::trash::error::TrashError;
-use crate::{Config, Error};
 use parking_lot::Mutex;
 use quorate_proto::quorate_v1::{DeletedReplica, TrashEntry};
 use quorate_storage::Store;

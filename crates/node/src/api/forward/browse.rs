@@ -1,9 +1,9 @@
 //! Converts the queries and pages of list, history, diff and usage to and from the messages of `forward.proto`.
 
 use super::{Effect, codec};
-use crate::api::wire;
-use crate::kv::{BrowseOptions, KeyChange, KeyVersion, ListEntry, Page, PrefixUsage};
-use crate::{Error, Keyspace, WithHeader};
+use crate::api::kv::{BrowseOptions, KeyChange, KeyVersion, ListEntry, Page, PrefixUsage};
+use crate::api::{Keyspace, WithHeader, wire};
+use crate::common::error::Error;
 use bytes::Bytes;
 use quorate_core::{KeyMeta, KeyValue, Rev, Revision};
 use quorate_proto::fleet_v1::call::Kind;

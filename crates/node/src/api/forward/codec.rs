@@ -1,10 +1,11 @@
 //! Converts callers, transactions, replies and errors to and from the messages of `forward.proto`.
 
 use super::Failure;
-use crate::common::error::Context;
+use crate::api::Header;
+use crate::api::kv::{Event, EventKind};
+use crate::common::error::{Context, Error};
 use crate::common::error_code;
-use crate::kv::{Event, EventKind};
-use crate::{Error, Header, WatchCreate};
+use crate::keyspace::watch::WatchCreate;
 use bytes::Bytes;
 use quorate_core::codec::{BatchEncoder, decode_batch};
 use quorate_core::{

@@ -10,8 +10,9 @@ mod serve;
 
 pub(super) use serve::accept_calls;
 
+use crate::api::{Keyspace, WithHeader};
+use crate::common::error::Error;
 use crate::peer::fleet_call;
-use crate::{Error, Keyspace, WithHeader};
 use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::call::Kind;

@@ -2,10 +2,11 @@
 
 use super::{browse, codec};
 use crate::api::local::LocalKeyspace;
-use crate::api::{unexpected_reply, wire};
+use crate::api::{Header, Keyspace, LeaseTimeToLive, WithHeader, unexpected_reply, wire};
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
+use crate::keyspace::watch::{WatchCreate, WatchMessage};
 use crate::lifecycle::Running;
-use crate::{Error, Header, Keyspace, LeaseTimeToLive, WatchCreate, WatchMessage, WithHeader};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;

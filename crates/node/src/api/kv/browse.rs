@@ -1,8 +1,9 @@
 //! List, history, diff and usage: paged reads that etcd's API lacks.
 
 use crate::api::forward::browse::query;
+use crate::api::{Header, Keyspace};
+use crate::common::error::Error;
 use crate::keyspace::browse::{KeyChange, ListEntry, PAGE_ITEMS_MAX, PrefixUsage};
-use crate::{Error, Header, Keyspace};
 use bytes::Bytes;
 use quorate_core::{KeyValue, Revision};
 use quorate_proto::fleet_v1::BrowseQuery;

@@ -2,8 +2,8 @@
 
 use super::span::{Span, key_range, span_methods};
 use super::{Op, OpResponse, Txn};
-use crate::api::unexpected_reply;
-use crate::{Error, Keyspace, WithHeader};
+use crate::api::{Keyspace, WithHeader, unexpected_reply};
+use crate::common::error::Error;
 use quorate_core::{DeleteRange, KeyValue, LeaseId, Put, RangeReply, RangeRequest, Revision, SortOrder, SortTarget};
 
 impl Keyspace {

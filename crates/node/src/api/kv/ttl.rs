@@ -1,8 +1,9 @@
 //! Puts of keys that expire.
 
 use super::{PutOptions, PutResponse};
+use crate::api::Keyspace;
+use crate::common::error::Error;
 use crate::keyspace::validate;
-use crate::{Error, Keyspace};
 use quorate_core::{Caller, LeaseId, Op, Txn};
 use std::time::Duration;
 

@@ -2,7 +2,8 @@
 
 use super::span::{Span, key_range, span_methods};
 use super::{DeleteOptions, DeleteResponse, GetOptions, GetResponse, Is, PutOptions, PutResponse};
-use crate::{Error, Keyspace, WithHeader};
+use crate::api::{Keyspace, WithHeader};
+use crate::common::error::Error;
 use quorate_core::{CompareTarget, LeaseId, OpReply, Revision, TxnReply};
 
 impl Keyspace {

@@ -2,7 +2,9 @@
 
 use super::span::{Span, key_range, span_methods};
 use super::watch_source::WatchSource;
-use crate::{Error, Keyspace, WatchCreate, WatchEvent};
+use crate::api::Keyspace;
+use crate::common::error::Error;
+use crate::keyspace::watch::{WatchCreate, WatchEvent};
 use quorate_core::{KeyValue, Revision, check_embedded_key};
 
 impl Keyspace {

@@ -5,8 +5,9 @@
 use super::{Event, WatchBatch, WatchError};
 use crate::api::forward::{Effect, codec};
 use crate::api::local::LocalKeyspace;
-use crate::api::unexpected_reply;
-use crate::{Error, Keyspace, WatchCreate, WatchMessage, WatchStream, WithHeader};
+use crate::api::{Keyspace, WithHeader, unexpected_reply};
+use crate::common::error::Error;
+use crate::keyspace::watch::{WatchCreate, WatchMessage, WatchStream};
 use quorate_core::{Caller, Revision};
 use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1::CallReply;

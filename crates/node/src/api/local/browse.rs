@@ -1,9 +1,9 @@
 //! Reads the pages of list, history, diff and usage.
 
 use super::LocalKeyspace;
-use crate::Error;
+use crate::api::kv::{BrowseOptions, KeyVersion, Page};
+use crate::common::error::Error;
 use crate::keyspace::browse::{self, Items, KeyChange, ListEntry, PAGE_BYTES, PrefixUsage, Query};
-use crate::kv::{BrowseOptions, KeyVersion, Page};
 use bytes::Bytes;
 use quorate_core::{KeyRange, Rejection, Revision, View, check_embedded_key, resolve_revision};
 use quorate_proto::unix_time::time_from_seconds;

@@ -4,11 +4,11 @@
 //! is applied. It then takes effect, and only its reply is dropped. A delete of too many keys is also rejected.
 
 use super::LocalKeyspace;
-use crate::api::unexpected_reply;
+use crate::api::{WithHeader, unexpected_reply};
 use crate::common::bounded_view::BoundedView;
+use crate::common::error::Error;
 use crate::keyspace::{Written, keys_of_copied_values, long_read, txn_cost, validate};
 use crate::raft::{AppliedReply, DeferredReply};
-use crate::{Error, WithHeader};
 use quorate_core::request_id::{Tag, enabling_command};
 use quorate_core::{Command, KeyRange, Op, Record, Reply, Txn, TxnReply, View};
 use quorate_endpoint::Backoff;

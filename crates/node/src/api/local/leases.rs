@@ -2,11 +2,11 @@
 
 use super::LocalKeyspace;
 use crate::api::leases::Target;
-use crate::api::unexpected_reply;
+use crate::api::{LeaseRenewer, LeaseTimeToLive, WithHeader, unexpected_reply};
+use crate::common::error::Error;
 use crate::env::in_real_time;
 use crate::keyspace::{LEASE_BYTES, Written};
 use crate::raft::AppliedReply;
-use crate::{Error, LeaseRenewer, LeaseTimeToLive, WithHeader};
 use quorate_core::{Caller, Command, KeyRange, LEASE_TTL_SECONDS_MAX, LeaseId, Rejection, Reply, View};
 use std::collections::BTreeSet;
 use std::time::Duration;

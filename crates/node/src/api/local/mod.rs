@@ -11,14 +11,15 @@ mod read;
 
 pub use read::RangeReader;
 
+use crate::api::{Header, Keyspace, WithHeader};
 use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
+use crate::common::error::Error;
 use crate::common::stages::{self, Stage};
 use crate::keyspace::watch::{WatchControl, WatchCreate, WatchStream};
 use crate::keyspace::{Group, Written};
 use crate::lifecycle::Running;
 use crate::replica::Replica;
-use crate::{Error, Header, Keyspace, WithHeader};
 use quorate_core::{AuthState, Caller, Command, KeyRange, Rejection, Revision};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Finds the revision at a time, and compares the keyspace with a point in its backup.
 
 use super::LocalKeyspace;
-use crate::api::wire;
+use crate::api::{WithHeader, wire};
+use crate::common::error::Error;
 use crate::fleet::Replayed;
 use crate::keyspace::browse::{self, Query};
 use crate::snapshot::archive_reader::Moment;
-use crate::{Error, WithHeader};
 use quorate_core::{Caller, Revision, View};
 use quorate_proto::quorate_v1::{DiffRequest, DiffResponse};
 use quorate_storage::ReadView;

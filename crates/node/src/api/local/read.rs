@@ -1,12 +1,13 @@
 //! Range reads. Large reads yield or move to another thread, so that they do not delay other requests.
 
 use super::LocalKeyspace;
+use crate::api::{Header, WithHeader};
 use crate::common::bounded_view::BoundedView;
+use crate::common::error::Error;
 use crate::common::fair_share::Bulk;
 use crate::common::stages::{self, Stage};
 use crate::keyspace::long_read::{self, ReadPermit};
 use crate::keyspace::{GroupState, validate};
-use crate::{Error, Header, WithHeader};
 #[cfg(doc)]
 use quorate_core::Rejection;
 use quorate_core::{KeyRange, RangeCursor, RangeReply, RangeRequest, View};

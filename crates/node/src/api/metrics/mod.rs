@@ -6,9 +6,10 @@
 mod replicas;
 mod table;
 
+use crate::api::Node;
 use crate::common::metrics::{MetricsCollector, Scrape};
 use crate::lifecycle::Running;
-use crate::{Node, raft};
+use crate::raft;
 use quorate_core::MemberId;
 use std::collections::BTreeMap;
 

@@ -3,10 +3,11 @@
 //! To add a metric, add a row and regenerate `docs/reference/METRICS.md`. If an alert uses it, mark it
 //! [`for_every_replica`](Row::for_every_replica).
 
+use crate::api::QuotaUsage;
 use crate::common::metrics::Value;
 use crate::keyspace::{Group, GroupMetrics};
+use crate::raft;
 use crate::replica::Replica;
-use crate::{QuotaUsage, raft};
 use std::cell::OnceCell;
 
 pub(super) const ROWS: &[Row] = &[

@@ -1,7 +1,7 @@
 //! The request and the response of a diff.
 
 use super::{header, key_value};
-use crate::kv::{BrowseOptions, KeyChange, Page};
+use crate::api::kv::{BrowseOptions, KeyChange, Page};
 use quorate_core::Revision;
 use quorate_proto::quorate_v1 as pb;
 

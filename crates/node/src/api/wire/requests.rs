@@ -1,6 +1,6 @@
 //! Converts etcd's requests to the core types.
 
-use crate::WatchCreate;
+use crate::keyspace::watch::WatchCreate;
 use bytes::Bytes;
 use quorate_core::{
     Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, LeaseId, Op, Put, RangeRequest, Rejection, Revision,

@@ -1,6 +1,7 @@
 //! Converts replies and events to etcd's messages.
 
-use crate::{Header, LeaseTimeToLive, WatchEvent, WithHeader};
+use crate::api::{Header, LeaseTimeToLive, WithHeader};
+use crate::keyspace::watch::WatchEvent;
 use quorate_core::{Change, ClusterId, KeyValue, MemberId, OpReply, RangeReply, Revision, Term, TxnReply};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb;

@@ -1,6 +1,7 @@
 //! The gRPC status code of each error. They match etcd's, because clients use them to decide whether to retry.
 
-use crate::{Error, KeyspaceError};
+use crate::common::error::Error;
+use crate::fleet::KeyspaceError;
 use quorate_core::Rejection;
 use tonic::Code;
 

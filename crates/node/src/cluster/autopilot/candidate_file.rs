@@ -1,6 +1,6 @@
 //! The `CANDIDATE` file: what a candidate must remember across restarts. It is deleted once the member has an identity.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, remove_file, verify_checksum, with_checksum, write_text};
 use crate::env::Env;

@@ -1,11 +1,13 @@
 //! Autopilot calls: resolving addresses, and authenticating both sides with the join token.
 
 use super::{ADDRESSES_MAX, URLS_MAX};
+use crate::common::error::Error;
+use crate::common::options::Autopilot;
 use crate::common::settings::Settings;
 use crate::common::urls;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::Env;
-use crate::{Autopilot, Error, peer};
+use crate::peer;
 use bytes::Bytes;
 use futures::future::join_all;
 use hmac::{Hmac, Mac};
@@ -248,8 +250,9 @@ pub(crate) fn rejection(error: impl fmt::Display) -> pb::Envelope {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::config::Config;
+    use crate::common::options::NodeOptions;
     use crate::env::OsEnv;
-    use crate::{Config, NodeOptions};
 
     fn rpc(join_token: Option<&str>, cluster_token: &str) -> Arc<Rpc> {
         let autopilot = Autopilot { join_token: join_token.map(Into::into), ..Autopilot::new(["http://a:1"]) };

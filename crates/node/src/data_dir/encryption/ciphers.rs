@@ -1,8 +1,7 @@
 //! Connects the ciphers of `quorate-crypto` to the log, the engine and temporary files.
 
 use super::Ciphers;
-use crate::Error;
-use crate::common::error::Context;
+use crate::common::error::{Context, Error};
 use crate::data_dir::identity::DataIdentity;
 use crate::env::thread_random_u64;
 use quorate_crypto::{CryptoError, DataKey, Encryptor, KEY_BYTES, Keyring, MasterKey, NameCipher, RecordCipher};

@@ -8,7 +8,7 @@ mod ciphers;
 
 pub(crate) use ciphers::SpoolCipher;
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::identity::{DataIdentity, stored_identity};
 use crate::env::Env;

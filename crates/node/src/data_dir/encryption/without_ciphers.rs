@@ -1,7 +1,7 @@
 //! Replaces `ciphers` in a build without the `encryption` feature, which refuses keys and encrypted data.
 
 use super::Ciphers;
-use crate::Error;
+use crate::common::error::Error;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::identity::DataIdentity;
 use quorate_crypto::{CryptoError, Keyring};

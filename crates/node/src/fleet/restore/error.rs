@@ -1,6 +1,6 @@
 //! Why a keyspace cannot be restored. The API reports it as [`Error::Fatal`].
 
-use crate::Error;
+use crate::common::error::Error;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {

@@ -5,6 +5,8 @@
 use super::continuation::Continuation;
 use super::points::Points;
 use super::staging::Files;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::env::blocking;
 use crate::fleet::restore::error::RestoreError;
@@ -14,7 +16,6 @@ use crate::snapshot::archive_reader::{ArchiveReader, ArchivedKeyspace};
 use crate::snapshot::replay::BaseInstall;
 use crate::timeline::history;
 use crate::timeline::relation::is_empty;
-use crate::{Config, Error};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_core::{AuthState, Revision, Term};

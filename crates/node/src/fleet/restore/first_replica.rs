@@ -1,8 +1,7 @@
 //! Turns a staged engine into the first replica of a restored keyspace.
 
 use super::staging::Staged;
-use crate::Error;
-use crate::common::error::Context;
+use crate::common::error::{Context, Error};
 use crate::data_dir::storage::wal_completion;
 use crate::env::blocking;
 use crate::fleet::Fleet;

@@ -5,6 +5,8 @@
 //! saved.
 
 use crate::cluster::catalog::Catalog;
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::data_dir::encryption::{Ciphers, SpoolCipher};
 use crate::data_dir::storage::open_store;
 use crate::env::Env;
@@ -13,7 +15,6 @@ use crate::fleet::{Fleet, KeyspaceError};
 use crate::snapshot::restore::without_members;
 use crate::snapshot::{HashCheck, Opened, SNAPSHOT_CONTEXT};
 use crate::trash::Trash;
-use crate::{Config, Error};
 use quorate_core::Record;
 use quorate_crypto::is_encrypted;
 use quorate_proto::fleet_v1::UploadBegin;

@@ -1,7 +1,7 @@
 //! The uploads that this member receives. One that is canceled, fails or goes idle is deleted, as are all at a restart.
 
 use super::staging::{Spool, Staged};
-use crate::Config;
+use crate::common::config::Config;
 use crate::data_dir::replicas::KEYSPACES_DIR;
 use crate::env::{Env, blocking};
 use crate::fleet::{Fleet, KeyspaceError, settings};

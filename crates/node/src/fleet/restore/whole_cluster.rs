@@ -4,9 +4,8 @@
 //! without talking to each other, and each keeps the replicas that this catalog gives it. The cluster ID is derived
 //! from the state of all keyspaces, so members that restored different data reject each other.
 
-use crate::Error;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
-use crate::common::error::Context;
+use crate::common::error::{Context, Error};
 use crate::data_dir::identity::configured_members;
 use crate::fleet::restore::error::RestoreError;
 use crate::fleet::settings;

@@ -1,6 +1,6 @@
 //! Hashes this member's history in steps on a dedicated thread.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::permits::{Permit, Permits};
 use crate::env::Env;
 use quorate_core::Revision;

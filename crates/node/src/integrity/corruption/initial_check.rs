@@ -3,10 +3,11 @@
 
 use super::majority::{HashComparison, comparable};
 use super::{HashRunner, of_reply};
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::peer::Peers;
 use crate::raft::members_of;
-use crate::{Config, Error};
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;

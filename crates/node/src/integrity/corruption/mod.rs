@@ -17,9 +17,10 @@ pub(crate) use initial_check::check_at_start;
 pub(crate) use majority::HashComparison;
 
 use crate::cluster::{Member, membership};
+use crate::common::config::Config;
+use crate::common::error::Error;
 use crate::keyspace::Group;
 use crate::raft::RaftMember;
-use crate::{Config, Error};
 use futures::future::join_all;
 use initial_check::CONNECT_TIMEOUT;
 use majority::classify;

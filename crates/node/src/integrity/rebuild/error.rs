@@ -1,6 +1,6 @@
 //! Why a member cannot rebuild itself, or cannot help another to. The API reports it as [`Error::Fatal`].
 
-use crate::Error;
+use crate::common::error::Error;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,7 @@
 //! The `REBUILD` file. It records that this member must be rebuilt before it rejoins, the reason, and the number of
 //! attempts.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::{read_text, remove_file, verify_checksum, with_checksum, write_text};
 use crate::env::Env;

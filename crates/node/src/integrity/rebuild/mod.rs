@@ -25,13 +25,14 @@ pub(crate) use permit::RebuildPermit;
 pub(crate) use pull::{Outgoing, PullServer, Puller, align_log, gap_before_log, pull};
 
 use crate::cluster::membership;
+use crate::common::config::{Config, EngineKind};
+use crate::common::error::Error;
 use crate::common::settings::Settings;
 use crate::env::Env;
 use crate::integrity::corruption::{self, HashComparison, HashRunner};
 use crate::integrity::rebuild::error::RebuildError;
 use crate::keyspace::Group;
 use crate::peer::error::ProtocolError;
-use crate::{Config, EngineKind, Error};
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
 use quorate_core::{Alarm, AlarmKind, Command};

@@ -3,7 +3,7 @@
 //! Nothing else depends on the file, so it is not synced. If it is missing or torn, the initial members and the
 //! configuration are used instead.
 
-use crate::Config;
+use crate::common::config::Config;
 use crate::data_dir::identity::DataIdentity;
 use crate::data_dir::text_file::{overwrite, read_text, verify_checksum, with_checksum};
 use crate::env::Env;
@@ -98,7 +98,7 @@ fn parse(text: &str) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::EngineKind;
+    use crate::common::config::EngineKind;
     use crate::env::OsEnv;
     use quorate_core::MemberId;
     use std::collections::BTreeMap;

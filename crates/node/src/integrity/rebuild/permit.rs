@@ -1,8 +1,8 @@
 //! Rebuild permits. The leader grants one at a time, and only while all other members with data are active, so a
 //! rebuild never leaves the cluster more than one member short.
 
-use crate::Config;
 use crate::cluster::membership;
+use crate::common::config::Config;
 use crate::keyspace::Group;
 use parking_lot::Mutex;
 use quorate_core::{MemberId, Term};

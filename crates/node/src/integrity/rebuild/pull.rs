@@ -1,7 +1,7 @@
 //! Transfers the state to a rebuilding member. [`PullServer`] sends it and [`pull`] receives it.
 
-use crate::Error;
 use crate::cluster::expulsion::removed_message;
+use crate::common::error::Error;
 use crate::common::ids::{Recipient, ReplicaId};
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;

@@ -3,7 +3,7 @@
 //! A stream that finds the memory in use waits for it. A watcher is canceled if it alone needs more than the limit, or
 //! if the memory stays in use for too long.
 
-use crate::Error;
+use crate::common::error::Error;
 use crate::common::memory_budget::{Charge, MemoryBudget};
 use quorate_core::{Record, Revision};
 use std::sync::Arc;

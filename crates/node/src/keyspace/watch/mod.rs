@@ -66,7 +66,7 @@ pub use types::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
 #[allow(deprecated)]
 pub use crate::deprecated::WatchFigures;
 
-use crate::Error;
+use crate::common::error::Error;
 use quorate_core::{Record, Rev, Revision};
 use std::ops::ControlFlow;
 use std::sync::Arc;

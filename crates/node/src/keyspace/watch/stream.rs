@@ -8,7 +8,7 @@ use super::memory::{MemoryWait, Records, Shortage, UNCHARGED_BYTES, WatchMemory}
 use super::metrics::Counted;
 use super::queue::{MessageSize, event_bytes};
 use super::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
-use crate::Error;
+use crate::common::error::Error;
 use crate::env::disk_reads;
 use quorate_core::{KeyValue, Record, Rejection, Revision};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

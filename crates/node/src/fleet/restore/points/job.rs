@@ -1,7 +1,7 @@
 //! Replays one point, without taking the CPU, disk space or memory that the member needs for serving.
 
 use super::Replayed;
-use crate::Config;
+use crate::common::config::Config;
 use crate::common::ids::KeyspaceId;
 use crate::env::{Env, blocking, bulkhead};
 use crate::fleet::Fleet;

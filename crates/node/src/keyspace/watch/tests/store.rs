@@ -1,7 +1,7 @@
 //! A fake store with history, compaction and injectable races.
 
 use super::super::{History, WatchHub};
-use crate::Error;
+use crate::common::error::Error;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_core::{Change, KeyMeta, LeaseId, Record, Rejection, Rev, Revision};
