@@ -1,6 +1,6 @@
-//! Protobuf messages and gRPC services, generated from `proto/` by `tests/generated.rs`.
+//! Protobuf messages and gRPC services, generated from `proto/` by `tests/it/generated.rs`.
 //!
-//! The etcd messages use etcd's field numbers, names and paths (see `tests/etcd_contract.txt`). Every `bytes` field is
+//! The etcd messages use etcd's field numbers, names and paths (see `tests/it/etcd_contract.txt`). Every `bytes` field is
 //! a [`bytes::Bytes`], so keys and values are shared instead of copied. Validation, defaults and limits are left to the
 //! crates that use these types.
 //!

@@ -160,7 +160,7 @@ fn documented_servers_let_certificates_log_in() {
 #[test]
 fn compatibility_page_lists_every_method() {
     let document = std::fs::read_to_string(root().join("docs/reference/API.md")).unwrap();
-    let calls = include_str!("../../proto/tests/etcd_contract.txt");
+    let calls = include_str!("../../proto/tests/it/etcd_contract.txt");
     let mut rows: &str = "";
     let mut count = 0;
     for line in calls.lines() {

@@ -1,10 +1,8 @@
 //! Authentication and token renewal against a real server.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, options, wait_until};
+use crate::common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, options, wait_until};
 use quorate_client::{Client, Code, Error, PutOptions};
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb::{

@@ -1,12 +1,10 @@
 //! Load balancing, retries, deadlines and error reporting against real servers.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use common::{Cluster, HANG_TIMEOUT, NEVER, options, wait_until};
+use crate::common::{Cluster, HANG_TIMEOUT, NEVER, options, wait_until};
 use quorate_client::{Client, Code, Compare, Error, TlsOptions, Txn};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
 use tokio::time::timeout;

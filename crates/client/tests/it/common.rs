@@ -4,9 +4,6 @@
 //! server`), or else `etcd` from `PATH`. Without either, the tests are skipped. The default suite runs them against
 //! Quorate, and the slow suite against etcd.
 
-// Each test file uses only some of these helpers.
-#![allow(dead_code)]
-
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Code, ConnectOptions, Error};

@@ -1,10 +1,8 @@
 //! A member that stops responding while its connections stay open.
 
-mod common;
-
 use std::time::{Duration, Instant};
 
-use common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, NEVER};
+use crate::common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, NEVER};
 
 mod slow {
     use super::*;
@@ -13,7 +11,8 @@ mod slow {
     #[tokio::test]
     async fn mirrors_and_locks_leave_a_frozen_member() {
         let Some(cluster) = Cluster::start(3).await else { return };
-        let db = cluster.client_with(common::options().timeout(NEVER).ping(NEVER, Duration::from_secs(3))).await.db();
+        let db =
+            cluster.client_with(crate::common::options().timeout(NEVER).ping(NEVER, Duration::from_secs(3))).await.db();
         let session = db.session(LONG_TTL_SECONDS).await.unwrap();
         let mirror = db.mirror("lock/").await.unwrap();
         let mut lock = session.lock("lock").await.unwrap();

@@ -1,8 +1,6 @@
 //! The key-value, transaction, membership and maintenance methods against a real server.
 
-mod common;
-
-use common::Cluster;
+use crate::common::Cluster;
 use quorate_client::{
     AlarmType, Client, Compare, DeleteOptions, GetOptions, GetResponse, Is, Op, OpResponse, PutOptions, SortBy, Txn,
 };

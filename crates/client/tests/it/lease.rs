@@ -1,10 +1,8 @@
 //! Leases against real servers.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, SHORT_TTL_SECONDS, wait_until};
+use crate::common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, SHORT_TTL_SECONDS, wait_until};
 use quorate_client::{Error, PutOptions};
 use tokio::time::timeout;
 

@@ -1,12 +1,10 @@
 //! Sessions, locks and elections against real servers.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, SHORT_TTL_SECONDS, wait_until};
+use crate::common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, SHORT_TTL_SECONDS, wait_until};
 use quorate_client::{Client, Op, PutOptions, Session, Txn};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};

@@ -1,10 +1,8 @@
 //! Mirrors through the failures of a real server.
 
-mod common;
-
 use std::time::Duration;
 
-use common::Cluster;
+use crate::common::Cluster;
 use quorate_client::store::{Error, Store};
 
 #[tokio::test]
@@ -16,7 +14,7 @@ async fn a_mirror_never_mixes_a_recreated_database_with_the_old_one() {
         db.put(key, "").await.unwrap();
     }
     let mirror = db.mirror("m/").await.unwrap();
-    let impatient = cluster.client_with(common::options().timeout(Duration::from_secs(5))).await;
+    let impatient = cluster.client_with(crate::common::options().timeout(Duration::from_secs(5))).await;
     let impatient = impatient.mirror("m/").await.unwrap();
     cluster.kill(0);
     assert!(matches!(impatient.sync().await, Err(Error::Unavailable { .. })));

@@ -1,10 +1,8 @@
 //! Watches against real servers: no gaps or duplicates, whatever happens to the stream.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, HANG_TIMEOUT, NEVER, options};
+use crate::common::{Cluster, HANG_TIMEOUT, NEVER, options};
 use quorate_client::{Client, ConnectOptions, DeleteOptions, Error, EventKind, Op, Txn, Watch, WatchOptions};
 use quorate_proto::etcdserverpb::CompactionRequest;
 use tokio::time::timeout;
@@ -213,7 +211,7 @@ async fn a_watch_fails_over_from_a_hung_server() {
     }
     let follower = (cluster.leader().await + 1) % 3;
     cluster.freeze(follower, true);
-    let other = Client::connect([cluster.url((follower + 1) % 3)], common::options()).await.unwrap();
+    let other = Client::connect([cluster.url((follower + 1) % 3)], crate::common::options()).await.unwrap();
     other.put("a", "", None).await.unwrap();
     for watch in &mut watches {
         assert_eq!(read(watch, 1).await, ["2 a put"]);

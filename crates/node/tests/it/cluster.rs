@@ -15,8 +15,6 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 
-mod log_edit;
-
 fn configs(dir: &Path, engines: &[EngineKind]) -> Vec<Config> {
     let urls: Vec<String> = engines.iter().map(|_| format!("http://127.0.0.1:{}", free_port().unwrap())).collect();
     let cluster: Vec<(String, String)> =
@@ -688,8 +686,12 @@ async fn a_member_starts_when_its_log_conflicts_with_its_last_applied_entry() {
         node.put(put("k", value)).await.unwrap();
         node.shutdown().await;
     }
-    log_edit::write_entry(&configs[0].data_dir, |term, index| LogEntry { term: term - 1, index, body: "x".into() })
-        .await;
+    crate::log_edit::write_entry(&configs[0].data_dir, |term, index| LogEntry {
+        term: term - 1,
+        index,
+        body: "x".into(),
+    })
+    .await;
     for after in ["three", "four"] {
         let node = start(&configs).await.remove(0);
         assert_eq!(value(&node, "k").await.as_deref(), Some("two"));

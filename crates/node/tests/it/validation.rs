@@ -10,8 +10,6 @@ use quorate_node::{Config, Error, Node};
 use quorate_wal::{LogEntry, RECORD_BODY_BYTES_MAX};
 use std::path::Path;
 
-mod log_edit;
-
 fn config(dir: &Path) -> Config {
     Config { data_dir: dir.join("data"), listen_peer_urls: Vec::new(), wal_segment_bytes: 1 << 20, ..Config::default() }
 }
@@ -98,7 +96,8 @@ async fn a_log_with_unvalidated_commands_opens_and_keeps_its_other_writes() {
     }
     // The first byte marks a normal Raft entry.
     let body = [&[1], &encode_entry(0, &[batch.finish()])[..]].concat().into();
-    log_edit::write_entry(&config(dir.path()).data_dir, |term, index| LogEntry { term, index: index + 1, body }).await;
+    crate::log_edit::write_entry(&config(dir.path()).data_dir, |term, index| LogEntry { term, index: index + 1, body })
+        .await;
 
     // The first start replays the log. The second reads the result from the engine.
     for _ in 0..2 {

@@ -1,9 +1,7 @@
 //! Deleting and compacting many keys does not hold up other writes, and leaves nothing behind.
 
-mod common;
-
+use crate::common::Model;
 use bytes::Bytes;
-use common::Model;
 use quorate_core::GroupId;
 use quorate_storage::engine::{Engine, MemoryEngine};
 use quorate_storage::{Progress, Store, StoreConfig};

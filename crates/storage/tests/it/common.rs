@@ -1,5 +1,4 @@
 //! A naive model of a store: a list of deltas that is replayed for every query.
-#![allow(dead_code)] // Each test file uses a subset.
 
 use bytes::Bytes;
 use quorate_core::{

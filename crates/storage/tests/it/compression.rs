@@ -1,9 +1,7 @@
 //! Compression changes the size of the engine's rows, and nothing that a reader sees.
 
-mod common;
-
+use crate::common::Model;
 use bytes::Bytes;
-use common::Model;
 use quorate_core::{Change, GroupId};
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{
@@ -41,7 +39,7 @@ impl Fixture {
         let mut delta = self.model.write(&keys, &[]);
         for record in &mut delta.records {
             let Change::Put { value, .. } = &mut record.change else { unreachable!() };
-            *value = [&common::value(b"", kind, 500)[..], value, &[b'.'; 3500]].concat().into();
+            *value = [&crate::common::value(b"", kind, 500)[..], value, &[b'.'; 3500]].concat().into();
         }
         self.model.run(&self.store, delta);
         self.settle();

@@ -1,9 +1,7 @@
 //! Runs a writer, background maintenance and readers concurrently. Every view stays consistent until it is dropped.
 
-mod common;
-
+use crate::common::{all, value};
 use bytes::Bytes;
-use common::{all, value};
 use quorate_core::{Change, Delta, GroupId, LeaseId, Record, Rejection, Rev, Revision, View};
 use quorate_storage::engine::{EngineConfig, EngineKind, open_engine};
 use quorate_storage::{Applied, Progress, Store, StoreConfig};

@@ -1,10 +1,8 @@
 //! Injects kills, power loss and bit flips. Flushed data survives, the state is consistent, and no wrong data is
 //! served.
 
-mod common;
-
+use crate::common::{Model, all};
 use bytes::Bytes;
-use common::{Model, all};
 use quorate_core::{Delta, GroupId, Lease, LeaseId, Revision, SystemChange, View};
 use quorate_storage::engine::{Batch, Engine, EngineConfig, EngineKind, MemoryEngine, RedbEngine, open_engine};
 use quorate_storage::{Progress, StorageError, Store, StoreConfig, check_engine, open_for_check};
@@ -79,7 +77,7 @@ fn maintain(store: &Store, i: usize) -> Result<(), StorageError> {
 fn model_at(entries: usize) -> Model {
     let mut model = Model::default();
     for i in 0..entries {
-        model.push(common::Entry::Commands(vec![entry(&model, i)]));
+        model.push(crate::common::Entry::Commands(vec![entry(&model, i)]));
     }
     model
 }
@@ -119,7 +117,7 @@ fn child() {
 fn spawn_child(kind: EngineKind, dir: &Path) -> Child {
     let name = if kind == EngineKind::Sled { "sled" } else { "redb" };
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child", "--ignored", "--nocapture", "--test-threads=1"])
+        .args(["--exact", "faults::child", "--ignored", "--nocapture", "--test-threads=1"])
         .env("QUORATE_STORAGE_CHILD", format!("{name} {}", dir.display()))
         .stdout(Stdio::piped())
         .stderr(Stdio::null())

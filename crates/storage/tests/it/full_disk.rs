@@ -1,9 +1,7 @@
 //! On a full disk, writes are rejected before they can fail, nothing is lost, and writes resume once space is freed.
 
-mod common;
-
+use crate::common::Model;
 use bytes::Bytes;
-use common::Model;
 use quorate_core::GroupId;
 use quorate_storage::engine::{Batch, Engine, EngineConfig, EngineKind, EngineUsage, MemoryEngine, ProgressFn, Visit};
 use quorate_storage::{EngineError, Progress, Store, StoreConfig, open_engine};

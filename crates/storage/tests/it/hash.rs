@@ -1,9 +1,7 @@
 //! The hash at a compacted revision equals the hash from before the compaction.
 
-mod common;
-
+use crate::common::Model;
 use bytes::Bytes;
-use common::Model;
 use proptest::prelude::*;
 use quorate_core::{GroupId, Rejection, Revision};
 use quorate_storage::engine::MemoryEngine;

@@ -1,18 +1,27 @@
 //! Resident memory stays bounded with data several times larger than the caches, and all data stays readable.
 
-mod common;
-
+use crate::common::value;
 use bytes::Bytes;
-use common::value;
 use quorate_core::{Change, Delta, GroupId, LeaseId, Record, Rev, Revision, View};
 use quorate_storage::engine::{Batch, Engine, EngineConfig, EngineKind, open_engine};
 use quorate_storage::{Applied, Progress, Store, StoreConfig};
 use std::ops::ControlFlow;
-use std::sync::{Mutex, PoisonError};
+use std::process::Command;
 
 const VALUE_BYTES: usize = 16 << 10;
-/// Serializes the tests, because they measure the whole process.
-static SERIAL: Mutex<()> = Mutex::new(());
+
+/// Under `cargo test`, other tests would add to this process's memory. This then runs the current test in a process of
+/// its own, and returns true.
+fn ran_in_own_process() -> bool {
+    if std::env::args().any(|arg| arg == "--exact") {
+        return false;
+    }
+    let test = std::thread::current().name().unwrap().to_owned();
+    let output = Command::new(std::env::current_exe().unwrap()).args(["--exact", &test]).output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && report.contains(" 1 passed"), "{report}");
+    true
+}
 
 fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
@@ -25,7 +34,9 @@ fn write_and_read_back(kind: EngineKind, data_bytes: usize, resident_bytes_max: 
         quorate_testkit::skip("/proc/self/statm");
         return;
     }
-    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    if ran_in_own_process() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let engine = open_engine(kind, dir.path(), EngineConfig::with_cache(4 << 20)).unwrap();
     let config = StoreConfig { tail_bytes_max: 2 << 20, cache_bytes_max: 4 << 20, ..StoreConfig::default() };
@@ -74,7 +85,9 @@ fn write_and_read_back(kind: EngineKind, data_bytes: usize, resident_bytes_max: 
 
 /// Writes `rows` rows to sled, reopens it, and checks memory whenever `read` calls its second argument.
 fn read_cold_sled(rows: u32, value_bytes: fn(u32) -> usize, read: impl FnOnce(&dyn Engine, &mut dyn FnMut())) {
-    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    if ran_in_own_process() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let open = || open_engine(EngineKind::Sled, dir.path(), EngineConfig::with_cache(4 << 20)).unwrap();
     let engine = open();

@@ -1,9 +1,7 @@
 //! Missing rows, as caused by a bit flip in an engine's branch page, are detected by every operation that needs them.
 
-mod common;
-
+use crate::common::{Model, all};
 use bytes::Bytes;
-use common::{Model, all};
 use quorate_core::{GroupId, Lease, LeaseId, Revision, SystemChange, View};
 use quorate_storage::engine::{Batch, Engine, MemoryEngine};
 use quorate_storage::{Progress, Scrubber, StorageError, Store, StoreConfig, check_engine};

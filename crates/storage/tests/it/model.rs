@@ -1,10 +1,8 @@
 //! Compares every engine with a naive model under random writes, compactions, write-backs, checkpoints, restarts,
 //! crashes and snapshot installs, while holding views open.
 
-mod common;
-
+use crate::common::{Entry, Model, alarm, all};
 use bytes::Bytes;
-use common::{Entry, Model, alarm, all};
 use proptest::prelude::*;
 use quorate_core::auth::{Access, PasswordHash, Permission, Role, User};
 use quorate_core::{

@@ -1,0 +1,6 @@
+//! Tests of in-process nodes.
+
+mod cluster;
+mod embedding;
+mod log_edit;
+mod validation;
