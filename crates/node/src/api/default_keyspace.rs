@@ -4,6 +4,7 @@ use super::unexpected_reply;
 #[cfg(doc)]
 use crate::api::Keyspace;
 use crate::api::{Header, LeaseRenewer, LeaseTimeToLive, Node, RangeReader, WithHeader};
+#[cfg(doc)]
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::keyspace::watch::{WatchControl, WatchStream};

@@ -7,6 +7,7 @@ use super::unexpected_reply;
 use crate::api::Node;
 use crate::api::{Header, RangeReader, WithHeader};
 use crate::cluster::membership;
+#[cfg(doc)]
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
