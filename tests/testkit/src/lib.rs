@@ -8,9 +8,10 @@ mod process;
 mod programs;
 pub mod relay;
 mod server;
+mod source_paths;
 
 pub use cluster::ProcessCluster;
-pub use layers::assert_layers;
+pub use layers::{assert_layers, assert_no_import_cycles};
 pub use member::{Member, Url};
 pub use ports::{free_address, free_network, free_port, free_port_range};
 pub use process::{Process, Signal, log_tail, read_log};
