@@ -1,4 +1,4 @@
-//! Findings about the continuous backup.
+//! Findings about the continuous backup. The web console's `backup.js` recognizes some of them by their wording.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};

@@ -5,6 +5,7 @@ import { keyspaceBackup } from "../backup.js";
 import { action, badge, card, checkboxField, describe, empty, facts, field, fill, h, heading } from "../dom.js";
 import { loading, notice, patch, sleep, table } from "../dom.js";
 import { count, duration, size } from "../format.js";
+import { cluster } from "../monitor.js";
 import { go, link } from "../navigation.js";
 import { keyspaceAddress, NAME_PATTERN } from "../selector.js";
 import { settingsForm } from "../settings.js";
@@ -54,8 +55,11 @@ export const loadKeyspaces = async (name, signal) =>
  */
 export async function followKeyspaces(parent, name, first, signal, render) {
   let [keyspaces, failure] = [first, ""];
+  const show = () => patch(parent, h("div", {}, failure !== "" && notice("bad", failure)), ...render(keyspaces));
+  // The states of the backups come from the overview.
+  if (!cluster.overview) cluster.updates.addEventListener("update", show, { signal, once: true });
   while (!signal.aborted) {
-    patch(parent, h("div", {}, failure !== "" && notice("bad", failure)), ...render(keyspaces));
+    show();
     await sleep(REFRESH_MS);
     if (document.hidden) continue;
     try {
