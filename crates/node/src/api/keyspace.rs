@@ -6,7 +6,6 @@ use super::unexpected_reply;
 #[cfg(doc)]
 use crate::api::Node;
 use crate::api::{Header, RangeReader, WithHeader};
-use crate::cluster::membership;
 #[cfg(doc)]
 use crate::common::config::Config;
 use crate::common::error::Error;
@@ -188,11 +187,7 @@ impl Keyspace {
 
     /// This member's replica of the keyspace `id`, if it serves writes and linearizable reads.
     pub(super) fn find_serving(running: &Arc<Running>, id: KeyspaceId, caller: Caller) -> Option<LocalKeyspace> {
-        let fleet = &running.fleet;
-        let replica = match id {
-            KeyspaceId::DEFAULT => fleet.default.clone(),
-            named => fleet.serving_replica(fleet.catalog().ok()?.get(named.get())?)?,
-        };
+        let replica = running.fleet.serving_replica(id)?;
         Some(LocalKeyspace { running: running.clone(), replica, caller }).filter(|it| it.check_serves_data().is_ok())
     }
 
@@ -202,8 +197,8 @@ impl Keyspace {
 
     /// A learner of the default keyspace serves serializable reads, if it stores the data.
     pub(super) fn local_for_read(&self, is_serializable: bool) -> Option<LocalKeyspace> {
-        let has_default_data = self.id == KeyspaceId::DEFAULT && !self.running.group.state.is_catalog_only();
-        if is_serializable && has_default_data { self.running_replica() } else { self.local() }
+        let learner_has_data = !self.id.kind().is_in_catalog() && !self.running.group.state.is_catalog_only();
+        if is_serializable && learner_has_data { self.running_replica() } else { self.local() }
     }
 
     /// This member's replica, whether it serves or not.
@@ -217,7 +212,7 @@ impl Keyspace {
         if let Some(reason) = self.running.stopped.borrow().clone() {
             return Err(reason.into());
         }
-        let exists = self.id == KeyspaceId::DEFAULT || self.running.fleet.catalog()?.get(self.id.get()).is_some();
+        let exists = !self.id.kind().is_in_catalog() || self.running.fleet.catalog()?.get(self.id.get()).is_some();
         if exists { Ok(()) } else { Err(KeyspaceError::NotFound(self.name.to_string())) }
     }
 
@@ -225,12 +220,6 @@ impl Keyspace {
     pub(super) fn holders(&self) -> Result<Vec<MemberId>, Error> {
         self.check_open()
             .map_err(|error| if let KeyspaceError::Node(reason) = error { reason } else { Error::Stopped })?;
-        if self.id == KeyspaceId::DEFAULT {
-            let members = membership::raft_members(&self.running.group)?;
-            return Ok(members.into_iter().filter(|member| member.voter).map(|member| member.id).collect());
-        }
-        let catalog = self.running.fleet.catalog()?;
-        let record = catalog.get(self.id.get()).ok_or(Error::Stopped)?;
-        Ok(crate::fleet::active_replicas(record).map(|replica| MemberId::new(replica.member_id)).collect())
+        self.running.fleet.holders(self.id)?.ok_or(Error::Stopped)
     }
 }

@@ -26,7 +26,7 @@ impl Node {
     /// In the default keyspace, whose member table identifies the members.
     #[doc(hidden)]
     pub async fn publish_keyspace_urls(&self, client_urls: Vec<String>) -> Result<(), Error> {
-        assert!(!self.default.replica.is_default(), "only a named keyspace has URLs of its own");
+        assert!(!self.default.replica.kind().represents_member(), "only a named keyspace has URLs of its own");
         let attributes = MemberAttributes { name: String::new(), client_urls, data_dir_id: 0 };
         self.default.write(Command::MemberPublish { member: self.member_id(), attributes }).await.map(drop)
     }

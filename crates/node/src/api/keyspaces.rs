@@ -7,9 +7,10 @@ use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::fair_share::{self, Bulk};
 use crate::common::ids::KeyspaceId;
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::env::{ByteStream, in_real_time};
 use crate::fleet::placement::staying;
-use crate::fleet::{self, DEFAULT_KEYSPACE, Fleet, KeyspaceError};
+use crate::fleet::{self, Fleet, KeyspaceError};
 use crate::raft::RaftMember;
 use crate::replica::Replica;
 use quorate_core::auth::PasswordHash;
@@ -195,7 +196,7 @@ impl Node {
     /// # Errors
     /// [`KeyspaceError::NotFound`], or [`Error::NoLeader`] if this member cannot tell whether the keyspace exists.
     pub async fn open_keyspace(&self, name: &str) -> Result<Keyspace, KeyspaceError> {
-        if name == DEFAULT_KEYSPACE {
+        if !KeyspaceKind::of_name(name).is_in_catalog() {
             return Ok(self.with_replica(self.fleet().default.clone()).keyspace());
         }
         match self.find_keyspace(name).await {
@@ -226,21 +227,13 @@ impl Node {
     /// # Errors
     /// [`KeyspaceError::NotFound`], [`KeyspaceError::NotServedHere`].
     pub fn in_keyspace(&self, name: &str) -> Result<Self, KeyspaceError> {
-        if name == DEFAULT_KEYSPACE {
-            if self.is_catalog_only() {
-                let voters = membership::raft_members(&self.running().group)?.into_iter().filter(|it| it.voter);
-                let members = voters.map(|it| it.id).collect();
-                return Err(KeyspaceError::NotServedHere { name: name.to_owned(), members });
-            }
-            return Ok(self.with_replica(self.fleet().default.clone()));
-        }
-        let catalog = self.fleet().catalog()?;
-        let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
-        if let Some(replica) = self.fleet().serving_replica(record) {
+        let not_found = || KeyspaceError::NotFound(name.to_owned());
+        let id = self.fleet().catalog()?.id_of(name).ok_or_else(not_found)?;
+        if let Some(replica) = self.fleet().serving_replica(id) {
             return Ok(self.with_replica(replica));
         }
-        let holders = fleet::active_replicas(record).map(|replica| MemberId::new(replica.member_id));
-        let members = holders.filter(|member| *member != self.member_id()).collect();
+        let mut members = self.fleet().holders(id)?.ok_or_else(not_found)?;
+        members.retain(|member| *member != self.member_id());
         Err(KeyspaceError::NotServedHere { name: name.to_owned(), members })
     }
 

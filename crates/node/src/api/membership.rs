@@ -87,7 +87,11 @@ impl Node {
 
     /// Only the default keyspace's root manages the cluster.
     pub(super) fn check_cluster_admin(&self) -> Result<(), Rejection> {
-        if self.default.replica.is_default() { self.default.check_root() } else { Err(Rejection::PermissionDenied) }
+        if self.default.replica.kind().manages_cluster() {
+            self.default.check_root()
+        } else {
+            Err(Rejection::PermissionDenied)
+        }
     }
 
     /// Submits a membership change to the leader and waits until this member has applied it.

@@ -1,6 +1,8 @@
 //! The catalog: which keyspaces exist, and which members hold their replicas. The default keyspace replicates it.
 
 use crate::common::error::{Context, Error, FatalError};
+use crate::common::ids::KeyspaceId;
+use crate::common::keyspace_kind::KeyspaceKind;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::fleet_v1::{
@@ -101,6 +103,15 @@ impl Catalog {
 
     pub fn find(&self, name: &str) -> Option<&Arc<KeyspaceRecord>> {
         self.get(*self.ids.get(name)?)
+    }
+
+    /// The ID of the keyspace with this name, which may be the default one.
+    pub fn id_of(&self, name: &str) -> Option<KeyspaceId> {
+        if KeyspaceKind::of_name(name).is_in_catalog() {
+            self.find(name).map(|record| KeyspaceId::new(record.id))
+        } else {
+            Some(KeyspaceId::DEFAULT)
+        }
     }
 
     /// The keyspaces in the trash, oldest first.

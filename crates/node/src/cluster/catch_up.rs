@@ -22,12 +22,14 @@ pub(crate) fn has_log<'a>(group: &'a Group, config: &Config) -> impl Fn(MemberId
     move |id| is_active(id) && matching.get(&id).is_some_and(|index| *index >= needed) && !group.is_follower_stalled(id)
 }
 
-/// Whether a learner of the default keyspace may become a voter now.
+/// Whether a learner may become a voter now. Every promotion, in any keyspace, asks this just before it is proposed.
 ///
-/// It must also have published its data directory's ID. Without that, a voter that lost its directory could return
-/// undetected with an empty one, and acknowledged writes could be lost.
+/// A replica that stands for its member must also have published its data directory's ID. Without that, a voter that
+/// lost its directory could return undetected with an empty one, and acknowledged writes could be lost.
 pub(crate) async fn may_vote(group: &Group, config: &Config, id: MemberId) -> bool {
-    if !membership::published_attributes(&group.state.store).contains_key(&id) || !has_log(group, config)(id) {
+    let lacks_identity = group.state.keyspace_id.kind().represents_member()
+        && !membership::published_attributes(&group.state.store).contains_key(&id);
+    if lacks_identity || !has_log(group, config)(id) {
         return false;
     }
     let request = pb::request::Kind::Status(pb::StatusRequest::default());

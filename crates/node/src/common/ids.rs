@@ -2,6 +2,7 @@
 //!
 //! The public API has one type for both, [`GroupId`].
 
+use super::keyspace_kind::KeyspaceKind;
 use quorate_core::GroupId;
 use std::fmt;
 
@@ -21,6 +22,10 @@ macro_rules! id {
 
             pub const fn get(self) -> u32 {
                 self.0
+            }
+
+            pub fn kind(self) -> KeyspaceKind {
+                KeyspaceKind::of_id(self.0)
             }
         }
 
@@ -51,6 +56,13 @@ id!(
     /// it the member has.
     Recipient
 );
+
+impl KeyspaceId {
+    /// The value of the log key `keyspace_id`.
+    pub fn in_logs(self) -> Option<u32> {
+        (!self.kind().represents_member()).then_some(self.0)
+    }
+}
 
 impl From<KeyspaceId> for Recipient {
     fn from(id: KeyspaceId) -> Self {

@@ -7,6 +7,7 @@ pub(crate) mod error;
 pub(crate) mod error_code;
 pub(crate) mod fair_share;
 pub(crate) mod ids;
+pub(crate) mod keyspace_kind;
 pub(crate) mod memory_budget;
 #[cfg_attr(not(feature = "metrics"), path = "without_metrics.rs")]
 pub mod metrics;

@@ -7,6 +7,7 @@
 use crate::common::config::Config;
 use crate::common::error::{Context, Error};
 use crate::common::ids::ReplicaId;
+use crate::common::keyspace_kind::DEFAULT_KEYSPACE;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::error::DataDirError;
 use crate::data_dir::text_file::read_text;
@@ -14,9 +15,6 @@ use crate::env::Env;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-
-/// The name of the keyspace that every cluster has, and that serves requests which select no other.
-pub const DEFAULT_KEYSPACE: &str = "default";
 
 /// The folder of a data directory that holds the replicas of named keyspaces.
 pub const KEYSPACES_DIR: &str = "keyspaces";
@@ -64,10 +62,6 @@ pub(crate) fn ids_with_marker(dir: &Path, extension: &str, env: &dyn Env) -> Res
 }
 
 impl StoredReplica {
-    pub fn is_default(&self) -> bool {
-        self.id == ReplicaId::DEFAULT
-    }
-
     /// The member's configuration, with this replica's engine in place of the default keyspace's.
     pub fn config(&self, member: &Config) -> Config {
         Config { data_dir: self.engine_dir.clone(), ..member.clone() }
@@ -80,12 +74,12 @@ impl StoredReplica {
 
     /// The path of a marker. Only the replicas of named keyspaces have any.
     pub fn marker(&self, extension: &str) -> PathBuf {
-        debug_assert!(!self.is_default(), "the marker would be outside the data directory");
+        debug_assert!(self.id.kind().has_own_directory(), "the marker would be outside the data directory");
         self.engine_dir.with_extension(extension)
     }
 
     pub fn has_marker(&self, extension: &str, env: &dyn Env) -> Result<bool, Error> {
-        Ok(!self.is_default() && read_text(env.disk().as_ref(), &self.marker(extension))?.is_some())
+        Ok(self.id.kind().has_own_directory() && read_text(env.disk().as_ref(), &self.marker(extension))?.is_some())
     }
 
     /// The ciphers that open its engine, given those of the directory.

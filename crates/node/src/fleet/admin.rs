@@ -3,13 +3,14 @@
 use super::deletion::check_undeletable;
 use super::loads::Loads;
 use super::placement;
-use super::settings::{self, DEFAULT_KEYSPACE, KEYSPACES_MAX, invalid};
+use super::settings::{self, KEYSPACES_MAX, invalid};
 use super::survey::Survey;
 use super::{Fleet, KeyspaceError};
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::raft;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{Create, KeyspaceRecord, Replica, Restore, Staged};
@@ -124,7 +125,7 @@ impl Fleet {
     pub(super) async fn update(&self, request: KeyspaceUpdateRequest) -> Edited {
         let survey = self.survey_members().await?;
         self.edit(|edit| {
-            if request.name == DEFAULT_KEYSPACE {
+            if !KeyspaceKind::of_name(&request.name).is_in_catalog() {
                 return update_default(edit, request.settings.unwrap_or_default(), &survey);
             }
             let old = named(edit.base, &request.name)?;
@@ -185,7 +186,7 @@ pub(super) fn new_record(
 
 /// Checks that the catalog can take a keyspace with this name.
 pub(super) fn check_available(name: &str, catalog: &Catalog, survey: &Survey) -> Result<(), KeyspaceError> {
-    if name == DEFAULT_KEYSPACE || catalog.find(name).is_some() {
+    if catalog.id_of(name).is_some() {
         return Err(KeyspaceError::Exists(name.to_owned()));
     }
     if catalog.keyspaces().len() >= KEYSPACES_MAX {
@@ -196,7 +197,7 @@ pub(super) fn check_available(name: &str, catalog: &Catalog, survey: &Survey) ->
 
 pub(crate) fn named<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a KeyspaceRecord, KeyspaceError> {
     settings::check_name(name)?;
-    if name == DEFAULT_KEYSPACE {
+    if !KeyspaceKind::of_name(name).is_in_catalog() {
         return invalid("the default keyspace follows the members' flags, and cannot be updated or deleted");
     }
     catalog.find(name).map(AsRef::as_ref).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))

@@ -41,7 +41,7 @@ impl Fleet {
     }
 
     pub(super) async fn pause_for_backups(&self, keyspace: KeyspaceId) -> Result<(), Error> {
-        let replica = self.replica_of(keyspace).filter(|replica| !replica.is_default());
+        let replica = self.replica_of(keyspace).filter(|replica| replica.kind().is_in_catalog());
         let group = &replica.ok_or(Error::NotLeader)?.group;
         let role = group.role();
         if !role.is_leader {

@@ -1,6 +1,7 @@
 //! Executes the reconciler's steps on the leader of a keyspace.
 
 use super::{Fleet, alarms};
+use crate::cluster::catch_up::may_vote;
 use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
@@ -14,7 +15,8 @@ use quorate_proto::fleet_v1::{GroupAction, GroupChange};
 impl Fleet {
     /// Fails without effect unless this member leads the keyspace, and the step was planned for its current membership.
     pub(super) async fn change_group(&self, change: GroupChange) -> Result<(), Error> {
-        let replica = self.replica_of(KeyspaceId::new(change.keyspace_id)).filter(|replica| !replica.is_default());
+        let replica =
+            self.replica_of(KeyspaceId::new(change.keyspace_id)).filter(|replica| replica.kind().is_in_catalog());
         let group = &replica.filter(|replica| replica.group.role().is_leader).ok_or(Error::NotLeader)?.group;
         let _changing = group.changing.try_lock().map_err(|_| Error::TooManyWaiting)?;
         group.linearize().await?;
@@ -37,7 +39,13 @@ impl Fleet {
                 let node = MemberNode { replica: subject.id, ..MemberNode::default() };
                 group.raft.set_nodes([(id, node)].into(), true).await
             }
-            GroupAction::Promote => group.raft.add_voters([id].into()).await,
+            GroupAction::Promote => {
+                // The reconciler repeats a promotion that the catalog has missed.
+                if !membership::find(group, id)?.voter && !may_vote(group, &self.config, id).await {
+                    return Err(Error::LearnerNotReady);
+                }
+                group.raft.add_voters([id].into()).await
+            }
             GroupAction::Remove => group.raft.remove(id, membership::find(group, id)?.voter).await,
             GroupAction::EndJoint => group.raft.end_joint().await,
         };

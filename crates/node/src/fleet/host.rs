@@ -242,7 +242,7 @@ impl Host {
         }
         // Opening the WAL finds the logs of deleted replicas again.
         let is_deleted = |id: &u32| {
-            *id != ReplicaId::DEFAULT.get()
+            ReplicaId::new(*id).kind().is_in_catalog()
                 && !existing.contains(id)
                 && (catalog.has_released(*id) || catalog.has_skipped(*id))
         };

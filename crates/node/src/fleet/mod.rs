@@ -12,7 +12,6 @@ pub(crate) mod deletion;
 mod error;
 mod final_backup;
 mod forwarded_calls;
-mod founding;
 mod group_change;
 mod host;
 pub(crate) mod loads;
@@ -47,17 +46,18 @@ pub use settings::{DEFAULT_KEYSPACE, check_name as check_keyspace_name};
 pub(crate) use status::{describe_replica, drain_progress, redact, statuses};
 
 use crate::cluster::catalog::Catalog;
+use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::env::Env;
 use crate::keyspace::Group;
-use crate::raft::ElectionPermits;
-use crate::replica::{Replica, StartChecks};
+use crate::replica::{Replica, StartSequence};
 use crate::trash::Trash;
 use forwarded_calls::ForwardedCalls;
 use parking_lot::{Mutex, RwLock};
+use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, ReplicaState};
 use quorate_wal::Wal;
 use restore::{ArchiveAccess, Uploads};
@@ -75,8 +75,7 @@ pub(crate) struct Fleet {
     ciphers: Option<Ciphers>,
     /// See [`Generation::first_trusted_id`](crate::data_dir::generation::Generation::first_trusted_id).
     first_trusted_id: u32,
-    start_checks: StartChecks,
-    elections: ElectionPermits,
+    start_sequence: StartSequence,
     pub(crate) trash: Arc<Trash>,
     /// Whether a peer may be on another timeline, so that a replica has to be compared before it serves.
     pub(crate) is_contested: AtomicBool,
@@ -127,8 +126,7 @@ impl Fleet {
             uploads: Uploads::new(&config, default.group.state.env.as_ref()),
             archive: ArchiveAccess::default(),
             forwarded_calls: ForwardedCalls::new(default.group.state.member, config.waiting_max),
-            elections: ElectionPermits::default(),
-            start_checks: StartChecks::new(config.clone()),
+            start_sequence: StartSequence::new(config.clone()),
             config,
             wal,
             ciphers,
@@ -176,25 +174,41 @@ impl Fleet {
         Ok(catalog.clone())
     }
 
+    /// The members that should serve a keyspace, if it exists.
+    pub fn holders(&self, keyspace: KeyspaceId) -> Result<Option<Vec<MemberId>>, Error> {
+        if !keyspace.kind().is_in_catalog() {
+            let voters = membership::raft_members(self.cluster())?.into_iter().filter(|member| member.voter);
+            return Ok(Some(voters.map(|member| member.id).collect()));
+        }
+        let catalog = self.catalog()?;
+        let replicas = catalog.get(keyspace.get()).map(|record| active_replicas(record));
+        Ok(replicas.map(|replicas| replicas.map(|replica| MemberId::new(replica.member_id)).collect()))
+    }
+
     /// This member's running replica of a keyspace.
     pub fn replica_of(&self, keyspace: KeyspaceId) -> Option<Arc<Replica>> {
         let id =
-            if keyspace == KeyspaceId::DEFAULT { ReplicaId::DEFAULT } else { self.replicas.read().id_of(keyspace)? };
+            if keyspace.kind().is_in_catalog() { self.replicas.read().id_of(keyspace)? } else { ReplicaId::DEFAULT };
         self.replica(id)
     }
 
     /// The replica with this ID, if it runs on this member.
     pub fn replica(&self, id: ReplicaId) -> Option<Arc<Replica>> {
-        if id == ReplicaId::DEFAULT {
-            Some(self.default.clone())
-        } else {
+        if id.kind().is_in_catalog() {
             self.replicas.read().get(id).map(|row| row.replica.clone())
+        } else {
+            Some(self.default.clone())
         }
     }
 
-    /// This member's replica of a named keyspace, if it serves clients.
-    pub fn serving_replica(&self, record: &KeyspaceRecord) -> Option<Arc<Replica>> {
-        let listed = active_replicas(record).find(|replica| replica.member_id == self.me())?;
+    /// This member's replica of a keyspace, if clients should use it and not another member's.
+    pub fn serving_replica(&self, keyspace: KeyspaceId) -> Option<Arc<Replica>> {
+        if !keyspace.kind().is_in_catalog() {
+            // As in etcd, a member that cannot serve tells its clients why.
+            return Some(self.default.clone()).filter(|replica| !replica.group.state.is_catalog_only());
+        }
+        let catalog = self.catalog().ok()?;
+        let listed = active_replicas(catalog.get(keyspace.get())?).find(|replica| replica.member_id == self.me())?;
         self.replica(ReplicaId::new(listed.id)).filter(|replica| replica.can_serve())
     }
 

@@ -1,21 +1,19 @@
 //! Starts and configures the [`Replica`] of a named keyspace according to its record in the catalog.
 
-use super::{Fleet, founding, is_in_cluster_backup, recovered};
+use super::{Fleet, is_in_cluster_backup, recovered};
 use crate::common::config::Config;
 use crate::common::error::{Context, Error};
 use crate::common::ids::KeyspaceId;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::env::blocking;
 use crate::integrity::corruption::HashRunner;
-use crate::keyspace::{Group, group_options};
-use crate::raft::ElectionPermits;
-use crate::replica::{Launch, MaintenancePool, Replica, StartChecks, align_log, open_state};
+use crate::replica::{Launch, MaintenancePool, Replica, align_log, founding, open_state};
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, ReplicaState};
 use quorate_storage::Store;
 use quorate_wal::{GroupLog, LogState};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 
 /// How much log a backup retains if the node's options give no size.
 const ARCHIVE_LOG_BYTES: u64 = 1 << 30;
@@ -39,17 +37,14 @@ pub(super) async fn start(
     let has_run = log.state() != LogState::default();
     let rank = founding::write_first_entry(&log, &record.founders).await?;
     let resources = fleet.default.resources.share();
-    let mut options = group_options(&config, &fleet.config.options, env, &resources);
-    options.cluster_store = Some(fleet.cluster().state.store.clone());
-    options.raft.uses_pulses = true;
     let launch = Launch {
         keyspace: &record.name,
         keyspace_id: KeyspaceId::new(record.id),
         cluster_id: cluster_id(fleet, record),
         member: fleet.cluster().state.member,
         config: &config,
-        options,
-        retention: fleet.config.options.retention,
+        node_options: &fleet.config.options,
+        cluster_store: Some(fleet.cluster().state.store.clone()),
         env,
         peers: fleet.cluster().peers().clone(),
         wal: &fleet.wal,
@@ -62,12 +57,7 @@ pub(super) async fn start(
     // Maintenance purges the log, so it must first know whether a backup holds that.
     configure(fleet, &replica, record);
     pool.spawn(env.as_ref(), maintenance);
-    let check = has_run.then(|| fleet.start_checks.clone());
-    replica.spawn(
-        "elections",
-        enable_elections_and_serving(Arc::downgrade(&replica), check, rank, fleet.elections.clone()),
-    );
-    replica.spawn("failure watch", stop_raft_on_failure(Arc::downgrade(&replica.group), record.name.clone()));
+    fleet.start_sequence.begin(&replica, has_run, rank);
     Ok(replica)
 }
 
@@ -103,35 +93,4 @@ async fn open(fleet: &Fleet, record: &KeyspaceRecord, config: &Config, log: &Gro
         recovered::begin_timeline(fleet, &record.name, recovery, log, &store).await?;
     }
     Ok(store)
-}
-
-/// Lets the replica campaign and serve as soon as each is safe. It votes in any case.
-async fn enable_elections_and_serving(
-    replica: Weak<Replica>,
-    check: Option<StartChecks>,
-    founder_rank: Option<u32>,
-    permits: ElectionPermits,
-) {
-    if let Some(check) = check
-        && !check.passes(&replica).await
-    {
-        return;
-    }
-    let Some((group, id)) = replica.upgrade().map(|it| (it.group.clone(), it.id)) else { return };
-    if let Some(rank) = founder_rank {
-        founding::wait_for_turn(&group, rank).await;
-    }
-    let raft = group.raft.clone();
-    drop(group);
-    tokio::join!(raft.run_elections(id, permits), Replica::catch_up(replica));
-}
-
-/// A replica that cannot apply entries must not stay the leader. The other keyspaces keep running.
-async fn stop_raft_on_failure(group: Weak<Group>, keyspace: String) {
-    let Some(mut failure) = group.upgrade().map(|group| group.state.watch_failure()) else { return };
-    let Ok(Some(error)) = failure.wait_for(Option::is_some).await.map(|error| error.clone()) else { return };
-    tracing::error!(keyspace, %error, "replica failed; it will be restarted or replaced");
-    if let Some(group) = group.upgrade() {
-        group.raft.shutdown().await;
-    }
 }

@@ -24,7 +24,7 @@ impl Fleet {
             None => self.all_replicas(),
         };
         let running = running.iter().map(|replica| {
-            let is_compared = keyspace.is_some() && !replica.is_default();
+            let is_compared = keyspace.is_some() && replica.kind().is_in_catalog();
             let standing = is_compared.then(|| replica.group.raft.lineage.stored().brief_standing());
             let standing = standing.transpose().map_err(Error::fatal)?;
             Ok(ReplicaReport { standing, ..report(replica, &catalog, &self.config)? })

@@ -7,7 +7,7 @@ use quorate_proto::settings::{
     self, QUOTA_BYTES_MIN, REPLICAS_MAX, RETENTION_MAX, URL_BYTES_MAX, WEIGHT_MAX, ZONE_BYTES_MAX, ZONES_MAX,
 };
 
-pub use crate::data_dir::replicas::DEFAULT_KEYSPACE;
+pub use crate::common::keyspace_kind::DEFAULT_KEYSPACE;
 pub(super) use quorate_proto::settings::KEYSPACES_MAX;
 
 const REPLICAS_DEFAULT: usize = 3;

@@ -3,7 +3,6 @@
 //!
 //! It verifies checksums only. Data cached by the operating system or the engine is read from that cache.
 
-use crate::common::ids::KeyspaceId;
 use crate::env::Env;
 use crate::keyspace::Group;
 use quorate_storage::Scrubber;
@@ -140,7 +139,7 @@ fn log_fault(group: &Group, error: &WalError) {
 /// and whether this round is done with the engine.
 fn scrub_engine(default: &Group, scrubbed: &Group, scrubber: &mut Scrubber) -> (u64, bool) {
     let store = &scrubbed.state.store;
-    let keyspace_id = Some(scrubbed.state.keyspace_id).filter(|id| *id != KeyspaceId::DEFAULT).map(KeyspaceId::get);
+    let keyspace_id = scrubbed.state.keyspace_id.in_logs();
     let report = |what: String| {
         default.state.metrics.scrub_faults.fetch_add(1, Relaxed);
         tracing::error!(what, keyspace_id, "the storage engine is corrupt");

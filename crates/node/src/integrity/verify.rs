@@ -199,7 +199,7 @@ impl ReplicaCheck<'_> {
         let mut faults = 0;
         let mut report = |mut fault: DiskFault| {
             faults += 1;
-            if !replica.is_default() {
+            if !replica.id.kind().represents_member() {
                 fault.problem = format!("keyspace {}: {}", replica.keyspace, fault.problem);
             }
             report(fault);

@@ -325,10 +325,10 @@ impl GroupState {
 
     /// Stops serving clients, because the local state may be wrong. The member still votes and appends to its log.
     pub(crate) fn quarantine(&self, reason: String) {
-        if self.keyspace_id == KeyspaceId::DEFAULT {
-            tracing::error!(parent: &self.span, reason, "member quarantined; it will rebuild from its peers");
-        } else {
+        if self.keyspace_id.kind().is_replaceable() {
             tracing::error!(parent: &self.span, reason, "replica quarantined; the cluster will replace it");
+        } else {
+            tracing::error!(parent: &self.span, reason, "member quarantined; it will rebuild from its peers");
         }
         // Only one task sets the reason, and only once.
         let _ = self.quarantine_reason.set(reason);

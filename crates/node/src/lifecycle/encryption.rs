@@ -147,14 +147,16 @@ async fn copy_all(
             remove_file(disk.as_ref(), &markers_dir, &replica.marker(UNENCRYPTED))?;
         }
         let config = replica.config(config);
-        let copied = if replica.is_default() {
+        let is_essential = replica.id.kind().is_essential();
+        let copied = if is_essential {
+            // The start has already opened it.
             copy_store(&config, env, &replica.keyspace, default, ciphers).await
         } else {
             open_and_copy(&config, env, &replica.keyspace, ciphers).await
         };
         match copied {
             Ok(()) => {}
-            Err(CopyError::Unreadable(error)) if !replica.is_default() => {
+            Err(CopyError::Unreadable(error)) if !is_essential => {
                 discard_copy(&config, env);
                 write_text(disk.as_ref(), &markers_dir, &replica.marker(UNENCRYPTED), &format!("{error}\n"))?;
             }

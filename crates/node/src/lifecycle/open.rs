@@ -11,13 +11,13 @@ use crate::common::ids::{KeyspaceId, ReplicaId};
 use crate::common::settings::Settings;
 use crate::common::start_stage::StartStage;
 use crate::env::Env;
-use crate::integrity::corruption::{self, HashRunner};
+use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild;
 use crate::peer::Peers;
 use crate::raft::{Stored, members_of};
 use crate::recovery::force::Force;
 use crate::recovery::{has_other_timeline, rollback};
-use crate::replica::{OpenError, align_log, open_state};
+use crate::replica::{OpenError, StartSequence, align_log, open_state};
 use quorate_storage::Store;
 use std::sync::Arc;
 
@@ -111,12 +111,13 @@ async fn read<'a>(config: &'a Settings, env: &dyn Env, directory: &Directory) ->
 pub(super) async fn check_data(
     config: &Config,
     env: &dyn Env,
+    sequence: &StartSequence,
     replica: Stored<'_>,
     hashing: &HashRunner,
     peers: &Peers,
 ) -> Result<(), Error> {
     let member = replica.member;
-    let checked = corruption::check_at_start(config, KeyspaceId::DEFAULT, member, hashing, peers).await;
+    let checked = sequence.check(KeyspaceId::DEFAULT, member, hashing, peers).await;
     if matches!(checked, Ok(Some(_))) && has_other_timeline(env, replica).await? {
         return Ok(());
     }

@@ -18,13 +18,13 @@ use crate::env::{BoxFuture, Env, in_real_time};
 use crate::fleet::{DEFAULT_KEYSPACE, Fleet};
 use crate::integrity::corruption::HashRunner;
 use crate::integrity::rebuild::{PullServer, RebuildPermit};
-use crate::keyspace::{Resources, group_options};
+use crate::keyspace::Resources;
 use crate::lifecycle::peer_service::Service;
 use crate::lifecycle::snapshot_receiver::SnapshotReceiver;
 use crate::peer::{self, Compression, Identity, Peers, Witness, open_listeners};
 use crate::raft::{MemberNode, Stored};
 use crate::recovery::{Recovery, rollback};
-use crate::replica::{Launch, keyspace_span};
+use crate::replica::{Launch, StartSequence, keyspace_span};
 use futures::TryFutureExt;
 use parking_lot::Mutex;
 use quorate_wal::LogState;
@@ -126,12 +126,13 @@ async fn start_once(
     let member = identity.member_id;
     let resources = Resources::new(&config);
     let hashing = HashRunner::new(env.clone(), store.clone(), resources.full_scans.clone());
+    let sequence = StartSequence::new(config.clone());
     if !forced {
         config.start_progress.enter(StartStage::Comparing);
         let stored = Stored { cluster_id: identity.cluster_id.get(), member, store: &store, log: &log };
         let (greeted, checked) = tokio::join!(
             caller.waits_for(rollback::greet_peers(&peers, &store, identity.member_id)),
-            caller.waits_for(check_data(&config, env.as_ref(), stored, &hashing, &peers)),
+            caller.waits_for(check_data(&config, env.as_ref(), &sequence, stored, &hashing, &peers)),
         );
         if let Some(known) = *witness.watch_rollback().borrow() {
             return Err(rollback::record(&config, env.as_ref(), known));
@@ -144,8 +145,8 @@ async fn start_once(
         cluster_id: identity.cluster_id,
         member,
         config: &config,
-        options: group_options(&config, &config.options, &env, &resources),
-        retention: config.options.retention,
+        node_options: &config.options,
+        cluster_store: None,
         env: &env,
         peers,
         wal: &wal,
@@ -160,6 +161,7 @@ async fn start_once(
     wal.observe_writes(move |took| wal_writes.observe(took));
     group.archive_hold.enable(config.options.archive_log_bytes);
     start_maintenance(&config, env.as_ref(), &group, maintenance);
+    sequence.begin(&default, has_run, None);
     let autopilot = rpc.map(|rpc| Agent::new(rpc, config.clone(), &group, identity.clone()));
     let fleet = Fleet::new(config.clone(), wal.clone(), ciphers, generation.first_trusted_id, default, trash, !has_run);
     let recovery = Recovery::new(fleet.clone(), identity.clone(), expulsion.clone(), forced);

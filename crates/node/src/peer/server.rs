@@ -419,7 +419,7 @@ impl<S: PeerService> Session<S> {
             };
         }
         let Some(sender) = self.appends.get(&group.get()) else { return Ok(()) };
-        if group == Recipient::DEFAULT {
+        if group.kind().is_essential() {
             if sender.send((id, append)).await.is_err() {
                 return self.respond(id, failure("raft has stopped")).await;
             }

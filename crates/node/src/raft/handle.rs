@@ -131,9 +131,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
         hooks: Arc<H>,
         peers: Arc<Peers>,
     ) -> Result<Self, FatalError> {
-        // A replica of a named keyspace campaigns only through `run_elections`.
+        // A replica that uses pulses campaigns only through `run_elections`.
         let replica = log.id();
-        let config = openraft::Config { enable_elect: group == KeyspaceId::DEFAULT, ..raft_config(options) };
+        let config = openraft::Config { enable_elect: !options.uses_pulses, ..raft_config(options) };
         let config = Arc::new(config.validate().map_err(io::Error::other)?);
         let purge_target = Arc::<PurgeTarget>::default();
         let followers = Arc::<FollowerAcks>::default();

@@ -171,7 +171,7 @@ impl Lineage {
     /// Call it after the stored history has changed. A hold ends with the timeline that it was set on.
     pub(super) fn history_changed(&self) -> io::Result<()> {
         let history = history::read(&self.store.membership())?;
-        if self.log.id() == ReplicaId::DEFAULT.get() {
+        if ReplicaId::new(self.log.id()).kind().represents_member() {
             self.peers.set_timeline(timeline_id(&history));
         }
         let mut state = self.state.lock();

@@ -111,7 +111,7 @@ impl RoleWatcher {
 /// Logs leader changes, which operators check first when investigating an outage. The first leader logged after a
 /// restart may be the one from before it.
 fn log_role_change(group: KeyspaceId, before: &Role, now: &Role, is_transfer: bool) {
-    let keyspace_id = (group != KeyspaceId::DEFAULT).then_some(group.get());
+    let keyspace_id = group.in_logs();
     match (before.leader, now.leader) {
         (None, None) => {}
         (Some(_), None) if is_transfer => {

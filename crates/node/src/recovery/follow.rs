@@ -7,7 +7,8 @@ use super::Recovery;
 use super::picture::{Kin, Picture, View, is_free_in};
 use crate::cluster::expulsion::removed_message;
 use crate::common::error::Error;
-use crate::data_dir::replicas::{DEFAULT_KEYSPACE, StoredReplica, stored_replicas};
+use crate::common::keyspace_kind::DEFAULT_KEYSPACE;
+use crate::data_dir::replicas::{StoredReplica, stored_replicas};
 use crate::env::blocking;
 use crate::fleet::retire::Heirs;
 use crate::raft::Hold;
@@ -55,7 +56,7 @@ impl Recovery {
 
     fn stored_named_replicas(&self) -> Result<Vec<StoredReplica>, Error> {
         let mut replicas = blocking(|| stored_replicas(&self.fleet.config.data_dir, self.fleet.env().as_ref()))?;
-        replicas.retain(|replica| !replica.is_default());
+        replicas.retain(|replica| replica.id.kind().is_in_catalog());
         Ok(replicas)
     }
 

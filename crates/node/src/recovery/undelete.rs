@@ -7,7 +7,7 @@ use super::rpc::BULK_TIMEOUT;
 use super::trash_listing::{Listing, listed_id};
 use crate::cluster::catalog::Deleted;
 use crate::common::error::Error;
-use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError, settings};
+use crate::fleet::{KeyspaceError, settings};
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{TrashRestore, UploadBegin};
 use quorate_proto::quorate_v1::{DeletedKeyspace, KeyspaceUndeleteRequest};
@@ -33,7 +33,7 @@ impl Recovery {
             let with_id = if id.is_empty() { String::new() } else { format!(" with ID {id:?}") };
             return settings::invalid(format!("the trash has no keyspace {name:?}{with_id}; see `quorate trash list`"));
         };
-        if new_name == DEFAULT_KEYSPACE || catalog.find(new_name).is_some() {
+        if catalog.id_of(new_name).is_some() {
             return Err(KeyspaceError::Exists(new_name.clone()));
         }
         let old_settings = deleted.record.settings.clone().unwrap_or_default();

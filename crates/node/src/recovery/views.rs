@@ -175,7 +175,8 @@ impl Recovery {
         let standing = standing.map_err(Error::fatal)?;
         let leader = group.role().leader.filter(|leader| leader.get() != 0 && group.has_leader());
         let grace = self.fleet.config.election_timeout * CHOSEN_ELECTIONS;
-        let is_chosen = replica.is_default() && self.chosen_at.lock().is_some_and(|at| at.elapsed() < grace);
+        let is_chosen =
+            replica.kind().represents_member() && self.chosen_at.lock().is_some_and(|at| at.elapsed() < grace);
         let activity = if leader.is_some() && lineage.has_acknowledged_write() {
             Activity::Writing
         } else if leader.is_some() || is_chosen {

@@ -79,7 +79,9 @@ pub(crate) fn suspect_all_engines(config: &Config, env: &dyn Env) -> Result<(), 
         return Ok(());
     }
     let replicas = stored_replicas(&config.data_dir, env)?;
-    for replica in replicas.iter().filter(|replica| !replica.is_default() && replica.has_engine_dir(env)) {
+    for replica in
+        replicas.iter().filter(|replica| replica.id.kind().has_own_directory() && replica.has_engine_dir(env))
+    {
         write_text(disk.as_ref(), &replica.engine_dir, &replica.engine_dir.join(SUSPECT_FILE), "")?;
     }
     Ok(())

@@ -16,7 +16,7 @@ use std::time::Duration;
 const FIRST_PAUSE: Duration = Duration::from_millis(15);
 
 /// Writes the first membership if this replica is a founder with an empty log. Returns its rank among them if so.
-pub(super) async fn write_first_entry(log: &GroupLog, founders: &[Replica]) -> Result<Option<u32>, Error> {
+pub(crate) async fn write_first_entry(log: &GroupLog, founders: &[Replica]) -> Result<Option<u32>, Error> {
     let rank = founders.iter().position(|founder| founder.id == log.id()).filter(|_| log.state().last.is_none());
     let Some(rank) = rank else { return Ok(None) };
     let nodes =

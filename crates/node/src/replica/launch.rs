@@ -1,4 +1,4 @@
-//! Starts Raft and the tasks of a replica whose files are open, and lets it serve once it has caught up.
+//! Starts Raft and the tasks of a replica whose files are open.
 
 use super::Replica;
 use super::rate_limit::RateLimit;
@@ -6,16 +6,17 @@ use super::retention::AutoCompactor;
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
-use crate::common::options::Retention;
+use crate::common::options::{NodeOptions, Retention};
 use crate::env::{BoxFuture, Env};
 use crate::integrity::corruption::{CorruptionChecks, HashRunner, Schedule};
-use crate::keyspace::{Group, GroupOptions, Maintenance, Resources, inherit_alarm, maintenance_options};
+use crate::keyspace::{Group, Maintenance, Resources, group_options, inherit_alarm, maintenance_options};
 use crate::peer::Peers;
 use parking_lot::Mutex;
 use quorate_core::{ClusterId, MemberId};
+use quorate_storage::Store;
 use quorate_wal::{GroupLog, Wal};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::{Notify, watch};
 
 /// A replica whose files are open and consistent.
@@ -26,9 +27,9 @@ pub(crate) struct Launch<'a> {
     pub member: MemberId,
     /// With this replica's directory and its share of the caches.
     pub config: &'a Config,
-    pub options: GroupOptions,
-    /// The member's, which the keyspace's own overrides.
-    pub retention: Option<Retention>,
+    pub node_options: &'a NodeOptions,
+    /// The store of the default keyspace, unless this is its replica.
+    pub cluster_store: Option<Arc<Store>>,
     pub env: &'a Arc<dyn Env>,
     pub peers: Arc<Peers>,
     pub wal: &'a Wal,
@@ -47,9 +48,11 @@ impl Launch<'_> {
     pub async fn start(self) -> Result<(Arc<Replica>, BoxFuture<()>), Error> {
         let id = self.log.id();
         let store = self.hashing.store().clone();
+        let mut options = group_options(self.config, self.node_options, self.env, &self.resources);
+        options.cluster_store = self.cluster_store;
+        options.raft.uses_pulses = self.keyspace_id.kind().uses_pulses();
         let group =
-            Group::start(self.keyspace_id, self.member, self.env.clone(), self.options, store, self.log, self.peers)
-                .await?;
+            Group::start(self.keyspace_id, self.member, self.env.clone(), options, store, self.log, self.peers).await?;
         let stop_maintenance = Arc::new(Notify::new());
         let (done, maintenance_done) = watch::channel(false);
         let options = maintenance_options(self.config, &self.resources);
@@ -69,7 +72,7 @@ impl Launch<'_> {
             defragmentation: Arc::default(),
             rate_limit: RateLimit::default(),
             settings: watch::Sender::default(),
-            has_caught_up: AtomicBool::new(self.keyspace_id == KeyspaceId::DEFAULT),
+            has_caught_up: AtomicBool::new(false),
             tasks: Mutex::default(),
             stop_maintenance,
             maintenance_done,
@@ -82,40 +85,10 @@ impl Launch<'_> {
         if self.has_run {
             replica.spawn("inherited alarm", inherit_alarm(group()));
         }
-        let member_retention = self.retention.unwrap_or(Retention::Forever);
+        let member_retention = self.node_options.retention.unwrap_or(Retention::Forever);
         let compactor = AutoCompactor { group: group(), settings: replica.settings.subscribe(), member_retention };
         replica.spawn("auto-compaction", compactor.run());
         let maintenance = replica.group.state.supervisor().supervise("maintenance", maintenance);
         Ok((replica, maintenance))
-    }
-}
-
-impl Replica {
-    /// Waits until the replica has regained its state, and has no backlog. Returns false if it stops first.
-    ///
-    /// A named keyspace must also have applied its setup, which ends by setting the cluster version. Before that,
-    /// authentication may not be on yet.
-    pub async fn catch_up(replica: Weak<Replica>) -> bool {
-        let Some((raft, state)) =
-            replica.upgrade().map(|replica| (replica.group.raft.clone(), replica.group.state.clone()))
-        else {
-            return false;
-        };
-        if !raft.wait_for_recovery().await {
-            return false;
-        }
-        let mut applied = state.watch_applied();
-        while let Some(replica) = replica.upgrade() {
-            let is_set_up = replica.is_default() || state.store.versions().current.is_some();
-            if is_set_up && !replica.group.has_backlog() {
-                replica.has_caught_up.store(true, Ordering::Release);
-                return true;
-            }
-            drop(replica);
-            if applied.changed().await.is_err() {
-                break;
-            }
-        }
-        false
     }
 }

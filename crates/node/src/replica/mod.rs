@@ -1,27 +1,29 @@
 //! [`Replica`]: this member's copy of one keyspace, from opening its engine to deleting its files.
 //!
-//! Every replica is opened, launched and stopped by this code. The default keyspace's differs in what it passes to
-//! [`Launch`], and in that its failure stops the node.
+//! Every replica is [opened](engine), [launched](Launch), [taken into service](StartSequence) and stopped by this code.
+//! [`KeyspaceKind`] states how the default keyspace's differs.
 
 mod engine;
 mod files;
+pub(crate) mod founding;
 mod launch;
 mod maintenance_pool;
 mod rate_limit;
 mod restart;
 mod retention;
-mod start_check;
+mod start_sequence;
 
 pub(crate) use engine::{OpenError, align_log, open_engine, open_state, suspect_all_engines};
 pub(crate) use files::{ReplicaFiles, has_replicas, stored_replica_ids};
 pub(crate) use launch::Launch;
 pub(crate) use maintenance_pool::MaintenancePool;
 pub(crate) use restart::{Restart, sync_log};
-pub(crate) use start_check::StartChecks;
+pub(crate) use start_sequence::StartSequence;
 
 use crate::cluster::membership;
 use crate::common::config::Config;
 use crate::common::error::Error;
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::integrity::corruption::HashRunner;
 use crate::keyspace::{Group, Resources};
 use crate::raft::{RaftMember, members_of};
@@ -29,7 +31,6 @@ use parking_lot::Mutex;
 use quorate_core::{Alarm, AlarmKind, ClusterId};
 use quorate_proto::quorate_v1::KeyspaceSettings;
 use rate_limit::RateLimit;
-use start_check::DIVERGED;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -39,6 +40,8 @@ use tracing::Span;
 
 /// How long stopping waits for Raft, and then for the last flush.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const DIVERGED: &str = "its data differs from that of the other replicas";
 
 /// Progress of a long-running operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,8 +92,8 @@ impl Replica {
         self.settings.send_if_modified(|settings| std::mem::replace(settings, new.clone()) != *new)
     }
 
-    pub fn is_default(&self) -> bool {
-        self.id == 0
+    pub fn kind(&self) -> KeyspaceKind {
+        self.group.state.keyspace_id.kind()
     }
 
     /// Whether its own state lets it serve clients. The catalog may still forbid it.

@@ -66,7 +66,7 @@ impl ReplicaSnapshot {
             apply_log(&log, &store).context(context())?;
         }
         let last = raft::last_of(store.applied()).ok_or("the replica has not received any data").context(context())?;
-        if replica.is_default() {
+        if replica.id.kind().may_be_catalog_only() {
             reject_catalog_only(&store, identity.member_id).context(context())?;
         }
         let reader = SnapshotReader::new(store.export(), &|| false).context(context())?;

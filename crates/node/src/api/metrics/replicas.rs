@@ -33,7 +33,7 @@ pub(super) fn add_unlabelled(replica: &Replica, out: &mut Scrape) {
 /// Adds a replica's metrics under all their names, for a page that shows no other replica.
 pub(super) fn add_alone(replica: &Replica, out: &mut Scrape) {
     add_unlabelled(replica, out);
-    if !replica.is_default() {
+    if !replica.kind().represents_member() {
         add_labelled(&[Reading::new(replica)], &[], out);
     }
 }

@@ -8,9 +8,10 @@ use super::staging::Files;
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::env::blocking;
+use crate::fleet::Fleet;
 use crate::fleet::restore::error::RestoreError;
-use crate::fleet::{DEFAULT_KEYSPACE, Fleet};
 use crate::raft::{self, ArchivedData, Provenance, Stored};
 use crate::snapshot::archive_reader::{ArchiveReader, ArchivedKeyspace};
 use crate::snapshot::replay::BaseInstall;
@@ -128,7 +129,7 @@ impl Fleet {
             std::future::poll_fn(|task| blocking(|| replay.as_mut().poll(task))).await.map_err(RestoreError::Archive)?
         };
         // Its authentication may not be on yet.
-        if keyspace.name != DEFAULT_KEYSPACE && !replay.has_version() {
+        if KeyspaceKind::of_name(&keyspace.name).is_in_catalog() && !replay.has_version() {
             return Err(RestoreError::BackupEndsEarly.into());
         }
         let end = log_end.or(base_end).unwrap_or_default();

@@ -4,6 +4,7 @@
 mod tests;
 
 use super::problem::Problem;
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::fleet::survey::{Condition, Survey};
 use crate::fleet::{alarms, settings};
 use quorate_core::Revision;
@@ -74,10 +75,15 @@ pub(super) fn stall<'a>(replica: &Replica, leadership: Option<&Leadership>, surv
     (is_stalled && !report.is_receiving_snapshot).then_some("it does not acknowledge its leader's entries")
 }
 
+/// Whether each of the keyspace's replicas is meant to vote. Otherwise, its learners are standbys.
+fn is_placed(record: &KeyspaceRecord) -> bool {
+    KeyspaceKind::of_id(record.id).is_in_catalog()
+}
+
 fn is_moving(record: &KeyspaceRecord, leader: Option<&Replica>, survey: &Survey) -> bool {
     let is_joining = |replica: &Replica| {
         let role = role(replica, Some(replica) == leader, survey);
-        record.id != 0 && matches!(role, ReplicaRole::Starting | ReplicaRole::Learner)
+        is_placed(record) && matches!(role, ReplicaRole::Starting | ReplicaRole::Learner)
     };
     record.replicas.len() != settings::replicas_wanted(record)
         || record.replicas.iter().any(|replica| replica.state() != ReplicaState::Staying || is_joining(replica))
@@ -109,7 +115,7 @@ fn replica_problem(replica: &Replica, leadership: Option<&Leadership>, survey: &
 /// Reports a named keyspace that tolerates fewer failures than its settings ask for. A lost replica is missing until its
 /// successor votes. A planned move is no such problem, because it adds a voter before it removes one.
 fn missing_voters(record: &KeyspaceRecord, leader: &Replica, survey: &Survey) -> Option<Problem> {
-    if record.id == 0 || !record.is_ready {
+    if !is_placed(record) || !record.is_ready {
         return None;
     }
     // A new keyspace opens as soon as it has a quorum. Its other founders get until the first write to start.

@@ -12,6 +12,7 @@ use super::{Fleet, KeyspaceError, cluster_id, placement};
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
 use crate::common::error::Error;
+use crate::common::ids::KeyspaceId;
 use crate::keyspace::Group;
 use crate::timeline::history;
 use health::Health;
@@ -24,28 +25,34 @@ use std::collections::BTreeSet;
 /// The status of the keyspace with this name, or of all, starting with the default.
 pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
     let catalog = fleet.catalog()?;
-    let (only, mut records): (_, Vec<_>) = match name {
-        None => (None, catalog.keyspaces().collect()),
-        Some(DEFAULT_KEYSPACE) => (Some(0), Vec::new()),
+    let only = match name {
+        None => None,
         Some(name) => {
             settings::check_name(name)?;
-            let record = catalog.find(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?;
-            (Some(record.id), vec![record])
+            Some(catalog.id_of(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?.get())
         }
     };
-    records.sort_by_key(|record| &record.name);
+    let is_wanted = |id: u32| only.is_none_or(|only| only == id);
     let survey = fleet.survey(only).await?;
-    let default = only.is_none_or(|id| id == 0).then(|| default_record(fleet, &survey)).transpose()?;
-    let default = default.map(|record| {
+    let mut statuses = Vec::new();
+    if is_wanted(KeyspaceId::DEFAULT.get()) {
+        let record = default_record(fleet, &survey)?;
         let problems = cluster_problems(fleet, &record, &catalog, &survey);
         let mut status = describe(&record, fleet.default.cluster_id, &survey, problems);
         status.trash_entries = survey.members.values().map(|member| member.trash_entries).sum();
-        status
-    });
-    let named = records.into_iter().map(|record| {
-        describe(record, cluster_id(fleet, record), &survey, placement_problems(record, &catalog, &survey))
-    });
-    Ok(default.into_iter().chain(named).collect())
+        statuses.push(status);
+    }
+    let mut records: Vec<_> = catalog.keyspaces().filter(|record| is_wanted(record.id)).collect();
+    records.sort_by_key(|record| &record.name);
+    for record in records {
+        statuses.push(describe(
+            record,
+            cluster_id(fleet, record),
+            &survey,
+            placement_problems(record, &catalog, &survey),
+        ));
+    }
+    Ok(statuses)
 }
 
 /// What remains on members that are being drained.

@@ -1,6 +1,6 @@
 //! Hides what a status says about a keyspace's name and data.
 
-use crate::data_dir::replicas::DEFAULT_KEYSPACE;
+use crate::common::keyspace_kind::KeyspaceKind;
 use quorate_proto::quorate_v1::KeyspaceStatus;
 use quorate_proto::state::SPLIT_BRAIN;
 
@@ -26,7 +26,7 @@ pub(crate) fn redact(status: KeyspaceStatus) -> KeyspaceStatus {
     redacted.replicas.iter_mut().for_each(|replica| replica.revision = 0);
     // The zones decide whether the cluster's backup covers the keyspace.
     redacted.settings.get_or_insert_default().zones = status.settings.and_then(|settings| settings.zones);
-    if redacted.name != DEFAULT_KEYSPACE {
+    if KeyspaceKind::of_name(&redacted.name).is_in_catalog() {
         redacted.name = format!("#{:x}", status.cluster_id);
         // The problems, apart from alarms, and a backup's error can name the keyspace or its URL.
         let others = redacted.problems_besides_alarms().len();

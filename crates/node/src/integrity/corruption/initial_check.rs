@@ -63,8 +63,7 @@ pub(crate) async fn check_at_start(
     let request = pb::HashRequest { revision: own.hash_revision.get(), at_once: true };
     let responses = join_all(others.iter().map(async |member| {
         let query = PeerRequest::Hash(request);
-        // The memberships of named keyspaces have no addresses.
-        let urls = if group == KeyspaceId::DEFAULT { member.node.peer_urls.clone() } else { peers.urls(member.id) };
+        let urls = if group.kind().represents_member() { member.node.peer_urls.clone() } else { peers.urls(member.id) };
         let response = peers.call_once(member.id, &urls, group.into(), query, CONNECT_TIMEOUT, HASH_TIMEOUT).await;
         match response {
             Ok(PeerResponse::Hash(reply)) => Some((member.id, of_reply(&reply))),

@@ -13,7 +13,7 @@ mod initial_check;
 mod majority;
 
 pub(crate) use hash::HashRunner;
-pub(crate) use initial_check::check_at_start;
+pub(crate) use initial_check::{HashMismatch, check_at_start};
 pub(crate) use majority::HashComparison;
 
 use crate::cluster::{Member, membership};

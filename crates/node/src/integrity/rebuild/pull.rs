@@ -3,10 +3,10 @@
 use crate::cluster::expulsion::removed_message;
 use crate::common::error::Error;
 use crate::common::ids::{Recipient, ReplicaId};
+use crate::common::keyspace_kind::DEFAULT_KEYSPACE;
 use crate::common::settings::Settings;
 use crate::data_dir::encryption::Ciphers;
 use crate::data_dir::identity::DataIdentity;
-use crate::data_dir::replicas::DEFAULT_KEYSPACE;
 use crate::data_dir::storage::{create_replacement, open_store, replacement_error};
 use crate::env::{Env, blocking};
 use crate::integrity::rebuild::RebuildMarker;

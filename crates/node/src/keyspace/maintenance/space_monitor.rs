@@ -2,7 +2,6 @@
 
 use super::disk_capacity::{Capacity, DiskUsage};
 use super::index_memory::{IndexShare, tombstone_allowance};
-use crate::common::ids::KeyspaceId;
 use crate::keyspace::quota::{HYSTERESIS_PERCENT, SpaceStatus};
 use crate::keyspace::{Group, GroupState};
 use quorate_core::Command;
@@ -114,7 +113,7 @@ impl SpaceMonitor {
         }
         // A replica that is still joining would block the writes of a keyspace that does not need it yet, and could
         // clear its alarm only after it has applied the whole log. The reconciler moves it elsewhere instead.
-        let is_joining = self.state.keyspace_id != KeyspaceId::DEFAULT && group.role().is_learner;
+        let is_joining = self.state.keyspace_id.kind().is_replaceable() && group.role().is_learner;
         if !raised && is_joining && has_memory {
             return Ok(());
         }

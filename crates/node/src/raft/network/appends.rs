@@ -3,7 +3,6 @@
 //! The follower responds in order, so only the oldest append has a timer.
 
 use super::{Network, RpcResult, network_error, rpc_error};
-use crate::common::ids::ReplicaId;
 use crate::peer::{PeerError, ResponseReceiver, extra_slots, transfer_time};
 use crate::raft::codec;
 use crate::raft::follower_matches::Replication;
@@ -165,7 +164,7 @@ impl Network {
         let vote = request.vote;
         let at = Instant::now();
         // etcd's threshold. Appends count too, because openraft omits heartbeats while it replicates.
-        if self.group == ReplicaId::DEFAULT
+        if self.group.kind().represents_member()
             && self.traffic.append_sent(vote.leader_id().term, at).is_some_and(|gap| gap > 2 * self.heartbeat_interval)
         {
             self.peers.late_heartbeats.fetch_add(1, Relaxed);

@@ -100,8 +100,7 @@ impl NetworkFactory {
 
     fn client(&self, target: MemberId, node: &MemberNode, is_heartbeat: bool) -> Network {
         let group = ReplicaId::new(node.replica);
-        // Only the default keyspace's membership has URLs.
-        if group == ReplicaId::DEFAULT {
+        if group.kind().represents_member() {
             self.peers.set_urls(target, node.peer_urls.clone());
         }
         Network {
