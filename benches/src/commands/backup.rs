@@ -1,4 +1,4 @@
-//! `quorate-backup-bench`: measures the lag of a continuous backup under load, and the time and memory of a restore.
+//! Measures the lag of a continuous backup under load, and the time and memory of a restore.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -6,25 +6,27 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use quorate_benches::command::measure;
-use quorate_benches::connection::Connection;
-use quorate_benches::data::{Data, Layout, ValuePool};
-use quorate_benches::figure::{self, Figure, QUORATE};
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
 use quorate_proto::quorate_v1::diagnostics_client::DiagnosticsClient;
 use quorate_proto::quorate_v1::{BackupReport, MemberReportRequest, MemberReportResponse};
 use quorate_testkit::{Member, Process, Server, Signal, program, scratch_dir};
+
+use crate::connection::Connection;
+use crate::data::{Data, Layout, ValuePool};
+use crate::figure::{self, Figure, QUORATE};
+use crate::timed_command::measure;
 
 const CLIENTS: u64 = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Kubernetes with 5,000 nodes writes about this much between two compactions.
 const PUTS_PER_COMPACTION: u64 = 180_000;
 
-/// Fill one member, give it a file:// backup, and restore it from the first base. Then overwrite its keys in rounds, and restore
-/// the latest point after each. Needs free space for seven times the stored data.
+/// Measure the lag of a backup, and restores from it.
+///
+/// Fill one member, give it a file:// backup, and restore it from the first base. Then overwrite its keys in rounds, and
+/// restore the latest point after each. Needs free space for seven times the stored data.
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// The `quorate` binary
     #[arg(env = "QUORATE_BIN")]
     bin: PathBuf,
@@ -55,8 +57,7 @@ struct Bench {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let args = Args::parse();
+pub async fn run(args: Args) -> Result<()> {
     let dir = scratch_dir()?;
     let values = if args.pods { ValuePool::pods(u64::MAX) } else { ValuePool::random(args.value_bytes) };
     let value_bytes = (0..1000).map(|number| values.get(number).len()).sum::<usize>() / 1000;

@@ -1,4 +1,4 @@
-//! `quorate-bench`: runs the same load against two systems and prints a comparison.
+//! Runs the same load against two systems and prints a comparison.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,21 +6,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::{Parser, ValueEnum};
-use quorate_benches::chart;
-use quorate_benches::cluster::System;
-use quorate_benches::data::{Data, Layout};
-use quorate_benches::report;
-use quorate_benches::rounds::{self, Plan, Point};
-use quorate_benches::scenarios::{self, Scenario};
-use quorate_benches::streams::STAMP_BYTES;
-use quorate_benches::workload::Workload;
 
-/// Benchmark two etcd-compatible servers against each other on loopback.
-///
-/// Workloads measure the cost of a request on three members with little data. Scenarios measure large data sets.
+use crate::chart;
+use crate::cluster::System;
+use crate::data::{Data, Layout};
+use crate::report;
+use crate::rounds::{self, Plan, Point};
+use crate::scenarios::{self, Scenario};
+use crate::streams::STAMP_BYTES;
+use crate::workload::Workload;
+
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// Server binary to evaluate [default: `quorate` in this program's directory]
     #[arg(long, visible_alias = "quorate", env = "QUORATE_BIN", value_name = "PATH")]
     a_bin: Option<PathBuf>,
@@ -116,8 +113,7 @@ struct Args {
     svg: Option<PathBuf>,
 }
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     validate(&args)?;
     let systems = systems(&args)?;
     let plan = plan(&args, &systems)?;

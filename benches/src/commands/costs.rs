@@ -1,4 +1,4 @@
-//! `quorate-costs`: measures the memory and CPU cost of one watcher, lease, renewal and audited request.
+//! Measures the memory and CPU cost of one watcher, lease, renewal and audited request.
 //!
 //! The manual's sizing estimates come from this program. They are approximate and depend on the machine.
 
@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use quorate_benches::cluster::System;
-use quorate_benches::costs::{Amounts, measure};
+
+use crate::cluster::System;
+use crate::costs::{Amounts, measure};
 
 /// Measure the memory and CPU cost of watchers, leases and the audit log.
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// Server binary [default: `quorate` in this program's directory]
     #[arg(long, env = "QUORATE_BIN", value_name = "PATH")]
     bin: Option<PathBuf>,
@@ -34,8 +34,7 @@ struct Args {
     idle_seconds: f64,
 }
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let sibling = || Some(std::env::current_exe().ok()?.parent()?.join("quorate"));
     let binary = args.bin.or_else(sibling).context("server binary not found; pass --bin")?;
     let system = System::new(&binary, &[]);

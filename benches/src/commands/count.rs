@@ -1,4 +1,4 @@
-//! `quorate-count-bench`: counts instructions and allocations per request with callgrind.
+//! Counts instructions and allocations per request with callgrind.
 //!
 //! Wall time on a shared machine cannot resolve a change of 10%. These counts can, but they leave out the kernel.
 
@@ -9,19 +9,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use futures::{StreamExt, TryStreamExt, stream};
-use quorate_benches::cluster::{Cluster, System};
-use quorate_benches::connection::{Connection, wait_until_serving};
-use quorate_benches::data::ValuePool;
-use quorate_benches::figure::{self, Figure};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_testkit::scratch_dir;
+
+use crate::cluster::{Cluster, System};
+use crate::connection::{Connection, wait_until_serving};
+use crate::data::ValuePool;
+use crate::figure::{self, Figure};
 
 const KEYS: u64 = 500;
 
 /// Count instructions and allocations per request, summed over three members. Needs valgrind.
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// The `quorate` binaries to compare, with their symbols
     #[arg(required = true)]
     binaries: Vec<PathBuf>,
@@ -111,8 +111,8 @@ async fn measure(binary: &Path) -> Result<()> {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    for binary in Args::parse().binaries {
+pub async fn run(args: Args) -> Result<()> {
+    for binary in args.binaries {
         measure(&binary).await?;
     }
     Ok(())

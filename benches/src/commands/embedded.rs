@@ -6,18 +6,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Parser;
 use hdrhistogram::Histogram;
-use quorate_benches::figure::{self, Figure, QUORATE};
 use quorate_client::store::Db;
 use quorate_client::{Client, ConnectOptions};
 use quorate_node::{EngineKind, Node};
 use quorate_testkit::{Process, Server, free_address};
 use redb::{ReadableDatabase, TableDefinition};
 
+use crate::figure::{self, Figure, QUORATE};
+
 const VALUE: [u8; 256] = [7; 256];
 
 /// Compare an embedded node with its storage engines, and with the client on loopback
 #[derive(Parser)]
-struct Arguments {
+pub struct Args {
     /// The `quorate` binary
     bin: PathBuf,
     /// Keys to write and then read
@@ -104,14 +105,13 @@ async fn remote(bin: &Path, dir: &Path, round: &Round) -> Result<()> {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+pub async fn run(args: Args) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let keys: Vec<String> = (0..arguments.keys).map(|_| format!("{:024x}", rand::random::<u64>())).collect();
-    let round = Round { keys, length: Duration::from_secs(arguments.seconds) };
+    let keys: Vec<String> = (0..args.keys).map(|_| format!("{:024x}", rand::random::<u64>())).collect();
+    let round = Round { keys, length: Duration::from_secs(args.seconds) };
     raw_redb(dir.path(), &round).await?;
     let mut engines = vec![EngineKind::Redb];
-    if !arguments.no_sled {
+    if !args.no_sled {
         raw_sled(dir.path(), &round).await?;
         engines.push(EngineKind::Sled);
     }
@@ -120,7 +120,7 @@ async fn main() -> Result<()> {
         store(&format!("Embedded, {}", engine.name()), &node.db(), &round).await?;
         node.shutdown().await;
     }
-    remote(&arguments.bin, dir.path(), &round).await?;
+    remote(&args.bin, dir.path(), &round).await?;
     let mut opens = Vec::new();
     for _ in 0..21 {
         let began = Instant::now();

@@ -1,18 +1,12 @@
-//! Measures a store at scale:
-//!
-//! ```sh
-//! cargo run --release -p quorate-storage --example measure -- redb 1000000 DIR
-//! ```
-//!
-//! The first run loads 23-byte keys with 256-byte values in shuffled order, overwrites half of them at random, and
-//! compacts. A second run on the same directory measures startup and reads.
+//! Measures a store on one engine, at scale.
 
 use bytes::Bytes;
+use clap::Parser;
 use quorate_core::{Change, Delta, GroupId, KeyRange, LeaseId, Record, Rev, Revision, View};
 use quorate_storage::engine::{EngineConfig, EngineKind, open_engine};
 use quorate_storage::{Applied, Progress, Store, StoreConfig, Writer};
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 const CACHE_BYTES: usize = 32 << 20;
@@ -101,19 +95,34 @@ fn write(store: &Store, keys: impl Iterator<Item = u64>) {
     println!("  slowest write-back of {} MiB: {:.0} ms", WRITE_BACK_BYTES >> 20, worst * 1e3);
 }
 
-fn main() {
-    let mut arguments = std::env::args().skip(1);
-    let kind = match arguments.next().as_deref() {
-        Some("sled") => EngineKind::Sled,
-        Some("memory") => EngineKind::Memory,
-        _ => EngineKind::Redb,
-    };
-    let keys: u64 = arguments.next().and_then(|keys| keys.parse().ok()).unwrap_or(20_000);
-    let temporary = tempfile::tempdir().expect("a directory");
-    let dir = arguments.next().map_or_else(|| temporary.path().to_owned(), Into::into);
-    let dir = dir.as_path();
+/// Measure one engine's CPU time, memory and files.
+///
+/// The first run loads 23-byte keys with 256-byte values in shuffled order, overwrites half of them at random, and
+/// compacts. A second run on the same directory measures startup and reads.
+#[derive(Parser)]
+pub struct Args {
+    /// `redb`, `sled` or `memory`
+    #[arg(value_parser = engine_kind)]
+    kind: EngineKind,
+    /// Number of keys
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    keys: u64,
+    /// An existing directory for the engine's files
+    dir: PathBuf,
+}
+
+fn engine_kind(name: &str) -> Result<EngineKind, &'static str> {
+    match name {
+        "redb" => Ok(EngineKind::Redb),
+        "sled" => Ok(EngineKind::Sled),
+        "memory" => Ok(EngineKind::Memory),
+        _ => Err("expected redb, sled or memory"),
+    }
+}
+
+pub fn run(Args { kind, keys, dir }: Args) {
     println!("{kind:?}, {keys} keys, {} MB resident", resident_mb());
-    let store = time("open", keys, || open(kind, dir));
+    let store = time("open", keys, || open(kind, &dir));
     if store.revision() == Revision::INITIAL {
         fill(&store, keys)
     } else {

@@ -1,21 +1,21 @@
-//! `quorate-fleet-bench`: measures named keyspaces on a cluster on loopback.
+//! Measures named keyspaces on a cluster on loopback.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
-use quorate_benches::cluster::System;
-use quorate_benches::figure::{self, Figure, QUORATE};
-use quorate_benches::fleet::Fleet;
-use quorate_benches::floods::Flood;
-use quorate_benches::{overload, spread};
 use quorate_testkit::scratch_dir;
+
+use crate::cluster::System;
+use crate::figure::{self, Figure, QUORATE};
+use crate::fleet::Fleet;
+use crate::floods::Flood;
+use crate::{overload, spread};
 
 /// Measure named keyspaces.
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// The `quorate` binary
     #[arg(long, env = "QUORATE_BIN")]
     bin: PathBuf,
@@ -57,8 +57,7 @@ enum Measurement {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let args = Args::parse();
+pub async fn run(args: Args) -> Result<()> {
     let system = System::new(&args.bin, &[]);
     let dir = scratch_dir()?;
     let length = Duration::from_secs(args.seconds);

@@ -1,13 +1,7 @@
-//! Measures the key index with 60-byte Kubernetes-like keys, written in scattered order:
-//!
-//! ```sh
-//! cargo run --release -p quorate-storage --example measure_index -- load 1000000 DIR
-//! ```
-//!
-//! Then run `read`, `install` and `delete` on the same directory. Each is a new process, so that its resident memory is
-//! its own. Values and caches are tiny, which leaves the index as the main user of memory. Times are CPU time.
+//! Measures the key index with 60-byte Kubernetes-like keys, written in scattered order.
 
 use bytes::Bytes;
+use clap::{Parser, ValueEnum};
 use quorate_core::{
     Change, Delta, GroupId, KeyRange, LeaseId, RangeRequest, Record, Rev, Revision, SortOrder, View, range,
 };
@@ -15,39 +9,52 @@ use quorate_storage::engine::{EngineConfig, EngineKind, open_engine};
 use quorate_storage::{Applied, Progress, Store, StoreConfig, Writer};
 use std::hint::black_box;
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const CACHE_BYTES: usize = 1 << 20;
 const PAGE_KEYS: i64 = 500;
 const STEP_KEYS: usize = 10_000;
 
-fn main() {
-    let arguments: Vec<_> = std::env::args().skip(1).collect();
-    let [phase, keys, dir] = &arguments[..] else {
-        let dir = tempfile::tempdir().expect("a directory");
-        return ["load", "read", "install", "delete"].iter().for_each(|phase| run(phase, 20_000, dir.path()));
-    };
-    run(phase, keys.parse().expect("the number of keys"), Path::new(dir));
+/// Measure the key index.
+///
+/// Run `load`, and then `read`, `install` and `delete` on the same directory. Each is a new process, so that its
+/// resident memory is its own. Values and caches are tiny, which leaves the index as the main user of memory. Times are
+/// CPU time.
+#[derive(Parser)]
+pub struct Args {
+    phase: Phase,
+    /// Number of keys
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    keys: u64,
+    /// An existing directory for the engine's files
+    dir: PathBuf,
 }
 
-fn run(phase: &str, keys: u64, dir: &Path) {
+#[derive(Clone, Copy, ValueEnum)]
+enum Phase {
+    Load,
+    Read,
+    Install,
+    Delete,
+}
+
+pub fn run(Args { phase, keys, dir }: Args) {
     let meter = Meter { keys, baseline_bytes: memory_bytes("VmRSS:") };
-    let store = meter.once("open", || open(dir));
+    let store = meter.once("open", || open(&dir));
     match phase {
-        "load" => meter.once("load", || load(&store, keys)),
-        "read" => read(&store, keys),
-        "install" => {
+        Phase::Load => meter.once("load", || load(&store, keys)),
+        Phase::Read => read(&store, keys),
+        Phase::Install => {
             let meter = Meter { keys, baseline_bytes: memory_bytes("VmRSS:") };
             let dir = tempfile::tempdir_in(dir).expect("a directory");
             meter.once("install", || install(&store, dir.path()));
         }
-        "delete" => {
+        Phase::Delete => {
             meter.once("delete", || delete_all(&store));
             meter.once("compact", || compact(&store));
             meter.once("load again", || load(&store, keys));
         }
-        _ => panic!("the phase must be load, read, install or delete"),
     }
     println!("estimated index size: {} bytes per key", store.metrics().index_bytes / keys);
 }

@@ -1,15 +1,16 @@
-//! `quorate-nodes-bench`: the largest Kubernetes cluster whose load a store sustains, and what compaction costs it.
+//! The largest Kubernetes cluster whose load a store sustains, and what compaction costs it.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Parser, value_parser};
-use quorate_benches::cluster::{Cluster, Network, System};
-use quorate_benches::connection::wait_until_serving;
-use quorate_benches::control_plane::ControlPlane;
-use quorate_benches::figure::{self, Figure};
-use quorate_benches::pods::pod;
+
+use crate::cluster::{Cluster, Network, System};
+use crate::connection::wait_until_serving;
+use crate::control_plane::ControlPlane;
+use crate::figure::{self, Figure};
+use crate::pods::pod;
 
 /// The search ends when the bounds are within this factor of each other.
 const PRECISION: f64 = 1.2;
@@ -17,8 +18,7 @@ const NODES_MIN: u64 = 100;
 
 /// Find the largest number of nodes with a write p99 under 50 ms.
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// Server binaries, such as quorate and etcd
     #[arg(required = true)]
     bins: Vec<PathBuf>,
@@ -40,8 +40,7 @@ struct Args {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let args = Args::parse();
+pub async fn run(args: Args) -> Result<()> {
     let pods: Vec<_> = (0..args.pods).map(|number| pod(number, 0)).collect();
     let length = Duration::from_secs(args.seconds);
     for bin in &args.bins {

@@ -1,4 +1,4 @@
-//! `quorate-revert-bench`: measures the time and memory of `quorate revert`, from the history and from the backup.
+//! Measures the time and memory of `quorate revert`, from the history and from the backup.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,24 +7,26 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Parser;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use quorate_benches::command::measure;
-use quorate_benches::connection::Connection;
-use quorate_benches::data::ValuePool;
-use quorate_benches::figure::{self, Figure, QUORATE};
 use quorate_proto::Span;
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use quorate_testkit::{Member, Process, Server, scratch_dir};
+
+use crate::connection::Connection;
+use crate::data::ValuePool;
+use crate::figure::{self, Figure, QUORATE};
+use crate::timed_command::measure;
 
 const CLIENTS: usize = 64;
 const NAMESPACES: u64 = 500;
 /// The objects that come back with the namespace. Its pods have a controller, so they do not.
 const CONFIG_MAPS: u64 = 200;
 
+/// Measure reverts.
+///
 /// On one member with a file:// backup, delete a prefix and revert it from the history. On another, delete one of 500
 /// namespaces with generated pods, compact, and revert it from the backup.
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// The `quorate` binary
     #[arg(env = "QUORATE_BIN")]
     bin: PathBuf,
@@ -40,8 +42,7 @@ struct Args {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let args = Args::parse();
+pub async fn run(args: Args) -> Result<()> {
     let values = ValuePool::random(args.value_bytes);
     for &keys in &args.keys {
         let site = Site::start(&args).await?;

@@ -1,18 +1,18 @@
-//! `quorate-space-bench`: the disk space that pods and incompressible values take, with and without compression.
+//! The disk space that pods and incompressible values take, with and without compression.
 
 use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Parser;
-use quorate_benches::api_server::{ApiServer, Encoding};
-use quorate_benches::cluster::System;
-use quorate_benches::figure::{self, Figure};
-use quorate_benches::space::{Footprint, Versions, measure};
+
+use crate::api_server::{ApiServer, Encoding};
+use crate::cluster::System;
+use crate::figure::{self, Figure};
+use crate::space::{Footprint, Versions, measure};
 
 /// Measure disk space for each byte put, and CPU time for each value.
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// Server binary
     #[arg(long, env = "QUORATE_BIN", value_name = "PATH")]
     bin: PathBuf,
@@ -41,8 +41,7 @@ struct Args {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let args = Args::parse();
+pub async fn run(args: Args) -> Result<()> {
     let mut systems = vec![System::new(&args.bin, &[])];
     if !args.no_uncompressed {
         let uncompressed = System::new(&args.bin, &["--compression=false".into()]);

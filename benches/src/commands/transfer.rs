@@ -1,4 +1,4 @@
-//! `quorate-transfer-bench`: measures the speed and memory of `quorate import` and `quorate export` on three members.
+//! Measures the speed and memory of `quorate import` and `quorate export` on three members.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write as _};
@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Parser;
-use quorate_benches::cluster::{Cluster, System};
-use quorate_benches::command::measure;
-use quorate_benches::figure::{self, Figure, QUORATE};
 use quorate_testkit::scratch_dir;
+
+use crate::cluster::{Cluster, System};
+use crate::figure::{self, Figure, QUORATE};
+use crate::timed_command::measure;
 
 const FORMATS: [&str; 3] = ["csv", "mongodb", "dynamodb"];
 
 /// Measure the speed and memory of import and export.
 #[derive(Parser)]
-#[command(version)]
-struct Args {
+pub struct Args {
     /// The `quorate` binary
     #[arg(env = "QUORATE_BIN")]
     bin: PathBuf,
@@ -28,8 +28,7 @@ struct Args {
     formats: Vec<String>,
 }
 
-fn main() -> Result<()> {
-    let args = Args::parse();
+pub fn run(args: Args) -> Result<()> {
     let binary = fs::canonicalize(&args.bin)?;
     for format in &args.formats {
         let dir = scratch_dir()?;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::fixture::Fixture;
 use crate::connection::Connection;
 use crate::figure::Figure;
-use crate::{cluster, command};
+use crate::{cluster, timed_command};
 
 pub async fn memory(fixture: &Fixture) -> Result<Vec<Figure>> {
     sleep(fixture.options.settle).await;
@@ -81,7 +81,7 @@ pub fn restore(fixture: &Fixture) -> Result<Vec<Figure>> {
         return Ok(Vec::new());
     }
     let dir = tempfile::tempdir_in(&fixture.dir.0)?;
-    let run = |line: &str| command::measure(&fixture.system.binary, dir.path(), line);
+    let run = |line: &str| timed_command::measure(&fixture.system.binary, dir.path(), line);
     let (saving, _) = run(&format!("--endpoints 127.0.0.1:{} snapshot save file", fixture.cluster.client_ports()[0]))?;
     let (restoring, peak_kib) = run("snapshot restore file --data-dir restored")?;
     Ok(vec![Figure::time("save", saving), Figure::time("restore", restoring), Figure::size("peak RSS", peak_kib << 10)])

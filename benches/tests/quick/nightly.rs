@@ -3,12 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use quorate_benches::cluster::{Cluster, Network, System};
-use quorate_benches::connection::wait_until_serving;
-use quorate_benches::control_plane::ControlPlane;
-use quorate_benches::pods::pod;
 use quorate_testkit::{bundled, in_path, skip};
 use serde_json::Value;
 
@@ -144,17 +139,4 @@ fn a_server_that_fails_is_reported_and_its_peer_is_still_measured() {
     assert_eq!(report["scenarios"]["failures"].as_array().map(Vec::len), Some(1), "{output}");
     let values = &report["scenarios"]["figures"][0]["sizes"][0]["values"];
     assert!(values[0].is_null() && values[1].is_number(), "{output}");
-}
-
-#[tokio::test]
-async fn the_load_of_a_control_plane_runs_on_both_systems() {
-    let pods: Vec<_> = (0..100).map(|number| pod(number, 0)).collect();
-    for server in servers().into_iter().flatten() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let cluster = Cluster::start_with(&System::new(&server, &[]), dir.path(), 1, Network::Plain).expect("a member");
-        wait_until_serving(&cluster, Duration::from_secs(60)).await.expect("it serves");
-        let plane = ControlPlane::start(cluster.client_ports(), &pods).await.expect("the pods");
-        assert!(plane.run(500, Duration::from_secs(2)).await.expect("a period").write_p99 > Duration::ZERO);
-        assert!(plane.saturate(Duration::from_secs(1)).await.expect("writes") > 0.0);
-    }
 }

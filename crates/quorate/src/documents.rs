@@ -24,9 +24,9 @@ const ABSENT: &[&str] = &["etcdutl migrate"];
 const DEV_TOOLS: &[&str] = &[
     "tests/sim/src/main.rs",
     "tests/src/bin/quorate-chaos.rs",
-    "benches/src/bin/quorate-bench.rs",
-    "benches/src/bin/quorate-backup-bench.rs",
-    "benches/src/bin/quorate-space-bench.rs",
+    "benches/src/commands/compare.rs",
+    "benches/src/commands/backup.rs",
+    "benches/src/commands/space.rs",
 ];
 
 /// xtask itself parses flags by comparing strings.

@@ -106,9 +106,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-testkit", &[]),
     ("xtask", &[]),
     // These two drive server processes over the network, so they must not use server internals.
-    // `quorate-tls` generates the tests' certificates, and one benchmark embeds `quorate-node`.
+    // `quorate-tls` generates the tests' certificates, and three benchmarks embed the node or its store.
     ("quorate-tests", &["quorate-testkit", "quorate-proto", "quorate-client", "quorate-tls", "quorate-checker"]),
-    ("quorate-benches", &["quorate-testkit", "quorate-proto", "quorate-client", "quorate-node"]),
+    (
+        "quorate-benches",
+        &["quorate-testkit", "quorate-proto", "quorate-client", "quorate-core", "quorate-node", "quorate-storage"],
+    ),
 ];
 
 /// Fails with a list of all violations, if there are any.
