@@ -31,7 +31,6 @@ mod release;
 mod sabotage;
 mod sbom;
 mod sim;
-mod skips;
 mod smoke;
 mod step;
 mod test;

@@ -5,8 +5,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+mod skips;
+
 use crate::cargo::{cargo, target_dir, workspace_root};
-use crate::skips::Skips;
+use self::skips::Skips;
 use crate::step::{Steps, exec};
 use crate::{chaos, tools};
 
