@@ -38,10 +38,12 @@ const FIXTURES: &[(&str, Engines)] = &[
     ("sled-e691c067-encrypted", Engines::Sled),
     ("redb-6", Engines::Redb),
     ("sled-7-encrypted", Engines::Sled),
+    ("sled-dbd96eca", Engines::Sled),
+    ("redb-dbd96eca-encrypted", Engines::Redb),
 ];
 
 /// Fixtures that include a snapshot file. Its format does not depend on the engine.
-const SNAPSHOTS: &[&str] = &["redb-d516861", "redb-3-encrypted", "redb-6"];
+const SNAPSHOTS: &[&str] = &["redb-d516861", "redb-3-encrypted", "redb-6", "sled-dbd96eca", "redb-dbd96eca-encrypted"];
 
 /// The key of the fixtures that are named as encrypted.
 pub const KEY_FLAG: &str = "--encryption-key-command=echo Zml4dHVyZS1maXh0dXJlLWZpeHR1cmUtZml4dHVyZSE=";

@@ -14,6 +14,8 @@ const FIXTURES: &[(&str, Engines)] = &[
     ("keyspaces-sled-3ad9611", Engines::Sled),
     ("keyspaces-redb-3ad9611-encrypted", Engines::Redb),
     ("keyspaces-sled-3ad9611-encrypted", Engines::Sled),
+    ("keyspaces-redb-dbd96eca", Engines::Redb),
+    ("keyspaces-sled-dbd96eca-encrypted", Engines::Sled),
 ];
 
 async fn connect(cluster: &Cluster, keyspace: &str) -> Client {

@@ -6,9 +6,15 @@ use crate::contexts::User;
 use crate::old_data::unpack;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_administrators_files_of_an_earlier_build_still_work() {
+async fn an_administrators_files_of_earlier_builds_still_work() {
+    for fixture in ["setup-e691c067", "setup-dbd96eca"] {
+        use_files(fixture).await;
+    }
+}
+
+async fn use_files(fixture: &str) {
     let Some(user) = User::new() else { return };
-    unpack("setup-e691c067", user.home.path());
+    unpack(fixture, user.home.path());
     user.expect("context list", 0, "https://127.0.0.1:2379");
     // The fixture's certificates may have expired.
     user.expect("cert renew --dir cluster/pki", 0, "");
