@@ -1,14 +1,17 @@
 //! `cargo xtask test`: fetches tools, builds, runs a suite and lists what was skipped.
 
+mod names;
+mod selection;
+mod skips;
+
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
-mod skips;
-
-use crate::cargo::{cargo, target_dir, workspace_root};
+use self::selection::Program;
 use self::skips::Skips;
+use crate::cargo::{cargo, target_dir, workspace_root};
 use crate::step::{Steps, exec};
 use crate::{chaos, tools};
 
@@ -21,26 +24,43 @@ const NIGHTLY: &str = "test(/(^|::)nightly::/)";
 /// Runs the default suite, the slow suite (`--slow`), its part for CI (`--slow --quick`), or the tests that other
 /// arguments select for nextest.
 pub fn run(args: &[String]) -> Result<()> {
-    // Download the tools while the build uses the CPU.
-    std::thread::scope(|scope| {
-        let fetch = scope.spawn(tools::fetch_for_tests);
-        build()?;
-        fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })?;
+    let mut runs = Runs { programs: Program::all()?, skips: Skips::default(), test_count: 0 };
+    let outcome = match selection::filters(args) {
+        Some(filters) => run_filtered(&mut runs, &filters, args),
+        None => run_suite(&mut runs, args),
+    };
+    outcome.and(runs.skips.report(std::env::var("CI").as_deref() == Ok("true")))
+}
+
+/// Builds only the programs that may have a matching test.
+fn run_filtered(runs: &mut Runs, filters: &[&str], args: &[String]) -> Result<()> {
     let mut steps = Steps::default();
-    let mut skips = Skips::default();
+    for selection in selection::select(&runs.programs, filters) {
+        // In one command with the tests, the server gets the same features and is compiled beside them.
+        let build_server = || exec(cargo().args(["build", "--locked", "--bin=quorate"]).args(&selection.args));
+        build_beside_fetch(|| if selection.needs_server { build_server() } else { Ok(()) })?;
+        steps.run("selected tests", || runs.run(nextest_of(&selection.args).arg("--no-tests=pass").args(args)));
+    }
+    steps.finish()?;
+    ensure!(runs.test_count > 0, "no test ran whose name contains {}", filters.join(" or "));
+    Ok(())
+}
+
+fn run_suite(runs: &mut Runs, args: &[String]) -> Result<()> {
+    build_beside_fetch(build)?;
+    let mut steps = Steps::default();
     match args {
         [] => {
             let filter = format!("not {SLOW_OR_NIGHTLY}");
-            steps.run("tests", || run_nextest(nextest().args(["--filterset", &filter]), &mut skips));
+            steps.run("tests", || runs.run(nextest().args(["--filterset", &filter])));
             steps.run("doctests", || exec(cargo().args(["test", "--locked", "--quiet", "--workspace", "--doc"])));
         }
         [flag] if flag == "--slow" => {
             tools::fetch_for_slow_tests();
-            steps.run("slow tests", || run_nextest(nextest().args(["--filterset", SLOW_OR_NIGHTLY]), &mut skips));
+            steps.run("slow tests", || runs.run(nextest().args(["--filterset", SLOW_OR_NIGHTLY])));
             steps.run("client tests against etcd", || {
                 let filter = ["--filterset", "package(quorate-client) & kind(test)"];
-                run_nextest(nextest().args(filter).env_remove("QUORATE_TEST_SERVER"), &mut skips)
+                runs.run(nextest().args(filter).env_remove("QUORATE_TEST_SERVER"))
             });
             steps.run("chaos", chaos::sample);
             steps.run("chaos with the production profile", chaos::sample_production);
@@ -49,12 +69,21 @@ pub fn run(args: &[String]) -> Result<()> {
         [slow, quick] if slow == "--slow" && quick == "--quick" => {
             tools::fetch_for_slow_tests();
             let filter = format!("{SLOW_OR_NIGHTLY} - {NIGHTLY}");
-            steps.run("slow tests", || run_nextest(nextest().args(["--filterset", &filter]), &mut skips));
+            steps.run("slow tests", || runs.run(nextest().args(["--filterset", &filter])));
             steps.run("chaos with the production profile", chaos::sample_production);
         }
-        _ => steps.run("selected tests", || run_nextest(nextest().args(args), &mut skips)),
+        _ => steps.run("selected tests", || runs.run(nextest().args(args))),
     }
-    steps.finish().and(skips.report(std::env::var("CI").as_deref() == Ok("true")))
+    steps.finish()
+}
+
+/// Downloads the tools while the build uses the CPU.
+fn build_beside_fetch(build: impl FnOnce() -> Result<()>) -> Result<()> {
+    std::thread::scope(|scope| {
+        let fetch = scope.spawn(tools::fetch_for_tests);
+        build()?;
+        fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Builds all binaries, tests and examples together, so that dependencies are compiled with one set of features.
@@ -67,10 +96,14 @@ pub fn binary() -> PathBuf {
     target_dir().join("debug").join("quorate")
 }
 
-/// A nextest command that finds the built server and the fetched tools.
+/// A nextest command for the whole workspace, which finds the built server and the fetched tools.
 pub fn nextest() -> Command {
+    nextest_of(&["--workspace".to_owned()])
+}
+
+fn nextest_of(selection: &[String]) -> Command {
     let mut command = cargo();
-    command.args(["nextest", "run", "--locked", "--workspace"]).env("PATH", tools::search_path());
+    command.args(["nextest", "run", "--locked"]).args(selection).env("PATH", tools::search_path());
     command.env("QUORATE_TEST_SERVER", format!("{} server", binary().display()));
     if std::env::var_os("QUORATE_BIN").is_none() {
         command.env("QUORATE_BIN", binary());
@@ -78,13 +111,27 @@ pub fn nextest() -> Command {
     command
 }
 
-fn run_nextest(command: &mut Command, skips: &mut Skips) -> Result<()> {
-    // nextest ignores CARGO_TARGET_DIR for its reports.
-    let report = workspace_root().join("target/nextest/default/junit.xml");
-    if report.exists() {
-        std::fs::remove_file(&report)?;
+/// Collects the results of nextest's runs.
+struct Runs {
+    programs: Vec<Program>,
+    skips: Skips,
+    test_count: usize,
+}
+
+impl Runs {
+    fn run(&mut self, nextest: &mut Command) -> Result<()> {
+        // nextest ignores CARGO_TARGET_DIR for its reports.
+        let report = workspace_root().join("target/nextest/default/junit.xml");
+        if report.exists() {
+            std::fs::remove_file(&report)?;
+        }
+        let outcome = exec(nextest);
+        let read = std::fs::read_to_string(&report).with_context(|| format!("cannot read {}", report.display()));
+        let collected = read.and_then(|junit| {
+            self.skips.collect(&junit);
+            self.test_count += junit.matches("<testcase ").count();
+            selection::check_finds_all(&self.programs, &junit)
+        });
+        outcome.and(collected)
     }
-    let outcome = exec(command);
-    let junit = std::fs::read_to_string(&report).with_context(|| format!("cannot read {}", report.display()));
-    outcome.and(junit.map(|junit| skips.collect(&junit)))
 }
