@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 
 use crate::cargo::{self, array, cargo, packages, target_dir, text, workspace_root};
 use crate::step::{Steps, exec};
-use crate::{audit, console, dist, features, files, integration, layers, manual, smoke, test, tools, version};
+use crate::{audit, console, dist, features, files, integration, layers, manual, rustdoc, smoke, test, tools, version};
 
 /// The examples that run against a remote cluster if they are given its endpoint.
 const STORE_EXAMPLES: [&str; 3] = ["leader_election", "live_configuration", "service_discovery"];
@@ -25,9 +25,7 @@ pub fn run(args: &[String]) -> Result<()> {
     steps.run("dependency audit", audit::run);
     steps.run("clippy", clippy);
     steps.run("features", features::run);
-    steps.run("documentation", || {
-        exec(cargo().args(["doc", "--locked", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))
-    });
+    steps.run("documentation", rustdoc::check);
     steps.run("manual", manual::run);
     steps.run("shellcheck", shellcheck);
     steps.run("actionlint", actionlint);

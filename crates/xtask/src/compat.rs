@@ -1,30 +1,29 @@
 //! `cargo xtask upgrade` and `cargo xtask api`: the compatibility promises, checked against each release.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::cargo::{cargo, product_crates, target_dir, workspace_root};
+use crate::cargo::{PROGRAMS, cargo, product_crates, target_dir, workspace_root};
+use crate::rustdoc::{self, json};
 use crate::step::{Steps, capture, exec};
 use crate::{dependency_cache, files, test, tools};
 
 /// The commit of version 0.1.0, which the benchmarks compare with.
 const FIRST_RELEASE: &str = "d516861";
 
+/// The commit of the latest release that has a lower version number, which the tests of packages upgrade from.
+const PREVIOUS_VERSION: &str = "e691c067";
+
 /// The commit of the latest release.
-const PREVIOUS_RELEASE: &str = "e691c067";
+const LATEST_RELEASE: &str = "dbd96eca";
 
 /// The commits of all releases.
-const RELEASES: [&str; 3] = [FIRST_RELEASE, "3ad9611", PREVIOUS_RELEASE];
+const RELEASES: [&str; 4] = [FIRST_RELEASE, "3ad9611", PREVIOUS_VERSION, LATEST_RELEASE];
 
 /// The model checker turns this on in the current build, whose dependencies a baseline reuses.
 const SHARED_FEATURES: [&str; 2] = ["--features", "serde/rc"];
-
-/// rustdoc's JSON output is unstable. A wrapper enables it for rustdoc alone, so that dependencies are not rebuilt.
-const RUSTDOC_WRAPPER: &str = "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n";
-const RUSTDOC_FLAGS: &str = "-Zunstable-options --output-format=json --document-private-items \
-                             --document-hidden-items --cap-lints=allow --cfg=api_check";
 
 /// Builds what [`upgrade`] and [`api`] need from outside this tree: the releases' binaries and the API checker.
 ///
@@ -36,9 +35,9 @@ pub fn prepare(args: &[String]) -> Result<()> {
     tools::fetch_api_checker().map(drop)
 }
 
-/// Builds the latest release and returns its source tree, which has the binary at `target/debug/quorate`.
+/// Builds the previous version and returns its source tree, which has the binary at `target/debug/quorate`.
 pub fn previous_release() -> Result<PathBuf> {
-    let baseline = Baseline::extract(PREVIOUS_RELEASE)?;
+    let baseline = Baseline::extract(PREVIOUS_VERSION)?;
     baseline.build()?;
     Ok(baseline.source)
 }
@@ -69,21 +68,13 @@ fn upgrade_from(baseline: &Baseline) -> Result<()> {
 pub fn api(args: &[String]) -> Result<()> {
     let baselines = Baseline::select(args)?;
     let checker = tools::fetch_api_checker()?;
-    let wrapper = target_dir().join("rustdoc-json");
-    files::write(&wrapper, RUSTDOC_WRAPPER, 0o755)?;
-    let write_json = |mut cargo: Command| {
-        cargo.env("RUSTDOC", &wrapper).env("RUSTDOCFLAGS", RUSTDOC_FLAGS);
-        exec(cargo.args(["doc", "--locked", "--workspace", "--no-deps", "--lib"]))
-    };
     // First, so that the baselines can reuse its dependencies.
-    write_json(cargo())?;
-    let json = |target: &Path, name: &str| target.join("doc").join(format!("{}.json", name.replace('-', "_")));
+    rustdoc::check()?;
     let mut steps = Steps::default();
     for baseline in &baselines {
-        baseline.reuse_dependencies()?;
-        write_json(baseline.cargo())?;
+        baseline.document()?;
         let mut libraries = product_crates()?;
-        libraries.retain(|name| json(&baseline.target(), name).is_file());
+        libraries.retain(|name| !PROGRAMS.contains(&name.as_str()) && json(&baseline.target(), name).is_file());
         ensure!(!libraries.is_empty(), "rustdoc wrote no JSON for {}", baseline.revision);
         for name in libraries {
             let mut check = Command::new(&checker);
@@ -115,7 +106,7 @@ impl Baseline {
         match args {
             [] => RELEASES.into_iter().map(Self::extract).collect(),
             [flag, revision] if flag == "--from" => Ok(vec![Self::extract(revision)?]),
-            [flag] if flag == "--quick" => Ok(vec![Self::extract(PREVIOUS_RELEASE)?]),
+            [flag] if flag == "--quick" => Ok(vec![Self::extract(LATEST_RELEASE)?]),
             _ => bail!("expected no arguments, --quick or --from REVISION"),
         }
     }
@@ -152,6 +143,11 @@ impl Baseline {
                 .args(["build", "--locked", "--workspace", "--bin", "quorate", "--example", "embedded"])
                 .args(SHARED_FEATURES),
         )
+    }
+
+    fn document(&self) -> Result<()> {
+        self.reuse_dependencies()?;
+        rustdoc::write_json(self.cargo(), &self.target(), "--cap-lints=allow")
     }
 
     /// Copies compiled dependencies from the current build, and from the other releases, whose features are closer.

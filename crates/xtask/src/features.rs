@@ -1,26 +1,45 @@
 //! `cargo xtask features`: each feature of the libraries builds alone, and the least of them stay light.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cargo::{self, cargo, packages};
+use crate::cargo::{self, cargo, packages, text};
+use crate::files;
 use crate::step::{capture, exec};
 
 /// Each library, the least features with which it is useful, and how many crates it may then build.
 const LIBRARIES: [(&str, &str, usize); 2] = [("quorate-client", "", 80), ("quorate-node", "redb", 130)];
 
+/// The features of these are checked. The node's engines are features of its storage.
+const CHECKED: [&str; 3] = ["quorate-client", "quorate-node", "quorate-storage"];
+
 pub fn run() -> Result<()> {
-    let metadata = cargo::metadata(&["--no-deps"])?;
     for (library, least, crates_max) in LIBRARIES {
         check_weight(library, least, crates_max)?;
+    }
+    let metadata = cargo::metadata(&["--no-deps"])?;
+    for library in CHECKED {
         let package = packages(&metadata).find(|package| package["name"] == library).context("no such package")?;
+        let conditions = conditions(&Path::new(text(&package["manifest_path"])).with_file_name("src"))?;
         let features = package["features"].as_object().into_iter().flatten().map(|(name, _)| name.as_str());
-        for feature in [""].into_iter().chain(features.filter(|name| *name != "default")) {
+        // Any other feature leaves the crate's code as it is, and only turns on features that are checked themselves.
+        let changes_code = |name: &&str| conditions.contains(&format!("feature = \"{name}\""));
+        for feature in [""].into_iter().chain(features.filter(changes_code)) {
             exec(cargo().arg("clippy").args(selection(library, feature)).args(["--", "-D", "warnings"]))?;
         }
     }
     Ok(())
+}
+
+/// The lines below `path` that make code depend on a feature. `cfg!` does not, because both branches are compiled.
+fn conditions(path: &Path) -> Result<String> {
+    if path.is_dir() {
+        return files::list(path)?.iter().map(|entry| conditions(entry)).collect();
+    }
+    let source = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(source.lines().filter(|line| line.contains("feature = ") && !line.contains("cfg!(")).collect())
 }
 
 fn selection<'a>(library: &'a str, features: &'a str) -> [&'a str; 6] {

@@ -28,6 +28,7 @@ mod mutation_table;
 mod mutations;
 mod package;
 mod release;
+mod rustdoc;
 mod sabotage;
 mod sbom;
 mod sim;
@@ -46,7 +47,8 @@ usage: cargo xtask <command>
 
   test                  fetch tools, build, run the default suite and list what was skipped
   test --slow           run the long fault tests, third-party software and short chaos tests
-  test ARGS...          run the tests that ARGS select, as for `cargo nextest run`
+  test FILTER...        build and run only the tests whose names contain a FILTER
+  test ARGS...          build everything, and pass ARGS to `cargo nextest run`
   ci [--no-tests]       check formatting, lints and documentation; run both suites and the examples
   integration [--quick] [NAME...]
                         test the files in deploy/ with the real tools (needs root)

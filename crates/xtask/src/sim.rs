@@ -50,8 +50,8 @@ pub fn build(tree: &Path, is_dev: bool, variant: Variant) -> Result<PathBuf> {
     }
     let mut command = cargo();
     command.current_dir(tree).env("CARGO_TARGET_DIR", target);
-    // A test among the targets selects the dependency features that the test suite has already built.
-    command.args(["build", "--workspace", "--bin", "quorate-sim", "--test", "seeds"]);
+    // A test among the targets selects the dependency features that the test suite has already built. This is the smallest.
+    command.args(["build", "--workspace", "--bin", "quorate-sim", "--test", "absent"]);
     for package in OPTIMIZED.iter().filter(|_| !is_dev) {
         command.args(SETTINGS.map(|setting| format!("--config=profile.dev.package.{package}.{setting}")));
     }
