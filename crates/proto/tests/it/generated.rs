@@ -1,5 +1,5 @@
 //! Checks that `generated/` matches `proto/`. After changing a `.proto` file, rewrite it with
-//! `UPDATE_EXPECT=1 cargo test -p quorate-proto --test it generated`.
+//! `UPDATE_EXPECT=1 cargo test -p quorate-proto generated`.
 //!
 //! The code is committed because a protobuf compiler would be a third of the crates that the client's users build.
 
