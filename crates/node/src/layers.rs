@@ -26,3 +26,8 @@ const FOLDERS: &[&str] = &[
 fn folders_import_only_from_lower_layers() {
     quorate_testkit::assert_layers(concat!(env!("CARGO_MANIFEST_DIR"), "/src"), FOLDERS);
 }
+
+#[test]
+fn the_modules_of_raft_import_in_no_cycle() {
+    quorate_testkit::assert_no_import_cycles(concat!(env!("CARGO_MANIFEST_DIR"), "/src"), "raft");
+}

@@ -33,7 +33,7 @@ impl LeaseForwarder {
         supervisor: &Supervisor,
         peers: Arc<Peers>,
         group: KeyspaceId,
-        raft: RaftGroup<GroupState>,
+        raft: Arc<RaftGroup<GroupState>>,
         timeout: Duration,
     ) -> Self {
         let client = LeaderClient { peers, group, role: raft.role(), timeout };
@@ -63,7 +63,7 @@ struct LeaderClient {
 
 impl LeaderClient {
     /// Runs until the [`LeaseForwarder`] is dropped.
-    async fn run_rounds(self, mut queue: mpsc::Receiver<Renewal>, raft: RaftGroup<GroupState>) {
+    async fn run_rounds(self, mut queue: mpsc::Receiver<Renewal>, raft: Arc<RaftGroup<GroupState>>) {
         let mut pipeline = Pipeline::new(1);
         while let Some((round, slot)) = pipeline.next_batch(&mut queue, || raft.transit_time()).await {
             tokio::spawn(self.clone().run_round(round, slot));

@@ -96,7 +96,7 @@ pub(crate) struct GroupOptions {
 /// A running group.
 pub(crate) struct Group {
     pub(crate) state: Arc<GroupState>,
-    pub(crate) raft: RaftGroup<GroupState>,
+    pub(crate) raft: Arc<RaftGroup<GroupState>>,
     pub(crate) options: GroupOptions,
     peers: Arc<Peers>,
     role: tokio::sync::watch::Receiver<Role>,
@@ -422,7 +422,7 @@ impl Group {
 }
 
 /// Fails the group when Raft stops, which it does on a log or state machine error.
-async fn fail_with_raft(state: Arc<GroupState>, raft: RaftGroup<GroupState>) {
+async fn fail_with_raft(state: Arc<GroupState>, raft: Arc<RaftGroup<GroupState>>) {
     let mut role = raft.role();
     // A closed channel also means that Raft has stopped.
     let _ = role.wait_for(|role| role.stopped).await;

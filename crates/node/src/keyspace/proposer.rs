@@ -45,7 +45,7 @@ pub(super) struct Forwarded {
 /// The proposer task of one group. Ends when the group drops its queues.
 pub(super) struct Proposer {
     pub state: Arc<GroupState>,
-    pub raft: RaftGroup<GroupState>,
+    pub raft: Arc<RaftGroup<GroupState>>,
     pub peers: Arc<Peers>,
     pub local: mpsc::Receiver<Proposal>,
     pub forwarded: mpsc::Receiver<Forwarded>,

@@ -33,7 +33,7 @@ pub(super) struct ReadIndex {
 impl ReadIndex {
     pub(super) fn spawn(
         state: Arc<GroupState>,
-        raft: RaftGroup<GroupState>,
+        raft: Arc<RaftGroup<GroupState>>,
         peers: Arc<Peers>,
         role: watch::Receiver<Role>,
         options: &GroupOptions,
@@ -61,7 +61,7 @@ impl ReadIndex {
 /// The task that starts the rounds. Ends when the handle is dropped.
 struct ReadIndexBatcher {
     state: Arc<GroupState>,
-    raft: RaftGroup<GroupState>,
+    raft: Arc<RaftGroup<GroupState>>,
     peers: Arc<Peers>,
     role: watch::Receiver<Role>,
     timeout: Duration,

@@ -3,33 +3,62 @@
 use super::append_check::AppendCheck;
 use super::catalog_only::Gate;
 use super::codec;
-use super::handle::RaftGroup;
+use super::early_commit::EarlyCommit;
 use super::lineage::Refusal;
-use super::state_machine::ApplyHooks;
+use super::state_machine::{ApplyHooks, StateMachine};
+use super::types::Types;
+use super::view::RaftView;
 use futures::StreamExt;
+use openraft::Raft;
 use openraft::raft::AppendError;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use quorate_core::Term;
 use quorate_proto::peer as pb;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Maximum appends per stream that Raft has received but not yet responded to.
 const INFLIGHT_MAX: usize = 16;
 
 /// Maximum appends per stream that wait for Raft. A distant leader's pipeline arrives at once after a lost packet.
-pub(super) const QUEUED_MAX: usize = 128;
+const QUEUED_MAX: usize = 128;
+
+pub(super) struct AppendStream<H: ApplyHooks> {
+    pub raft: Raft<Types, StateMachine<H>>,
+    pub view: Arc<RaftView>,
+    pub early_commit: Arc<EarlyCommit>,
+    pub gate: Gate,
+}
+
+impl<H: ApplyHooks> AppendStream<H> {
+    /// Runs until the returned sender is dropped, or Raft stops.
+    pub fn spawn(
+        self,
+        reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
+    ) -> mpsc::Sender<(u64, pb::Append)> {
+        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+        let mut role = self.view.role.clone();
+        tokio::spawn(async move {
+            // The connection outlives a replica that is deleted.
+            tokio::select! {
+                biased;
+                () = run(self, receiver, reply) => {}
+                _ = role.wait_for(|role| role.stopped) => {}
+            }
+        });
+        sender
+    }
+}
 
 /// Feeds appends to Raft and delivers its replies in order. openraft ends its stream after a rejection, so later
 /// requests start a new one.
-pub(super) async fn run<H: ApplyHooks>(
-    group: RaftGroup<H>,
-    mut gate: Gate,
+async fn run<H: ApplyHooks>(
+    AppendStream { raft, view, early_commit, mut gate }: AppendStream<H>,
     mut requests: mpsc::Receiver<(u64, pb::Append)>,
     reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
 ) {
-    let RaftGroup { raft, contact, lineage, liveness, early_commit, .. } = group;
     let metrics = raft.server_metrics();
-    let mut check = AppendCheck::new(lineage);
+    let mut check = AppendCheck::new(view.lineage.clone());
     loop {
         let (input, input_rx) = mpsc::channel(INFLIGHT_MAX);
         let stream = futures::stream::unfold(input_rx, |mut rx: mpsc::Receiver<_>| async move {
@@ -86,9 +115,9 @@ pub(super) async fn run<H: ApplyHooks>(
                             // Record the contact on arrival, because the reply waits for the disk. `RoleWatcher`
                             // records contact with a new leader.
                             if append.vote == metrics.borrow_watched().vote {
-                                contact.record();
-                                liveness.record_append();
-                                contact.record_commit_index(commit_index);
+                                view.contact.record();
+                                view.liveness.record_append();
+                                view.contact.record_commit_index(commit_index);
                             }
                             inflight.push_back((id, Term::new(append.vote.leader_id().term)));
                             if input.send(append).await.is_err() {

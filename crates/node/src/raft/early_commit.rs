@@ -9,19 +9,22 @@
 //! `docs/contributing/adr/2026-12-30-writes-between-zones.md` has the safety argument.
 
 use super::codec;
+use super::durable_marks::DurableMarks;
 use super::follower_acks::is_majority;
-use super::follower_matches::Replication;
-use super::handle::RaftGroup;
-use super::state_machine::ApplyHooks;
+use super::follower_matches::{FollowerMatches, Replication};
+use super::state_machine::{ApplyHooks, StateMachine};
 use super::types::{LogId, Membership, Types, Vote};
+use super::view::RaftView;
 use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
+use openraft::Raft;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use quorate_core::{MemberId, Term};
 use quorate_proto::peer as pb;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -97,7 +100,15 @@ impl EarlyCommit {
         if announced.term == read.term { read.max(announced) } else { read }
     }
 
-    fn record_received(&self, entry: LogId, leader: MemberId) {
+    /// Makes this leader announce its next entries if its quorum is distant.
+    pub fn record_forwarded_write(&self, quorum_round_trip: Duration) {
+        if quorum_round_trip >= ROUND_TRIP_MIN {
+            self.state.lock().announce_until = Some(Instant::now() + ANNOUNCE_FOR);
+        }
+    }
+
+    /// Records a leader's announcement.
+    pub fn record_received(&self, entry: LogId, leader: MemberId) {
         self.update(|state| state.received = state.received.max(Some((entry, leader))));
     }
 
@@ -116,24 +127,19 @@ impl EarlyCommit {
     }
 }
 
-impl<H: ApplyHooks> RaftGroup<H> {
-    /// Makes this leader announce its next entries if its quorum is distant, because a follower is waiting for them.
-    pub(crate) fn expect_early_commits(&self) {
-        if self.quorum_round_trip() >= ROUND_TRIP_MIN {
-            self.early_commit.state.lock().announce_until = Some(Instant::now() + ANNOUNCE_FOR);
-        }
-    }
+/// The task that acts on a replica's [`EarlyCommit`].
+pub(super) struct EarlyCommitter<H: ApplyHooks> {
+    pub raft: Raft<Types, StateMachine<H>>,
+    pub view: Arc<RaftView>,
+    pub early_commit: Arc<EarlyCommit>,
+    pub matches: Arc<FollowerMatches>,
+    pub durable: DurableMarks,
+}
 
-    /// Handles a leader's announcement.
-    pub(crate) fn handle_leader_durable(&self, announcement: pb::LeaderDurable) {
-        if let Some(entry) = announcement.log_id {
-            self.early_commit.record_received(entry.into(), MemberId::new(announcement.leader_id));
-        }
-    }
-
+impl<H: ApplyHooks> EarlyCommitter<H> {
     /// Sends announcements and acts on those received, until Raft stops.
-    pub(super) async fn run_early_commits(self) {
-        let mut role = self.role();
+    pub async fn run(self) {
+        let mut role = self.view.role.clone();
         let work = async {
             loop {
                 self.early_commit.changed.notified().await;
@@ -163,8 +169,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     fn announce(&self) {
         let (entry, membership) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.view.metrics.borrow_watched();
             let mut state = self.early_commit.state.lock();
             let Some(entry) = announceable(&metrics, state.durable).filter(|entry| *entry > state.announced) else {
                 return;
@@ -175,17 +180,18 @@ impl<H: ApplyHooks> RaftGroup<H> {
         };
         // A later leader may have truncated the log since the metrics were taken.
         assert!(
-            entry.index <= self.durable_index() || self.replica_term().is_none_or(|own| own.term > entry.term.get()),
+            entry.index <= self.durable.newest()
+                || self.view.replica_term().is_none_or(|own| own.term > entry.term.get()),
             "INVARIANT(early-commit): the leader announces only durable entries"
         );
-        let announcement = pb::LeaderDurable { leader_id: self.id.get(), log_id: Some(entry.into()) };
-        for (follower, replica) in quorum_partners(membership.membership(), self.id) {
+        let announcement = pb::LeaderDurable { leader_id: self.view.id.get(), log_id: Some(entry.into()) };
+        for (follower, replica) in quorum_partners(membership.membership(), self.view.id) {
             let replication = Replication { term: entry.term, replica };
             let matched = self.matches.index(follower, replication);
             let keeps_up = matched.is_some_and(|index| entry.index <= index + LAG_ENTRIES_MAX);
             if keeps_up && !self.matches.has_lost_entries(follower, replication) {
                 // If it is lost, or the follower is too old to understand it, the commit arrives as usual.
-                drop(self.peers.send(follower, replica.into(), pb::request::Kind::LeaderDurable(announcement)));
+                drop(self.view.peers.send(follower, replica.into(), pb::request::Kind::LeaderDurable(announcement)));
             }
         }
     }

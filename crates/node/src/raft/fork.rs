@@ -4,10 +4,9 @@
 //! never committed, and that record keeps it from returning to its old group with them.
 
 use super::codec::{self, applied_of};
-use super::handle::RaftGroup;
 use super::offline::{apply_whole_log, raise_term, reset_log_after};
 use super::standing::{Stored, log_continues, writes};
-use super::state_machine::{ApplyHooks, SnapshotHandle, copy_records};
+use super::state_machine::{SmSnapshot, SnapshotHandle, copy_records};
 use super::types::{LogId, MemberNode, SnapshotMeta, Vote};
 use crate::common::error::Error;
 use crate::env::blocking;
@@ -109,7 +108,7 @@ impl NewTimeline {
     }
 
     /// Changes the store. Its last flush is the commit point. Blocks on the disk.
-    pub(super) fn write(mut self, log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
+    fn write(mut self, log: &GroupLog, store: &Arc<Store>) -> Result<(), Error> {
         if let Some(archived) = self.archived.take() {
             return self.write_archived(&archived, log, store);
         }
@@ -213,27 +212,17 @@ impl NewTimeline {
         blocking(|| self.write(log, store))?;
         Ok(reset_log_after(log, start).await?)
     }
-}
 
-impl<H: ApplyHooks> RaftGroup<H> {
-    /// The latest membership in the log, committed or not.
-    pub(crate) fn latest_members(&self) -> Result<Vec<codec::RaftMember>, Error> {
-        Ok(codec::members_of(&codec::encode_membership(&self.membership()))?)
-    }
-
-    /// Begins the timeline on this running replica, which must be held. To Raft, that is a snapshot from a leader that
-    /// it never hears from again. It purges the log only after the state machine has installed that.
-    pub(crate) async fn begin_timeline(&self, timeline: NewTimeline) -> Result<(), Error> {
-        assert!(self.lineage.has_left_group(), "INVARIANT(timeline): a replica forks only outside its group");
-        let start = timeline.start();
+    /// What makes a running Raft begin the timeline: a snapshot from a leader that it never hears from again. Raft
+    /// purges the log only after the state machine has installed that.
+    pub(super) fn into_snapshot(self, log: GroupLog) -> Result<(Vote, SmSnapshot), Error> {
+        let start = self.start();
         let meta = SnapshotMeta {
             last_log_id: Some(codec::log_id(start.term.get(), start.index)),
-            last_membership: codec::decode_membership(&timeline.membership()?).map_err(Error::fatal)?,
+            last_membership: codec::decode_membership(&self.membership()?).map_err(Error::fatal)?,
         };
-        let snapshot = Snapshot { meta, snapshot: SnapshotHandle::Fork(Box::new(timeline), self.log.clone()) };
+        let snapshot = SnapshotHandle::Fork(Box::new(move |store| self.write(&log, store)));
         // No member has the ID 0.
-        let vote = Vote::new_committed(start.term.get(), MemberId::new(0));
-        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(Error::fatal)?;
-        if response.vote == vote { Ok(()) } else { Err(Error::LeaderChanged) }
+        Ok((Vote::new_committed(start.term.get(), MemberId::new(0)), Snapshot { meta, snapshot }))
     }
 }

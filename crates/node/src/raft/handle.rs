@@ -1,23 +1,33 @@
 //! [`RaftGroup`]: the handle to one Raft group, which hides openraft's types from the rest of the crate.
+//!
+//! It starts the group's jobs and passes calls on to them. No job depends on it.
 
+use super::append_stream::AppendStream;
 use super::catalog_only::Gate;
+use super::codec;
 use super::durable_marks::DurableMarks;
-use super::early_commit::EarlyCommit;
+use super::early_commit::{EarlyCommit, EarlyCommitter};
+use super::elections::{ElectionPermits, Elections};
+use super::error::ProposeError;
 use super::follower_acks::FollowerAcks;
-use super::follower_matches::FollowerMatches;
+use super::fork::NewTimeline;
 use super::leader_contact::LeaderContact;
 use super::lineage::Lineage;
 use super::liveness::Liveness;
 use super::log_store::LogStore;
 use super::network::{NetworkFactory, SnapshotSource};
+use super::options::{RaftOptions, raft_config};
+use super::pulses::Pulses;
 use super::purge::{PurgeTarget, purge_after_snapshot};
-use super::role::{Role, watch_role};
+use super::read_quorum::ReadQuorum;
+use super::role::Role;
+use super::role_watcher::watch_role;
 use super::sole_voter::SoleVoter;
 use super::standing::snapshot_standing;
 use super::state_machine::{ApplyHooks, SnapshotHandle, StateMachine};
-use super::types::{Callback, CommittedLeaderId, EntryData, MemberNode, SnapshotMeta, StoredMembership, Types};
-use super::{append_stream, codec};
-use crate::common::error::{Context, FatalError};
+use super::types::{Callback, CommittedLeaderId, EntryData, LogId, MemberNode, SnapshotMeta, Types};
+use super::view::RaftView;
+use crate::common::error::{Context, Error, FatalError};
 use crate::common::ids::KeyspaceId;
 use crate::common::rare_path;
 use crate::common::supervisor::Supervisor;
@@ -28,11 +38,11 @@ use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::metrics::RaftMetrics;
 use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
-use openraft::{Instant, Raft, Snapshot, SnapshotPolicy};
+use openraft::{Instant, Raft, Snapshot};
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_core::{MemberId, Term};
-use quorate_proto::fleet_v1::Standing;
+use quorate_proto::fleet_v1::{LedGroup, PulseAnswer, Standing};
 use quorate_proto::peer as pb;
 use quorate_storage::{Installer, SnapshotMeta as StoredSnapshotMeta, Store};
 use quorate_wal::GroupLog;
@@ -42,82 +52,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Raft's timing and election settings.
-#[derive(Clone, Debug)]
-pub(crate) struct RaftOptions {
-    pub heartbeat: Duration,
-    pub election: Duration,
-    pub pre_vote: bool,
-    /// Set for a named keyspace, which relies on its member's [pulses](super::liveness) in place of heartbeats.
-    pub uses_pulses: bool,
-}
-
-/// Why a proposal or a membership change failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ProposeError {
-    /// This member is not the leader. Nothing was proposed.
-    NotLeader,
-    /// Leadership was lost while the entry was in flight. The outcome is unknown.
-    Unknown,
-    /// Another membership change is in progress.
-    ChangeInProgress,
-    /// The change is invalid for the current membership.
-    BadChange(String),
-    /// Raft has stopped.
-    Stopped,
-}
-
 /// One Raft group of this member.
 pub(crate) struct RaftGroup<H: ApplyHooks> {
     pub(super) raft: Raft<Types, StateMachine<H>>,
+    pub(super) view: Arc<RaftView>,
+    pub(super) pulses: Pulses<H>,
     pub(crate) lineage: Arc<Lineage>,
-    pub(super) role: watch::Receiver<Role>,
-    pub(super) peers: Arc<Peers>,
-    pub(super) contact: LeaderContact,
-    pub(super) liveness: Arc<Liveness>,
-    pub(super) uses_pulses: bool,
+    reads: Arc<ReadQuorum<H>>,
     purge_target: Arc<PurgeTarget>,
-    pub(super) followers: Arc<FollowerAcks>,
-    pub(super) matches: Arc<FollowerMatches>,
-    pub(super) sole_voter: Arc<SoleVoter>,
-    /// The members that confirmed the latest read.
-    pub(super) last_majority: Arc<Mutex<BTreeSet<MemberId>>>,
+    followers: Arc<FollowerAcks>,
+    sole_voter: Arc<SoleVoter>,
     durable: DurableMarks,
-    pub(super) early_commit: Arc<EarlyCommit>,
-    pub(super) id: MemberId,
+    early_commit: Arc<EarlyCommit>,
     group: KeyspaceId,
-    pub(super) log: GroupLog,
-    pub(super) store: Arc<Store>,
-    pub(super) election: Duration,
+    store: Arc<Store>,
+    election: Duration,
     /// The end of the local log when Raft started.
     last_index_at_start: Option<u64>,
-}
-
-impl<H: ApplyHooks> Clone for RaftGroup<H> {
-    fn clone(&self) -> Self {
-        Self {
-            raft: self.raft.clone(),
-            lineage: self.lineage.clone(),
-            role: self.role.clone(),
-            contact: self.contact.clone(),
-            liveness: self.liveness.clone(),
-            uses_pulses: self.uses_pulses,
-            purge_target: self.purge_target.clone(),
-            followers: self.followers.clone(),
-            matches: self.matches.clone(),
-            sole_voter: self.sole_voter.clone(),
-            last_majority: self.last_majority.clone(),
-            peers: self.peers.clone(),
-            durable: self.durable.clone(),
-            early_commit: self.early_commit.clone(),
-            id: self.id,
-            group: self.group,
-            log: self.log.clone(),
-            store: self.store.clone(),
-            election: self.election,
-            last_index_at_start: self.last_index_at_start,
-        }
-    }
 }
 
 impl<H: ApplyHooks> RaftGroup<H> {
@@ -130,7 +81,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         store: Arc<Store>,
         hooks: Arc<H>,
         peers: Arc<Peers>,
-    ) -> Result<Self, FatalError> {
+    ) -> Result<Arc<Self>, FatalError> {
         // A replica that uses pulses campaigns only through `run_elections`.
         let replica = log.id();
         let config = openraft::Config { enable_elect: !options.uses_pulses, ..raft_config(options) };
@@ -161,41 +112,55 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let raft = Raft::new(id, config, network, log_store, state_machine);
         let raft = raft.await.context(format_args!("cannot start Raft for group {group}"))?;
         let contact = LeaderContact::new();
-        let role = watch_role(&raft, group, replica, contact.clone(), liveness.clone(), leadership_ended);
-        let started = Self {
-            raft,
-            lineage,
-            role,
-            contact,
-            liveness,
-            uses_pulses: options.uses_pulses,
-            purge_target,
-            followers,
-            matches,
-            sole_voter,
-            last_majority: Arc::default(),
-            peers,
-            durable,
-            early_commit,
-            id,
-            group,
-            log,
-            store,
+        let role =
+            watch_role(raft.server_metrics(), group, replica, contact.clone(), liveness.clone(), leadership_ended);
+        let metrics = raft.metrics();
+        let view = Arc::new(RaftView { id, role, metrics, log, lineage: lineage.clone(), liveness, contact, peers });
+        let reads = Arc::new(ReadQuorum {
+            raft: raft.clone(),
+            view: view.clone(),
+            followers: followers.clone(),
+            matches: matches.clone(),
+            early_commit: early_commit.clone(),
             election,
-            last_index_at_start,
+            last_majority: Mutex::default(),
+        });
+        let is_enabled = options.uses_pulses;
+        let pulses = Pulses { raft: raft.clone(), view: view.clone(), reads: reads.clone(), election, is_enabled };
+        let early_committer = EarlyCommitter {
+            raft: raft.clone(),
+            view: view.clone(),
+            early_commit: early_commit.clone(),
+            matches,
+            durable: durable.clone(),
         };
         let supervisor = Supervisor::new(tracing::Span::current(), move |error| {
             if let Some(owner) = owner.upgrade() {
                 owner.fatal(&error.to_string());
             }
         });
-        supervisor.spawn("early commits", started.clone().run_early_commits());
-        Ok(started)
+        supervisor.spawn("early commits", early_committer.run());
+        Ok(Arc::new(Self {
+            raft,
+            view,
+            pulses,
+            lineage,
+            reads,
+            purge_target,
+            followers,
+            sole_voter,
+            durable,
+            early_commit,
+            group,
+            store,
+            election,
+            last_index_at_start,
+        }))
     }
 
     /// Subscribes to leadership changes.
     pub(crate) fn role(&self) -> watch::Receiver<Role> {
-        self.role.clone()
+        self.view.role.clone()
     }
 
     /// The index that most recently became durable on this member, or 0 if none has since startup.
@@ -219,7 +184,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         term: Term,
         done: impl FnOnce(Result<(), ProposeError>) + Send + 'static,
     ) {
-        self.wake().await;
+        self.pulses.prepare_write().await;
         if self.lineage.is_held() {
             return done(Err(ProposeError::NotLeader));
         }
@@ -235,40 +200,77 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let _ = self.raft.write(EntryData(body)).with_leader(leader).responder(responder).await;
     }
 
-    /// The network's round-trip time from this member to the nearest majority of the voters.
-    pub(super) fn quorum_round_trip(&self) -> Duration {
-        let membership = self.membership();
-        let voters = || membership.membership().voter_ids();
-        let mut round_trips: Vec<_> = voters().filter_map(|id| self.peers.round_trip(id)).collect();
-        round_trips.sort_unstable();
-        round_trips.truncate(voters().count() / 2);
-        round_trips.pop().unwrap_or_default()
+    /// Makes this leader announce its next entries if its quorum is distant, because a follower is waiting for them.
+    pub(crate) fn expect_early_commits(&self) {
+        self.early_commit.record_forwarded_write(self.view.quorum_round_trip());
+    }
+
+    /// Handles a leader's announcement.
+    pub(crate) fn handle_leader_durable(&self, announcement: pb::LeaderDurable) {
+        if let Some(entry) = announcement.log_id {
+            self.early_commit.record_received(entry.into(), MemberId::new(announcement.leader_id));
+        }
+    }
+
+    /// See [`ReadQuorum::read_index`].
+    pub(crate) fn read_index(
+        &self,
+        reader: Option<pb::ReplicaTerm>,
+    ) -> impl Future<Output = Result<LogId, ProposeError>> {
+        self.reads.read_index(reader)
+    }
+
+    /// See [`RaftView::replica_term`].
+    pub(crate) fn replica_term(&self) -> Option<pb::ReplicaTerm> {
+        self.view.replica_term()
+    }
+
+    /// See [`SoleVoter::is_current`].
+    pub(crate) fn is_current_without_quorum(&self) -> bool {
+        self.sole_voter.is_current(&self.view, &self.store)
+    }
+
+    pub(crate) fn liveness(&self) -> Arc<Liveness> {
+        self.view.liveness.clone()
+    }
+
+    /// See [`Liveness::is_quiescent`].
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.view.liveness.is_quiescent()
+    }
+
+    /// See [`Pulses::prepare_tick`].
+    pub(crate) fn prepare_tick(&self, renewals: &mut usize) {
+        self.pulses.prepare_tick(renewals);
+    }
+
+    /// See [`Pulses::answer`].
+    pub(crate) fn answer_pulse(&self, leader: MemberId, group: &LedGroup) -> PulseAnswer {
+        self.pulses.answer(leader, group)
+    }
+
+    /// See [`Elections::run`].
+    pub(crate) fn run_elections(&self, replica: u32, permits: ElectionPermits) -> impl Future<Output = ()> + use<H> {
+        Elections { raft: self.raft.clone(), view: self.view.clone(), election: self.election }.run(replica, permits)
+    }
+
+    /// Asks for pre-votes now, unless the group has had an election. Its only membership is then the founders'.
+    pub(crate) async fn campaign_as_founder(&self) {
+        if self.view.role.borrow().term.get() == 0 {
+            // An error means that Raft has stopped.
+            let _ = self.raft.trigger().elect(true).await;
+        }
     }
 
     /// About how long a request of this member spends on the network if it needs the leader and a quorum. A follower
     /// assumes that the quorum is as far from the leader as it is itself.
     pub(crate) fn transit_time(&self) -> Duration {
-        let leader = self.role.borrow().leader;
+        let leader = self.view.role.borrow().leader;
         match leader {
-            Some(leader) if leader == self.id => self.quorum_round_trip(),
-            Some(leader) => self.peers.round_trip(leader).unwrap_or_default() * 2,
+            Some(leader) if leader == self.view.id => self.view.quorum_round_trip(),
+            Some(leader) => self.view.peers.round_trip(leader).unwrap_or_default() * 2,
             None => Duration::ZERO,
         }
-    }
-
-    /// The latest membership in the log.
-    pub(super) fn membership(&self) -> Arc<StoredMembership> {
-        self.raft.metrics().borrow_watched().membership_config.clone()
-    }
-
-    /// All members of the latest membership in the log, committed or not.
-    pub(crate) fn members_in_log(&self) -> BTreeSet<MemberId> {
-        self.membership().nodes().map(|(id, _)| *id).collect()
-    }
-
-    /// The voters of that membership. Of a joint one, those that remain after it.
-    pub(crate) fn voters_in_log(&self) -> BTreeSet<MemberId> {
-        self.membership().membership().get_joint_config().last().cloned().unwrap_or_default()
     }
 
     /// Opens a stream for appends from a leader. Raft's replies are delivered in request order.
@@ -276,19 +278,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
         &self,
         reply: impl Fn(u64, Result<pb::AppendReply, String>) + Send + 'static,
     ) -> mpsc::Sender<(u64, pb::Append)> {
-        let (sender, receiver) = mpsc::channel::<(u64, pb::Append)>(append_stream::QUEUED_MAX);
-        let gate = Gate::new(self.store.clone(), self.log.clone(), self.id);
-        let stream = append_stream::run(self.clone(), gate, receiver, reply);
-        let mut role = self.role();
-        tokio::spawn(async move {
-            // The connection outlives a replica that is deleted.
-            tokio::select! {
-                biased;
-                () = stream => {}
-                _ = role.wait_for(|role| role.stopped) => {}
-            }
-        });
-        sender
+        let gate = Gate::new(self.store.clone(), self.view.log.clone(), self.view.id);
+        let early_commit = self.early_commit.clone();
+        AppendStream { raft: self.raft.clone(), view: self.view.clone(), early_commit, gate }.spawn(reply)
     }
 
     /// Fails unless this replica may answer a vote or pre-vote request.
@@ -301,7 +293,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// Handles a vote or pre-vote request that was [admitted](Self::admit_candidate).
     pub(crate) async fn vote(&self, request: pb::VoteRequest, pre_vote: bool) -> Result<pb::VoteReply, FatalError> {
         let own_vote = self.raft.server_metrics().borrow_watched().vote;
-        if pre_vote && self.has_recent_pulse() {
+        if pre_vote && self.pulses.show_a_leader() {
             return Ok(pb::VoteReply { vote: Some(codec::vote_to_pb(&own_vote)), granted: false, last_log_id: None });
         }
         let request = codec::vote_request_from_pb(request, own_vote)?;
@@ -314,7 +306,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let from = codec::vote_from_pb(
             request.from_leader.ok_or_else(|| codec::invalid("leadership transfer request has no vote"))?,
         );
-        self.contact.record_transfer(Term::new(from.leader_id().term));
+        self.view.contact.record_transfer(Term::new(from.leader_id().term));
         let request = TransferLeaderRequest::new(
             from,
             MemberId::new(request.to_node_id),
@@ -329,7 +321,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Fails unless this replica may take a snapshot with this header.
     pub(crate) fn admit_snapshot(&self, meta: &StoredSnapshotMeta) -> Result<(), FatalError> {
-        let sender = snapshot_standing(self.peers.cluster_id(), meta)?;
+        let sender = snapshot_standing(self.view.peers.cluster_id(), meta)?;
         Ok(self.lineage.admit(Some(&sender), meta.applied.index).map_err(io::Error::other)?)
     }
 
@@ -351,7 +343,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let snapshot = SnapshotHandle::Received { installer: Box::new(installer), meta: Box::new(stored) };
         let snapshot = Snapshot { meta, snapshot };
         let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
-        self.contact.record();
+        self.view.contact.record();
         if response.vote == vote {
             self.wait_until_durable(last_index).await?;
         }
@@ -367,8 +359,16 @@ impl<H: ApplyHooks> RaftGroup<H> {
         self.raft.wait(None).applied_index_at_least(index, "snapshot is applied").await.map_err(io::Error::other)?;
         // The WAL completes its operations in order.
         let (completion, durable) = wal_completion();
-        self.log.append(Vec::new(), completion).await.map_err(io::Error::other)?;
+        self.view.log.append(Vec::new(), completion).await.map_err(io::Error::other)?;
         durable.await.map_err(io::Error::other)?.map_err(io::Error::other)
+    }
+
+    /// Begins the timeline on this running replica, which must be held.
+    pub(crate) async fn begin_timeline(&self, timeline: NewTimeline) -> Result<(), Error> {
+        assert!(self.lineage.has_left_group(), "INVARIANT(timeline): a replica forks only outside its group");
+        let (vote, snapshot) = timeline.into_snapshot(self.view.log.clone())?;
+        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(Error::fatal)?;
+        if response.vote == vote { Ok(()) } else { Err(Error::LeaderChanged) }
     }
 
     /// Lets Raft purge the log up to `upto`, which must be durable in storage. The purge waits for followers that are
@@ -385,32 +385,27 @@ impl<H: ApplyHooks> RaftGroup<H> {
     ///
     /// During a transfer, openraft rejects writes and stops its heartbeats. If that fails, it takes an election.
     pub(crate) async fn transfer_leader(&self, to: MemberId) -> bool {
-        let role = self.role.borrow().clone();
+        let role = self.view.role.borrow().clone();
         let asked = tokio::time::Instant::now();
         if !role.is_leader {
             return false;
         }
-        if self.uses_pulses {
-            self.liveness.wake();
-            // openraft skips an ordinary heartbeat just after an append, and no timer would send another.
-            self.renew_lease().await;
-        }
+        self.pulses.prepare_transfer().await;
         // An error means that Raft has stopped, so no response arrives.
         let _ = self.raft.trigger().heartbeat().await;
         let transferee = [BTreeSet::from([to])];
-        let responded = self.followers.majority(self.id, role.term, asked, &transferee);
+        let responded = self.followers.majority(self.view.id, role.term, asked, &transferee);
         if tokio::time::timeout(self.election, responded).await.is_err() {
             return false;
         }
-        self.contact.record_transfer(role.term);
+        self.view.contact.record_transfer(role.term);
         rare_path::reached("leadership transfer");
         self.raft.trigger().transfer_leader(to).await.is_ok()
     }
 
     /// The match index of each member. Leader only.
     pub(crate) fn matching(&self) -> BTreeMap<MemberId, u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.view.metrics.borrow_watched();
         metrics
             .replication
             .iter()
@@ -419,49 +414,45 @@ impl<H: ApplyHooks> RaftGroup<H> {
             .collect()
     }
 
-    /// The last index in this member's log.
+    /// See [`RaftView::last_index`].
     pub(crate) fn last_index(&self) -> u64 {
-        self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0)
+        self.view.last_index()
     }
 
-    /// This member's commit index.
+    /// See [`RaftView::commit_index`].
     pub(crate) fn commit_index(&self) -> u64 {
-        self.raft.metrics().borrow_watched().local_committed.as_ref().map_or(0, |l| l.index())
+        self.view.commit_index()
     }
 
     /// The highest commit index that a leader has sent to this member since it started.
     pub(crate) fn leader_commit_index(&self) -> u64 {
-        self.contact.commit_index()
+        self.view.contact.commit_index()
     }
 
     /// Why Raft has stopped, if it has.
     pub(crate) fn stop_reason(&self) -> Option<String> {
-        self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
+        self.view.metrics.borrow_watched().running_state.as_ref().err().map(ToString::to_string)
     }
 
-    /// How long ago this member last heard from a leader, or became one; `None` if it never did.
+    /// See [`RaftView::since_contact`].
     pub(crate) fn since_contact(&self) -> Option<Duration> {
-        self.contact.ago().into_iter().chain(self.liveness.since_pulse()).min()
+        self.view.since_contact()
     }
 
-    /// Whether the group has at most one voter, so that a leader is a quorum by itself.
+    /// See [`RaftView::is_sole_voter`].
     pub(crate) fn is_sole_voter(&self) -> bool {
-        self.membership().voter_ids().count() <= 1
+        self.view.is_sole_voter()
     }
 
     /// The time since a quorum last acknowledged this leader. `None` if none has, or if this member is not the leader.
     pub(crate) fn since_quorum_ack(&self) -> Option<Duration> {
-        let acked = self.raft.metrics().borrow_watched().last_quorum_acked?;
-        Some(acked.elapsed().min(self.liveness.since_quorum_ack().unwrap_or(Duration::MAX)))
+        let acked = self.view.quorum_acknowledged()?;
+        Some(acked.elapsed().min(self.view.liveness.since_quorum_ack().unwrap_or(Duration::MAX)))
     }
 
-    /// The time since each peer last responded, omitting peers that never have. Leader only.
+    /// See [`RaftView::since_response`].
     pub(crate) fn since_response(&self) -> BTreeMap<MemberId, Duration> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let responses = metrics.heartbeat.iter().flatten();
-        let since_pulse = |id| self.liveness.since_response(id).unwrap_or(Duration::MAX);
-        responses.filter_map(|(id, at)| Some((*id, at.as_ref()?.elapsed().min(since_pulse(*id))))).collect()
+        self.view.since_response()
     }
 
     /// Waits until the state is at least what it was before the restart. Returns false if Raft stops first.
@@ -485,52 +476,5 @@ impl<H: ApplyHooks> RaftGroup<H> {
         if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(group = self.group.get(), %error, "raft did not stop cleanly");
         }
-    }
-}
-
-/// Before campaigning, openraft waits for the leader lease (the maximum election timeout) and then for a random time
-/// between the minimum and the maximum. With these fractions of the configured election timeout, a dead leader is
-/// replaced after 1 to 1.3 times that timeout, which is no slower than etcd.
-const ELECTION_MIN_PERCENT: u64 = 35;
-const ELECTION_MAX_PERCENT: u64 = 65;
-
-/// A leader without a quorum sends nothing for this many leases, then tries for as long, and so on. Otherwise its
-/// heartbeats could prevent a connected quorum from electing another.
-const MUTED_LEASES: u32 = 3;
-
-/// How long after hearing from a leader a member refuses to support another.
-pub(super) fn leader_lease(election: Duration) -> Duration {
-    election * ELECTION_MAX_PERCENT as u32 / 100
-}
-
-pub(super) fn raft_config(options: &RaftOptions) -> openraft::Config {
-    let election_ms = options.election.as_millis() as u64;
-    let heartbeat_ms = (options.heartbeat.as_millis() as u64).max(1);
-    // openraft rejects an election timeout within its longest gap between heartbeats: the suppression after an append
-    // and the interval. With timeouts of a few milliseconds, rounding would get there.
-    let heartbeat_gap_ms = heartbeat_ms / 2 + heartbeat_ms;
-    let election_min_ms = (election_ms * ELECTION_MIN_PERCENT / 100).max(heartbeat_gap_ms + 1);
-    let election_max_ms = (election_ms * ELECTION_MAX_PERCENT / 100).max(election_min_ms + 1);
-    openraft::Config {
-        cluster_name: "quorate".into(),
-        heartbeat_interval: heartbeat_ms,
-        election_timeout_min: election_min_ms,
-        election_timeout_max: election_max_ms,
-        heartbeat_min_interval: Some(heartbeat_ms / 2),
-        max_payload_entries: 1024,
-        api_batch_linger_ms: Some(0),
-        enable_tick: !options.uses_pulses,
-        enable_pre_vote: Some(options.pre_vote),
-        // A restarted leader would campaign at once, before its replica has been checked.
-        enable_leader_restore: Some(false),
-        // openraft would take the lack of heartbeats for a lost quorum, so `Liveness` mutes the groups with pulses.
-        quorum_loss_probe_interval: (!options.uses_pulses).then_some(election_max_ms * u64::from(MUTED_LEASES)),
-        // `purge` triggers snapshots, based on the log's size in bytes.
-        snapshot_policy: SnapshotPolicy::Never,
-        // A snapshot covers applied state, which is ahead of the engine's durable state. If taking one purged the log,
-        // a crash would lose the entries in between. Only `purge` may drop entries.
-        max_in_snapshot_log_to_keep: u64::MAX,
-        install_snapshot_timeout: 600_000,
-        ..openraft::Config::default()
     }
 }

@@ -1,8 +1,11 @@
-//! Changes a group's membership. Each method returns the log index of the change once that is applied.
+//! The methods of [`RaftGroup`] that read and change its membership. A change returns its log index once it is applied.
 
-use super::handle::{ProposeError, RaftGroup};
+use super::codec;
+use super::error::ProposeError;
+use super::handle::RaftGroup;
 use super::state_machine::ApplyHooks;
 use super::types::{MemberNode, Membership, Types};
+use crate::common::error::Error;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EntryPayload};
@@ -10,6 +13,21 @@ use quorate_core::MemberId;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl<H: ApplyHooks> RaftGroup<H> {
+    /// All members of the latest membership in the log, committed or not.
+    pub(crate) fn members_in_log(&self) -> BTreeSet<MemberId> {
+        self.view.membership().nodes().map(|(id, _)| *id).collect()
+    }
+
+    /// The voters of that membership. Of a joint one, those that remain after it.
+    pub(crate) fn voters_in_log(&self) -> BTreeSet<MemberId> {
+        self.view.membership().membership().get_joint_config().last().cloned().unwrap_or_default()
+    }
+
+    /// The latest membership in the log, committed or not.
+    pub(crate) fn latest_members(&self) -> Result<Vec<codec::RaftMember>, Error> {
+        Ok(codec::members_of(&codec::encode_membership(&self.view.membership()))?)
+    }
+
     /// Adds or updates learners.
     pub(crate) async fn set_nodes(
         &self,
@@ -72,7 +90,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
         change: ChangeMembers<MemberId, MemberNode>,
         retain: bool,
     ) -> Result<u64, ProposeError> {
-        self.wake().await;
+        self.pulses.prepare_write().await;
         Ok(self.raft.change_membership(change, retain).await.map_err(change_error)?.log_id.index())
     }
 
@@ -81,8 +99,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
     /// openraft skips that step for a single voter. The removal would then need no majority of the old voters, so a
     /// leader could remove its only follower without that ever hearing of it.
     async fn begin_removal(&self, leaving: MemberId) -> Result<(), ProposeError> {
-        self.wake().await;
-        let current = self.membership();
+        self.pulses.prepare_write().await;
+        let current = self.view.membership();
         let [voters] = current.membership().get_joint_config().as_slice() else { return Ok(()) };
         let remaining = voters - &BTreeSet::from([leaving]);
         if remaining == *voters {

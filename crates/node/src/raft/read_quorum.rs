@@ -8,19 +8,21 @@
 //! the follower's disk. A follower sends its own term along with its reads. With three voters, that completes the
 //! majority, so its read takes one round trip instead of two.
 
-use super::codec;
-use super::follower_acks::is_majority;
-use super::follower_matches::Replication;
-use super::handle::{ProposeError, RaftGroup};
-use super::state_machine::ApplyHooks;
-use super::types::{LogId, StoredMembership};
+use super::early_commit::EarlyCommit;
+use super::error::ProposeError;
+use super::follower_acks::{FollowerAcks, is_majority};
+use super::follower_matches::{FollowerMatches, Replication};
+use super::state_machine::{ApplyHooks, StateMachine};
+use super::types::{LogId, StoredMembership, Types};
+use super::view::RaftView;
 use crate::common::ids::ReplicaId;
 use crate::peer::{PeerError, ResponseReceiver};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::{Raft, ReadPolicy};
+use parking_lot::Mutex;
 use quorate_core::{MemberId, Term};
 use quorate_proto::peer as pb;
 use std::collections::BTreeSet;
@@ -57,20 +59,24 @@ impl Evidence {
     }
 }
 
-impl<H: ApplyHooks> RaftGroup<H> {
-    /// This replica's term. It comes from the log, which has every vote before the candidate hears of it.
-    pub(crate) fn replica_term(&self) -> Option<pb::ReplicaTerm> {
-        let vote = self.log.state().vote.filter(|_| !self.role.borrow().stopped && !self.lineage.has_left_group())?;
-        let term = codec::vote_from_bytes(&vote).ok()?.leader_id().term;
-        Some(pb::ReplicaTerm { member_id: self.id.get(), replica_id: self.log.id(), term })
-    }
+pub(super) struct ReadQuorum<H: ApplyHooks> {
+    pub raft: Raft<Types, StateMachine<H>>,
+    pub view: Arc<RaftView>,
+    pub followers: Arc<FollowerAcks>,
+    pub matches: Arc<FollowerMatches>,
+    pub early_commit: Arc<EarlyCommit>,
+    pub election: Duration,
+    /// The members that confirmed the latest read.
+    pub last_majority: Mutex<BTreeSet<MemberId>>,
+}
 
+impl<H: ApplyHooks> ReadQuorum<H> {
     /// Confirms leadership with a quorum and returns an entry. A read is linearizable once that entry, or any of a
     /// later term, is applied. Leader only.
     ///
     /// If the read arrived at another member, `reader` is the term that it had afterwards.
-    pub(crate) async fn read_index(&self, reader: Option<pb::ReplicaTerm>) -> Result<LogId, ProposeError> {
-        if self.lineage.is_held() {
+    pub async fn read_index(&self, reader: Option<pb::ReplicaTerm>) -> Result<LogId, ProposeError> {
+        if self.view.lineage.is_held() {
             return Err(ProposeError::NotLeader);
         }
         let id = match self.quiescent_log_end() {
@@ -78,7 +84,8 @@ impl<H: ApplyHooks> RaftGroup<H> {
             // openraft responds at once within its lease. That only supplies the index, and confirms nothing.
             None => self.read_log_id(LinearizerOption::new(None, true)).await?,
         };
-        let mut evidence = Evidence { term: id.term, membership: self.membership(), members: [self.id].into() };
+        let mut evidence =
+            Evidence { term: id.term, membership: self.view.membership(), members: [self.view.id].into() };
         reader.into_iter().for_each(|reader| self.add_evidence(&mut evidence, reader));
         if evidence.is_sufficient() {
             assert!(evidence.blocks_elections(), "INVARIANT(read-majority): the other voters cannot elect a leader");
@@ -90,6 +97,18 @@ impl<H: ApplyHooks> RaftGroup<H> {
             Ok(false) => Box::pin(self.read_index_by_heartbeat()).await,
             Err(_elapsed) => Err(ProposeError::Unknown),
         }
+    }
+
+    /// The index for a linearizable read that leaves the group quiescent. The caller must still confirm the term.
+    ///
+    /// The entry was committed in this leader's term when the group quiesced. A leader replicates only what is in its
+    /// log, so while that ends there, it has committed nothing later.
+    fn quiescent_log_end(&self) -> Option<LogId> {
+        let end = self.view.liveness.as_leader(|leading| {
+            leading.is_quiescent.then_some(LogId { term: leading.term, index: leading.index })
+        })??;
+        let is_log_end = self.view.log.state().last == Some((end.term.get(), end.index));
+        (is_log_end && self.view.replica_term()?.term == end.term.get()).then_some(end)
     }
 
     /// A follower that has lost entries may have lost a vote too.
@@ -107,12 +126,12 @@ impl<H: ApplyHooks> RaftGroup<H> {
         let membership = evidence.membership.clone();
         let ask = |member: MemberId| -> Option<ResponseReceiver> {
             let replica = ReplicaId::new(membership.membership().get_node(&member)?.replica);
-            Some(self.peers.send_heartbeat(member, replica.into(), pb::request::Kind::TermCheck(pb::TermCheck {})))
+            Some(self.view.peers.send_heartbeat(member, replica.into(), pb::request::Kind::TermCheck(pb::TermCheck {})))
         };
         let missing = membership.membership().voter_ids().filter(|id| !evidence.members.contains(id));
         let (usual, mut others): (Vec<_>, Vec<_>) = missing.partition(|id| self.last_majority.lock().contains(id));
         let mut responses: FuturesUnordered<_> = usual.into_iter().filter_map(ask).collect();
-        let hedge_at = Instant::now() + self.quorum_round_trip() + HEDGE_DELAY;
+        let hedge_at = Instant::now() + self.view.quorum_round_trip() + HEDGE_DELAY;
         while !evidence.is_sufficient() {
             let response = if others.is_empty() {
                 responses.next().await
@@ -137,14 +156,15 @@ impl<H: ApplyHooks> RaftGroup<H> {
     async fn read_index_by_heartbeat(&self) -> Result<LogId, ProposeError> {
         let arrived = Instant::now();
         let id = self.read_log_id(ReadPolicy::ReadIndex.into()).await?;
-        let membership = self.membership();
-        let majority = self.followers.majority(self.id, id.term, arrived, membership.membership().get_joint_config());
+        let membership = self.view.membership();
+        let majority =
+            self.followers.majority(self.view.id, id.term, arrived, membership.membership().get_joint_config());
         tokio::time::timeout(self.election, majority).await.map_err(|_elapsed| ProposeError::Unknown)?;
         Ok(id)
     }
 
     /// The latest of the commit index, this leader's first entry, and the last entry that it has announced.
-    pub(super) async fn read_log_id(&self, option: LinearizerOption) -> Result<LogId, ProposeError> {
+    pub async fn read_log_id(&self, option: LinearizerOption) -> Result<LogId, ProposeError> {
         let announced = self.early_commit.announced();
         match self.raft.get_read_log_id(option).await {
             Ok((read, _applied)) => {
@@ -162,7 +182,7 @@ impl<H: ApplyHooks> RaftGroup<H> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::MemberNode;
+    use crate::raft::types::MemberNode;
     use std::collections::BTreeMap;
 
     /// Whether member 2's statement completes the majority of member 1, which leads in term 7.

@@ -4,10 +4,11 @@
 //! the leader has applied all of those and is still the only voter, its state has every acknowledged write.
 
 use super::codec;
-use super::handle::RaftGroup;
-use super::state_machine::ApplyHooks;
+use super::view::RaftView;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_core::MemberId;
+use quorate_storage::Store;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 #[derive(Default)]
@@ -23,30 +24,27 @@ impl SoleVoter {
     pub fn record_sent(&self, index: u64) {
         self.sent_index.fetch_max(index, Ordering::SeqCst);
     }
-}
 
-impl<H: ApplyHooks> RaftGroup<H> {
     /// Whether the applied state has every write that was acknowledged before this call.
-    pub(crate) fn is_current_without_quorum(&self) -> bool {
-        let role = self.role.borrow().clone();
+    pub fn is_current(&self, view: &RaftView, store: &Store) -> bool {
+        let role = view.role.borrow().clone();
         if !role.is_leader {
             return false;
         }
         // In this order, so that the membership is at least as new as the entries that were sent.
-        let sent_index = self.sole_voter.sent_index.load(Ordering::SeqCst);
-        let Some(applied) = codec::last_of(self.store.applied()) else { return false };
+        let sent_index = self.sent_index.load(Ordering::SeqCst);
+        let Some(applied) = codec::last_of(store.applied()) else { return false };
         applied.term == role.term
             && applied.index >= sent_index
-            && self.is_only_applied_voter()
-            && !self.lineage.is_held()
+            && self.is_only_applied_voter(view.id, store)
+            && !view.lineage.is_held()
     }
 
-    fn is_only_applied_voter(&self) -> bool {
-        let stored = self.store.membership();
-        let mut decoded = self.sole_voter.decoded.lock();
+    fn is_only_applied_voter(&self, id: MemberId, store: &Store) -> bool {
+        let stored = store.membership();
+        let mut decoded = self.decoded.lock();
         if decoded.0.as_ptr_range() != stored.as_ptr_range() {
-            let is_only =
-                codec::decode_membership(&stored).is_ok_and(|membership| membership.voter_ids().eq([self.id]));
+            let is_only = codec::decode_membership(&stored).is_ok_and(|membership| membership.voter_ids().eq([id]));
             *decoded = (stored, is_only);
         }
         decoded.1

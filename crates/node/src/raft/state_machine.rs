@@ -5,12 +5,12 @@
 
 use super::codec;
 use super::durable_marks::DurableMarks;
-use super::fork::NewTimeline;
 use super::lineage::Lineage;
 use super::reply::{AppliedReply, ReplyBuilder};
 use super::standing::writes;
 use super::types::{CommittedLeaderId, Entry, LogId, Membership, RaftLogId, SnapshotMeta, StoredMembership, Types};
 use crate::common::DISK_FULL_BACKOFF;
+use crate::common::error::Error;
 use crate::env::blocking;
 use crate::timeline::history;
 use futures::{Stream, TryStreamExt};
@@ -23,7 +23,6 @@ use quorate_core::{
 };
 use quorate_proto::fleet_v1::{Stamp, TermMark};
 use quorate_storage::{Applied, Installer, SharedRecords, SnapshotMeta as StoredSnapshotMeta, StorageError, Store};
-use quorate_wal::GroupLog;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,8 +141,11 @@ pub(crate) enum SnapshotHandle {
     /// A snapshot that a follower has received and staged next to its live state.
     Received { installer: Box<Installer>, meta: Box<StoredSnapshotMeta> },
     /// A new timeline, made from this replica's own state and log.
-    Fork(Box<NewTimeline>, GroupLog),
+    Fork(WriteFork),
 }
+
+/// Begins a timeline in the store. Blocks on the disk.
+type WriteFork = Box<dyn FnOnce(&Arc<Store>) -> Result<(), Error> + Send>;
 
 impl<H: ApplyHooks> StateMachine<H> {
     pub(super) fn new(store: Arc<Store>, hooks: Arc<H>, durable: DurableMarks) -> Self {
@@ -413,8 +415,8 @@ impl<H: ApplyHooks> RaftStateMachine<Types> for StateMachine<H> {
             SnapshotHandle::Received { mut installer, meta } => self.finish_install(&mut installer, &meta).await?,
             // An in-process network passes the sender's store directly.
             SnapshotHandle::Export { store, .. } => copy_store(&store, &self.store).map_err(|e| self.fail(e))?,
-            SnapshotHandle::Fork(timeline, log) => {
-                blocking(|| timeline.write(&log, &self.store)).map_err(|e| self.fail(e))?;
+            SnapshotHandle::Fork(write) => {
+                blocking(|| write(&self.store)).map_err(|e| self.fail(e))?;
                 self.store.applied()
             }
         };

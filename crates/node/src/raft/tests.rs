@@ -2,8 +2,10 @@
 
 use super::codec::{self, entry_body};
 use super::durable_marks::DurableMarks;
-use super::handle::{RaftGroup, RaftOptions, raft_config};
+use super::elections::ElectionPermits;
+use super::handle::RaftGroup;
 use super::log_store::LogStore;
+use super::options::{RaftOptions, raft_config};
 use super::state_machine::{AppliedBatch, ApplyHooks, ApplyTimes, StateMachine};
 use super::types::{LogId, MemberNode, Types};
 use crate::common::ids::KeyspaceId;
@@ -154,7 +156,7 @@ async fn leader_contact_is_recorded_while_the_disk_stalls() {
 }
 
 /// Starts member 1's replica of a named keyspace, whose log holds these memberships.
-async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHooks> {
+async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> Arc<RaftGroup<TestHooks>> {
     let fatal = Arc::new(|error: &quorate_wal::WalError| panic!("{error}"));
     let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::new(dir.join("wal")) };
     let (wal, writer, preparer) = Wal::open(Arc::new(OsDisk), options, fatal).unwrap();
@@ -182,7 +184,7 @@ async fn start_replica(dir: &Path, memberships: &[&[u64]]) -> RaftGroup<TestHook
 
 /// Does what the fleet does for a replica of a named keyspace.
 fn enable_elections(group: &RaftGroup<TestHooks>) {
-    tokio::spawn(group.clone().run_elections(11, super::ElectionPermits::default()));
+    tokio::spawn(group.run_elections(11, ElectionPermits::default()));
     let liveness = group.liveness();
     tokio::spawn(async move {
         loop {

@@ -2,7 +2,6 @@ use super::*;
 use crate::raft::types::{MemberNode, StoredMembership};
 use openraft::ServerState;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 const LEADER: MemberId = MemberId::new(1);
 

@@ -1,9 +1,7 @@
 //! Answers a leader's pulses, and notices when they end.
 
 use super::{Liveness, TICKS_PER_ELECTION};
-use crate::raft::handle::{RaftGroup, leader_lease};
 use crate::raft::role::Role;
-use crate::raft::state_machine::ApplyHooks;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{LedGroup, PulseAnswer};
 use std::time::Duration;
@@ -12,7 +10,7 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub(super) struct Following {
     /// Ticks since this replica started, or last heard from a leader.
-    pub silent_ticks: u32,
+    silent_ticks: u32,
     last_pulse: Option<Instant>,
     /// The sender and the content of that pulse, if it found this replica up to date and nothing has changed since.
     up_to_date: Option<(MemberId, LedGroup)>,
@@ -47,7 +45,7 @@ impl Following {
 
 impl Liveness {
     /// Accepts a pulse that repeats the last one. This needs none of the replica's other memory, which is rarely in the
-    /// processor's cache. If it returns false, [`RaftGroup::answer_pulse`] decides.
+    /// processor's cache. If it returns false, [`Pulses::answer`](crate::raft::pulses::Pulses::answer) decides.
     pub fn accept_repeated_pulse(&self, leader: MemberId, group: &LedGroup, now: Instant) -> bool {
         let mut following = self.following.lock();
         let is_repeated = following.up_to_date == Some((leader, *group));
@@ -56,6 +54,40 @@ impl Liveness {
             following.silent_ticks = 0;
         }
         is_repeated
+    }
+
+    /// Records a pulse if `judge` finds that this replica follows its sender, and returns that answer. Calls
+    /// `end_campaign` if the leader was overdue. Both run under the lock that [`Self::wake`] takes.
+    pub(in crate::raft) fn record_pulse(
+        &self,
+        leader: MemberId,
+        group: &LedGroup,
+        judge: impl FnOnce() -> PulseAnswer,
+        end_campaign: impl FnOnce(),
+    ) -> PulseAnswer {
+        let mut following = self.following.lock();
+        let answer = judge();
+        if !matches!(answer, PulseAnswer::UpToDate | PulseAnswer::Following) {
+            return answer;
+        }
+        if following.is_leader_overdue() {
+            end_campaign();
+        }
+        if following.is_quiescent() {
+            self.woken.notify_waiters();
+        }
+        let up_to_date = (answer == PulseAnswer::UpToDate).then_some((leader, *group));
+        *following = Following { silent_ticks: 0, last_pulse: Some(Instant::now()), up_to_date };
+        answer
+    }
+
+    pub(in crate::raft) fn is_leader_overdue(&self) -> bool {
+        self.following.lock().is_leader_overdue()
+    }
+
+    /// Skips the rest of the election timeout.
+    pub(in crate::raft) fn set_leader_overdue(&self) {
+        self.following.lock().silent_ticks = TICKS_PER_ELECTION;
     }
 
     /// Counts an append or a heartbeat from the leader like a pulse. An earlier version sends none for a busy group.
@@ -78,40 +110,6 @@ impl Liveness {
             self.following.lock().up_to_date = None;
             self.woken.notify_waiters();
         }
-    }
-}
-
-impl<H: ApplyHooks> RaftGroup<H> {
-    /// Handles this group's entry in a pulse from `leader`.
-    pub(crate) fn answer_pulse(&self, leader: MemberId, group: &LedGroup) -> PulseAnswer {
-        // The role cannot change while it is borrowed.
-        let role = self.role.borrow();
-        // A hold that begins after this check waits for the lock, and then clears the result.
-        let mut following = self.liveness.following.lock();
-        if role.stopped || self.lineage.has_left_group() {
-            return PulseAnswer::Absent;
-        }
-        // Only a heartbeat sets the leader's commit index, so a replica that has restarted asks for one.
-        if role.leader != Some(leader) || role.term.get() != group.term || self.leader_commit_index() == 0 {
-            return PulseAnswer::NeedsHeartbeat;
-        }
-        let is_up_to_date = self.leader_commit_index() == group.index && self.commit_index() == group.index;
-        let up_to_date = is_up_to_date.then_some((leader, *group));
-        if following.is_leader_overdue() {
-            self.raft.runtime_config().elect(false);
-        }
-        if following.is_quiescent() {
-            self.liveness.woken.notify_waiters();
-        }
-        *following = Following { silent_ticks: 0, last_pulse: Some(Instant::now()), up_to_date };
-        if is_up_to_date { PulseAnswer::UpToDate } else { PulseAnswer::Following }
-    }
-
-    /// Whether pulses show that the group has a leader. openraft would not know, and would support a challenger.
-    pub(in crate::raft) fn has_recent_pulse(&self) -> bool {
-        let is_vouching = self.liveness.as_leader(|leading| leading.is_vouching());
-        let is_recent = || self.liveness.since_pulse().is_some_and(|age| age < leader_lease(self.election));
-        self.uses_pulses && is_vouching.unwrap_or_else(is_recent)
     }
 }
 

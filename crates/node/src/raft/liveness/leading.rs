@@ -23,7 +23,7 @@ const IDLE_TICKS_MIN: u32 = 5 * TICKS_PER_ELECTION;
 const STUCK_TICKS_MAX: u32 = 2 * TICKS_PER_ELECTION;
 
 #[derive(Default)]
-pub(super) struct Leading {
+pub(in crate::raft) struct Leading {
     pub term: Term,
     /// The end of the log at the latest tick.
     pub index: u64,
@@ -46,7 +46,7 @@ pub(super) struct Leading {
 
 /// The state of the leader's Raft at a tick.
 #[derive(Clone, Copy)]
-pub(super) struct RaftSample {
+pub(in crate::raft) struct RaftSample {
     pub index: u64,
     pub is_committed: bool,
     /// When the latest append or heartbeat that a quorum has acknowledged was sent.

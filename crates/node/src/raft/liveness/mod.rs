@@ -7,13 +7,11 @@
 //!
 //! Pulses decide only when an election may start and which members count as reachable. They never confirm a read or
 //! commit an entry.
+//!
+//! This folder only keeps the state. [`super::pulses`] and [`super::elections`] connect it to openraft.
 
-mod elections;
 mod following;
-mod leading;
-mod upkeep;
-
-pub(crate) use elections::ElectionPermits;
+pub(super) mod leading;
 
 use super::role::Role;
 use following::Following;
@@ -35,7 +33,8 @@ pub(crate) struct Liveness {
     following: Mutex<Following>,
     /// Tells all waiters that the quiescence may have ended.
     woken: Notify,
-    leader_is_overdue: Notify,
+    /// Notified on each tick that finds the leader overdue.
+    pub(super) leader_is_overdue: Notify,
 }
 
 impl Liveness {
@@ -56,7 +55,7 @@ impl Liveness {
     }
 
     /// `None` unless this replica leads.
-    fn as_leader<T>(&self, action: impl FnOnce(&mut Leading) -> T) -> Option<T> {
+    pub(super) fn as_leader<T>(&self, action: impl FnOnce(&mut Leading) -> T) -> Option<T> {
         let mut leading = self.leading.lock();
         let leading = leading.as_mut()?;
         let was_quiescent = leading.is_quiescent;
@@ -74,7 +73,7 @@ impl Liveness {
         }
     }
 
-    fn count_tick_without_leading(&self) {
+    pub(super) fn count_tick_without_leading(&self) {
         if self.following.lock().tick() {
             self.leader_is_overdue.notify_one();
             self.woken.notify_waiters();

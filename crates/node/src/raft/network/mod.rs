@@ -8,9 +8,9 @@ use super::catalog_only::Filter;
 use super::codec;
 use super::follower_acks::FollowerAcks;
 use super::follower_matches::FollowerMatches;
-use super::handle::RaftOptions;
 use super::lineage::Lineage;
 use super::liveness::Liveness;
+use super::options::RaftOptions;
 use super::purge::PurgeTarget;
 use super::snapshot_sender::{END_TIMEOUT, SendError, SnapshotSender};
 use super::sole_voter::SoleVoter;
@@ -52,7 +52,7 @@ const SUSPENSION_ELECTIONS: u32 = 2;
 #[derive(Clone)]
 pub(super) struct SnapshotSource {
     pub store: Arc<Store>,
-    /// See [`ApplyHooks::hold_log`](super::ApplyHooks::hold_log).
+    /// See [`ApplyHooks::hold_log`](super::state_machine::ApplyHooks::hold_log).
     pub hold_log: Arc<dyn Fn(u64) -> Box<dyn Send> + Send + Sync>,
 }
 

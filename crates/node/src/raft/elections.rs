@@ -2,12 +2,13 @@
 //!
 //! This only turns openraft's elections on and off. While they are on, its own timers and rules apply.
 
-use super::TICKS_PER_ELECTION;
+use super::liveness::TICKS_PER_ELECTION;
+use super::role::is_listed;
+use super::state_machine::{ApplyHooks, StateMachine};
+use super::types::Types;
+use super::view::RaftView;
 use crate::env::thread_random_u64;
-use crate::raft::handle::RaftGroup;
-use crate::raft::role::is_listed;
-use crate::raft::state_machine::ApplyHooks;
-use crate::raft::types::Types;
+use openraft::Raft;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
@@ -38,21 +39,28 @@ fn random_up_to(limit: Duration) -> Duration {
     Duration::from_micros(thread_random_u64() % (limit.as_micros() as u64 + 1))
 }
 
-impl<H: ApplyHooks> RaftGroup<H> {
+/// One replica's task.
+pub(super) struct Elections<H: ApplyHooks> {
+    pub raft: Raft<Types, StateMachine<H>>,
+    pub view: Arc<RaftView>,
+    pub election: Duration,
+}
+
+impl<H: ApplyHooks> Elections<H> {
     /// Campaigns whenever the group needs a leader. Returns when Raft stops.
-    pub(crate) async fn run_elections(self, replica: u32, permits: ElectionPermits) {
+    pub async fn run(self, replica: u32, permits: ElectionPermits) {
         let elections = async {
             self.wait_until_listed(replica).await;
             self.skip_first_timeout();
             loop {
                 self.campaign(&permits).await;
-                self.liveness.leader_is_overdue.notified().await;
-                let silence = self.since_contact().unwrap_or(self.election);
+                self.view.liveness.leader_is_overdue.notified().await;
+                let silence = self.view.since_contact().unwrap_or(self.election);
                 let rest = self.election.saturating_sub(silence).min(self.election / TICKS_PER_ELECTION);
                 sleep(rest + random_up_to(self.election * SPREAD_PERCENT / 100)).await;
             }
         };
-        let mut role = self.role();
+        let mut role = self.view.role.clone();
         tokio::select! {
             biased;
             _ = role.wait_for(|role| role.stopped) => {}
@@ -62,9 +70,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// A new group and a sole voter have no leader to wait for.
     fn skip_first_timeout(&self) {
-        let role = self.role.borrow();
-        if role.leader.is_none() && (role.term.get() == 0 || self.is_sole_voter()) {
-            self.liveness.following.lock().silent_ticks = TICKS_PER_ELECTION;
+        let role = self.view.role.borrow();
+        if role.leader.is_none() && (role.term.get() == 0 || self.view.is_sole_voter()) {
+            self.view.liveness.set_leader_overdue();
         }
     }
 
@@ -87,10 +95,10 @@ impl<H: ApplyHooks> RaftGroup<H> {
 
     /// Keeps openraft's elections on for as long as the leader is overdue, except to let other groups take their turn.
     async fn campaign(&self, ElectionPermits(permits): &ElectionPermits) {
-        let needs_leader = || self.liveness.following.lock().is_leader_overdue();
+        let needs_leader = || self.view.liveness.is_leader_overdue();
         let turn = self.election / 2;
         let mut backoff = turn;
-        let mut role = self.role();
+        let mut role = self.view.role.clone();
         while needs_leader() {
             let permit = permits.acquire().await;
             let before = role.borrow_and_update().clone();
@@ -108,13 +116,5 @@ impl<H: ApplyHooks> RaftGroup<H> {
             }
         }
         self.raft.runtime_config().elect(false);
-    }
-
-    /// Asks for pre-votes now, unless the group has had an election. Its only membership is then the founders'.
-    pub(crate) async fn campaign_as_founder(&self) {
-        if self.role.borrow().term.get() == 0 {
-            // An error means that Raft has stopped.
-            let _ = self.raft.trigger().elect(true).await;
-        }
     }
 }
