@@ -13,17 +13,17 @@
 
 #![forbid(unsafe_code)]
 
-mod deprecated;
 mod page;
 mod plan;
 mod read;
+mod released;
 #[cfg(test)]
 mod tests;
 mod write;
 
-#[allow(deprecated)]
-pub use deprecated::PlanBroken;
 pub use page::PAGE_BYTES;
 pub use plan::{BucketPlan, Plan};
 pub use read::{Bucket, Cursor, Database, Leaf, ReadError, Source};
+#[allow(deprecated)]
+pub use released::PlanBroken;
 pub use write::{PlanMismatch, Writer};

@@ -1,4 +1,4 @@
-//! Former names of renamed public items.
+//! Former names of public items, which released versions still have.
 
 use crate::{Database, Source};
 

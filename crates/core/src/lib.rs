@@ -24,12 +24,12 @@ pub mod auth;
 mod check;
 pub mod codec;
 mod command;
-mod deprecated;
 mod effects;
 mod key_copier;
 mod lease;
 mod overlay;
 mod range;
+mod released;
 mod reply;
 #[doc(hidden)]
 pub mod request_id;

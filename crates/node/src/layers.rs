@@ -19,7 +19,6 @@ const FOLDERS: &[&str] = &[
     "data_dir",
     "env",
     "common",
-    "deprecated",
 ];
 
 #[test]

@@ -48,6 +48,8 @@
 //! | `data_dir` | The data directory's lock, identity and storage |
 //! | `env` | Time, randomness, files, network and threads |
 //! | `common` | Configuration, errors and other shared types |
+//!
+//! Beside them, `released` holds what each folder needs for the API, formats and members of released versions.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(feature = "metrics"), allow(dead_code, unused_imports, reason = "only a scrape reads the counters"))]
@@ -56,7 +58,6 @@ mod api;
 mod cluster;
 mod common;
 mod data_dir;
-mod deprecated;
 pub mod env;
 mod fleet;
 mod integrity;
@@ -68,6 +69,7 @@ mod peer;
 mod raft;
 mod reconcile;
 mod recovery;
+mod released;
 mod replica;
 mod snapshot;
 mod timeline;
@@ -95,8 +97,6 @@ pub use common::{stages, urls};
 pub use data_dir::encryption::check_key;
 pub use data_dir::identity::{is_unclaimed, member_id};
 pub use data_dir::replicas::KEYSPACES_DIR;
-#[allow(deprecated)]
-pub use deprecated::Answer;
 pub use fleet::{DEFAULT_KEYSPACE, KeyspaceError, check_keyspace_name};
 pub use integrity::rebuild::SUSPECT_FILE;
 pub use integrity::verify::{DiskFault, Verified, VerifiedReplica, Verify, verify, verify_keyspaces, verify_with};
@@ -117,12 +117,15 @@ pub use quorate_proto::quorate_v1::{
 };
 pub use quorate_storage::engine::is_panic_guarded as is_engine_panic;
 pub use quorate_storage::{HashKv, REVISION_BUMP, bump_amount, bump_to};
+#[allow(deprecated)]
+pub use released::names::Answer;
+pub use released::snapshot::SNAPSHOT_MAGIC;
 pub use replica::Work;
 pub use snapshot::restore::{
     Defragmented, Restore, Restored, claim, data_dir_id, defragment, defragment_with, import_etcd, import_etcd_with,
     restore, restore_with, snapshot_hash, snapshot_hash_with,
 };
 pub use snapshot::{
-    EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SNAPSHOT_MAGIC, SnapshotReader, SnapshotStatus,
-    etcd_members, snapshot_status, snapshot_status_with,
+    EtcdRestoreLog, HashedSnapshot, ReplicaSnapshot, SNAPSHOT_CONTEXT, SnapshotReader, SnapshotStatus, etcd_members,
+    snapshot_status, snapshot_status_with,
 };

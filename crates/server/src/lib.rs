@@ -10,7 +10,6 @@
 
 mod auth;
 mod config;
-mod deprecated;
 mod error;
 mod grpc;
 mod http;
@@ -19,6 +18,7 @@ pub mod kubernetes;
 mod os;
 mod process;
 pub mod proxy;
+mod released;
 mod request;
 mod telemetry;
 mod transport;

@@ -1,4 +1,4 @@
-//! Former names of public items.
+//! Former names of public items, which released versions still have.
 
 use crate::config::Access;
 use http::{HeaderMap, StatusCode, Uri};

@@ -21,7 +21,6 @@ mod checkpoint;
 mod codec;
 mod compaction;
 mod compression;
-mod deprecated;
 pub mod engine;
 mod error;
 mod hash;
@@ -31,6 +30,7 @@ mod low_priority;
 mod maintenance;
 mod open;
 mod receipts;
+mod released;
 mod rows;
 mod snapshot;
 mod store;
@@ -42,7 +42,6 @@ mod view;
 mod write_buffer;
 
 pub use check::{EngineCheck, RowFault, ScrubReport, Scrubber, check_engine};
-pub use deprecated::{DrainReport, Scrubbed};
 pub use engine::{
     Batch, DiskSpace, Engine, EngineConfig, EngineKind, EngineUsage, begin_replacement, finish_replacement,
     open_engine, open_for_check,
@@ -51,6 +50,7 @@ pub use error::{EngineError, StorageError};
 pub use hash::{HashKv, Hasher};
 pub use low_priority::with_low_priority;
 pub use maintenance::{Progress, WriteBackReport};
+pub use released::{DrainReport, Scrubbed};
 pub use snapshot::{
     ExportPosition, Exporter, Installer, NewCluster, REVISION_BUMP, SnapshotMeta, bump_amount, bump_to,
 };

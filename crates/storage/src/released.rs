@@ -1,4 +1,4 @@
-//! Former names of public items, kept for compatibility.
+//! Former names of public items, which released versions still have.
 
 use crate::{Result, Store, WriteBackReport};
 use quorate_core::MemberId;

@@ -9,8 +9,6 @@ mod algorithms;
 mod certificate;
 mod client;
 mod client_ca;
-#[cfg(any(test, feature = "testing"))]
-mod deprecated;
 mod error;
 mod expiry;
 mod files;
@@ -20,6 +18,8 @@ mod log_limit;
 pub mod pem;
 pub mod pki;
 mod policy;
+#[cfg(any(test, feature = "testing"))]
+mod released;
 mod reload;
 mod self_check;
 mod self_signed;

@@ -102,7 +102,6 @@
 mod body;
 mod check;
 mod cipher;
-mod deprecated;
 mod descriptors;
 mod disk;
 mod durable_end;
@@ -116,6 +115,7 @@ mod options;
 mod prepare;
 mod queue;
 mod recover;
+mod released;
 mod segment;
 mod shared;
 mod staged;

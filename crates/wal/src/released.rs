@@ -1,4 +1,4 @@
-//! Old names of public items, kept for compatibility.
+//! Former names of public items, which released versions still have.
 
 impl crate::Wal {
     #[doc(hidden)]

@@ -8,7 +8,7 @@
 //! - [`real_time`]: checks that each call took effect between its start and end.
 //! - [`register`]: the complete check.
 
-mod deprecated;
 pub mod history;
 pub mod real_time;
 pub mod register;
+mod released;

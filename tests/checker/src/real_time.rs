@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 #[allow(deprecated)]
-pub use crate::deprecated::{Late, Place};
+pub use crate::released::{Late, Place};
 
 /// The timing and revisions of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

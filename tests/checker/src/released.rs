@@ -1,4 +1,4 @@
-//! Former names of renamed public items.
+//! Former names of public items, which released versions still have.
 
 #[deprecated = "renamed to `Position`"]
 pub use crate::real_time::Position as Place;

@@ -11,25 +11,40 @@ use crate::source_paths::{SourcePath, paths_in};
 /// Below the first layer, a re-export of the crate root must be listed too, so that it cannot hide a dependency. Tests
 /// may import anything.
 ///
+/// `released` is not a layer. A file in that folder counts as a part of the layer that it is named after. The former
+/// names of public items, in `released.rs` or `released/names.rs`, are not checked.
+///
 /// # Panics
 /// If an import points upwards, or a module is missing from `layers`.
 pub fn assert_layers(src: &str, layers: &[&str]) {
     let mut violations = Vec::new();
-    for path in entries(src.as_ref()) {
-        let module = path.file_stem().unwrap().to_str().unwrap();
-        if matches!(module, "lib" | "deprecated" | "layers") || module == layers[0] {
-            continue;
-        }
-        let rank = layers.iter().position(|layer| *layer == module);
-        let allowed = &layers[rank.unwrap_or_else(|| panic!("add `{module}` to the layers"))..];
-        for file in source_files(path) {
-            let from_root = read_paths(&file).into_iter().filter(|path| path.segments[0] == "crate");
-            let used = from_root.filter_map(|path| path.segments.into_iter().nth(1));
-            let forbidden = used.filter(|used| !allowed.contains(&used.as_str()));
-            violations.extend(forbidden.map(|used| format!("{} uses crate::{used}", file.display())));
+    for file in source_files(src.into()) {
+        let module = module_of(file.strip_prefix(src).unwrap());
+        let Some(layer) = layer_of(&module).filter(|layer| *layer != "layers" && *layer != layers[0]) else { continue };
+        let rank = layers.iter().position(|listed| *listed == layer);
+        let allowed = &layers[rank.unwrap_or_else(|| panic!("add `{layer}` to the layers"))..];
+        for path in read_paths(&file) {
+            let from_root = match path.segments[0].as_str() {
+                "crate" => &path.segments[1..],
+                // After `use crate::released`.
+                "released" => &path.segments[..],
+                _ => continue,
+            };
+            if layer_of(from_root).is_some_and(|used| !allowed.contains(&used)) {
+                violations.push(format!("{} uses {}", file.display(), path.segments.join("::")));
+            }
         }
     }
     assert!(violations.is_empty(), "imports must name a lower layer:\n{}", violations.join("\n"));
+}
+
+/// The layer that a path from the crate root leads into, if any.
+fn layer_of(path: &[String]) -> Option<&str> {
+    let mut names = path.iter().map(String::as_str);
+    match names.next()? {
+        "released" => names.next().filter(|name| *name != "names"),
+        layer => Some(layer),
+    }
 }
 
 /// Asserts that the modules directly in `folder` do not import each other in a cycle. `folder` is relative to `src`,
@@ -166,6 +181,15 @@ mod tests {
             fs::write(src.path().join(file), source).unwrap();
         }
         assert_no_import_cycles(src.path().to_str().unwrap(), folder);
+    }
+
+    #[test]
+    #[should_panic(expected = "released/low.rs uses crate::released::high::B")]
+    fn released_code_belongs_to_the_layer_that_it_serves() {
+        let src = tempfile::tempdir().unwrap();
+        fs::create_dir(src.path().join("released")).unwrap();
+        fs::write(src.path().join("released/low.rs"), "use crate::{low::A, released::high::B};").unwrap();
+        assert_layers(src.path().to_str().unwrap(), &["high", "low"]);
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use crate::cluster::membership;
 use crate::common::config::Config;
 use crate::common::error::Error;
-use crate::common::version::API_VERSION;
 use crate::keyspace::{Group, Stall};
+use crate::released::peer::PeerSupport;
 use bytes::Bytes;
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
@@ -99,12 +99,8 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         db_size: i64::try_from(store.last_engine_usage().file_bytes).unwrap_or(i64::MAX),
         engine: config.engine.name().into(),
         errors,
-        api_major: API_VERSION.major,
-        api_minor: API_VERSION.minor,
-        report: Bytes::new(),
-        activity: None,
-        supports_request_ids: true,
         compression: Some(group.peers().compression().describe()),
+        ..PeerSupport::own_status()
     }
 }
 

@@ -5,6 +5,7 @@ use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::version::API_VERSION;
 use crate::keyspace::Group;
+use crate::released::peer::PeerSupport;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
@@ -66,10 +67,8 @@ async fn update_version(group: &Group) -> Result<(), Error> {
 
 /// Each member's version. `None` if the member does not respond or its build does not report one.
 async fn member_versions(group: &Group) -> Result<Vec<Option<ClusterVersion>>, Error> {
-    let version = |status: pb::MemberStatus| {
-        (status.api_major > 0).then_some(ClusterVersion { major: status.api_major, minor: status.api_minor })
-    };
-    let others = statuses_of_others(group).await?.into_iter().map(|status| status.and_then(version));
+    let statuses = statuses_of_others(group).await?;
+    let others = statuses.into_iter().map(|status| PeerSupport::from_status(&status?).api_version);
     Ok(others.chain([Some(API_VERSION)]).collect())
 }
 
@@ -84,6 +83,11 @@ async fn statuses_of_others(group: &Group) -> Result<Vec<Option<pb::MemberStatus
         }
     });
     Ok(join_all(queries).await)
+}
+
+/// False if a member has not responded.
+fn all_support(statuses: &[Option<pb::MemberStatus>], question: fn(PeerSupport) -> bool) -> bool {
+    statuses.iter().all(|status| status.as_ref().map(PeerSupport::from_status).is_some_and(question))
 }
 
 /// Lets this member compress once all members run a version that can. Each compresses only its own files, so this
@@ -103,9 +107,10 @@ pub(crate) async fn wait_for_compression_support(group: Weak<Group>) {
 async fn all_support_compression(group: &Group) -> Result<bool, Error> {
     // Only the leader is sure to know every member. The others learn the result from it.
     let knows_members = group.role().is_leader && group.state.applied().term == group.role().term;
-    let others: Vec<_> = statuses_of_others(group).await?.into_iter().map(|it| it?.compression).collect();
-    let is_known_to_another = others.iter().flatten().any(|other| other.is_supported_by_all);
-    Ok(is_known_to_another || knows_members && others.iter().all(Option::is_some))
+    let others = statuses_of_others(group).await?;
+    let mut settings = others.iter().flatten().flat_map(|status| &status.compression);
+    let is_known_to_another = settings.any(|other| other.is_supported_by_all);
+    Ok(is_known_to_another || knows_members && all_support(&others, |support| support.reads_compressed_data))
 }
 
 /// Remembers for a while whether all members support request IDs, so that few writes wait for the members' answers.
@@ -124,8 +129,7 @@ impl RequestIdSupport {
         let ask = async {
             // This member may not know of a new one yet.
             cluster.linearize().await.ok()?;
-            let statuses: Option<Vec<_>> = statuses_of_others(cluster).await.ok()?.into_iter().collect();
-            Some(statuses?.iter().all(|status| status.supports_request_ids))
+            Some(all_support(&statuses_of_others(cluster).await.ok()?, |support| support.applies_request_ids))
         };
         let is_universal = tokio::time::timeout(TIMEOUT, ask).await == Ok(Some(true));
         // While a member hangs, writes spend at most a tenth of their time here.

@@ -5,7 +5,7 @@
 //! conversions, is not attributed to any.
 
 #[allow(deprecated)]
-pub use crate::deprecated::{note, taken};
+pub use crate::released::names::{note, taken};
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Member URLs: `http://host:port` or `https://host:port`, and `unix://path` or `unixs://path` for Unix sockets.
 
 #[allow(deprecated)]
-pub use crate::deprecated::{Place, place, why_not_listening};
+pub use crate::released::names::{Place, place, why_not_listening};
 
 use quorate_endpoint::Endpoint;
 use std::path::PathBuf;

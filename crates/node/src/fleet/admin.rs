@@ -65,18 +65,15 @@ impl Fleet {
         }
         settings::check(settings)?;
         let survey = self.survey_members().await?;
-        let older = survey.members.iter().find(|(_, member)| member.is_up() && !member.knows_undelete);
-        if let Some((id, _)) = older.filter(|_| settings.protect()) {
-            let name = survey.name(*id);
+        if settings.protect()
+            && let Some(name) = survey.member_without(|support| support.knows_undelete)
+        {
             return invalid(format!("member {name} runs a version that cannot protect keyspaces; upgrade it first"));
         }
-        let older = survey.members.iter().find(|(_, member)| member.is_up() && !member.knows_client_ca);
-        if let Some((id, _)) = older.filter(|_| has_client_ca) {
-            let name = survey.name(*id);
+        if has_client_ca && let Some(name) = survey.member_without(|support| support.knows_client_ca) {
             return invalid(format!("member {name} runs a version without client CAs for keyspaces; upgrade it first"));
         }
-        if let Some((id, _)) = survey.members.iter().find(|(_, it)| it.is_up() && !it.knows_weight_and_leader_zone) {
-            let name = survey.name(*id);
+        if let Some(name) = survey.member_without(|support| support.knows_weight_and_leader_zone) {
             return invalid(format!("member {name} runs a version without weights and leader zones; upgrade it first"));
         }
         // The zone of a member that is down is not known.

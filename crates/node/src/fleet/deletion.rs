@@ -116,6 +116,5 @@ pub(crate) fn may_lack_copies(record: &KeyspaceRecord, survey: &Survey) -> bool 
     let has_space = |replica: &Replica| {
         survey.report(replica).is_none_or(|report| survey.has_disk_space(replica.member_id, report.disk_bytes))
     };
-    survey.members.values().any(|member| member.is_up() && !member.knows_undelete)
-        || !votes(record, has_space).has_quorum()
+    survey.member_without(|support| support.knows_undelete).is_some() || !votes(record, has_space).has_quorum()
 }

@@ -6,6 +6,7 @@ use crate::common::ids::{Recipient, ReplicaId};
 use crate::peer::fleet_call::{decode, encode};
 use crate::peer::{Peers, await_response};
 use crate::raft::Liveness;
+use crate::released;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{LedGroup, Pulse, PulseAnswer, Response};
@@ -69,12 +70,10 @@ impl Batch {
         let sent = Instant::now();
         let request = encode(Kind::Pulse(Pulse { leader_id: from.get(), groups: self.groups.clone() }));
         let response = await_response(peers.send_heartbeat(to, Recipient::DEFAULT, request), timeout).await;
-        // Earlier versions accept only a group that is up to date, or know no pulses at all. They get heartbeats.
-        let from_earlier = |accepted| if accepted { PulseAnswer::UpToDate } else { PulseAnswer::NeedsHeartbeat };
         let answers: Vec<PulseAnswer> = match decode(response) {
-            Ok(response) if response.answers.is_empty() => response.accepted.into_iter().map(from_earlier).collect(),
+            Ok(response) if response.answers.is_empty() => released::fleet::pulse_answers(response.accepted),
             Ok(response) => response.answers.into_iter().map(|answer| answer.try_into().unwrap_or_default()).collect(),
-            Err(Error::NotCapable) => vec![from_earlier(false); self.groups.len()],
+            Err(Error::NotCapable) => released::fleet::answers_without_pulses(self.groups.len()),
             Err(_) => return,
         };
         for ((leader, group), answer) in self.leaders.iter().zip(&self.groups).zip(answers) {
@@ -95,7 +94,7 @@ impl Fleet {
                 Some(row) => row.replica.group.raft.answer_pulse(leader, group),
                 None => PulseAnswer::Absent,
             };
-            response.accepted.push(answer == PulseAnswer::UpToDate);
+            response.accepted.push(released::fleet::is_accepted(answer));
             response.push_answers(answer);
         }
         response

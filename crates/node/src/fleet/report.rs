@@ -9,6 +9,7 @@ use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::keyspace::Group;
 use crate::raft;
+use crate::released::peer::PeerSupport;
 use crate::replica::Replica;
 use quorate_proto::fleet_v1::{
     ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
@@ -41,12 +42,10 @@ impl Fleet {
             zone: self.config.options.zone.clone().unwrap_or_default(),
             replicas,
             has_slow_disk: self.has_slow_disk(),
-            knows_weight_and_leader_zone: true,
-            knows_client_ca: true,
-            knows_undelete: true,
             spare_disk_bytes: self.spare_disk_bytes().map(|bytes| bytes + self.trash.deleted_bytes(&catalog)),
             trash_entries: self.trash.count_recovered(&catalog) as u32,
             strangers: self.strangers.lock().clone(),
+            ..PeerSupport::own_report()
         })
     }
 

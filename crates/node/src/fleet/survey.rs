@@ -4,6 +4,7 @@ use super::Fleet;
 use crate::cluster::Member;
 use crate::cluster::membership::{self, ChangeOutcome};
 use crate::common::error::Error;
+use crate::released::peer::PeerSupport;
 use futures::future::join_all;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, MemberReport, Replica, ReplicaReport};
 use quorate_proto::peer::member_change::Change;
@@ -23,9 +24,7 @@ pub(crate) struct Surveyed {
     /// Its replicas by ID, or `None` if it did not respond.
     pub replicas: Option<BTreeMap<u32, ReplicaReport>>,
     pub has_slow_disk: bool,
-    pub knows_weight_and_leader_zone: bool,
-    pub knows_client_ca: bool,
-    pub knows_undelete: bool,
+    pub support: PeerSupport,
     /// `None` if it is not known.
     pub spare_disk_bytes: Option<u64>,
     pub trash_entries: u32,
@@ -49,12 +48,10 @@ impl Surveyed {
         let report = report.unwrap_or_default();
         Self {
             member,
+            support: PeerSupport::from_report(&report),
             zone: report.zone,
             replicas: has_responded.then(|| report.replicas.into_iter().map(|replica| (replica.id, replica)).collect()),
             has_slow_disk: report.has_slow_disk,
-            knows_weight_and_leader_zone: report.knows_weight_and_leader_zone,
-            knows_client_ca: report.knows_client_ca,
-            knows_undelete: report.knows_undelete,
             spare_disk_bytes: report.spare_disk_bytes,
             trash_entries: report.trash_entries,
             strangers: report.strangers,
@@ -113,6 +110,12 @@ impl Survey {
     /// Whether a member can store `bytes` more and still keep its reserve. One that does not say is assumed to.
     pub fn has_disk_space(&self, member: u64, bytes: u64) -> bool {
         self.members.get(&member).and_then(|it| it.spare_disk_bytes).is_none_or(|spare| spare > bytes)
+    }
+
+    /// The name of a member that has responded, and whose version lacks what `question` asks for.
+    pub fn member_without(&self, question: fn(PeerSupport) -> bool) -> Option<String> {
+        let (id, _) = self.members.iter().find(|(_, member)| member.is_up() && !question(member.support))?;
+        Some(self.name(*id))
     }
 
     /// A member's name, or its ID if it has none.

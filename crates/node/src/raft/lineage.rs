@@ -9,9 +9,9 @@ use super::standing::Stored;
 use super::types::LogId;
 use crate::common::ids::ReplicaId;
 use crate::peer::Peers;
+use crate::released;
 use crate::timeline::history::{self, fork_id, timeline_id};
 use crate::timeline::relation::{Relation, relation};
-use crate::timeline::released;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -212,7 +212,7 @@ impl Lineage {
             return Err(Refusal::Held);
         }
         let applied = last_of(self.store.applied()).unwrap_or_default();
-        if released::is_fenced(applied.index, index) { Err(Refusal::Fenced) } else { Ok(()) }
+        if released::timeline::is_fenced(applied.index, index) { Err(Refusal::Fenced) } else { Ok(()) }
     }
 
     fn admit_other_timeline(&self, sender: &Standing, relation: Relation) -> Result<(), Refusal> {

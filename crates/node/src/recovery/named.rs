@@ -11,7 +11,7 @@ use crate::common::error::Error;
 use crate::fleet::settings::{DEFAULT_KEYSPACE, invalid};
 use crate::fleet::survey::{Condition, Survey};
 use crate::fleet::{KeyspaceError, describe_replica, named};
-use crate::timeline::released;
+use crate::released;
 use quorate_core::{MemberId, Revision};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, LogPosition, Replica, ReplicaState, SurvivorChoice};
@@ -231,7 +231,7 @@ fn recovered(record: &KeyspaceRecord, id: u32, survivor: u32, last_log: LogPosit
     // A survivor from before the previous recovery must skip that group's log and revisions too.
     let missed = record.recovery.filter(|previous| last_log.index < previous.start.unwrap_or_default().index);
     let last = missed.and_then(|previous| previous.start).unwrap_or(last_log);
-    let start = released::fork_start(last, 0);
+    let start = released::timeline::fork_start(last, 0);
     // A bump to a revision, unlike one by an amount, already allows for earlier recoveries.
     let missed = missed.filter(|_| bump_amount(Revision::ZERO, bump) == bump);
     let mut record = record.clone();

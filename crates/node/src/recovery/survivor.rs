@@ -7,8 +7,8 @@ use crate::env::Env;
 use crate::fleet::recovered::new_fork;
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError};
 use crate::raft::{self, CatalogUpdate, Hold, MemberNode, NewTimeline};
+use crate::released;
 use crate::timeline::history::recency;
-use crate::timeline::released;
 use bytes::Bytes;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{self as pb, Fork, ForkCause, ForkOrder, LogPosition, Standing};
@@ -47,7 +47,7 @@ pub(super) fn fork_of_default(
     me: MemberId,
     nodes: &BTreeMap<MemberId, MemberNode>,
 ) -> Fork {
-    new_fork(env, cause, released::fork_start(highest, nodes.range(..me).count()))
+    new_fork(env, cause, released::timeline::fork_start(highest, nodes.range(..me).count()))
 }
 
 /// Replaces the survivor's catalog with a `newer` one, if any, and makes it safe to continue from there.

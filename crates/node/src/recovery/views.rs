@@ -13,6 +13,7 @@ use crate::common::ids::{Recipient, ReplicaId};
 use crate::env::{Env, blocking};
 use crate::peer::{PeerError, Peers, fleet_call};
 use crate::raft::{self, Stored};
+use crate::released;
 use crate::replica::Replica;
 use crate::timeline::history::{self, fork_id};
 use crate::timeline::relation::{Relation, relation};
@@ -64,23 +65,7 @@ async fn ask(env: &dyn Env, urls: &[String], is_detailed: bool, timeout: Duratio
 async fn ask_earlier_version(env: &dyn Env, cluster_id: u64, urls: &[String]) -> Option<MemberView> {
     let request = fleet_call::encode(Kind::ClusterState(Empty {}));
     let state = fleet_call::decode(call_at(env, cluster_id, urls, request, DETAIL_TIMEOUT).await).ok()?.cluster_state?;
-    let is_catalog_only = raft::is_catalog_only(&state.membership, MemberId::new(state.member_id)).ok()? != Some(false);
-    let standing = Standing {
-        cluster_id,
-        applied: state.applied,
-        last_log: state.applied,
-        is_catalog_only,
-        ..Standing::default()
-    };
-    let leader_id = if state.leads { state.member_id } else { 0 };
-    Some(MemberView {
-        member: Some(MemberAddress { id: state.member_id, name: urls.join(","), peer_urls: Vec::new() }),
-        default_replica: Some(ReplicaView { standing: Some(standing), leader_id, ..ReplicaView::default() }),
-        members: raft::addresses_of(&state.membership).ok()?,
-        membership: state.membership,
-        catalog: state.catalog,
-        ..MemberView::default()
-    })
+    released::recovery::member_view(cluster_id, urls, state)
 }
 
 /// Asks the members at `addresses` for every detail, and then the members that their relatives know.

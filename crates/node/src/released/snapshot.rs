@@ -11,10 +11,10 @@
 //! A record block is a sequence of a u32 LE length and a record from `quorate_core::codec::encode_record`. Only one
 //! block is in memory at a time, limited by [`BLOCK_BYTES_MAX`].
 
-use super::etcd;
-use super::file::{HashCheck, InputFile, SECTOR_BYTES, SnapshotStatus};
-use super::live_keys::LiveKeys;
 use crate::common::error::Error;
+use crate::snapshot::etcd;
+use crate::snapshot::file::{HashCheck, InputFile, SECTOR_BYTES, SnapshotStatus};
+use crate::snapshot::live_keys::LiveKeys;
 use bytes::{Buf, Bytes};
 use quorate_core::Record;
 use quorate_core::codec::decode_record;
@@ -42,7 +42,7 @@ pub(crate) struct BlockFile {
 
 impl BlockFile {
     /// Reads the header.
-    pub(super) fn open(input: InputFile) -> Result<Self, Error> {
+    pub fn open(input: InputFile) -> Result<Self, Error> {
         let mut reader =
             Self { input, offset: 0, records: 0, sha: Sha256::default(), crc: 0, meta: SnapshotMeta::default() };
         if !reader.input.has_hash() && reader.input.hash != HashCheck::Skipped {
@@ -56,17 +56,17 @@ impl BlockFile {
     }
 
     /// The current offset and the file, for error messages.
-    pub(super) fn input(&self) -> (u64, &InputFile) {
+    pub fn input(&self) -> (u64, &InputFile) {
         (self.offset, &self.input)
     }
 
     /// The completed and total bytes.
-    pub(super) fn progress(&self) -> (u64, u64) {
+    pub fn progress(&self) -> (u64, u64) {
         (self.offset, self.input.length)
     }
 
     /// Reads and validates the whole file.
-    pub(super) fn status(mut self, mut progress: impl FnMut(u64, u64)) -> Result<SnapshotStatus, Error> {
+    pub fn status(mut self, mut progress: impl FnMut(u64, u64)) -> Result<SnapshotStatus, Error> {
         let mut live = LiveKeys::default();
         while let records = self.next_records()?
             && !records.is_empty()
@@ -90,7 +90,7 @@ impl BlockFile {
     }
 
     /// Returns the next records, or an empty vector at the end.
-    pub(super) fn next_records(&mut self) -> Result<Vec<Record>, Error> {
+    pub fn next_records(&mut self) -> Result<Vec<Record>, Error> {
         let at = self.offset;
         let mut block = self.read_block()?;
         let mut records = Vec::new();
@@ -109,7 +109,7 @@ impl BlockFile {
 
     /// Validates the record count, the padding and the hash. Returns the header, and the CRC-32C and SHA-256 of
     /// everything before the trailing hash.
-    pub(super) fn finish(mut self) -> Result<(SnapshotMeta, u32, [u8; 32]), Error> {
+    pub fn finish(mut self) -> Result<(SnapshotMeta, u32, [u8; 32]), Error> {
         if self.records != self.meta.records {
             let reason =
                 format!("the snapshot has {} records, but its header declares {}", self.records, self.meta.records);

@@ -4,7 +4,7 @@
 //! Those versions tell a recovered group from the lost one only by a jump in its log. They reject messages from far
 //! behind, and take a snapshot from far ahead. A new timeline therefore still starts with that jump.
 
-use super::history::{self, timeline_id};
+use crate::timeline::history::{self, timeline_id};
 use quorate_proto::fleet_v1::{LogPosition, Standing};
 
 /// More entries than a replica of a working group ever lags behind.
@@ -27,7 +27,7 @@ pub(crate) fn is_fenced(applied_index: u64, index: u64) -> bool {
 }
 
 /// Whether `own` took the latest fork of `other` while it ran an earlier version, which then dropped the history.
-pub(super) fn has_followed(own: &Standing, other: &Standing) -> bool {
+pub(crate) fn has_followed(own: &Standing, other: &Standing) -> bool {
     let start = history::of(other).forks.last().and_then(|fork| fork.start);
     let applied = own.applied.unwrap_or_default();
     timeline_id(history::of(own)) == 0 && start.is_some_and(|start| applied.index >= start.index)

@@ -199,7 +199,7 @@ fn meta_elements(meta: &SnapshotMeta, conf_state: String) -> Elements {
 }
 
 /// The etcd storage version of the snapshots that this build writes.
-pub(super) fn storage_version() -> String {
+pub(crate) fn storage_version() -> String {
     format!("{API_VERSION}.0")
 }
 

@@ -1,12 +1,11 @@
 //! Opens and validates snapshot files of either format. The file is untrusted input, and every validation error names
 //! the file and the offset.
 
-use super::blocks::BlockFile;
 use super::database::{DatabaseFile, Scan};
 use super::encrypted::decrypted;
 use crate::common::error::{Context, Error};
 use crate::env::Env;
-use crate::snapshot::SNAPSHOT_MAGIC;
+use crate::released::snapshot::{BlockFile, SNAPSHOT_MAGIC};
 use crate::snapshot::error::SnapshotError;
 use quorate_core::{Record, Revision};
 use quorate_crypto::{Keyring, Sha256};
@@ -20,7 +19,7 @@ use tokio::sync::oneshot;
 /// Size of the trailing SHA-256.
 pub(super) const HASH_BYTES: u64 = 32;
 /// The body is a whole number of sectors, so the file's length shows whether a hash follows it.
-pub(super) const SECTOR_BYTES: u64 = 512;
+pub(crate) const SECTOR_BYTES: u64 = 512;
 /// Read size for hashing.
 const HASH_CHUNK_BYTES: usize = 1 << 20;
 /// Offset of the magic number in a bbolt database.
@@ -88,7 +87,7 @@ pub fn snapshot_status_with(
 
 /// An open snapshot file, with helpers that build errors for it.
 #[derive(Clone)]
-pub(super) struct InputFile {
+pub(crate) struct InputFile {
     path: PathBuf,
     pub file: Arc<dyn DiskFile>,
     pub length: u64,

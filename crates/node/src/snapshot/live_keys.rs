@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 /// Keys are copied, because a record's key shares its buffer with a whole page.
 #[derive(Default)]
-pub(super) struct LiveKeys(BTreeSet<Box<[u8]>>);
+pub(crate) struct LiveKeys(BTreeSet<Box<[u8]>>);
 
 impl LiveKeys {
     /// Applies the next record in revision order.

@@ -1,21 +1,20 @@
 //! The snapshot files that operators save and restore.
 //!
 //! A snapshot is a bbolt database with etcd's buckets, so etcd's tools can read it, plus one bucket for Quorate's own
-//! state. [`reader`] produces it, [`database`] parses it, and [`etcd`] defines the buckets. [`blocks`] reads the legacy
-//! format. `docs/contributing/STORAGE-FORMAT.md` specifies both. Members do not use these files between themselves;
-//! they stream records.
+//! state. [`reader`] produces it, [`database`] parses it, and [`etcd`] defines the buckets.
+//! [`released::snapshot`](crate::released::snapshot) reads the legacy format. `docs/contributing/STORAGE-FORMAT.md`
+//! specifies both. Members do not use these files between themselves; they stream records.
 
 pub(crate) mod archive_reader;
-mod blocks;
 mod database;
 #[cfg_attr(not(feature = "encryption"), path = "without_encryption.rs")]
 mod encrypted;
 pub(crate) mod error;
-mod etcd;
+pub(crate) mod etcd;
 mod etcd_wal;
-mod file;
+pub(crate) mod file;
 mod hashed;
-mod live_keys;
+pub(crate) mod live_keys;
 mod reader;
 pub(crate) mod replay;
 mod replica;
@@ -23,7 +22,6 @@ pub(crate) mod restore;
 #[cfg(test)]
 mod tests;
 
-pub use blocks::SNAPSHOT_MAGIC;
 pub use database::etcd_members;
 pub(crate) use etcd::member_json;
 pub use etcd_wal::EtcdRestoreLog;

@@ -6,7 +6,6 @@
 pub(crate) mod course;
 pub(crate) mod history;
 pub(crate) mod relation;
-pub(crate) mod released;
 
 #[cfg(test)]
 mod tests;

@@ -3,9 +3,9 @@
 use super::cluster::{Cluster, Machine, Members, each};
 use super::disk::{Entry, Payload};
 use super::watcher::Hold;
+use crate::released::timeline::fork_start;
 use crate::timeline::history::recency;
 use crate::timeline::relation::{Relation, relation};
-use crate::timeline::released::fork_start;
 use quorate_proto::fleet_v1::{Activity, Discard, ForkCause, LogPosition};
 
 #[derive(Clone, Copy, Debug, PartialEq)]

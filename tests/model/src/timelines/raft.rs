@@ -5,9 +5,9 @@
 use super::cluster::{Cluster, Machine};
 use super::disk::{Contents, Payload, writes_in};
 use super::watcher::Hold;
+use crate::released::timeline::is_fenced;
 use crate::timeline::history::recency;
 use crate::timeline::relation::{Relation, lacks_applied, relation};
-use crate::timeline::released::is_fenced;
 use quorate_proto::fleet_v1::{LogPosition, Standing};
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -64,7 +64,7 @@ pub use stream::WatchStream;
 pub use types::{MessageDetails, WatchCreate, WatchEvent, WatchMessage};
 
 #[allow(deprecated)]
-pub use crate::deprecated::WatchFigures;
+pub use crate::released::names::WatchFigures;
 
 use crate::common::error::Error;
 use quorate_core::{Record, Rev, Revision};
