@@ -71,8 +71,6 @@ async fn the_trash_times_exports_and_archive_of_a_recovered_member_keep_their_me
         assert_eq!(cli.run("get side --print-value-only"), "kept\n");
         assert_eq!(cli.run("--keyspace tenant get k --print-value-only"), "archived\n");
         cli.fails("keyspace delete guarded --yes", "is protected");
-        let newest = &cli.json("history time")["versions"][0];
-        assert_eq!(newest["time"], "2027-01-03T00:29:32Z");
         for export in ["export.jsonl", "export.csv"] {
             let report = cli.quorate.output(&["--endpoints", &cli.endpoint, "import", &path(export)]);
             let report = String::from_utf8([report.stdout, report.stderr].concat()).expect("text");
@@ -86,6 +84,7 @@ async fn the_trash_times_exports_and_archive_of_a_recovered_member_keep_their_me
     let Some(cluster) = Cluster::start_on(spec(FIXTURE, Engines::Redb), adopt).await else { return };
     let cli = Cli { quorate, endpoint: cluster.endpoint(0) };
     assert_contents(&cli);
+    assert_eq!(cli.json("history time")["versions"][0]["time"], "2027-01-03T00:29:32Z");
     cli.run("trash restore 6313bfb0e75e old --replicas 1");
     assert_eq!(cli.run("--keyspace old get side --print-value-only"), "discarded\n");
     assert_eq!(cli.json("keyspace undelete gone")["settings"]["quota_bytes"], 1 << 30);
