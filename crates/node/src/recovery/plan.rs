@@ -422,3 +422,6 @@ fn possible_loss(record: &KeyspaceRecord, survey: &Survey, revision: i64) -> Opt
     (names.len() > voters(record).count() / 2)
         .then(|| format!("writes after revision {revision} are left out if they reached only {}", names.join(", ")))
 }
+
+#[cfg(test)]
+mod tests;
