@@ -6,7 +6,8 @@
 use super::Recovery;
 use super::archive_plan::ArchivePlan;
 use super::picture::{Picture, View};
-use super::plan::{Plan, first_revision, is_intact, plan};
+use super::plan::cluster::plan;
+use super::plan::{Plan, first_revision};
 use super::rpc::BULK_TIMEOUT;
 use super::survivor::highest;
 use crate::common::error::Error;
@@ -244,7 +245,7 @@ fn fork_order<'a>(
         (!view.standing.is_catalog_only, recency(view.standing.last_log), view.member.id == planned.member.id)
     };
     let has_source = |view: &View| archive.default_fetch_id == 0 || view.member.id == planned.member.id;
-    let survivor = kept().filter(|view| is_intact(view) && has_source(view)).max_by_key(merit)?;
+    let survivor = kept().filter(|view| view.is_intact() && has_source(view)).max_by_key(merit)?;
     let newest = kept().max_by_key(|view| recency(view.standing.applied))?;
     let mut discards = BTreeMap::new();
     for view in views.iter().filter(|_| ends_split_brain) {

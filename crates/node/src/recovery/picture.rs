@@ -7,7 +7,7 @@ use crate::peer::error::ProtocolError;
 use crate::raft::{RaftMember, members_of};
 use crate::timeline::course::{Family, Seen};
 use crate::timeline::history;
-use crate::timeline::relation::{Relation, relation};
+use crate::timeline::relation::{Relation, is_empty, relation};
 use bytes::Bytes;
 use quorate_proto::fleet_v1::{
     Activity, KeyspaceRecord, MemberAddress, MemberReport, MemberView, ReplicaView, Standing,
@@ -60,6 +60,17 @@ impl View {
             named_replicas: self.named.values().map(yielded).collect(),
             ..MemberView::default()
         }
+    }
+
+    /// The replicas that this member runs, including the default keyspace's.
+    pub fn replicas(&self) -> impl Iterator<Item = &ReplicaView> {
+        self.named.values().chain([&self.default])
+    }
+
+    /// Whether the default keyspace could continue from this member.
+    pub fn is_intact(&self) -> bool {
+        let mut reports = self.report.iter().flat_map(|report| &report.replicas);
+        !is_empty(&self.standing) && reports.any(|report| report.id == self.default.id && report.failure.is_empty())
     }
 
     pub fn has_member(&self, id: u64) -> bool {

@@ -5,7 +5,7 @@
 use super::archive_plan::{Take, entry_from, highest_revision};
 use super::named::survivor_choice;
 use super::picture::Picture;
-use super::plan::{Plan, first_revision, is_intact};
+use super::plan::{Plan, first_revision};
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError, check_keyspace_name};
 use crate::snapshot::archive_reader::{ArchivedHistory, ArchivedKeyspace};
 use crate::timeline::history::{self, recency};
@@ -88,7 +88,7 @@ impl Plan {
                 history.timeline
             )));
         }
-        let intact = side.into_iter().filter(|position| is_intact(&views[*position]));
+        let intact = side.into_iter().filter(|position| views[*position].is_intact());
         let view = intact.max_by_key(|position| {
             let standing = &views[*position].standing;
             (!standing.is_catalog_only, recency(standing.last_log))

@@ -5,7 +5,8 @@
 
 mod situation;
 
-use super::{Plan, plan};
+use super::Plan;
+use super::cluster::plan;
 use crate::fleet::KeyspaceError;
 use expect_test::expect_file;
 use quorate_core::Revision;

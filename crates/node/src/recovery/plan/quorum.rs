@@ -1,0 +1,97 @@
+//! Tells whether a keyspace with one timeline has lost its quorum, and which replica then survives.
+
+use super::Plan;
+use crate::cluster::Member;
+use crate::fleet::survey::{Condition, Survey, Surveyed};
+use crate::recovery::named::{Obstacle, choose_survivor};
+use crate::recovery::picture::View;
+use quorate_core::MemberId;
+use quorate_proto::fleet_v1::{KeyspaceRecord, MemberAddress, Replica, ReplicaState};
+
+/// What a keyspace needs.
+#[derive(PartialEq)]
+pub(super) enum Need {
+    Nothing,
+    /// A recovery, which this obstacle prevents.
+    Blocked(String),
+    /// A recovery from this survivor.
+    Recovery(Replica),
+}
+
+/// Also notes in `plan` whether waiting or a backup could change the answer.
+pub(super) fn check_quorum(plan: &mut Plan, record: &KeyspaceRecord, survey: &Survey) -> Need {
+    let obstacle = match choose_survivor(record, survey) {
+        Ok((survivor, _)) => return Need::Recovery(*survivor),
+        Err(obstacle) => obstacle,
+    };
+    match obstacle {
+        Obstacle::NeverServed => Need::Nothing,
+        Obstacle::HasQuorum => {
+            // A leader notices only after an election timeout that it has lost its quorum.
+            plan.is_unsettled |= !is_majority_running(record, survey);
+            Need::Nothing
+        }
+        Obstacle::FollowsLeader | Obstacle::Electing => {
+            plan.is_unsettled = true;
+            Need::Blocked(obstacle.describe(&record.name))
+        }
+        Obstacle::NoSurvivor => {
+            if record.replicas.iter().any(|replica| survey.condition(replica) == Condition::Starting) {
+                plan.is_unsettled = true;
+            } else {
+                plan.without_survivor.push(record.id);
+            }
+            Need::Blocked(obstacle.describe(&record.name))
+        }
+    }
+}
+
+/// The warning for a survivor at `revision`, if a write could have been acknowledged without any replica that runs.
+pub(super) fn possible_loss(record: &KeyspaceRecord, survey: &Survey, revision: i64) -> Option<String> {
+    let lost = voters(record).filter(|voter| survey.condition(voter) != Condition::Running);
+    let mut names: Vec<_> = lost.map(|voter| survey.name(voter.member_id)).collect();
+    names.sort();
+    is_majority(names.len(), record)
+        .then(|| format!("writes after revision {revision} are left out if they reached only {}", names.join(", ")))
+}
+
+fn is_majority_running(record: &KeyspaceRecord, survey: &Survey) -> bool {
+    is_majority(voters(record).filter(|voter| survey.condition(voter) == Condition::Running).count(), record)
+}
+
+fn is_majority(count: usize, record: &KeyspaceRecord) -> bool {
+    count > voters(record).count() / 2
+}
+
+fn voters(record: &KeyspaceRecord) -> impl Iterator<Item = &Replica> {
+    record.replicas.iter().filter(|replica| !replica.is_joining && replica.state() != ReplicaState::Retired)
+}
+
+/// The members according to `newest`, each with its report if it is among `views`.
+pub(super) fn survey<'a>(newest: &View, views: impl Iterator<Item = &'a View>) -> Survey {
+    let views: Vec<_> = views.filter(|view| view.standing.cluster_id == newest.standing.cluster_id).collect();
+    let members = newest.members.iter().map(|address| {
+        let view = views.iter().copied().find(|view| view.member.id == address.id);
+        (address.id, survey_member(newest, address, view))
+    });
+    Survey { members: members.collect() }
+}
+
+fn survey_member(newest: &View, address: &MemberAddress, view: Option<&View>) -> Surveyed {
+    let member = Member {
+        id: MemberId::new(address.id),
+        name: view.map_or(&address.name, |view| &view.member.name).clone(),
+        peer_urls: address.peer_urls.clone(),
+        client_urls: Vec::new(),
+        is_learner: !newest.raft_members.iter().any(|member| member.id.get() == address.id && member.voter),
+    };
+    let Some(view) = view else { return Surveyed::new(member, None) };
+    let mut surveyed = Surveyed::new(member, view.report.clone());
+    // A replica that is held takes no part in an election.
+    for held in view.replicas().filter(|replica| replica.is_held) {
+        if let Some(report) = surveyed.replicas.as_mut().and_then(|reports| reports.get_mut(&held.id)) {
+            report.stall = "it is out of service".into();
+        }
+    }
+    surveyed
+}
