@@ -184,7 +184,7 @@ impl NodeBuilder {
         }
         let node = Node::start_with(config, options, env).await?;
         node.running().shut_down_on_failure();
-        if let Err(error) = node.running().recovery.check_listed_members() {
+        if let Err(error) = node.running().recovery.strangers.check_listed_members() {
             node.shutdown().await;
             return Err(error);
         }

@@ -4,6 +4,7 @@ use crate::api::Node;
 use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::fleet::KeyspaceError;
+use crate::recovery::keyspace_command;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::quorate_v1::ScaleDownRequest;
@@ -32,7 +33,7 @@ impl Node {
         request: KeyspaceRecoverRequest,
     ) -> Result<KeyspaceRecoverResponse, KeyspaceError> {
         self.check_manager()?;
-        let mut response = self.running().recovery.recover_keyspace(&request).await?;
+        let mut response = keyspace_command::recover_keyspace(&self.running().fleet, &request).await?;
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while !request.dry_run && response.keyspace.is_none() {
             tokio::time::sleep(RECOVERY_POLL).await;

@@ -108,7 +108,7 @@ impl Node {
         if request.new_name.is_empty() {
             request.new_name.clone_from(&request.name);
         }
-        let undelete = Box::pin(self.running().recovery.undelete(&request));
+        let undelete = Box::pin(self.running().recovery.trash.undelete(&request));
         let mut response = KeyspaceUndeleteResponse::default();
         response.source = Some(in_real_time(self.running().env.as_ref(), undelete).await?);
         response.keyspace = Some(self.keyspace_status(&request.new_name).await?);

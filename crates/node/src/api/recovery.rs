@@ -40,13 +40,13 @@ impl Node {
     /// [obstacle](crate::KeyspaceRecovery::obstacle).
     pub async fn recover(&self, request: RecoverRequest) -> Result<RecoverResponse, KeyspaceError> {
         self.check_observer()?;
-        let recovery = self.running().recovery.clone();
+        let coordinator = self.running().recovery.coordinator.clone();
         let mut stopped = self.running().stopped.subscribe();
         let task = self.running().runtime.spawn(async move {
             tokio::select! {
                 biased;
                 _ = stopped.wait_for(Option::is_some) => Err(Error::Stopped.into()),
-                outcome = recovery.recover(request) => outcome,
+                outcome = coordinator.recover(request) => outcome,
             }
         });
         task.await.map_err(|_| Error::Stopped)?
@@ -59,7 +59,7 @@ impl Node {
     pub async fn trash(&self) -> Result<TrashListResponse, KeyspaceError> {
         self.check_observer()?;
         self.refresh_catalog().await;
-        Ok(self.running().recovery.list_trash().await?)
+        Ok(self.running().recovery.trash.list().await?)
     }
 
     /// Creates the keyspace `name` from an entry, which stays in the trash.
@@ -85,7 +85,7 @@ impl Node {
             }),
             root_password_hash: root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default(),
         };
-        self.running().recovery.restore_from_trash(request).await?;
+        self.running().recovery.trash.restore(request).await?;
         self.keyspace_status(name).await
     }
 
@@ -96,6 +96,6 @@ impl Node {
     pub async fn purge_trash(&self, ids: &[String]) -> Result<TrashPurgeResponse, KeyspaceError> {
         self.check_observer()?;
         self.refresh_catalog().await;
-        self.running().recovery.purge_trash(ids).await
+        self.running().recovery.trash.purge(ids).await
     }
 }

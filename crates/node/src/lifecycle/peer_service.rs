@@ -19,7 +19,8 @@ use crate::keyspace::Group;
 use crate::peer::error::ProtocolError;
 use crate::peer::{Compression, PROTOCOL_VERSION, PeerService, Traffic, Witness, no_replica};
 use crate::raft::{Hold, ProposeError};
-use crate::recovery::Recovery;
+use crate::recovery::keyspace_command::serve_keyspace_recovery;
+use crate::recovery::steps::Steps;
 use crate::replica::Replica;
 use crate::snapshot::member_json;
 use bytes::Bytes;
@@ -51,7 +52,7 @@ pub(crate) struct Service {
     /// The default keyspace's group.
     pub(crate) group: Arc<Group>,
     pub(crate) fleet: Arc<Fleet>,
-    pub(crate) recovery: Arc<Recovery>,
+    pub(crate) recovery: Arc<Steps>,
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) rebuild_permit: RebuildPermit,
     pub(crate) pulls: PullServer,
@@ -65,7 +66,7 @@ impl Service {
     async fn serve_fleet(&self, request: Bytes) -> Result<Bytes, Error> {
         let request = fleet_v1::Request::decode(request).context("cannot decode a fleet request")?;
         let response = match request.kind.ok_or(Error::NotCapable)? {
-            fleet_v1::request::Kind::Recover(request) => self.recovery.serve_keyspace_recovery(request).await,
+            fleet_v1::request::Kind::Recover(request) => serve_keyspace_recovery(&self.fleet, request).await,
             request => self.fleet.execute(request).await,
         };
         Ok(response?.encode_to_vec().into())

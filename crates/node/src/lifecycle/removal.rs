@@ -13,7 +13,7 @@ use crate::common::stop_signal::stop;
 use crate::data_dir::identity::{missing_identity, stored_identity};
 use crate::env::{Env, blocking};
 use crate::integrity::rebuild;
-use crate::recovery::Recovery;
+use crate::recovery::departure::Departure;
 use crate::replica::stored_replica_ids;
 use quorate_endpoint::Backoff;
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ const LOG_EVERY: u32 = 30;
 
 pub(super) async fn stop_when_removed(
     expulsion: Expulsion,
-    recovery: Weak<Recovery>,
+    departure: Weak<Departure>,
     config: Arc<Settings>,
     env: Arc<dyn Env>,
     rpc: Option<Arc<Rpc>>,
@@ -34,21 +34,21 @@ pub(super) async fn stop_when_removed(
     let mut backoff = Backoff::BACKGROUND;
     let mut reason = loop {
         let reason = expulsion.wait().await;
-        let Some(recovery) = recovery.upgrade() else { return };
-        if recovery.accepts_removal().await {
+        let Some(departure) = departure.upgrade() else { return };
+        if departure.accepts_removal().await {
             break reason;
         }
-        drop(recovery);
+        drop(departure);
         expulsion.dismiss();
         backoff.wait().await;
     };
     let mut released = wait_for_release(&config, env.as_ref(), rpc.as_deref()).await;
-    if let Some(recovery) = recovery.upgrade().filter(|_| released.is_ok() && rpc.is_some()) {
-        released = recovery.secure_replicas().await;
+    if let Some(departure) = departure.upgrade().filter(|_| released.is_ok() && rpc.is_some()) {
+        released = departure.secure_replicas().await;
     }
     let rejoins = rpc.is_some() && !blocking(|| has_retirement_notice(&config, env.as_ref()));
-    if let Some(recovery) = recovery.upgrade().filter(|_| !rejoins)
-        && recovery.hand_over_trash().await != Ok(true)
+    if let Some(departure) = departure.upgrade().filter(|_| !rejoins)
+        && departure.hand_over_trash().await != Ok(true)
     {
         let trash = config.data_dir.join("trash");
         reason += &format!(

@@ -33,7 +33,7 @@ pub(crate) struct Running {
     /// The default keyspace's group.
     pub(crate) group: Arc<Group>,
     pub(crate) fleet: Arc<Fleet>,
-    pub(crate) recovery: Arc<Recovery>,
+    pub(crate) recovery: Recovery,
     pub(crate) tunnel_handler: Arc<TunnelHandler>,
     pub(crate) request_id_support: RequestIdSupport,
     #[cfg(feature = "store")]

@@ -174,7 +174,7 @@ async fn start_once(
         identity: identity.clone(),
         group: group.clone(),
         fleet: fleet.clone(),
-        recovery: recovery.clone(),
+        recovery: recovery.steps.clone(),
         tunnel_handler: Arc::default(),
         rebuild_permit: RebuildPermit::default(),
         pulls: PullServer::new(),
@@ -234,10 +234,10 @@ async fn meet_peers(running: &Running, service: Arc<Service>) -> Result<(), Erro
         biased;
         // Raft runs already, and the task that stops a failed member must not wait for unreachable peers.
         _ = failure.wait_for(Option::is_some) => Ok(()),
-        compared = recovery.compare() => compared,
+        compared = recovery.watcher.compare() => compared,
     };
     if let Err(error) = compared {
         tracing::warn!(%error, "cannot compare timelines with the peers yet");
     }
-    recovery.warn_if_member_list_is_ignored()
+    recovery.strangers.warn_if_member_list_is_ignored()
 }

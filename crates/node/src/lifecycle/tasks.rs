@@ -21,7 +21,8 @@ use crate::integrity::scrub::{NamedGroups, Scrub};
 use crate::keyspace::Group;
 use crate::peer::Witness;
 use crate::reconcile::Reconciler;
-use crate::recovery::{Recovery, rollback};
+use crate::recovery::rollback;
+use crate::recovery::watcher::Watcher;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
@@ -45,11 +46,11 @@ impl Running {
         self.spawn("stray links", close_stray_links(weak(), peers()));
         self.spawn("membership watch", watch_membership(weak(), peers(), identity.member_id, expulsion.clone()));
         let rpc = autopilot.as_ref().map(|agent| agent.rpc.clone());
-        let recovery = Arc::downgrade(&self.recovery);
-        self.spawn("timeline watch", Recovery::watch(recovery.clone()));
+        self.spawn("timeline watch", Watcher::run(Arc::downgrade(&self.recovery.watcher)));
+        let departure = Arc::downgrade(&self.recovery.departure);
         self.spawn(
             "removal",
-            stop_when_removed(expulsion, recovery, config.clone(), env.clone(), rpc, stopped.clone()),
+            stop_when_removed(expulsion, departure, config.clone(), env.clone(), rpc, stopped.clone()),
         );
         self.spawn("failure watch", watch_failure(weak(), config.clone(), env.clone(), stopped.clone()));
         self.spawn("rollback watch", rollback::watch(witness, config.clone(), env.clone(), stopped.clone()));

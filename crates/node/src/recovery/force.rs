@@ -4,8 +4,8 @@
 //! They then stay members, as catalog-only learners, and their keyspaces are not interrupted.
 
 use super::picture::View;
-use super::survivor::{continue_catalog, fork_of_default, highest};
-use super::views::ask_at_start;
+use super::steps::survivor::{continue_catalog, fork_of_default, highest};
+use super::views::ask::ask_at_start;
 use crate::cluster::catalog::has_keyspaces;
 use crate::common::error::Error;
 use crate::common::settings::Settings;

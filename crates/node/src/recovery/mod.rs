@@ -1,85 +1,131 @@
 //! Compares this member's timelines with its peers', and recovers keyspaces from a lost quorum or a split brain.
 //!
 //! Everything here starts from the same input: the [`views`] that members give of themselves without a quorum,
-//! gathered into a [`picture`]. The [`watcher`] uses that to hold replicas out of service or to let them
-//! [`follow`]. The [`command`] turns it into a [`plan`] for an operator, and [`force`] checks a
-//! forced start against it. The decisions on timelines are in [`crate::timeline`].
+//! gathered into a [`picture`]. The [`watcher`] uses that to hold replicas out of service or to let them follow another
+//! timeline. The [`command`] turns it into a [`plan`] for an operator, and has the members execute its [`steps`].
+//! [`force`] checks a forced start against it. The decisions on timelines are in [`crate::timeline`].
 
-mod archive_calls;
-mod archive_plan;
 mod command;
-mod follow;
+pub(crate) mod departure;
 pub(crate) mod force;
-mod named;
+pub(crate) mod keyspace_command;
 mod picture;
 mod plan;
-mod restore_plan;
-mod rivals_file;
 pub(crate) mod rollback;
 mod rpc;
 mod sides;
-mod strangers;
-mod survivor;
-mod trash_calls;
-mod trash_listing;
-mod trash_transfer;
-mod undelete;
-mod views;
-mod watcher;
-
-pub(crate) use views::has_other_timeline;
+pub(crate) mod steps;
+mod trash;
+pub(crate) mod views;
+pub(crate) mod watcher;
 
 use crate::cluster::expulsion::Expulsion;
 use crate::common::error::Error;
 use crate::data_dir::identity::DataIdentity;
 use crate::fleet::Fleet;
 use crate::raft::Hold;
-use parking_lot::Mutex;
+use command::Coordinator;
+use command::archive::ArchiveCalls;
+use departure::Departure;
 use quorate_proto::fleet_v1::Rivals;
-use rivals_file::RivalsFile;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::time::Instant;
+use steps::Steps;
+use steps::survivor::{Participant, PauseLock};
+use steps::trash::TrashSteps;
+use trash::TrashCommands;
+use views::own::OwnView;
+use views::rivals_file::RivalsFile;
+use views::scout::Scout;
+use watcher::Watcher;
+use watcher::follow::Follower;
+use watcher::strangers::Strangers;
 
-/// One member's part in recoveries.
+/// One member's jobs in recoveries. It only connects them; none of them refers back to it.
 pub(crate) struct Recovery {
-    fleet: Arc<Fleet>,
-    identity: DataIdentity,
-    expulsion: Expulsion,
-    rivals: RivalsFile,
-    /// Locked while holds are decided or a timeline begins.
-    pause: tokio::sync::Mutex<Option<survivor::Pause>>,
-    /// Held while this member coordinates a recovery.
-    coordinating: tokio::sync::Mutex<()>,
-    /// When an operator made this member the survivor.
-    chosen_at: Mutex<Option<Instant>>,
-    transfers: trash_transfer::Transfers,
-    /// Held while an entry of this member's trash is restored, because its engine can be open only once.
-    restoring: tokio::sync::Mutex<()>,
+    pub coordinator: Arc<Coordinator>,
+    pub departure: Arc<Departure>,
+    pub steps: Arc<Steps>,
+    pub strangers: Arc<Strangers>,
+    pub trash: TrashCommands,
+    pub watcher: Arc<Watcher>,
 }
 
 impl Recovery {
-    /// Holds the default keyspace's replica until the first [comparison](Self::compare). Blocks on the disk.
+    /// Holds the default keyspace's replica until the first [comparison](Watcher::compare). Blocks on the disk.
     pub fn new(
         fleet: Arc<Fleet>,
         identity: DataIdentity,
         expulsion: Expulsion,
         is_forced: bool,
-    ) -> Result<Arc<Self>, Error> {
+    ) -> Result<Self, Error> {
         let lineage = &fleet.cluster().raft.lineage;
         lineage.set_hold(lineage.fork_id(), Some(Hold::Unchecked));
-        let rivals = RivalsFile::open(&fleet.config.data_dir, fleet.env().disk())?;
+        let rivals = Arc::new(RivalsFile::open(&fleet.config.data_dir, fleet.env().disk())?);
         fleet.is_contested.store(*rivals.get() != Rivals::default(), Ordering::Release);
-        Ok(Arc::new(Self {
-            restoring: tokio::sync::Mutex::default(),
+
+        let own = Arc::new(OwnView::new(fleet.clone(), rivals.clone()));
+        if is_forced {
+            own.mark_chosen();
+        }
+        let scout = Arc::new(Scout {
+            config: fleet.config.clone(),
+            env: fleet.env().clone(),
+            identity: identity.clone(),
+            cluster: fleet.cluster().clone(),
+            rivals: rivals.clone(),
+        });
+
+        let cluster_id = identity.cluster_id;
+        let pause = PauseLock::default();
+        let trash_steps = Arc::new(TrashSteps::new(fleet.clone(), identity.data_key.is_some()));
+        let steps = Arc::new(Steps {
+            fleet: fleet.clone(),
+            cluster_id,
+            own: own.clone(),
+            participant: Participant { fleet: fleet.clone(), own: own.clone(), pause: pause.clone() },
+            trash: trash_steps.clone(),
+        });
+
+        let coordinator = Arc::new(Coordinator {
+            config: fleet.config.clone(),
+            env: fleet.env().clone(),
+            own: own.clone(),
+            scout: scout.clone(),
+            steps: steps.clone(),
+            archive: ArchiveCalls { fleet: fleet.clone(), steps: steps.clone() },
+            coordinating: Arc::default(),
+        });
+        let strangers = Arc::new(Strangers { fleet: fleet.clone(), identity: identity.clone() });
+        let watcher = Arc::new(Watcher {
+            fleet: fleet.clone(),
+            own: own.clone(),
+            scout: scout.clone(),
+            rivals,
+            pause,
+            strangers: strangers.clone(),
+            follower: Follower { fleet: fleet.clone(), expulsion, coordinating: coordinator.coordinating.clone() },
+        });
+        let trash = TrashCommands { fleet: fleet.clone(), cluster_id, steps: steps.clone() };
+        let departure = Arc::new(Departure {
             fleet,
             identity,
-            expulsion,
-            rivals,
-            pause: tokio::sync::Mutex::default(),
-            coordinating: tokio::sync::Mutex::default(),
-            chosen_at: Mutex::new(is_forced.then(Instant::now)),
-            transfers: trash_transfer::Transfers::default(),
-        }))
+            own,
+            scout,
+            watcher: watcher.clone(),
+            steps: steps.clone(),
+            trash_steps,
+        });
+        Ok(Self { coordinator, departure, steps, strangers, trash, watcher })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn modules_import_in_no_cycle() {
+        for folder in ["recovery", "recovery/plan", "recovery/steps", "recovery/views", "recovery/watcher"] {
+            quorate_testkit::assert_no_import_cycles(concat!(env!("CARGO_MANIFEST_DIR"), "/src"), folder);
+        }
     }
 }

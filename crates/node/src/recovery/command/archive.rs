@@ -1,25 +1,31 @@
 //! The steps of `quorate recover` that wait for the archive. Its failure never holds up a keyspace that has a survivor.
 
-use super::Recovery;
-use super::archive_plan::{HOW_TO_GET, Take};
-use super::picture::Picture;
-use super::plan::Plan;
-use super::restore_plan::{blocked, plan_restore, restored_timeline};
-use super::rpc::BULK_TIMEOUT;
 use crate::common::rare_path;
-use crate::fleet::KeyspaceError;
+use crate::fleet::{Fleet, KeyspaceError};
+use crate::recovery::picture::Picture;
+use crate::recovery::plan::archive::HOW_TO_GET;
+use crate::recovery::plan::restore::{plan_restore, restored_timeline};
+use crate::recovery::plan::{Plan, Take, blocked};
+use crate::recovery::rpc::BULK_TIMEOUT;
+use crate::recovery::steps::Steps;
 use futures::future::join_all;
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::{Fetch, FetchOutcome};
 use quorate_proto::quorate_v1::{RecoverRequest, RecoverResponse};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// How many keyspaces' last segments are read at once.
 const READS_MAX: usize = 16;
 
-impl Recovery {
+pub(in crate::recovery) struct ArchiveCalls {
+    pub fleet: Arc<Fleet>,
+    pub steps: Arc<Steps>,
+}
+
+impl ArchiveCalls {
     /// Lets the plan take what only the archive has.
-    pub(super) async fn consult_archive(&self, picture: &Picture, plan: &mut Plan) {
+    pub(super) async fn consult(&self, picture: &Picture, plan: &mut Plan) {
         for entry in &plan.response.keyspaces {
             let settings =
                 picture.views[plan.newest].catalog.find(&entry.name).and_then(|record| record.settings.as_ref());
@@ -103,7 +109,7 @@ impl Recovery {
             let keyspaces = takes.iter().map(|take| take.archived_id).collect();
             let step = Step::Fetch(Fetch { id, timeline: plan.archive.timeline.clone(), keyspaces, is_restore });
             let view = &picture.views[*view];
-            calls.push(self.call(view.standing.cluster_id, &view.member, step, BULK_TIMEOUT));
+            calls.push(self.steps.call(view.standing.cluster_id, &view.member, step, BULK_TIMEOUT));
         }
         let responses = join_all(calls).await;
         for (takes, response) in by_view.into_values().zip(responses) {

@@ -3,27 +3,29 @@
 //! It keeps no state. Each step leaves the members in a state from which a new plan finishes the work, so the command
 //! can be interrupted and repeated.
 
-use super::Recovery;
-use super::archive_plan::ArchivePlan;
+pub(super) mod archive;
+mod fork_order;
+
 use super::picture::{Picture, View};
+use super::plan::Plan;
 use super::plan::cluster::plan;
-use super::plan::{Plan, first_revision};
 use super::rpc::BULK_TIMEOUT;
-use super::survivor::highest;
+use super::steps::Steps;
+use super::views::own::OwnView;
+use super::views::scout::Scout;
 use crate::common::error::Error;
-use crate::env::blocking;
+use crate::common::settings::Settings;
+use crate::env::{Env, blocking};
 use crate::fleet::KeyspaceError;
-use crate::timeline::history::recency;
 use crate::timeline::relation::{Relation, relation};
-use futures::future::BoxFuture;
-use futures::future::join_all;
+use archive::ArchiveCalls;
+use fork_order::fork_order;
+use futures::future::{BoxFuture, join_all};
 use quorate_proto::fleet_v1::recovery_request::Step;
-use quorate_proto::fleet_v1::{
-    ClusterState, Discard, ForkOrder, Pause, ReplicaState, Row, SurvivorChoices, ViewRequest,
-};
+use quorate_proto::fleet_v1::{Pause, ReplicaState, SurvivorChoices, ViewRequest};
 use quorate_proto::quorate_v1::{KeyspaceRecovery, RecoverRequest, RecoverResponse};
-use quorate_storage::{REVISION_BUMP, bump_to};
-use std::collections::BTreeMap;
+use quorate_storage::REVISION_BUMP;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -39,7 +41,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long it then waits for the other members to follow. With much data, they finish in the background.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Recovery {
+pub(crate) struct Coordinator {
+    pub(super) config: Arc<Settings>,
+    pub(super) env: Arc<dyn Env>,
+    pub(super) own: Arc<OwnView>,
+    pub(super) scout: Arc<Scout>,
+    pub(super) steps: Arc<Steps>,
+    pub(super) archive: ArchiveCalls,
+    /// Held while a command runs.
+    pub(super) coordinating: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Coordinator {
     pub fn recover(&self, request: RecoverRequest) -> BoxFuture<'_, Result<RecoverResponse, KeyspaceError>> {
         // Unboxed, this would be compiled again in each crate that awaits it.
         Box::pin(self.coordinate(request))
@@ -50,16 +63,16 @@ impl Recovery {
         let is_restore = !request.from_url.is_empty();
         let (picture, mut plan) = self.settled_plan(if is_restore { &[] } else { &request.keep }).await?;
         if is_restore {
-            plan = self.plan_from(&request, &picture, &plan).await?;
+            plan = self.archive.plan_from(&request, &picture, &plan).await?;
         } else {
-            self.consult_archive(&picture, &mut plan).await;
+            self.archive.consult(&picture, &mut plan).await;
         }
         plan.seal();
         if request.dry_run {
             return Ok(plan.response);
         }
         if plan.survivor.is_none() && plan.choices.is_empty() {
-            self.retire_restored(&mut plan.response).await;
+            self.archive.retire_restored(&mut plan.response).await;
             return Ok(plan.response);
         }
         if !request.plan_id.is_empty() && request.plan_id != plan.response.plan_id {
@@ -68,7 +81,7 @@ impl Recovery {
             ));
         }
         let reads_archive = !plan.archive.takes.is_empty();
-        self.fetch(&picture, &mut plan).await?;
+        self.archive.fetch(&picture, &mut plan).await?;
         if reads_archive && !is_restore {
             self.check_still_needed(&request.keep, &plan).await?;
         }
@@ -92,7 +105,7 @@ impl Recovery {
         if plan.ends_split_brain {
             self.wait_until_gone(outsiders).await;
         }
-        self.retire_restored(&mut plan.response).await;
+        self.archive.retire_restored(&mut plan.response).await;
         Ok(plan.response)
     }
 
@@ -110,19 +123,19 @@ impl Recovery {
     }
 
     async fn settled_plan(&self, keep: &[String]) -> Result<(Picture, Plan), KeyspaceError> {
-        let election = self.fleet.config.election_timeout;
+        let election = self.config.election_timeout;
         let deadline = Instant::now() + election * SETTLE_ELECTIONS;
         loop {
             let is_last = Instant::now() >= deadline;
-            let answers = self.ask_everyone().await?;
+            let answers = self.scout.ask_everyone().await?;
             if let Some(earlier) = answers.of_earlier_versions.first() {
                 return Err(KeyspaceError::Placement(format!(
                     "the member at {} runs a version without `quorate recover`; upgrade it first, which needs no quorum",
                     earlier.member.name
                 )));
             }
-            let picture = self.picture(answers.views, true)?;
-            let plan = blocking(|| plan(&picture, keep, self.fleet.env().wall_clock_ms()))?;
+            let picture = self.own.picture(answers.views, true)?;
+            let plan = blocking(|| plan(&picture, keep, self.env.wall_clock_ms()))?;
             if !plan.is_unsettled || is_last {
                 return Ok((picture, plan));
             }
@@ -132,7 +145,7 @@ impl Recovery {
 
     /// Returns the member's view, if the step has one.
     async fn step(&self, to: &View, step: Step, timeout: Duration) -> Result<Option<View>, KeyspaceError> {
-        let view = self.call(to.standing.cluster_id, &to.member, step, timeout).await?.view;
+        let view = self.steps.call(to.standing.cluster_id, &to.member, step, timeout).await?.view;
         Ok(view.map(|view| View::decode(view, Some(to.member.peer_urls.clone()))).transpose()?)
     }
 
@@ -145,7 +158,7 @@ impl Recovery {
         let paused = join_all(pauses).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         let remembered = relatives.iter().copied().filter(|view| !view.has_answered);
         let views: Vec<&View> = paused.iter().flatten().chain(remembered).collect();
-        let order = fork_order(&views, planned, ends_split_brain, &plan.archive, self.fleet.env().wall_clock_ms());
+        let order = fork_order(&views, planned, ends_split_brain, &plan.archive, self.env.wall_clock_ms());
         let (survivor, order) = order
             .ok_or_else(|| KeyspaceError::Placement("the survivor has just failed; run the command again".into()))?;
         self.step(survivor, Step::Fork(Box::new(order)), BULK_TIMEOUT).await.map(drop)
@@ -175,7 +188,7 @@ impl Recovery {
 
     /// Gives the losers that are not members time to hand over their trash. This member leaves only afterwards.
     async fn wait_until_gone(&self, mut losers: Vec<&View>) {
-        losers.retain(|loser| loser.member.peer_urls != self.fleet.config.initial_advertise_peer_urls);
+        losers.retain(|loser| loser.member.peer_urls != self.config.initial_advertise_peer_urls);
         let is_loser = |view: &View| losers.iter().any(|loser| loser.member.id == view.member.id);
         let deadline = Instant::now() + FOLLOW_TIMEOUT;
         while Instant::now() < deadline && self.views_of(&losers, false).await.iter().any(is_loser) {
@@ -225,56 +238,4 @@ fn has_rejoined(view: &View) -> bool {
     let mut replicas = view.catalog.keyspaces().flat_map(|record| &record.replicas);
     let awaits_release = replicas.any(|replica| replica.state() == ReplicaState::Retired);
     view.default.leader_id != 0 && !awaits_promotion && !awaits_release && !view.sees_split_brain()
-}
-
-/// Chooses the survivor again on the `planned` one's timeline, now that no log grows, and says what it has to do.
-fn fork_order<'a>(
-    views: &[&'a View],
-    planned: &View,
-    ends_split_brain: bool,
-    archive: &ArchivePlan,
-    now_ms: u64,
-) -> Option<(&'a View, ForkOrder)> {
-    let kept = || {
-        views
-            .iter()
-            .copied()
-            .filter(|view| view.has_answered && relation(&planned.standing, &view.standing) == Relation::Same)
-    };
-    let merit = |view: &&View| {
-        (!view.standing.is_catalog_only, recency(view.standing.last_log), view.member.id == planned.member.id)
-    };
-    let has_source = |view: &View| archive.default_fetch_id == 0 || view.member.id == planned.member.id;
-    let survivor = kept().filter(|view| view.is_intact() && has_source(view)).max_by_key(merit)?;
-    let newest = kept().max_by_key(|view| recency(view.standing.applied))?;
-    let mut discards = BTreeMap::new();
-    for view in views.iter().filter(|_| ends_split_brain) {
-        let known = discards.entry((view.standing.cluster_id, view.fork_id())).or_insert(0);
-        *known = view.standing.writes.max(*known);
-    }
-    let votes =
-        |view: &&&View| view.raft_members.iter().any(|member| member.voter && member.id.get() == view.member.id);
-    let same_cluster = views.iter().filter(|view| view.standing.cluster_id == survivor.standing.cluster_id);
-    let order = ForkOrder {
-        parent: survivor.fork_id(),
-        highest: Some(highest(views.iter().map(|view| &view.standing))),
-        revision_bump: bump_to(first_revision(
-            views.iter().map(|view| view.standing.revision).fold(archive.default_revision, i64::max),
-            now_ms,
-        )),
-        fetch_id: archive.default_fetch_id,
-        discards: discards
-            .into_iter()
-            .map(|((cluster_id, fork_id), writes)| Discard { cluster_id, fork_id, writes })
-            .collect(),
-        next_id: views.iter().map(|view| view.catalog.next_id()).max()?,
-        newest: Some(ClusterState {
-            applied: newest.standing.applied,
-            membership: newest.membership.clone(),
-            catalog: newest.catalog.rows().iter().map(|(id, value)| Row { id: *id, value: value.clone() }).collect(),
-            ..ClusterState::default()
-        }),
-        voter_ids: same_cluster.filter(votes).map(|view| view.member.id).collect(),
-    };
-    Some((survivor, order))
 }

@@ -1,9 +1,8 @@
 //! Amends a [`Plan`] with what the cluster's own archive has. Pure.
 
-use super::named::survivor_choice;
-use super::picture::{Picture, View};
-use super::plan::{Plan, first_revision};
+use super::{Plan, Take, first_revision, new_entry, survivor_choice};
 use crate::fleet::{DEFAULT_KEYSPACE, settings};
+use crate::recovery::picture::{Picture, View};
 use crate::snapshot::archive_reader::{ArchivedHistory, ArchivedKeyspace};
 use crate::timeline::history::recency;
 use crate::timeline::relation::{Relation, relation};
@@ -12,37 +11,14 @@ use quorate_proto::fleet_v1::{KeyspaceRecord, LogPosition, SurvivorChoice};
 use quorate_proto::quorate_v1::KeyspaceRecovery;
 use quorate_storage::{bump_amount, bump_to};
 
-pub(super) const HOW_TO_GET: &str =
+pub(in crate::recovery) const HOW_TO_GET: &str =
     "see `quorate backup list`, and copy what you need to a new keyspace with `quorate keyspace restore`";
 
-/// The archive's part in a recovery.
-#[derive(Default)]
-pub(super) struct ArchivePlan {
-    pub timeline: String,
-    pub takes: Vec<Take>,
-    /// The default keyspace's highest revision there.
-    pub default_revision: i64,
-    /// Set once the default keyspace's survivor has fetched it.
-    pub default_fetch_id: u64,
-}
-
-/// A keyspace that gets its data from the archive.
-pub(super) struct Take {
-    pub archived_id: u32,
-    /// Positions in the response's keyspaces, in the views, and for a named keyspace in the plan's choices.
-    pub entry: usize,
-    pub view: usize,
-    pub choice: Option<usize>,
-    /// What becomes of it if the fetch fails. `None` if no survivor has its data.
-    pub fallback: Option<KeyspaceRecovery>,
-}
-
 /// The end of an archived log, whose term may be unknown.
-pub(super) type End = (Option<Term>, u64);
+pub(in crate::recovery) type End = (Option<Term>, u64);
 
 pub(super) fn entry_from(history: &ArchivedHistory, keyspace: &ArchivedKeyspace) -> KeyspaceRecovery {
-    let mut entry = KeyspaceRecovery::default();
-    entry.name.clone_from(&keyspace.name);
+    let mut entry = new_entry(&keyspace.name);
     entry.source = format!("the backup (timeline {})", keyspace.timeline);
     entry.is_from_backup = true;
     entry.revision = keyspace.revision.get();

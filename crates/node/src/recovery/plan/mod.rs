@@ -3,16 +3,19 @@
 //! A keyspace is recovered only if it has no [`quorum`], or if an operator ends its [`split_brain`]. The [`cluster`]'s
 //! plan begins with the [`default`] keyspace, because the side that stays there has the catalog for the [`named`] ones.
 //! The tables in `tests/` show the decision in each situation.
+//!
+//! The [`archive`] then amends the plan where it has later writes. A [`restore`] has a plan of its own.
 
+pub(super) mod archive;
 pub(super) mod cluster;
 mod default;
 mod named;
-mod quorum;
+pub(super) mod quorum;
+pub(super) mod restore;
 mod split_brain;
 
-use super::archive_plan::ArchivePlan;
 use crate::common::revision_clock::revision_at;
-use quorate_proto::fleet_v1::SurvivorChoice;
+use quorate_proto::fleet_v1::{KeyspaceRecord, LogPosition, SurvivorChoice};
 use quorate_proto::quorate_v1::{KeyspaceRecovery, RecoverResponse};
 use quorate_storage::REVISION_BUMP;
 use sha2::{Digest, Sha256};
@@ -33,6 +36,28 @@ pub(super) struct Plan {
     /// The named keyspaces that only lack a survivor.
     pub without_survivor: Vec<u32>,
     pub archive: ArchivePlan,
+}
+
+/// The archive's part in a recovery.
+#[derive(Default)]
+pub(super) struct ArchivePlan {
+    pub timeline: String,
+    pub takes: Vec<Take>,
+    /// The default keyspace's highest revision there.
+    pub default_revision: i64,
+    /// Set once the default keyspace's survivor has fetched it.
+    pub default_fetch_id: u64,
+}
+
+/// A keyspace that gets its data from the archive.
+pub(super) struct Take {
+    pub archived_id: u32,
+    /// Positions in the response's keyspaces, in the views, and for a named keyspace in the plan's choices.
+    pub entry: usize,
+    pub view: usize,
+    pub choice: Option<usize>,
+    /// What becomes of it if the fetch fails. `None` if no survivor has its data.
+    pub fallback: Option<KeyspaceRecovery>,
 }
 
 impl Plan {
@@ -70,6 +95,29 @@ impl Plan {
 /// The bump covers what the lost replicas wrote. The clock covers restores and recoveries that no member here knows.
 pub(super) fn first_revision(known: i64, now_ms: u64) -> u64 {
     (known.unsigned_abs() + REVISION_BUMP).max(revision_at(Duration::from_millis(now_ms)))
+}
+
+pub(super) fn survivor_choice(
+    record: &KeyspaceRecord,
+    replica_id: u32,
+    last_log: LogPosition,
+    revision_bump: u64,
+) -> SurvivorChoice {
+    let previous_recovery_id = record.recovery.map_or(0, |recovery| recovery.id);
+    SurvivorChoice {
+        keyspace_id: record.id,
+        previous_recovery_id,
+        replica_id,
+        last_log: Some(last_log),
+        revision_bump,
+        ..SurvivorChoice::default()
+    }
+}
+
+pub(super) fn blocked(name: &str, obstacle: String) -> KeyspaceRecovery {
+    let mut entry = new_entry(name);
+    entry.obstacle = obstacle;
+    entry
 }
 
 fn new_entry(keyspace: &str) -> KeyspaceRecovery {

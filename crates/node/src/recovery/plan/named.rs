@@ -3,10 +3,9 @@
 use super::default::DefaultOutcome;
 use super::quorum::{Need, check_quorum, possible_loss};
 use super::split_brain::{CHOOSE_A_SIDE, Keep};
-use super::{Plan, first_revision, new_entry};
+use super::{Plan, first_revision, new_entry, survivor_choice};
 use crate::fleet::KeyspaceError;
 use crate::fleet::survey::Survey;
-use crate::recovery::named::survivor_choice;
 use crate::recovery::picture::{Kin, Picture, View};
 use crate::recovery::sides::Side;
 use crate::timeline::history::recency;

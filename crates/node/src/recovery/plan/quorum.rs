@@ -3,10 +3,67 @@
 use super::Plan;
 use crate::cluster::Member;
 use crate::fleet::survey::{Condition, Survey, Surveyed};
-use crate::recovery::named::{Obstacle, choose_survivor};
 use crate::recovery::picture::View;
 use quorate_core::MemberId;
-use quorate_proto::fleet_v1::{KeyspaceRecord, MemberAddress, Replica, ReplicaState};
+use quorate_proto::fleet_v1::{KeyspaceRecord, LogPosition, MemberAddress, Replica, ReplicaState};
+
+/// Why a keyspace is not recovered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::recovery) enum Obstacle {
+    NeverServed,
+    HasQuorum,
+    FollowsLeader,
+    Electing,
+    NoSurvivor,
+}
+
+impl Obstacle {
+    pub fn describe(self, name: &str) -> String {
+        match self {
+            Self::NeverServed => format!("keyspace {name:?} has never served a request; delete it and start again"),
+            Self::HasQuorum => format!("keyspace {name:?} has a quorum, and needs no recovery"),
+            Self::FollowsLeader => format!(
+                "a replica of keyspace {name:?} follows a leader that this member cannot reach, so the keyspace has a \
+                 quorum; repair the network"
+            ),
+            Self::Electing => {
+                format!("a majority of the replicas of keyspace {name:?} is up, and is electing a leader")
+            }
+            Self::NoSurvivor => format!(
+                "no intact replica of keyspace {name:?} responds; start one of its members. If they are lost for \
+                 good, delete the keyspace, and use `quorate keyspace restore` if you have a backup of it"
+            ),
+        }
+    }
+}
+
+/// The replica with the most recent log, as in an election, and the end of that log.
+pub(in crate::recovery) fn choose_survivor<'a>(
+    record: &'a KeyspaceRecord,
+    survey: &Survey,
+) -> Result<(&'a Replica, LogPosition), Obstacle> {
+    if !record.is_ready {
+        return Err(Obstacle::NeverServed);
+    }
+    if survey.leader(record).is_some() {
+        return Err(Obstacle::HasQuorum);
+    }
+    if record.replicas.iter().filter_map(|replica| survey.report(replica)).any(|report| report.has_leader) {
+        return Err(Obstacle::FollowsLeader);
+    }
+    let may_elect = |replica: &&Replica| match survey.condition(replica) {
+        Condition::Starting => true,
+        Condition::Running => survey.report(replica).is_some_and(|report| report.stall.is_empty()),
+        Condition::Unreachable | Condition::Lost => false,
+    };
+    if is_majority(voters(record).filter(may_elect).count(), record) {
+        return Err(Obstacle::Electing);
+    }
+    let survivors = record.replicas.iter().filter_map(|replica| Some((replica, survey.report(replica)?.last_log?)));
+    // Index 0 holds only the first membership.
+    let survivors = survivors.filter(|(_, last)| last.index > 0);
+    survivors.max_by_key(|(_, last)| (last.term, last.index)).ok_or(Obstacle::NoSurvivor)
+}
 
 /// What a keyspace needs.
 #[derive(PartialEq)]

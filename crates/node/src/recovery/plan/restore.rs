@@ -2,11 +2,10 @@
 //!
 //! The default keyspace's fork and the catalog record what has been restored, so a repeated command does only the rest.
 
-use super::archive_plan::{Take, entry_from, highest_revision};
-use super::named::survivor_choice;
-use super::picture::Picture;
-use super::plan::{Plan, first_revision};
+use super::archive::{entry_from, highest_revision};
+use super::{Plan, Take, blocked, first_revision, survivor_choice};
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError, check_keyspace_name};
+use crate::recovery::picture::Picture;
 use crate::snapshot::archive_reader::{ArchivedHistory, ArchivedKeyspace};
 use crate::timeline::history::{self, recency};
 use prost::Message;
@@ -15,13 +14,13 @@ use quorate_proto::quorate_v1::{KeyspaceRecovery, KeyspaceSettings};
 use quorate_storage::bump_to;
 
 /// The timeline of the archive that the default keyspace was last restored from.
-pub(super) fn restored_timeline<'a>(picture: &'a Picture, plan: &Plan) -> Option<&'a str> {
+pub(in crate::recovery) fn restored_timeline<'a>(picture: &'a Picture, plan: &Plan) -> Option<&'a str> {
     let forks = history::of(&picture.views[plan.newest].standing).forks.iter();
     forks.map(|fork| fork.restored_timeline.as_str()).rfind(|timeline| !timeline.is_empty())
 }
 
 /// `usual` is the plan without the archive. `is_named` says whether the operator named the timeline.
-pub(super) fn plan_restore(
+pub(in crate::recovery) fn plan_restore(
     picture: &Picture,
     usual: &Plan,
     history: &ArchivedHistory,
@@ -61,13 +60,6 @@ pub(super) fn plan_restore(
         }
     }
     Ok(plan)
-}
-
-pub(super) fn blocked(name: &str, obstacle: String) -> KeyspaceRecovery {
-    let mut entry = KeyspaceRecovery::default();
-    name.clone_into(&mut entry.name);
-    entry.obstacle = obstacle;
-    entry
 }
 
 impl Plan {

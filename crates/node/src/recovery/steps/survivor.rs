@@ -1,18 +1,19 @@
 //! A member's steps in the recovery of the default keyspace: leaving the old group, and beginning the new timeline.
 
-use super::Recovery;
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::common::error::Error;
 use crate::env::Env;
 use crate::fleet::recovered::new_fork;
-use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError};
+use crate::fleet::{DEFAULT_KEYSPACE, Fleet, KeyspaceError};
 use crate::raft::{self, CatalogUpdate, Hold, MemberNode, NewTimeline};
+use crate::recovery::views::own::OwnView;
 use crate::released;
 use crate::timeline::history::recency;
 use bytes::Bytes;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{self as pb, Fork, ForkCause, ForkOrder, LogPosition, Standing};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -20,8 +21,11 @@ use tokio::time::Instant;
 /// After this long, a replica whose recovery was interrupted returns to its group.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Locked while holds are decided or a timeline begins.
+pub(in crate::recovery) type PauseLock = Arc<tokio::sync::Mutex<Option<Pause>>>;
+
 /// This member's promise to one recovery.
-pub(super) struct Pause {
+pub(in crate::recovery) struct Pause {
     survivor: u64,
     until: Instant,
 }
@@ -33,14 +37,14 @@ impl Pause {
 }
 
 /// The highest term and the highest index among `standings`.
-pub(super) fn highest<'a>(standings: impl Iterator<Item = &'a Standing>) -> LogPosition {
+pub(in crate::recovery) fn highest<'a>(standings: impl Iterator<Item = &'a Standing>) -> LogPosition {
     standings.fold(LogPosition::default(), |highest, standing| {
         let (term, index) = recency(standing.last_log);
         LogPosition { term: highest.term.max(term).max(standing.term), index: highest.index.max(index) }
     })
 }
 
-pub(super) fn fork_of_default(
+pub(in crate::recovery) fn fork_of_default(
     env: &dyn Env,
     cause: ForkCause,
     highest: LogPosition,
@@ -51,7 +55,7 @@ pub(super) fn fork_of_default(
 }
 
 /// Replaces the survivor's catalog with a `newer` one, if any, and makes it safe to continue from there.
-pub(super) fn continue_catalog(newer: Option<Catalog>, next_id: u32, random: u64) -> CatalogUpdate {
+pub(in crate::recovery) fn continue_catalog(newer: Option<Catalog>, next_id: u32, random: u64) -> CatalogUpdate {
     Box::new(move |store| {
         let newest = newer.map_or_else(|| Catalog::decode(store.catalog()), Ok)?;
         let mut edit = CatalogEdit::new(&newest);
@@ -64,12 +68,19 @@ pub(super) fn continue_catalog(newer: Option<Catalog>, next_id: u32, random: u64
     })
 }
 
-impl Recovery {
+/// This member, as one of those whose default keyspace is recovered.
+pub(in crate::recovery) struct Participant {
+    pub fleet: Arc<Fleet>,
+    pub own: Arc<OwnView>,
+    pub pause: PauseLock,
+}
+
+impl Participant {
     fn conflict(&self, cause: &str) -> KeyspaceError {
         KeyspaceError::Placement(format!("member {} {cause}; run the command again", self.fleet.config.name))
     }
 
-    pub(super) async fn begin_pause(&self, request: pb::Pause) -> Result<(), KeyspaceError> {
+    pub async fn begin_pause(&self, request: pb::Pause) -> Result<(), KeyspaceError> {
         let cluster = self.fleet.cluster();
         let lineage = &cluster.raft.lineage;
         let mut pause = self.pause.lock().await;
@@ -88,12 +99,12 @@ impl Recovery {
     }
 
     /// The next comparison then decides what the replica does.
-    pub(super) async fn end_pause(&self, survivor: u64) {
+    pub async fn end_pause(&self, survivor: u64) {
         self.pause.lock().await.take_if(|pause| pause.survivor == survivor);
     }
 
     /// Makes this member the only voter of a new timeline. All other members stay, as learners.
-    pub(super) async fn fork(&self, order: ForkOrder) -> Result<(), KeyspaceError> {
+    pub async fn fork(&self, order: ForkOrder) -> Result<(), KeyspaceError> {
         let raft = &self.fleet.cluster().raft;
         let env = self.fleet.env().as_ref();
         let mut pause = self.pause.lock().await;
@@ -104,7 +115,7 @@ impl Recovery {
         let newer = order.newest.filter(|newest| recency(newest.applied) > recency(own.last_log));
         let members =
             newer.as_ref().map_or_else(|| raft.latest_members(), |newer| Ok(raft::members_of(&newer.membership)?))?;
-        let me = self.identity.member_id;
+        let me = MemberId::new(self.fleet.me());
         let mut nodes: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member.node)).collect();
         let peer_urls = self.fleet.config.initial_advertise_peer_urls.clone();
         nodes.entry(me).or_insert(MemberNode { peer_urls, ..MemberNode::default() });
@@ -131,7 +142,7 @@ impl Recovery {
             archived,
         };
         raft.begin_timeline(timeline).await?;
-        *self.chosen_at.lock() = Some(Instant::now());
+        self.own.mark_chosen();
         *pause = None;
         Ok(())
     }

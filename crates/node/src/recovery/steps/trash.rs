@@ -1,96 +1,87 @@
-//! Copies the trash of a member that leaves for good to one that stays, so that the cluster still reports and restores it.
+//! The steps that read or add an entry of this member's trash.
 //!
-//! The leaving member offers one entry at a time, and the receiver reads it before it responds. An entry never reaches a
-//! zone that its keyspace excludes, and an encrypted one never reaches a member without encryption.
+//! A member that [leaves](crate::recovery::departure) offers one entry at a time, and the receiver reads it before it
+//! responds. An encrypted entry never reaches a member without encryption.
 
-use super::Recovery;
-use super::picture::View;
-use super::rpc::BULK_TIMEOUT;
 use crate::common::error::Error;
 use crate::common::rare_path;
 use crate::env::blocking;
-use crate::fleet::settings::allows_zone;
-use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError};
-use crate::timeline::relation::{Relation, relation};
+use crate::fleet::{Fleet, KeyspaceError, Relay};
+use crate::recovery::rpc::call_peer;
+use crate::snapshot::{HashedSnapshot, SnapshotReader};
 use crate::trash::error::TrashError;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_proto::fleet_v1::TrashOffer;
 use quorate_proto::fleet_v1::recovery_request::Step;
-use quorate_proto::quorate_v1::TrashEntry;
+use quorate_proto::fleet_v1::{TrashOffer, TrashRestore, UploadBegin};
 use quorate_storage::{Exporter, SnapshotMeta};
+use std::sync::Arc;
 use std::time::Duration;
 
 const CHUNK_BYTES: usize = 512 << 10;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[derive(Default)]
-pub(super) struct Transfers {
+pub(in crate::recovery) struct TrashSteps {
+    fleet: Arc<Fleet>,
+    is_encrypted: bool,
+    /// Held while an entry is restored, because its engine can be open only once.
+    restoring: tokio::sync::Mutex<()>,
     /// The ID and the remaining records of this member's current offer.
     offered: Mutex<Option<(u64, Exporter)>>,
     receiving: tokio::sync::Mutex<()>,
 }
 
-impl Recovery {
-    /// Returns whether the members that stay have every entry now. This member keeps its own copies.
-    pub async fn hand_over_trash(&self) -> Result<bool, Error> {
-        let mut entries = self.fleet.trash.entries();
-        if entries.is_empty() {
-            return Ok(true);
+impl TrashSteps {
+    pub fn new(fleet: Arc<Fleet>, is_encrypted: bool) -> Self {
+        Self {
+            fleet,
+            is_encrypted,
+            restoring: tokio::sync::Mutex::default(),
+            offered: Mutex::default(),
+            receiving: tokio::sync::Mutex::default(),
         }
-        let picture = self.picture(self.ask_everyone().await?.views, true)?;
-        let own = picture.own();
-        for receiver in picture.views[1..].iter().filter(|view| continues_without(view, own)) {
-            for entry in std::mem::take(&mut entries) {
-                if let Err(error) = self.offer(&entry, own, receiver).await {
-                    let member = &receiver.member.name;
-                    tracing::warn!(entry = entry.id, member, %error, "cannot hand over an entry of the trash");
-                    entries.push(entry);
-                }
-            }
-        }
-        Ok(entries.is_empty())
     }
 
-    async fn offer(&self, entry: &TrashEntry, own: &View, receiver: &View) -> Result<(), KeyspaceError> {
-        if !may_hold(receiver, entry, own) {
-            return Err(KeyspaceError::Placement("its keyspace may not be stored in that member's zone".into()));
+    /// Restores an entry of this member's trash as it would a snapshot file.
+    pub(super) async fn upload_entry(&self, request: TrashRestore) -> Result<(), KeyspaceError> {
+        let _turn = self.restoring.lock().await;
+        if !self.fleet.trash.has(&request.id) {
+            return Err(KeyspaceError::Invalid(format!("entry {:?} has just been purged or undeleted", request.id)));
         }
-        let store = blocking(|| self.fleet.trash.read(&entry.id))?;
+        let store = blocking(|| self.fleet.trash.read(&request.id))?;
         let export = blocking(|| store.export());
-        let offer = TrashOffer {
-            id: self.fleet.env().random_u64(),
-            cluster_id: own.standing.cluster_id,
-            member: Some(own.member.clone()),
-            entry: Some(entry.clone()),
-            meta: export.meta().encode(),
-            revision_times: export.meta().encode_times(),
-            is_encrypted: self.identity.data_key.is_some(),
-        };
-        *self.transfers.offered.lock() = Some((offer.id, export));
-        let step = Step::OfferTrash(Box::new(offer));
-        let outcome = self.call(receiver.standing.cluster_id, &receiver.member, step, BULK_TIMEOUT).await;
-        *self.transfers.offered.lock() = None;
-        outcome.map(drop)
+        let upload = UploadBegin { revision_times: export.meta().encode_times(), ..request.upload.unwrap_or_default() };
+        let mut reader = HashedSnapshot::new(blocking(|| SnapshotReader::new(export, &|| false))?);
+        let mut relay = Relay::begin(self.fleet.clone(), upload).await?;
+        while let Some(chunk) = reader.next().await? {
+            relay.write(&chunk).await?;
+        }
+        relay.finish(request.root_password_hash).await.map(drop)
+    }
+
+    /// Lets the receiver of the offer with this ID read its records, or ends the current offer.
+    pub fn set_offer(&self, offer: Option<(u64, Exporter)>) {
+        *self.offered.lock() = offer;
     }
 
     /// Blocks on the disk.
     pub(super) fn read_offer(&self, id: u64) -> Result<Vec<Bytes>, Error> {
-        match &mut *self.transfers.offered.lock() {
+        match &mut *self.offered.lock() {
             Some((current, export)) if *current == id => Ok(export.next_encoded(CHUNK_BYTES, true)?),
             Some(_) | None => Err(TrashError::NotOffered.into()),
         }
     }
 
     pub(super) async fn accept_offer(&self, offer: TrashOffer) -> Result<(), KeyspaceError> {
-        let _receiving = self.transfers.receiving.lock().await;
+        let _receiving = self.receiving.lock().await;
         let trash = &self.fleet.trash;
+        let env = self.fleet.env().as_ref();
         let sender = offer.member.unwrap_or_default();
         let mut entry = offer.entry.unwrap_or_default();
         if trash.has(&entry.id) {
             return Ok(());
         }
-        if offer.is_encrypted && self.identity.data_key.is_none() {
+        if offer.is_encrypted && !self.is_encrypted {
             return Err(Error::from(TrashError::NoKey).into());
         }
         let meta = SnapshotMeta::decode(&offer.meta).map_err(Error::from)?.with_times(&offer.revision_times);
@@ -101,7 +92,7 @@ impl Recovery {
         let mut installer = blocking(|| store.begin_install()).map_err(Error::from)?;
         loop {
             let records =
-                self.call_peer(offer.cluster_id, &sender, Step::ReadOffer(offer.id), CHUNK_TIMEOUT).await?.records;
+                call_peer(env, offer.cluster_id, &sender, Step::ReadOffer(offer.id), CHUNK_TIMEOUT).await?.records;
             if records.is_empty() {
                 break;
             }
@@ -111,22 +102,4 @@ impl Recovery {
         rare_path::reached("trash transfer");
         Ok(blocking(|| partial.finish(store))?)
     }
-}
-
-/// Whether `view` belongs to the cluster that `leaving` is no longer a member of.
-fn continues_without(view: &View, leaving: &View) -> bool {
-    let relation = relation(&leaving.standing, &view.standing);
-    matches!(relation, Relation::Same | Relation::Successor | Relation::Winner)
-        && view.has_answered
-        && !view.default.is_held
-        && !view.includes(leaving)
-}
-
-fn may_hold(receiver: &View, entry: &TrashEntry, sender: &View) -> bool {
-    let [zone, own_zone] = [receiver, sender].map(|view| view.report.as_ref().map_or("", |report| &report.zone));
-    let record = match entry.deleted_replica {
-        Some(origin) => sender.catalog.get_deleted(origin.keyspace_id).map(|deleted| deleted.record),
-        None => sender.catalog.find(&entry.keyspace).map(AsRef::as_ref),
-    };
-    entry.keyspace == DEFAULT_KEYSPACE || zone == own_zone || record.is_some_and(|record| allows_zone(record, zone))
 }

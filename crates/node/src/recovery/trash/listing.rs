@@ -3,11 +3,11 @@
 //! An acknowledged write is in the logs of a majority, and a copy is made only after its replica has stopped. So, as in
 //! an election, the most recent among a majority of the copies has every acknowledged write.
 
-use super::Recovery;
 use crate::cluster::catalog::{Deleted, votes};
 use crate::common::error::Error;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::fleet::KeyspaceError;
+use crate::recovery::steps::Steps;
 use futures::future::join_all;
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::recovery_request::Step;
@@ -29,6 +29,29 @@ pub(super) struct Listing {
 }
 
 impl Listing {
+    pub async fn gather(steps: &Steps, cluster_id: ClusterId, members: Vec<MemberAddress>) -> Self {
+        let lists =
+            members.iter().map(|member| steps.call(cluster_id.get(), member, Step::ListTrash(Empty {}), LIST_TIMEOUT));
+        let lists = join_all(lists).await;
+        let mut listing = Self::default();
+        for (member, list) in members.into_iter().zip(lists) {
+            match list {
+                Ok(list) => {
+                    listing.entries.extend(list.trash.into_iter().map(|entry| (member.clone(), entry)));
+                    listing.stored_replicas.extend(list.stored_replica_ids);
+                }
+                // An earlier version has no trash.
+                Err(KeyspaceError::Node(Error::NotCapable)) => {}
+                Err(_) => listing.silent.push(member.name),
+            }
+        }
+        listing.entries.sort_by_key(|(_, entry)| (entry.time_millis, entry.id.clone()));
+        // A member that has rejoined is listed twice for a while, at the same address.
+        listing.entries.dedup_by(|(_, a), (_, b)| a == b);
+        listing.silent.sort();
+        listing
+    }
+
     pub fn find(&self, id: &str) -> Result<&(MemberAddress, TrashEntry), KeyspaceError> {
         self.entries.iter().find(|(_, entry)| entry.id.eq_ignore_ascii_case(id)).ok_or_else(|| {
             let silent = self.silence();
@@ -74,32 +97,6 @@ impl Listing {
             );
         }
         keyspace
-    }
-}
-
-impl Recovery {
-    pub(super) async fn listing(&self) -> Result<Listing, Error> {
-        let cluster_id = self.identity.cluster_id.get();
-        let members = self.members()?;
-        let lists = members.iter().map(|member| self.call(cluster_id, member, Step::ListTrash(Empty {}), LIST_TIMEOUT));
-        let lists = join_all(lists).await;
-        let mut listing = Listing::default();
-        for (member, list) in members.into_iter().zip(lists) {
-            match list {
-                Ok(list) => {
-                    listing.entries.extend(list.trash.into_iter().map(|entry| (member.clone(), entry)));
-                    listing.stored_replicas.extend(list.stored_replica_ids);
-                }
-                // An earlier version has no trash.
-                Err(KeyspaceError::Node(Error::NotCapable)) => {}
-                Err(_) => listing.silent.push(member.name),
-            }
-        }
-        listing.entries.sort_by_key(|(_, entry)| (entry.time_millis, entry.id.clone()));
-        // A member that has rejoined is listed twice for a while, at the same address.
-        listing.entries.dedup_by(|(_, a), (_, b)| a == b);
-        listing.silent.sort();
-        Ok(listing)
     }
 }
 

@@ -1,47 +1,67 @@
-//! Lists, restores and purges the trash of all members.
+//! Lists, restores and purges the trash of all members, and undeletes keyspaces from it.
 
-use super::Recovery;
+mod listing;
+
 use super::rpc::BULK_TIMEOUT;
-use super::trash_listing::listed_id;
+use super::steps::Steps;
+use super::views::member_addresses;
 use crate::cluster::catalog::{Catalog, Deleted};
 use crate::common::error::Error;
-use crate::env::blocking;
-use crate::fleet::{KeyspaceError, Relay};
-use crate::snapshot::{HashedSnapshot, SnapshotReader};
+use crate::fleet::{Fleet, KeyspaceError, settings};
+use listing::{Listing, listed_id};
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::recovery_request::Step;
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::fleet_v1::{Purge, TrashRestore, UploadBegin};
-use quorate_proto::quorate_v1::{TrashListResponse, TrashPurgeResponse};
+use quorate_proto::quorate_v1::{DeletedKeyspace, KeyspaceUndeleteRequest, TrashListResponse, TrashPurgeResponse};
+use quorate_storage::REVISION_BUMP;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
-impl Recovery {
-    pub async fn list_trash(&self) -> Result<TrashListResponse, Error> {
+/// How long an undelete waits for members that are still moving their replicas to the trash.
+const COPY_WAIT_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The operator's commands on the trash of all members.
+pub(crate) struct TrashCommands {
+    pub(super) fleet: Arc<Fleet>,
+    pub(super) cluster_id: ClusterId,
+    pub(super) steps: Arc<Steps>,
+}
+
+impl TrashCommands {
+    async fn listing(&self) -> Result<Listing, Error> {
+        Ok(Listing::gather(&self.steps, self.cluster_id, member_addresses(self.fleet.cluster())?).await)
+    }
+
+    pub async fn list(&self) -> Result<TrashListResponse, Error> {
         let listing = self.listing().await?;
         let catalog = self.fleet.catalog()?;
         let mut response = TrashListResponse::default();
         response.deleted_keyspaces =
-            catalog.deleted().map(|deleted| listing.describe(self.identity.cluster_id, deleted)).collect();
+            catalog.deleted().map(|deleted| listing.describe(self.cluster_id, deleted)).collect();
         response.entries = listing.entries.into_iter().map(|(_, entry)| entry).collect();
         response.entries.retain(|entry| self.fleet.trash.deleted_id(&catalog, entry).is_none());
         response.unreachable_members = listing.silent;
         Ok(response)
     }
 
-    pub async fn restore_from_trash(&self, request: TrashRestore) -> Result<(), KeyspaceError> {
-        if let Some(deleted) = find_deleted(&*self.fleet.catalog()?, self.identity.cluster_id, &request.id) {
+    pub async fn restore(&self, request: TrashRestore) -> Result<(), KeyspaceError> {
+        if let Some(deleted) = find_deleted(&*self.fleet.catalog()?, self.cluster_id, &request.id) {
             let command = format!("quorate keyspace undelete {} --id {}", deleted.record.name, request.id);
             return Err(KeyspaceError::Invalid(format!("that is a deleted keyspace; bring it back with `{command}`")));
         }
         let listing = self.listing().await?;
         let (member, entry) = listing.find(&request.id)?;
         let step = Step::RestoreTrash(TrashRestore { id: entry.id.clone(), ..request });
-        self.call(self.identity.cluster_id.get(), member, step, BULK_TIMEOUT).await.map(drop)
+        self.steps.call(self.cluster_id.get(), member, step, BULK_TIMEOUT).await.map(drop)
     }
 
-    pub async fn purge_trash(&self, ids: &[String]) -> Result<TrashPurgeResponse, KeyspaceError> {
+    pub async fn purge(&self, ids: &[String]) -> Result<TrashPurgeResponse, KeyspaceError> {
         let listing = self.listing().await?;
         let catalog = self.fleet.catalog()?;
-        let cluster = self.identity.cluster_id;
+        let cluster = self.cluster_id;
         let mut response = TrashPurgeResponse::default();
         let mut purge = Purge::default();
         for id in ids {
@@ -59,27 +79,69 @@ impl Recovery {
         let mut found = listing.entries;
         found.retain(|(_, entry)| ids.iter().any(|id| entry.id.eq_ignore_ascii_case(id)));
         for (member, entry) in &found {
-            self.call(self.identity.cluster_id.get(), member, Step::PurgeTrash(entry.id.clone()), BULK_TIMEOUT).await?;
+            self.steps.call(self.cluster_id.get(), member, Step::PurgeTrash(entry.id.clone()), BULK_TIMEOUT).await?;
         }
         response.purged = found.into_iter().map(|(_, entry)| entry).collect();
         Ok(response)
     }
 
-    /// Restores an entry of this member's trash as it would a snapshot file.
-    pub(super) async fn upload_entry(&self, request: TrashRestore) -> Result<(), KeyspaceError> {
-        let _turn = self.restoring.lock().await;
-        if !self.fleet.trash.has(&request.id) {
-            return Err(KeyspaceError::Invalid(format!("entry {:?} has just been purged or undeleted", request.id)));
+    /// Brings a deleted keyspace back as `request.new_name`, by restoring its most recent copy as a new Raft group.
+    ///
+    /// The copies stay until that group is ready, so an undelete that was interrupted can be repeated.
+    pub async fn undelete(&self, request: &KeyspaceUndeleteRequest) -> Result<DeletedKeyspace, KeyspaceError> {
+        let KeyspaceUndeleteRequest { name, id, new_name, .. } = request;
+        settings::check_name(name)?;
+        settings::check_name(new_name)?;
+        self.fleet.cluster().linearize().await?;
+        let catalog = self.fleet.catalog()?;
+        let cluster = self.cluster_id;
+        let has_id = |deleted: &Deleted| id.is_empty() || listed_id(cluster, deleted.record).eq_ignore_ascii_case(id);
+        let Some(deleted) = catalog.deleted().rfind(|deleted| deleted.record.name == *name && has_id(deleted)) else {
+            let with_id = if id.is_empty() { String::new() } else { format!(" with ID {id:?}") };
+            return settings::invalid(format!("the trash has no keyspace {name:?}{with_id}; see `quorate trash list`"));
+        };
+        if catalog.id_of(new_name).is_some() {
+            return Err(KeyspaceError::Exists(new_name.clone()));
         }
-        let store = blocking(|| self.fleet.trash.read(&request.id))?;
-        let export = blocking(|| store.export());
-        let upload = UploadBegin { revision_times: export.meta().encode_times(), ..request.upload.unwrap_or_default() };
-        let mut reader = HashedSnapshot::new(blocking(|| SnapshotReader::new(export, &|| false))?);
-        let mut relay = Relay::begin(self.fleet.clone(), upload).await?;
-        while let Some(chunk) = reader.next().await? {
-            relay.write(&chunk).await?;
+        let old_settings = deleted.record.settings.clone().unwrap_or_default();
+        let settings = settings::merge(&old_settings, request.settings.clone().unwrap_or_default())?;
+
+        let (listing, source) = self.wait_for_copies(deleted).await?;
+        let refusal = |advice| {
+            KeyspaceError::Placement(format!("cannot undelete keyspace {name:?}: {}{advice}", source.obstacle))
+        };
+        let best = source.copies.first().ok_or_else(|| refusal(""))?;
+        let is_complete = source.obstacle.is_empty();
+        if !is_complete && !request.allow_data_loss {
+            return Err(refusal(
+                ", so acknowledged writes may be missing; try again when a majority is available, or add --allow-data-loss",
+            ));
         }
-        relay.finish(request.root_password_hash).await.map(drop)
+        let upload = UploadBegin {
+            name: new_name.clone(),
+            settings: Some(settings),
+            // Clients may have seen revisions that an incomplete copy lacks.
+            revision_bump: if is_complete { 0 } else { REVISION_BUMP },
+            undeletes: Some(deleted.record.id),
+            ..UploadBegin::default()
+        };
+        tracing::info!(keyspace = name, new_name, member = best.member_name, is_complete, "undeleting a keyspace");
+        let (member, _) = listing.find(&best.id)?;
+        let restore = TrashRestore { id: best.id.clone(), upload: Some(upload), ..TrashRestore::default() };
+        self.steps.call(cluster.get(), member, Step::RestoreTrash(restore), BULK_TIMEOUT).await?;
+        Ok(source)
+    }
+
+    async fn wait_for_copies(&self, deleted: Deleted<'_>) -> Result<(Listing, DeletedKeyspace), Error> {
+        let deadline = Instant::now() + COPY_WAIT_MAX;
+        loop {
+            let listing = self.listing().await?;
+            let keyspace = listing.describe(self.cluster_id, deleted);
+            if keyspace.obstacle.is_empty() || !listing.expects_copy(deleted.record) || Instant::now() >= deadline {
+                return Ok((listing, keyspace));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 }
 

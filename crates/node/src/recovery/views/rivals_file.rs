@@ -14,7 +14,7 @@ use std::sync::Arc;
 const FILE: &str = "RIVALS";
 const FORMAT: &str = "quorate-rivals-1";
 
-pub(super) struct RivalsFile {
+pub(in crate::recovery) struct RivalsFile {
     dir: PathBuf,
     disk: Arc<dyn Disk>,
     latest: Mutex<Arc<Rivals>>,

@@ -1,21 +1,29 @@
 //! Reports other databases at the cluster's addresses. Clients that use those addresses would reach both.
 
-use super::Recovery;
-use super::picture::{Picture, View};
 use crate::cluster::membership::published_attributes;
 use crate::common::error::Error;
 use crate::common::rare_path;
 use crate::data_dir::error::DataDirError;
+use crate::data_dir::identity::DataIdentity;
+use crate::fleet::Fleet;
+use crate::recovery::picture::{Picture, View};
+use crate::recovery::views::member_addresses;
 use crate::timeline::relation::{Relation, relation};
 use quorate_core::Revision;
+use std::sync::Arc;
 
-impl Recovery {
+pub(crate) struct Strangers {
+    pub(in crate::recovery) fleet: Arc<Fleet>,
+    pub(in crate::recovery) identity: DataIdentity,
+}
+
+impl Strangers {
     /// Returns why this member must not serve, if a stranger is one of its founders. The founders of a new cluster wait
     /// for such a member too, but it may have been down then.
-    pub(super) fn report_strangers(&self, picture: &Picture) -> Result<Option<String>, Error> {
+    pub(super) fn report(&self, picture: &Picture) -> Result<Option<String>, Error> {
         let config = &self.fleet.config;
         let store = &self.fleet.cluster().state.store;
-        let members = self.members()?;
+        let members = member_addresses(self.fleet.cluster())?;
         let is_stranger = |view: &&View| relation(&picture.own().standing, &view.standing) == Relation::Unrelated;
         let mut reports = Vec::new();
         let mut obstacle = None;
@@ -50,7 +58,9 @@ impl Recovery {
     fn is_member_list_ignored(&self) -> Result<bool, Error> {
         let config = &self.fleet.config;
         let lists_others = config.initial_cluster.iter().any(|(name, _)| *name != config.name);
-        Ok(lists_others && self.identity.initial_members.len() == 1 && self.members()?.len() <= 1)
+        Ok(lists_others
+            && self.identity.initial_members.len() == 1
+            && member_addresses(self.fleet.cluster())?.len() <= 1)
     }
 
     /// Fails if the other members in the ignored list have formed a cluster of their own. A server reports that in its

@@ -1,0 +1,99 @@
+//! Executes the steps of `recovery_peer.proto`, which the member that runs an operator's command asks of the others.
+
+pub(super) mod catalog;
+pub(super) mod survivor;
+pub(super) mod trash;
+
+use super::rpc::call_peer;
+use super::views::own::OwnView;
+use crate::common::error::{Context, Error};
+use crate::env::blocking;
+use crate::fleet::{Fleet, KeyspaceError};
+use crate::replica::stored_replica_ids;
+use bytes::Bytes;
+use catalog::record_survivors;
+use futures::future::BoxFuture;
+use prost::Message;
+use quorate_core::ClusterId;
+use quorate_proto::fleet_v1::recovery_request::Step;
+use quorate_proto::fleet_v1::{MemberAddress, RecoveryRequest, RecoveryResponse};
+use std::sync::Arc;
+use std::time::Duration;
+use survivor::Participant;
+use trash::TrashSteps;
+
+/// Passes each step to the part of this member that executes it.
+pub(crate) struct Steps {
+    pub(super) fleet: Arc<Fleet>,
+    pub(super) cluster_id: ClusterId,
+    pub(super) own: Arc<OwnView>,
+    pub(super) participant: Participant,
+    pub(super) trash: Arc<TrashSteps>,
+}
+
+impl Steps {
+    /// Serves an encoded request from a peer.
+    pub async fn serve(&self, request: Bytes) -> Result<Bytes, Error> {
+        let request = RecoveryRequest::decode(request).context("cannot decode a recovery request")?;
+        let response = match self.execute(request.step.ok_or(Error::NotCapable)?).await {
+            Ok(response) => response,
+            Err(error) => RecoveryResponse { rejection: Some(error.into_rejection()?), ..Default::default() },
+        };
+        Ok(response.encode_to_vec().into())
+    }
+
+    fn execute(&self, step: Step) -> BoxFuture<'_, Result<RecoveryResponse, KeyspaceError>> {
+        // Unboxed, this would be compiled again in each crate that awaits it.
+        Box::pin(self.dispatch(step))
+    }
+
+    async fn dispatch(&self, step: Step) -> Result<RecoveryResponse, KeyspaceError> {
+        let mut response = RecoveryResponse::default();
+        let executed = async {
+            match step {
+                Step::View(request) => response.view = Some(self.own.view(request.is_detailed)?),
+                Step::Pause(request) => {
+                    self.participant.begin_pause(request).await?;
+                    response.view = Some(self.own.view(true)?);
+                }
+                Step::Resume(survivor) => self.participant.end_pause(survivor).await,
+                Step::Fork(order) => Box::pin(self.participant.fork(*order)).await?,
+                Step::Survivors(survivors) => _ = Box::pin(record_survivors(&self.fleet, &survivors.choices)).await?,
+                Step::Fetch(request) => response.fetched = Box::pin(self.fleet.fetch(&request)).await?,
+                Step::ListTrash(_) => {
+                    let stored = blocking(|| stored_replica_ids(&self.fleet.config, self.fleet.env().as_ref()))?;
+                    response.stored_replica_ids = stored.into_iter().collect();
+                    response.trash = self.fleet.trash.entries();
+                }
+                Step::RestoreTrash(request) => Box::pin(self.trash.upload_entry(request)).await?,
+                Step::PurgeTrash(id) => blocking(|| self.fleet.trash.purge(&id))?,
+                Step::OfferTrash(offer) => Box::pin(self.trash.accept_offer(*offer)).await?,
+                Step::ReadOffer(id) => response.records = blocking(|| self.trash.read_offer(id))?,
+            }
+            Ok(())
+        };
+        match executed.await {
+            Ok(()) => Ok(response),
+            // An error code would lose the text, and the caller's own node has not failed.
+            Err(KeyspaceError::Node(Error::Fatal(text) | Error::Rebuild(text))) => {
+                Err(KeyspaceError::Placement(format!("member {}: {text}", self.fleet.config.name)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Has a member of `cluster_id` execute a step. That may be this one.
+    pub async fn call(
+        &self,
+        cluster_id: u64,
+        member: &MemberAddress,
+        step: Step,
+        timeout: Duration,
+    ) -> Result<RecoveryResponse, KeyspaceError> {
+        if cluster_id == self.cluster_id.get() && member.id == self.fleet.me() {
+            let outcome = tokio::time::timeout(timeout, Box::pin(self.execute(step))).await;
+            return outcome.unwrap_or(Err(Error::Timeout.into()));
+        }
+        call_peer(self.fleet.env().as_ref(), cluster_id, member, step, timeout).await
+    }
+}
