@@ -26,6 +26,7 @@ mod archiver;
 mod catalog;
 mod error;
 mod format;
+mod options;
 mod released;
 mod restore_time;
 mod shared;
@@ -37,6 +38,17 @@ pub use archive::{
     Archive, KeyspaceBackup, KeyspaceOutcome, Plan, Point, PointSnapshot, RestoredCluster, Target, Timeline,
     TimelineOrigin, Window,
 };
-pub use archiver::{Archiver, BackupOptions, BackupStatus, StatusReader};
+pub use archiver::{Archiver, BackupStatus, StatusReader};
 pub use error::BackupError;
+pub use options::BackupOptions;
 pub use store::{BackupUrl, Location, Upload};
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn modules_import_in_no_cycle() {
+        for folder in ["", "archive", "archiver", "archiver/audit", "archiver/keyspaces", "format"] {
+            quorate_testkit::assert_no_import_cycles(concat!(env!("CARGO_MANIFEST_DIR"), "/src"), folder);
+        }
+    }
+}

@@ -6,8 +6,8 @@
 use crate::catalog::Catalog;
 use crate::error::{BackupError, Result};
 use crate::format::{Base, FrameReader};
-use crate::store::{Chunk, Downloads};
-use crate::{BackupOptions, Location};
+use crate::options::BackupOptions;
+use crate::store::{Chunk, Downloads, Location};
 use quorate_crypto::Keyring;
 use std::time::Duration;
 

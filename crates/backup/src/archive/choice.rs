@@ -2,8 +2,8 @@
 //!
 //! A timeline is chosen only if it has replaced every other one that could be meant. Otherwise a person must choose.
 
-use super::Target;
 use super::summary::{Timeline, Window};
+use super::target::Target;
 use crate::catalog::{Catalog, Span};
 use crate::format::Cause;
 use quorate_core::Revision;

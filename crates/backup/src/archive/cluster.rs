@@ -1,10 +1,10 @@
 //! Restores a whole cluster: the default keyspace, and then every named keyspace that existed at the same moment.
 
-use super::plan::trim;
+use super::plan::{Plan, trim};
 use super::replay::{Replayed, Replayer};
 use super::selection::{Choice, Selected, choose_from_earlier, select};
 use super::summary::{Point, system_time};
-use super::{Plan, Target};
+use super::target::Target;
 use crate::error::{BackupError, Result};
 use bytes::Bytes;
 use quorate_core::Revision;

@@ -1,7 +1,7 @@
 //! The named keyspaces of one timeline: the versions of the catalog, and each keyspace's bases and segments.
 
-use super::Target;
 use super::summary::{KeyspaceBackup, Point, Timeline, Window, system_time};
+use super::target::Target;
 use crate::Location;
 use crate::catalog::{Catalog, Span, list};
 use crate::error::{BackupError, Result};

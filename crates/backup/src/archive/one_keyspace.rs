@@ -2,9 +2,11 @@
 
 use super::choice::{ONLY_RETIRED, choose, is_eligible, replaces};
 use super::keyspaces::{Keyspaces, Known};
+use super::listing::Archive;
+use super::plan::Plan;
 use super::selection::{Choice, choose_span, select};
 use super::summary::{Point, Timeline, Window};
-use super::{Archive, Plan, Target};
+use super::target::Target;
 use crate::catalog::{Catalog, Span};
 use crate::error::{BackupError, Result};
 

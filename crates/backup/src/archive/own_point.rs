@@ -3,8 +3,10 @@
 //! Unlike a restore, it follows the keyspace's ID, so it never reaches an earlier keyspace of the same name. Nor does it
 //! settle for the last point before a gap.
 
+use super::listing::Archive;
 use super::plan::{last_point_before_wrong_clock, trim};
-use super::{Archive, Target, Window};
+use super::summary::Window;
+use super::target::Target;
 use crate::catalog::Catalog;
 use quorate_core::GroupId;
 use quorate_crypto::Keyring;

@@ -2,9 +2,10 @@
 
 use super::choice::{choose, describe_timelines};
 use super::cluster::not_covered;
+use super::listing::Archive;
 use super::replay::Replayer;
 use super::selection::{Choice, Selected, choose_from_earlier, select};
-use super::{Archive, Target};
+use super::target::Target;
 use crate::catalog::{Catalog, Span, branch};
 use crate::error::{BackupError, Result};
 use crate::format::{Name, Retired};

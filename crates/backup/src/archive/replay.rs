@@ -3,8 +3,8 @@
 //! A verification starts at the first base and compares the result with each later one. A restore starts at the last
 //! base that is not corrupt.
 
-use super::Target;
 use super::objects::{Extent, Objects};
+use super::target::Target;
 use crate::Location;
 use crate::catalog::{Catalog, Places, Span, Stored};
 use crate::error::{BackupError, Result};

@@ -2,10 +2,10 @@
 //!
 //! Keyspaces share no log, so a point in the cluster is a time, or the end of the archive.
 
-use super::Target;
 use super::keyspaces::{Keyspaces, Known};
 use super::plan::last_point_before_wrong_clock;
 use super::summary::{Point, Window, rfc3339, system_time};
+use super::target::Target;
 use crate::catalog::{Catalog, Span, point_order};
 use std::collections::BTreeMap;
 use std::sync::Arc;

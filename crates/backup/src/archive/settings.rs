@@ -1,6 +1,7 @@
 //! Finds the settings that a named keyspace had at the point that is restored.
 
-use super::{Archive, Plan};
+use super::listing::Archive;
+use super::plan::Plan;
 use crate::error::Result;
 use crate::format::Home;
 use quorate_crypto::Keyring;

@@ -1,6 +1,6 @@
 //! Turns a point in an archive into a snapshot file.
 
-use super::Plan;
+use super::plan::Plan;
 use super::replay::Replayed;
 use crate::error::{BackupError, Result};
 use bytes::Bytes;

@@ -1,10 +1,11 @@
 //! Uploads base snapshots and deletes expired objects. Segments continue to be uploaded meanwhile.
 
-use super::context::{Context, now_ms};
+use super::clock::now_ms;
+use super::context::Context;
 use super::encryption;
 use super::log::confirmed_time_ms;
+use super::poll::until;
 use super::status::Task;
-use super::until;
 use crate::catalog::Catalog;
 use crate::error::{BackupError, Result};
 use crate::format::{Base, FrameWriter, Home, TimelineId, encode_records, entry_time_ms};

@@ -1,13 +1,16 @@
-//! The time that retention goes by.
+//! The wall clock, and the time that retention goes by.
 //!
 //! A clock that jumps ahead would make retention delete what is still needed, which correcting the clock cannot undo. A
 //! jump is therefore believed only after it has lasted for an hour. The same goes for the time at which the member
 //! starts, because a machine can boot with a wrong clock.
 
-use super::context::now_ms;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const TRUST_AFTER: Duration = Duration::from_hours(1);
+
+pub(super) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
 
 pub(super) struct RetentionClock {
     /// Two earlier readings of the wall clock, oldest first, each with the monotonic time.

@@ -1,18 +1,18 @@
 //! What the archiver's parts share.
 
-use super::audit::Expected;
 use super::clock::RetentionClock;
+use super::expected::Expected;
+use super::status::StatusReader;
 use super::volume::LogSinceBase;
-use super::{BackupOptions, StatusReader};
 use crate::Location;
 use crate::error::Result;
 use crate::format::{Base, TimelineId, entry_hash};
+use crate::options::BackupOptions;
 use parking_lot::Mutex;
 use quorate_node::archive::ArchiveSource;
 use quorate_node::env::bulkhead;
 use quorate_node::{Error, Node};
 use std::collections::BTreeSet;
-use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::Notify;
 
 /// The backup of one keyspace on this member.
@@ -112,8 +112,4 @@ impl Context {
         let entries = self.blocking(move |source| Ok(source.read(next.saturating_sub(1)..next, 0)?)).await?;
         Ok(entries.first().map(|entry| entry_hash(entry.term, entry.index, &entry.commands)))
     }
-}
-
-pub(super) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

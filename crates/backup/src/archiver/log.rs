@@ -1,7 +1,8 @@
 //! Uploads applied entries as segments.
 
-use super::audit::{Expected, Verdict};
-use super::context::{Context, now_ms};
+use super::clock::now_ms;
+use super::context::Context;
+use super::expected::Verdict;
 use super::resume::{Tail, find_tail, record_gap, was_recovered_since};
 use super::status::Task;
 use super::tip;
@@ -88,7 +89,7 @@ impl<'a> LogWriter<'a> {
     }
 
     fn set_tail(&mut self, tail: Option<Tail>) {
-        *self.context.expected.lock() = tail.as_ref().map(Expected::new);
+        *self.context.expected.lock() = tail.as_ref().map(Tail::expected);
         self.started.send_replace(tail.as_ref().and_then(|tail| tail.segment.map(|_| tail.timeline)));
         self.uploads_since_head = None;
         self.tail = tail;

@@ -8,10 +8,12 @@ mod bases;
 mod clock;
 mod context;
 mod encryption;
+mod expected;
 mod keyspaces;
 mod log;
 mod neighbours;
 mod origin;
+mod poll;
 mod reader;
 mod resume;
 mod status;
@@ -20,12 +22,14 @@ mod volume;
 
 pub use status::{BackupStatus, StatusReader};
 
-use crate::error::{BackupError, Result};
-use crate::{BackupUrl, Location};
+use crate::error::Result;
+use crate::options::BackupOptions;
+use crate::store::Location;
 use context::Context;
 use keyspaces::KeyspaceArchiver;
 use keyspaces::catalog::CatalogWriter;
 use log::LogWriter;
+use poll::{POLL_INTERVAL, until};
 use quorate_node::Node;
 use quorate_node::archive::ArchiveReader;
 use quorate_node::env::bulkhead;
@@ -39,49 +43,12 @@ use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// How often to check the member's role and for writes that are not archived.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a follower with a growing log looks up the archive's end.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 /// The time allowed for the last upload, at shutdown or after losing leadership.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before the task starts again after a panic.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
-
-/// The settings of a continuous backup. Give every member the same ones.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct BackupOptions {
-    /// Where the archive is. Credentials come from the cloud's usual environment variables.
-    pub url: BackupUrl,
-    /// How far back a restore can go. Zero keeps everything.
-    pub retention: Duration,
-    /// The longest time between base snapshots. A busy keyspace gets them sooner, so that a restore replays a limited
-    /// amount of log. At least one second.
-    pub base_interval: Duration,
-}
-
-impl BackupOptions {
-    /// A base every day, and a retention of seven days.
-    pub fn new(url: BackupUrl) -> Self {
-        Self { url, retention: Duration::from_hours(7 * 24), base_interval: Duration::from_hours(24) }
-    }
-
-    /// Validates the options and the cloud's environment variables. Sends no request.
-    ///
-    /// # Errors
-    /// [`BackupError::Config`], naming the flag at fault.
-    pub fn check(&self) -> Result<()> {
-        self.open().map(drop)
-    }
-
-    fn open(&self) -> Result<Location> {
-        if self.base_interval < Duration::from_secs(1) {
-            return Err(BackupError::Config("--backup-base-interval must be at least 1s".into()));
-        }
-        Location::open(&self.url).map_err(|error| BackupError::Config(format!("--backup-url: {error}")))
-    }
-}
 
 /// The backup task of one member. Dropping it stops the task in the background.
 ///
@@ -213,12 +180,6 @@ fn log_flush(outcome: std::result::Result<std::result::Result<(), impl Display>,
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%error, "cannot archive the last writes; the next leader will"),
         Err(_) => tracing::warn!("archiving the last writes timed out; the next leader will archive them"),
-    }
-}
-
-async fn until(condition: impl Fn() -> bool) {
-    while !condition() {
-        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! Records where a new timeline comes from, and recognizes the timelines that a copy of this cluster began.
 
-use super::context::{Context, now_ms};
+use super::clock::now_ms;
+use super::context::Context;
 use crate::catalog::branch;
 use crate::error::Result;
 use crate::format::{Cause, Fork, Name, Origin, Segment, TimelineId, seal};

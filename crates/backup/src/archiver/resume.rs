@@ -3,8 +3,10 @@
 //! A cluster id is not enough to recognize it, because two clusters with the same configuration have the same id. A
 //! timeline belongs to this cluster only if it lists the data directory of a current member.
 
-use super::context::{Context, now_ms};
+use super::clock::now_ms;
+use super::context::Context;
 use super::encryption;
+use super::expected::Expected;
 use super::origin::{self, Parent};
 use crate::catalog::{self, list, members, timelines};
 use crate::error::Result;
@@ -29,6 +31,12 @@ pub(super) struct Tail {
 impl Tail {
     fn new(timeline: TimelineId, origin: Option<Origin>) -> Self {
         Self { timeline, members: BTreeSet::new(), segment: None, head: None, origin, checked_heads: Vec::new() }
+    }
+
+    /// What the audit may expect before any further upload.
+    pub(super) fn expected(&self) -> Expected {
+        let Self { timeline, segment, .. } = *self;
+        Expected { timeline, members: self.members.clone(), segment, base_next: None, verdict: None }
     }
 
     /// Begins a timeline that sorts after all others with this cluster's ID.

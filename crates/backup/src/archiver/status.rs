@@ -1,6 +1,6 @@
 //! The archiver's state, for metrics and health checks.
 
-use super::context::now_ms;
+use super::clock::now_ms;
 use crate::BackupError;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

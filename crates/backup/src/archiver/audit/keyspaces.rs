@@ -1,8 +1,9 @@
 //! Audits the objects of the named keyspaces, without reading any pack.
 
-use super::super::context::{Context, now_ms};
+use super::super::clock::now_ms;
+use super::super::context::Context;
 use super::super::encryption;
-use super::{Finding, INTERVAL};
+use super::finding::{Finding, INTERVAL};
 use crate::catalog::{Stored, list};
 use crate::error::Result;
 use crate::format::{CatalogVersion, Name, Pack, SharedBase, TimelineId};

@@ -3,6 +3,7 @@
 //! Any damage has one repair: the leader starts a new timeline, in which every keyspace gets a new base. The audit
 //! reads only listings and heads, so its requests do not grow with the number of keyspaces.
 
+mod finding;
 mod follower;
 mod keyspaces;
 mod own;
@@ -12,58 +13,21 @@ pub(super) use follower::watch_leader;
 
 use super::bases::check_interval;
 use super::context::Context;
-use super::resume::Tail;
+use super::expected::{Expected, Verdict};
 use super::status::Task;
 use crate::catalog::timelines;
 use crate::error::{BackupError, Result};
-use crate::format::{Cause, Segment, TimelineId};
+use crate::format::{Cause, TimelineId};
+use finding::{Finding, INTERVAL};
 use keyspaces::KeyspaceAudit;
 use own::OwnAudit;
 use rivals::{Rival, Rivals};
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The time between audits, unless the retention or the base interval is very short.
-const INTERVAL: Duration = Duration::from_secs(40);
-/// The same after an error, so that the status recovers soon after the store does.
+/// The time between audits after an error, so that the status recovers soon after the store does.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// What the leader knows to be in its timeline. The uploads fill it in, and the audit answers with a verdict.
-#[derive(Clone)]
-pub(super) struct Expected {
-    pub timeline: TimelineId,
-    pub members: BTreeSet<u64>,
-    /// The newest segment.
-    pub segment: Option<Segment>,
-    /// The position of the newest base.
-    pub base_next: Option<u64>,
-    pub verdict: Option<Verdict>,
-}
-
-/// Why the leader must stop writing its timeline.
-#[derive(Clone)]
-pub(super) enum Verdict {
-    /// Another member has begun to encrypt it, and this one has no key.
-    Encrypted,
-    /// A new timeline must take its place.
-    Replace { cause: Cause, reason: String },
-}
-
-#[derive(PartialEq, Eq)]
-enum Finding {
-    Encrypted,
-    Damage(String),
-    Diverged(String),
-}
-
-impl Expected {
-    pub(super) fn new(tail: &Tail) -> Self {
-        let Tail { timeline, segment, .. } = *tail;
-        Self { timeline, members: tail.members.clone(), segment, base_next: None, verdict: None }
-    }
-}
 
 /// What the earlier audits of one timeline have seen.
 #[derive(Default)]

@@ -1,8 +1,9 @@
 //! Audits a timeline's own objects: the newest base, and the segments from there to the end.
 
 use super::super::context::Context;
+use super::super::expected::Expected;
 use super::super::{encryption, tip};
-use super::{Expected, Finding};
+use super::finding::Finding;
 use crate::catalog::{list, members};
 use crate::error::Result;
 use crate::format::{Base, Member, Name, Segment};

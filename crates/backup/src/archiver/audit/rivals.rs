@@ -1,7 +1,7 @@
 //! Finds other timelines that list this cluster's data directories, and that a copy of one of them writes.
 
 use super::super::context::Context;
-use super::Expected;
+use super::super::expected::Expected;
 use crate::catalog::{is_retired, members, newest_head};
 use crate::error::Result;
 use crate::format::{Head, TimelineId};

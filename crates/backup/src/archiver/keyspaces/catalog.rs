@@ -2,10 +2,11 @@
 //!
 //! The placement of the replicas is not archived, because a restored cluster has other members.
 
-use super::super::POLL_INTERVAL;
 use super::super::bases::Retries;
-use super::super::context::{Context, now_ms};
+use super::super::clock::now_ms;
+use super::super::context::Context;
 use super::super::encryption;
+use super::super::poll::POLL_INTERVAL;
 use super::super::status::Task;
 use crate::catalog::list;
 use crate::error::Result;

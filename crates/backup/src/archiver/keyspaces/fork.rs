@@ -2,7 +2,7 @@
 //!
 //! The keyspace uploads nothing until the default keyspace's leader has forked, so each timeline keeps one history.
 
-use super::Stream;
+use super::stream::Stream;
 use crate::error::Result;
 use crate::format::{ForkRequest, Name, TimelineId};
 use bytes::Bytes;

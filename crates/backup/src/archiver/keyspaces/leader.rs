@@ -4,14 +4,17 @@
 //! packs, which then become an unused side branch. Every replica therefore keeps its log from that head's position, and
 //! not from the last pack's.
 
-use super::super::context::{Context, now_ms};
+use super::super::clock::now_ms;
+use super::super::context::Context;
 use super::super::encryption;
 use super::super::log::{Encoded, QUIET_MS, UPLOAD_INTERVAL, confirmed_time_ms, correct_time, is_ahead, next_segment};
 use super::super::resume::{find_break, own_timeline, was_recovered, was_recovered_since};
 use super::super::status::Task;
 use super::super::tip::is_foreign;
+use super::catalog;
 use super::packs::PackWriter;
-use super::{Ledger, Replicas, Stream, Tail, catalog};
+use super::replicas::{Ledger, Replicas};
+use super::stream::{Stream, Tail};
 use crate::catalog::{list, timelines};
 use crate::error::{BackupError, Result};
 use crate::format::{Cause, Home, Mark, MemberHead, Name, Part, TimelineId, Track, encode_rows, seal};

@@ -1,6 +1,6 @@
 //! Collects segments into packs, and the packs' tables into indexes.
 
-use super::super::context::now_ms;
+use super::super::clock::now_ms;
 use crate::Location;
 use crate::error::Result;
 use crate::format::{Index, Name, Pack, Part, TimelineId, encode_rows, seal};

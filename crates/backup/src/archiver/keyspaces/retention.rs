@@ -4,7 +4,8 @@
 //! deletion has expired too. A pack goes once none of its parts is needed, which the log indexes decide.
 
 use super::super::bases::{Retries, check_interval};
-use super::super::context::{Context, now_ms};
+use super::super::clock::now_ms;
+use super::super::context::Context;
 use super::super::status::Task;
 use crate::catalog::{list, origin, point_order};
 use crate::error::{BackupError, Result};
