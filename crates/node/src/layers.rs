@@ -30,3 +30,11 @@ fn folders_import_only_from_lower_layers() {
 fn the_modules_of_raft_import_in_no_cycle() {
     quorate_testkit::assert_no_import_cycles(concat!(env!("CARGO_MANIFEST_DIR"), "/src"), "raft");
 }
+
+#[test]
+fn the_modules_that_run_replicas_import_in_no_cycle() {
+    let fleet = ["fleet", "fleet/admin", "fleet/host", "fleet/restore", "fleet/status", "fleet/survey"];
+    for folder in fleet.into_iter().chain(["replica", "reconcile", "lifecycle"]) {
+        quorate_testkit::assert_no_import_cycles(concat!(env!("CARGO_MANIFEST_DIR"), "/src"), folder);
+    }
+}

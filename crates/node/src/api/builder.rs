@@ -214,7 +214,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::open(dir.path()).await.unwrap();
         node.create_keyspace("app", KeyspaceSettings::default(), None).await.unwrap();
-        let replica = node.running().fleet.named_replicas().remove(0);
+        let replica = node.running().fleet.replicas.named().remove(0);
         replica.spawn("first", async { panic!("a bug") });
         replica.group.state.watch_failure().wait_for(Option::is_some).await.unwrap();
         assert!(replica.failure().unwrap().contains(r#"the task "first" panicked"#));

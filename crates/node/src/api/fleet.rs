@@ -62,7 +62,7 @@ impl Node {
             let mut changes = self.group().state.watch_membership();
             // After a timeout, the progress tells what is left.
             let _ = tokio::time::timeout(SCALE_DOWN_WAIT, changes.wait_for(|_| are_gone())).await;
-            Ok(self.fleet().scale_down_progress(&ids).await?)
+            Ok(self.fleet().members.scale_down_progress(&ids).await?)
         };
         tokio::select! {
             progress = followed => progress,

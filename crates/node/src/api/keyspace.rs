@@ -187,7 +187,7 @@ impl Keyspace {
 
     /// This member's replica of the keyspace `id`, if it serves writes and linearizable reads.
     pub(super) fn find_serving(running: &Arc<Running>, id: KeyspaceId, caller: Caller) -> Option<LocalKeyspace> {
-        let replica = running.fleet.serving_replica(id)?;
+        let replica = running.fleet.replicas.serving(id)?;
         Some(LocalKeyspace { running: running.clone(), replica, caller }).filter(|it| it.check_serves_data().is_ok())
     }
 
@@ -203,7 +203,7 @@ impl Keyspace {
 
     /// This member's replica, whether it serves or not.
     pub(super) fn running_replica(&self) -> Option<LocalKeyspace> {
-        let replica = self.running.fleet.replica_of(self.id)?;
+        let replica = self.running.fleet.replicas.of_keyspace(self.id)?;
         Some(LocalKeyspace { running: self.running.clone(), replica, caller: self.caller.clone() })
     }
 
@@ -220,6 +220,6 @@ impl Keyspace {
     pub(super) fn holders(&self) -> Result<Vec<MemberId>, Error> {
         self.check_open()
             .map_err(|error| if let KeyspaceError::Node(reason) = error { reason } else { Error::Stopped })?;
-        self.running.fleet.holders(self.id)?.ok_or(Error::Stopped)
+        self.running.fleet.catalog.holders(self.id)?.ok_or(Error::Stopped)
     }
 }

@@ -3,7 +3,8 @@
 use crate::api::Node;
 use crate::env::in_real_time;
 use crate::fleet::KeyspaceError;
-use crate::fleet::deletion::may_lack_copies;
+use crate::fleet::admin::deletion::may_lack_copies;
+use crate::fleet::admin::final_backup::{complete_backups, has_backup};
 use quorate_proto::fleet_v1::request::Kind;
 use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
 use quorate_proto::quorate_v1::{KeyspaceDeleteResponse, KeyspaceUndeleteRequest, KeyspaceUndeleteResponse};
@@ -54,10 +55,12 @@ impl Node {
         let Some(record) = fleet.catalog()?.find(&request.name).filter(|record| record.is_ready).cloned() else {
             return Ok(fleet.submit(Kind::Delete(request)).await?.deletion.unwrap_or_default());
         };
-        fleet.check_deletable(&record, &request)?;
-        let has_backup = fleet.has_backup(&record);
-        let backups = async { if has_backup { fleet.complete_backups(&record).await } else { None } };
-        let (survey, complete_until) = Box::pin(futures::future::join(fleet.survey(Some(record.id)), backups)).await;
+        fleet.deletions.check_deletable(&record, &request)?;
+        let has_backup = has_backup(&record, &fleet.config.options);
+        let call = |member, request| fleet.call(member, request);
+        let backups = async { if has_backup { complete_backups(&record, call).await } else { None } };
+        let (survey, complete_until) =
+            Box::pin(futures::future::join(fleet.surveyor.survey(Some(record.id)), backups)).await;
         let may_lack_copies = may_lack_copies(&record, &survey?);
         let mut response = fleet.submit(Kind::Delete(request)).await?.deletion.unwrap_or_default();
         response.may_lack_copies = may_lack_copies && response.kept_seconds > 0;

@@ -9,7 +9,7 @@ use crate::common::fair_share::{self, Bulk};
 use crate::common::ids::KeyspaceId;
 use crate::common::keyspace_kind::KeyspaceKind;
 use crate::env::{ByteStream, in_real_time};
-use crate::fleet::placement::staying;
+use crate::fleet::listed::staying;
 use crate::fleet::{self, Fleet, KeyspaceError};
 use crate::raft::RaftMember;
 use crate::replica::Replica;
@@ -87,7 +87,7 @@ impl Node {
         root_password: Option<PasswordHash>,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_manager()?;
-        self.fleet().check_members_allow(&settings).await?;
+        self.fleet().keyspaces.check_members_allow(&settings).await?;
         let root_password_hash = root_password.map(|hash| hash.expose().to_owned().into()).unwrap_or_default();
         let create =
             pb::Create { name: name.to_owned(), settings: Some(settings), root_password_hash, ..Default::default() };
@@ -124,7 +124,7 @@ impl Node {
         settings: KeyspaceSettings,
     ) -> Result<KeyspaceStatus, KeyspaceError> {
         self.check_manager()?;
-        self.fleet().check_members_allow(&settings).await?;
+        self.fleet().keyspaces.check_members_allow(&settings).await?;
         let mut request = KeyspaceUpdateRequest::default();
         request.name = name.to_owned();
         request.settings = Some(settings);
@@ -139,7 +139,7 @@ impl Node {
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
         self.check_observer()?;
         self.refresh_catalog().await;
-        fleet::statuses(self.fleet(), None).await
+        self.fleet().statuses.list(None).await
     }
 
     /// As [`Node::keyspaces`], but a caller without the root role gets redacted statuses, which describe only health.
@@ -168,7 +168,7 @@ impl Node {
     }
 
     pub(super) async fn status_of(&self, name: &str) -> Result<KeyspaceStatus, KeyspaceError> {
-        fleet::statuses(self.fleet(), Some(name)).await?.pop().ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))
+        self.fleet().statuses.list(Some(name)).await?.pop().ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))
     }
 
     /// Starts or stops moving all named keyspaces off a member, and returns those that remain. Can be repeated.
@@ -184,7 +184,7 @@ impl Node {
         let was_draining = self.fleet().catalog()?.is_drained_by_operator(id.get());
         self.fleet().submit(Kind::Drain(request)).await?;
         let catalog = self.fleet().catalog()?;
-        let mut progress = fleet::drain_progress(&catalog, &self.fleet().survey(None).await?, &[id.get()]);
+        let mut progress = fleet::drain_progress(&catalog, &self.fleet().surveyor.survey(None).await?, &[id.get()]);
         progress.was_draining = was_draining;
         Ok(progress)
     }
@@ -229,10 +229,10 @@ impl Node {
     pub fn in_keyspace(&self, name: &str) -> Result<Self, KeyspaceError> {
         let not_found = || KeyspaceError::NotFound(name.to_owned());
         let id = self.fleet().catalog()?.id_of(name).ok_or_else(not_found)?;
-        if let Some(replica) = self.fleet().serving_replica(id) {
+        if let Some(replica) = self.fleet().replicas.serving(id) {
             return Ok(self.with_replica(replica));
         }
-        let mut members = self.fleet().holders(id)?.ok_or_else(not_found)?;
+        let mut members = self.fleet().catalog.holders(id)?.ok_or_else(not_found)?;
         members.retain(|member| *member != self.member_id());
         Err(KeyspaceError::NotServedHere { name: name.to_owned(), members })
     }
@@ -336,26 +336,26 @@ impl Node {
     /// A handle for each replica of a named keyspace that runs here, serving or not, with the replica's unique ID.
     #[doc(hidden)]
     pub fn local_replicas(&self) -> Vec<(u32, Self)> {
-        self.fleet().named_replicas().into_iter().map(|replica| (replica.id, self.with_replica(replica))).collect()
+        self.fleet().replicas.named().into_iter().map(|replica| (replica.id, self.with_replica(replica))).collect()
     }
 
     /// A keyspace that this member has yet to rejoin after its start, or in which it has yet to replace a lost member.
     /// Until this is `None`, stopping another member may cost that keyspace its quorum.
     #[cfg_attr(not(api_check), doc(hidden))]
     pub fn rejoining_keyspace(&self) -> Option<String> {
-        self.fleet().rejoining_keyspace()
+        self.fleet().rejoin.rejoining_keyspace()
     }
 
     /// The replicas of named keyspaces that have failed here, by ID, each with the reason.
     #[doc(hidden)]
     pub fn failed_replicas(&self) -> BTreeMap<u32, String> {
-        self.fleet().failures()
+        self.fleet().replicas.failures()
     }
 
     /// Changes whenever [`Node::local_replicas`], their settings or the catalog have.
     #[doc(hidden)]
     pub fn watch_local_replicas(&self) -> tokio::sync::watch::Receiver<()> {
-        self.fleet().watch_changes()
+        self.fleet().replicas.watch_changes()
     }
 
     /// Opens a stream to a member's [tunnel handler](Node::set_tunnel_handler), through its peer port.

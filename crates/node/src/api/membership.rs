@@ -145,7 +145,7 @@ impl Node {
             self.default.check_running()?;
             let current = role.borrow_and_update().clone();
             let result = match current.leader {
-                Some(_) if current.is_leader => self.running().fleet.change_membership(change.clone()).await,
+                Some(_) if current.is_leader => self.running().fleet.members.change_membership(change.clone()).await,
                 Some(leader) => self.forward_change(leader, change.clone()).await,
                 None => Err(Error::NotLeader),
             };

@@ -120,7 +120,7 @@ impl Node {
 
     /// Transfers every leadership that this member has to the most up-to-date voter. Gives up after two seconds.
     pub async fn step_down(&self) {
-        self.running().fleet.step_down().await;
+        self.running().fleet.replicas.step_down(self.config()).await;
     }
 
     /// Waits until this member knows a leader, has applied everything committed before it started, and has published

@@ -1,8 +1,10 @@
 //! Executes the reconciler's steps on the leader of a keyspace.
 
-use super::{Fleet, alarms};
+use super::alarms;
+use super::replicas::Replicas;
 use crate::cluster::catch_up::may_vote;
 use crate::cluster::membership;
+use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::common::version::API_VERSION;
@@ -12,45 +14,43 @@ use quorate_core::auth::{PasswordHash, ROOT_ROLE, ROOT_USER};
 use quorate_core::{AuthCommand, Command, MemberId};
 use quorate_proto::fleet_v1::{GroupAction, GroupChange};
 
-impl Fleet {
-    /// Fails without effect unless this member leads the keyspace, and the step was planned for its current membership.
-    pub(super) async fn change_group(&self, change: GroupChange) -> Result<(), Error> {
-        let replica =
-            self.replica_of(KeyspaceId::new(change.keyspace_id)).filter(|replica| replica.kind().is_in_catalog());
-        let group = &replica.filter(|replica| replica.group.role().is_leader).ok_or(Error::NotLeader)?.group;
-        let _changing = group.changing.try_lock().map_err(|_| Error::TooManyWaiting)?;
-        group.linearize().await?;
-        if raft::membership_index(&group.state.store.membership())? != change.membership_index {
-            return Err(Error::LeaderChanged);
-        }
-        let subject = change.replica.unwrap_or_default();
-        let id = MemberId::new(subject.member_id);
-        let outcome = match change.action() {
-            GroupAction::Confirm => return Ok(()),
-            GroupAction::SetUp => return set_up(group, &change.root_password_hash).await,
-            GroupAction::TransferLeadership => {
-                let is_voter = membership::find(group, id)?.voter;
-                let has_moved = is_voter && group.transfer_leadership(id, membership::STEP_DOWN_TIMEOUT).await;
-                return if has_moved { Ok(()) } else { Err(Error::BadLeaderTransferee) };
-            }
-            GroupAction::AddLearner => {
-                // It must not inherit those of an earlier replica on its member.
-                alarms::clear_orphaned(group).await?;
-                let node = MemberNode { replica: subject.id, ..MemberNode::default() };
-                group.raft.set_nodes([(id, node)].into(), true).await
-            }
-            GroupAction::Promote => {
-                // The reconciler repeats a promotion that the catalog has missed.
-                if !membership::find(group, id)?.voter && !may_vote(group, &self.config, id).await {
-                    return Err(Error::LearnerNotReady);
-                }
-                group.raft.add_voters([id].into()).await
-            }
-            GroupAction::Remove => group.raft.remove(id, membership::find(group, id)?.voter).await,
-            GroupAction::EndJoint => group.raft.end_joint().await,
-        };
-        membership::proposed(outcome)?.map(drop).ok_or(Error::TooManyWaiting)
+/// Fails without effect unless this member leads the keyspace, and the step was planned for its current membership.
+pub(super) async fn change_group(replicas: &Replicas, config: &Config, change: GroupChange) -> Result<(), Error> {
+    let replica =
+        replicas.of_keyspace(KeyspaceId::new(change.keyspace_id)).filter(|replica| replica.kind().is_in_catalog());
+    let group = &replica.filter(|replica| replica.group.role().is_leader).ok_or(Error::NotLeader)?.group;
+    let _changing = group.changing.try_lock().map_err(|_| Error::TooManyWaiting)?;
+    group.linearize().await?;
+    if raft::membership_index(&group.state.store.membership())? != change.membership_index {
+        return Err(Error::LeaderChanged);
     }
+    let subject = change.replica.unwrap_or_default();
+    let id = MemberId::new(subject.member_id);
+    let outcome = match change.action() {
+        GroupAction::Confirm => return Ok(()),
+        GroupAction::SetUp => return set_up(group, &change.root_password_hash).await,
+        GroupAction::TransferLeadership => {
+            let is_voter = membership::find(group, id)?.voter;
+            let has_moved = is_voter && group.transfer_leadership(id, membership::STEP_DOWN_TIMEOUT).await;
+            return if has_moved { Ok(()) } else { Err(Error::BadLeaderTransferee) };
+        }
+        GroupAction::AddLearner => {
+            // It must not inherit those of an earlier replica on its member.
+            alarms::clear_orphaned(group).await?;
+            let node = MemberNode { replica: subject.id, ..MemberNode::default() };
+            group.raft.set_nodes([(id, node)].into(), true).await
+        }
+        GroupAction::Promote => {
+            // The reconciler repeats a promotion that the catalog has missed.
+            if !membership::find(group, id)?.voter && !may_vote(group, config, id).await {
+                return Err(Error::LearnerNotReady);
+            }
+            group.raft.add_voters([id].into()).await
+        }
+        GroupAction::Remove => group.raft.remove(id, membership::find(group, id)?.voter).await,
+        GroupAction::EndJoint => group.raft.end_joint().await,
+    };
+    membership::proposed(outcome)?.map(drop).ok_or(Error::TooManyWaiting)
 }
 
 /// Resumes an interrupted setup. No client can write before the last command.

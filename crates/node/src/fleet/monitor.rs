@@ -12,12 +12,15 @@
 //! So does a leader behind a firewall that lets connections only out. Its heartbeats arrive, but the followers cannot
 //! forward their clients' requests.
 
-use super::{Fleet, Replica};
+use super::replicas::Replicas;
 use crate::cluster::membership;
 use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
+use crate::common::settings::Settings;
 use crate::keyspace::Group;
+use crate::replica::Replica;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use quorate_core::MemberId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -37,8 +40,20 @@ const BACKLOGGED_MAX: u32 = 2;
 /// disk has recovered.
 const SLOW_DISK_MEMORY: Duration = Duration::from_secs(600);
 
+/// When a replica last gave up its leadership because of the disk.
+#[derive(Default)]
+pub(crate) struct SlowDisk(Mutex<Option<Instant>>);
+
+impl SlowDisk {
+    pub fn is_recent(&self) -> bool {
+        self.0.lock().is_some_and(|at| at.elapsed() < SLOW_DISK_MEMORY)
+    }
+}
+
 pub(crate) struct Monitor {
-    fleet: Weak<Fleet>,
+    replicas: Weak<Replicas>,
+    config: Arc<Settings>,
+    slow_disk: Arc<SlowDisk>,
     /// For each replica that leads, by its ID.
     leaders: BTreeMap<u32, Lag>,
     /// The IDs of the replicas whose progress is sampled.
@@ -90,37 +105,38 @@ impl Lag {
 }
 
 impl Monitor {
-    pub fn new(fleet: &Arc<Fleet>) -> Self {
-        Self { fleet: Arc::downgrade(fleet), leaders: BTreeMap::new(), sampled: BTreeSet::new() }
+    pub fn new(replicas: &Arc<Replicas>, config: Arc<Settings>, slow_disk: Arc<SlowDisk>) -> Self {
+        let replicas = Arc::downgrade(replicas);
+        Self { replicas, config, slow_disk, leaders: BTreeMap::new(), sampled: BTreeSet::new() }
     }
 
-    /// Runs until the fleet is dropped.
+    /// Runs until the replicas are dropped.
     pub async fn run(mut self) {
-        let Some(election) = self.fleet.upgrade().map(|fleet| fleet.config.election_timeout) else { return };
+        let election = self.config.election_timeout;
         for check in (0..CHECKS_PER_ELECTION).cycle() {
             tokio::time::sleep(election / CHECKS_PER_ELECTION).await;
-            let Some(fleet) = self.fleet.upgrade() else { return };
-            let mut replicas = fleet.awake_replicas();
-            replicas.push(fleet.default.clone());
+            let Some(running) = self.replicas.upgrade() else { return };
+            let mut replicas = running.awake();
+            replicas.push(running.default.clone());
             if check == 0 {
-                self.observe_progress(&fleet, &replicas, election);
+                self.observe_progress(&running, &replicas, election);
             }
-            let locked_out = fleet.cluster().peers().unable_to_dial_back();
+            let locked_out = running.cluster().peers().unable_to_dial_back();
             if !locked_out.is_empty() {
                 // No request can wake a quiescent leader then.
-                replicas = fleet.all_replicas();
+                replicas = running.all();
             }
             let unfit = self.find_unfit_leaders(replicas, &locked_out);
-            join_all(unfit.iter().map(|(replica, handicap)| hand_over(&fleet, replica, *handicap))).await;
+            join_all(unfit.iter().map(|(replica, handicap)| self.hand_over(replica, *handicap))).await;
         }
     }
 
     /// A group can quiesce while a replica still applies its entries, so each is sampled until it has been seen both
     /// quiescent and up to date.
-    fn observe_progress(&mut self, fleet: &Fleet, awake: &[Arc<Replica>], elapsed: Duration) {
+    fn observe_progress(&mut self, running: &Replicas, awake: &[Arc<Replica>], elapsed: Duration) {
         self.sampled.extend(awake.iter().map(|replica| replica.id));
         self.sampled.retain(|id| {
-            let Some(replica) = fleet.replica(ReplicaId::new(*id)) else { return false };
+            let Some(replica) = running.get(ReplicaId::new(*id)) else { return false };
             let is_quiescent = replica.group.raft.is_quiescent();
             let is_up_to_date = replica.group.observe_progress(elapsed);
             !(is_quiescent && is_up_to_date)
@@ -145,30 +161,24 @@ impl Monitor {
         }
         unfit
     }
-}
 
-async fn hand_over(fleet: &Fleet, replica: &Replica, handicap: Handicap) {
-    let Some(transferee) = membership::transferee(&replica.group, &fleet.config) else { return };
-    let keyspace = &replica.keyspace;
-    let heir = format!("{transferee:x}");
-    match handicap {
-        Handicap::Disk => {
-            tracing::warn!(keyspace, heir, "the WAL disk is much slower than the others'; transferring leadership");
-            *fleet.slow_disk_at.lock() = Some(Instant::now());
+    async fn hand_over(&self, replica: &Replica, handicap: Handicap) {
+        let Some(transferee) = membership::transferee(&replica.group, &self.config) else { return };
+        let keyspace = &replica.keyspace;
+        let heir = format!("{transferee:x}");
+        match handicap {
+            Handicap::Disk => {
+                tracing::warn!(keyspace, heir, "the WAL disk is much slower than the others'; transferring leadership");
+                *self.slow_disk.0.lock() = Some(Instant::now());
+            }
+            Handicap::Undialable => {
+                tracing::warn!(keyspace, heir, "most voters cannot connect to this member; transferring leadership");
+            }
+            Handicap::Backlog => {
+                tracing::info!(keyspace, heir, "this replica is still applying its log; transferring leadership");
+            }
         }
-        Handicap::Undialable => {
-            tracing::warn!(keyspace, heir, "most voters cannot connect to this member; transferring leadership");
-        }
-        Handicap::Backlog => {
-            tracing::info!(keyspace, heir, "this replica is still applying its log; transferring leadership");
-        }
-    }
-    rare_path::reached("handover by a slow leader");
-    membership::move_leader(&replica.group, transferee, membership::STEP_DOWN_TIMEOUT).await;
-}
-
-impl Fleet {
-    pub(super) fn has_slow_disk(&self) -> bool {
-        self.slow_disk_at.lock().is_some_and(|at| at.elapsed() < SLOW_DISK_MEMORY)
+        rare_path::reached("handover by a slow leader");
+        membership::move_leader(&replica.group, transferee, membership::STEP_DOWN_TIMEOUT).await;
     }
 }

@@ -1,6 +1,7 @@
 //! Ticks the [`Liveness`] of every replica, and sends each peer one pulse for all groups that this member leads.
 
-use super::Fleet;
+use super::replicas::Replicas;
+use super::shares::tick_period;
 use crate::common::error::Error;
 use crate::common::ids::{Recipient, ReplicaId};
 use crate::peer::fleet_call::{decode, encode};
@@ -30,20 +31,20 @@ struct Batch {
     leaders: Vec<Arc<Liveness>>,
 }
 
-/// Runs until the fleet is dropped.
-pub(crate) async fn send_pulses(fleet: Weak<Fleet>) {
-    let Some(period) = fleet.upgrade().map(|fleet| fleet.tick_period()) else { return };
+/// Runs until the replicas are dropped.
+pub(crate) async fn send_pulses(replicas: Weak<Replicas>, election_timeout: Duration) {
+    let period = tick_period(election_timeout);
     // Each has a timeout.
     let mut in_flight = JoinSet::new();
     loop {
         let due = Instant::now() + period;
         tokio::time::sleep_until(due).await;
         while in_flight.try_join_next().is_some() {}
-        let Some(fleet) = fleet.upgrade() else { return };
+        let Some(replicas) = replicas.upgrade() else { return };
         let is_overloaded = due.elapsed() > period / 4;
         let mut renewals = if is_overloaded { 0 } else { RENEWALS_MAX };
         let mut batches = BTreeMap::<MemberId, Batch>::new();
-        for row in fleet.replicas.read().rows() {
+        for row in replicas.table.read().rows() {
             if !row.liveness.is_quiescent() {
                 row.replica.group.raft.prepare_tick(&mut renewals);
             }
@@ -54,12 +55,12 @@ pub(crate) async fn send_pulses(fleet: Weak<Fleet>) {
             });
         }
         for (member, batch) in batches {
-            let peers = fleet.cluster().peers().clone();
+            let peers = replicas.cluster().peers().clone();
             in_flight.spawn(batch.send(
                 peers,
-                MemberId::new(fleet.me()),
+                MemberId::new(replicas.me()),
                 member,
-                fleet.config.election_timeout * ANSWER_ELECTIONS,
+                election_timeout * ANSWER_ELECTIONS,
             ));
         }
     }
@@ -82,21 +83,19 @@ impl Batch {
     }
 }
 
-impl Fleet {
-    pub(super) fn answer_pulse(&self, pulse: &Pulse) -> Response {
-        let replicas = self.replicas.read();
-        let leader = MemberId::new(pulse.leader_id);
-        let now = Instant::now();
-        let mut response = Response::default();
-        for group in &pulse.groups {
-            let answer = match replicas.get(ReplicaId::new(group.replica_id)) {
-                Some(row) if row.liveness.accept_repeated_pulse(leader, group, now) => PulseAnswer::UpToDate,
-                Some(row) => row.replica.group.raft.answer_pulse(leader, group),
-                None => PulseAnswer::Absent,
-            };
-            response.accepted.push(released::fleet::is_accepted(answer));
-            response.push_answers(answer);
-        }
-        response
+pub(super) fn answer_pulse(replicas: &Replicas, pulse: &Pulse) -> Response {
+    let replicas = replicas.table.read();
+    let leader = MemberId::new(pulse.leader_id);
+    let now = Instant::now();
+    let mut response = Response::default();
+    for group in &pulse.groups {
+        let answer = match replicas.get(ReplicaId::new(group.replica_id)) {
+            Some(row) if row.liveness.accept_repeated_pulse(leader, group, now) => PulseAnswer::UpToDate,
+            Some(row) => row.replica.group.raft.answer_pulse(leader, group),
+            None => PulseAnswer::Absent,
+        };
+        response.accepted.push(released::fleet::is_accepted(answer));
+        response.push_answers(answer);
     }
+    response
 }

@@ -1,15 +1,9 @@
-//! Starts or refuses to start a replica whose keyspace the catalog lists as [recovered](crate::recovery).
+//! Tells whether a replica may start, if the catalog lists its keyspace as [recovered](crate::recovery).
 
-use super::Fleet;
-use crate::common::error::Error;
 use crate::env::Env;
-use crate::fleet::restore::error::RestoreError;
-use crate::raft::{self, MemberNode, NewTimeline, Stored};
-use quorate_core::MemberId;
+use crate::raft;
 use quorate_proto::fleet_v1::{Fork, ForkCause, KeyspaceRecord, LogPosition, Recovery};
 use quorate_storage::Store;
-use quorate_wal::GroupLog;
-use std::sync::Arc;
 
 /// Why a listed replica must not run, although its files may be intact. A recovery can still choose it.
 pub(crate) fn disqualification(record: &KeyspaceRecord, id: u32, first_trusted_id: u32) -> Option<&'static str> {
@@ -33,30 +27,4 @@ pub(super) fn due_recovery(record: &KeyspaceRecord, id: u32, store: &Store) -> O
 pub(crate) fn new_fork(env: &dyn Env, cause: ForkCause, start: LogPosition) -> Fork {
     let id = env.random_u64().max(1);
     Fork { id, cause: cause.into(), time_millis: env.wall_clock_ms(), start: Some(start), ..Fork::default() }
-}
-
-/// Makes the survivor, which is not running, the only voter.
-pub(super) async fn begin_timeline(
-    fleet: &Fleet,
-    keyspace: &str,
-    recovery: Recovery,
-    log: &GroupLog,
-    store: &Arc<Store>,
-) -> Result<(), Error> {
-    let me = MemberId::new(fleet.me());
-    let replica = Stored { store, log, ..fleet.cluster().raft.lineage.stored() };
-    let archived = fleet.take_fetched(recovery.fetch_id, keyspace, replica)?;
-    // The keyspace must not serve with less than the operator was promised.
-    if archived.is_none() && recovery.fetch_id != 0 {
-        return Err(RestoreError::RecoveryInterrupted.into());
-    }
-    let timeline = NewTimeline {
-        fork: new_fork(fleet.env().as_ref(), ForkCause::Recovered, recovery.start.unwrap_or_default()),
-        me,
-        nodes: [(me, MemberNode { replica: recovery.replica_id, ..MemberNode::default() })].into(),
-        catalog: None,
-        revision_bump: recovery.revision_bump,
-        archived,
-    };
-    timeline.begin_offline(log, store).await
 }

@@ -1,13 +1,12 @@
 //! Drives a restore from the member that the client calls. The data only passes through this member's memory, unless
 //! it is the one chosen for the first replica.
 
+use super::admin::checks::{check_available, check_undeletable, new_record};
+use super::error::KeyspaceError;
+use super::placement::loads::Loads;
+use super::survey::{Condition, Survey};
+use super::{Fleet, placement, settings};
 use crate::common::ids::Recipient;
-use crate::fleet::admin::{check_available, new_record};
-use crate::fleet::deletion::check_undeletable;
-use crate::fleet::loads::Loads;
-use crate::fleet::placement;
-use crate::fleet::survey::{Condition, Survey};
-use crate::fleet::{Fleet, KeyspaceError, settings, statuses};
 use crate::peer::{Connection, fleet_call};
 use bytes::{Bytes, BytesMut};
 use quorate_core::MemberId;
@@ -55,7 +54,7 @@ struct Target {
 impl Target {
     async fn send(&self, step: Step) -> Result<UploadState, KeyspaceError> {
         let request = pb::Upload { id: self.upload_id, step: Some(step) };
-        let Some(connection) = &self.connection else { return self.fleet.upload(request).await };
+        let Some(connection) = &self.connection else { return self.fleet.uploads.execute(request).await };
         let response =
             connection.call(Recipient::DEFAULT, fleet_call::encode(Kind::Upload(request)), STEP_TIMEOUT).await;
         let response = fleet_call::decode(response).map_err(|_| unreachable(&self.member_name))?;
@@ -80,8 +79,8 @@ impl Relay {
     pub async fn begin(fleet: Arc<Fleet>, mut request: UploadBegin) -> Result<Self, KeyspaceError> {
         fleet.cluster().linearize().await?;
         let catalog = fleet.catalog()?;
-        let survey = fleet.survey_members().await?;
-        fleet.check_members_allow(&request.settings.clone().unwrap_or_default()).await?;
+        let survey = fleet.surveyor.survey_members().await?;
+        fleet.keyspaces.check_members_allow(&request.settings.clone().unwrap_or_default()).await?;
         let record = new_record(request.name.clone(), request.settings.take(), &survey)?;
         check_available(&record.name, &catalog, &survey)?;
         let founders = placement::founders(&record, &catalog, &survey, &Loads::of(&catalog, &survey));
@@ -193,12 +192,13 @@ async fn wait_until_ready(fleet: &Fleet, name: &str) -> Result<(), KeyspaceError
             return Err(failure.into());
         }
         if Instant::now() >= last_survey + SURVEY_INTERVAL {
-            let is_progressing = can_progress(&record, &fleet.survey(Some(id)).await?) && fleet.cluster().has_leader();
+            let is_progressing =
+                can_progress(&record, &fleet.surveyor.survey(Some(id)).await?) && fleet.cluster().has_leader();
             last_survey = Instant::now();
             if is_progressing {
                 last_progress = last_survey;
             } else if last_survey >= last_progress + STALL_TIMEOUT {
-                let problems = statuses(fleet, Some(name)).await?.into_iter().flat_map(|status| status.problems);
+                let problems = fleet.statuses.list(Some(name)).await?.into_iter().flat_map(|status| status.problems);
                 return Err(KeyspaceError::RestoreStalled { name: name.to_owned(), problems: problems.collect() });
             }
         }

@@ -3,21 +3,24 @@
 //! The catalog does not know what a replica holds. Its files are therefore deleted only once another replica has shown
 //! that it contains them, or the trash has a copy.
 
+use super::listed::active_replicas;
 use super::recovered::disqualification;
-use super::{Fleet, active_replicas};
+use super::replicas::Replicas;
+use super::storage::ReplicaStorage;
+use super::survey::Surveyor;
 use crate::cluster::catalog::Catalog;
 use crate::common::error::Error;
 use crate::data_dir::replicas::StoredReplica;
 use crate::env::blocking;
 use crate::raft::Stored;
-use crate::replica::{ReplicaFiles, open_engine};
+use crate::replica::open_engine;
 use crate::timeline::relation::{Relation, is_contained, is_empty, relation};
 use futures::future::join_all;
 use quorate_core::{Alarm, AlarmKind};
 use quorate_proto::fleet_v1::{KeyspaceRecord, Standing};
 use quorate_storage::Store;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// What is known of a keyspace, apart from the replica that it no longer lists.
 pub(crate) enum Heirs {
@@ -33,7 +36,16 @@ pub(crate) enum Heirs {
 
 const RECOVERED: &str = "the keyspace continued without some of this replica's writes";
 
-impl Fleet {
+pub(crate) struct Retirement {
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) storage: Arc<ReplicaStorage>,
+    pub(super) surveyor: Arc<Surveyor>,
+    /// Whether a crash or an error may have interrupted the creation or deletion of a replica's files. Changes only under
+    /// [`Replicas::lock_open`].
+    pub(super) has_leftover_files: AtomicBool,
+}
+
+impl Retirement {
     /// Asks the keyspace's current replicas. `None` if the replica may yet be listed again.
     pub(super) async fn find_heirs(&self, catalog: &Catalog, replica: &StoredReplica) -> Option<Heirs> {
         let id = replica.id.get();
@@ -49,7 +61,7 @@ impl Fleet {
             return is_released.then_some(Heirs::NotNeeded);
         }
         let reports = join_all(active_replicas(record).map(async |heir| {
-            let replicas = self.fetch_report(heir.member_id, Some(record.id)).await?.replicas;
+            let replicas = self.surveyor.fetch_report(heir.member_id, Some(record.id)).await?.replicas;
             replicas.into_iter().find(|report| report.id == heir.id && report.is_voter && report.failure.is_empty())
         }));
         let reports: Vec<_> = reports.await.into_iter().flatten().collect();
@@ -69,20 +81,20 @@ impl Fleet {
     /// Stops the replica and deletes its files. Returns false if it has to stay until an heir responds or catches up.
     pub(crate) async fn retire(&self, replica: &StoredReplica, heirs: &Heirs) -> Result<bool, Error> {
         let id = replica.id.get();
-        let _open = self.lock_open().await?;
-        let running = self.replica(replica.id);
+        let _open = self.replicas.lock_open().await?;
+        let running = self.replicas.get(replica.id);
         if let Some(running) = &running {
             if !running.stop().await {
                 return Err(Error::Timeout);
             }
-            self.forget(running);
+            self.replicas.forget(running);
         }
         if !self.secure(replica, running.map(|running| running.group.state.store.clone()), heirs).await? {
             return Ok(false);
         }
         tracing::info!(keyspace = replica.keyspace, replica = id, "deleting a replica");
         self.has_leftover_files.store(true, Ordering::Relaxed);
-        blocking(|| ReplicaFiles::new(&self.config, self.env().as_ref()).delete(id, &self.wal)).map(|()| true)
+        blocking(|| self.storage.files().delete(id, &self.storage.wal)).map(|()| true)
     }
 
     /// Returns whether the replica's writes now exist elsewhere.
@@ -100,8 +112,8 @@ impl Fleet {
             Heirs::Replicas { standings, predates_recovery } => (&standings[..], RECOVERED, *predates_recovery),
         };
         let Some(store) = self.open_unlisted(replica, open, may_be_unique).await? else { return Ok(true) };
-        let log = self.wal.group(replica.id.get());
-        let stored = Stored { store: &store, log: &log, ..self.cluster().raft.lineage.stored() };
+        let log = self.storage.wal.group(replica.id.get());
+        let stored = Stored { store: &store, log: &log, ..self.replicas.cluster().raft.lineage.stored() };
         let own = stored.standing().map_err(Error::fatal)?;
         if is_empty(&own) || standings.iter().any(|heir| is_contained(&own, heir)) {
             return Ok(true);
@@ -109,7 +121,7 @@ impl Fleet {
         if !standings.is_empty() && standings.iter().all(|heir| relation(&own, heir) == Relation::Same) {
             return Ok(false);
         }
-        blocking(|| self.trash.keep(&replica.keyspace, stored, reason)).map(|()| true)
+        blocking(|| self.storage.trash.keep(&replica.keyspace, stored, reason)).map(|()| true)
     }
 
     async fn keep_deleted(
@@ -120,13 +132,13 @@ impl Fleet {
     ) -> Result<(), Error> {
         let id = replica.id.get();
         let Some(store) = self.open_unlisted(replica, open, record.replicas.len() == 1).await? else { return Ok(()) };
-        let log = self.wal.group(id);
-        let stored = Stored { store: &store, log: &log, ..self.cluster().raft.lineage.stored() };
+        let log = self.storage.wal.group(id);
+        let stored = Stored { store: &store, log: &log, ..self.replicas.cluster().raft.lineage.stored() };
         let has_diverged =
-            store.alarms().contains(&Alarm { member: self.cluster().state.member, kind: AlarmKind::Corrupt });
-        let is_trusted = !has_diverged && disqualification(record, id, self.first_trusted_id).is_none();
-        let catalog = self.catalog()?;
-        blocking(|| self.trash.keep_deleted(&catalog, record, stored, is_trusted))
+            store.alarms().contains(&Alarm { member: self.replicas.cluster().state.member, kind: AlarmKind::Corrupt });
+        let is_trusted = !has_diverged && disqualification(record, id, self.storage.first_trusted_id).is_none();
+        let catalog = self.storage.catalog.current()?;
+        blocking(|| self.storage.trash.keep_deleted(&catalog, record, stored, is_trusted))
     }
 
     /// Opens the engine, unless it is `open` already. `None` if there is nothing to keep.
@@ -136,12 +148,12 @@ impl Fleet {
         open: Option<Arc<Store>>,
         may_be_unique: bool,
     ) -> Result<Option<Arc<Store>>, Error> {
-        let env = self.env().as_ref();
+        let env = self.storage.env.as_ref();
         if open.is_some() || !blocking(|| replica.has_engine_dir(env)) {
             return Ok(open);
         }
-        let ciphers = blocking(|| replica.engine_ciphers(self.ciphers.as_ref(), env))?;
-        match open_engine(&self.replica_config(replica.id.get()), env, ciphers, !may_be_unique).await {
+        let ciphers = blocking(|| replica.engine_ciphers(self.storage.ciphers.as_ref(), env))?;
+        match open_engine(&self.storage.replica_config(replica.id.get()), env, ciphers, !may_be_unique).await {
             Ok(store) => Ok(Some(store)),
             // Other replicas have its data.
             Err(error) if error.is_corruption() && !may_be_unique => Ok(None),

@@ -1,6 +1,10 @@
 //! Sends and serves the requests of `fleet.proto`.
 
-use super::{Fleet, KeyspaceError};
+use super::Fleet;
+use super::admin::final_backup::pause_for_backups;
+use super::error::KeyspaceError;
+use super::group_change::change_group;
+use super::pulses::answer_pulse;
 use crate::common::error::Error;
 use crate::common::ids::{KeyspaceId, Recipient};
 use crate::env::in_real_time;
@@ -10,9 +14,6 @@ use pb::request::Kind;
 use quorate_core::MemberId;
 use quorate_endpoint::Backoff;
 use quorate_proto::fleet_v1 as pb;
-use std::time::Duration;
-
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Fleet {
     /// Serves any request but `Recover`, which is for [`crate::recovery`].
@@ -25,18 +26,23 @@ impl Fleet {
         let mut deletion = None;
         let edited = match request {
             Kind::Report(request) => {
-                return Ok(pb::Response { report: Some(self.report(request.keyspace_id)?), ..Default::default() });
+                return Ok(pb::Response {
+                    report: Some(self.reporter.report(request.keyspace_id)?),
+                    ..Default::default()
+                });
             }
             Kind::Pulse(pulse) => {
-                return Ok(self.answer_pulse(&pulse));
+                return Ok(answer_pulse(&self.replicas, &pulse));
             }
             Kind::Call(call) => {
                 let reply = self.forwarded_calls.serve(*call).await;
                 return Ok(pb::Response { call: reply.map(Box::new), ..Default::default() });
             }
-            Kind::GroupChange(change) => return self.change_group(change).await.map(|()| pb::Response::default()),
+            Kind::GroupChange(change) => {
+                return change_group(&self.replicas, &self.config, change).await.map(|()| pb::Response::default());
+            }
             Kind::Upload(upload) => {
-                return Ok(match self.upload(upload).await {
+                return Ok(match self.uploads.execute(upload).await {
                     Ok(state) => pb::Response { upload: Some(state), ..Default::default() },
                     Err(error) => pb::Response { rejection: Some(error.into_rejection()?), ..Default::default() },
                 });
@@ -45,35 +51,24 @@ impl Fleet {
                 return Ok(pb::Response { index: self.cluster().write_no_op().await?, ..Default::default() });
             }
             Kind::ClusterState(_) => {
-                return Ok(pb::Response { cluster_state: Some(self.cluster_state()), ..Default::default() });
+                return Ok(pb::Response { cluster_state: Some(self.reporter.cluster_state()), ..Default::default() });
             }
             Kind::CompleteBackups(id) => {
-                return self.pause_for_backups(KeyspaceId::new(id)).await.map(|()| pb::Response::default());
+                return pause_for_backups(&self.replicas, KeyspaceId::new(id)).await.map(|()| pb::Response::default());
             }
             Kind::Recover(_) => return Err(Error::NotCapable),
-            Kind::ScaleDown(request) => self.scale_down(request.member_ids).await,
-            Kind::Create(create) => self.create(create).await,
-            Kind::Update(update) => self.update(update).await,
-            Kind::Delete(delete) => self.delete(&delete, deletion.insert(Default::default())).await,
-            Kind::Purge(purge) => self.purge_deleted(&purge.keyspace_ids).await,
-            Kind::Drain(drain) => self.drain(drain.member_id, !drain.cancel).await,
+            Kind::ScaleDown(request) => self.members.scale_down(request.member_ids).await,
+            Kind::Create(create) => self.keyspaces.create(create).await,
+            Kind::Update(update) => self.keyspaces.update(update).await,
+            Kind::Delete(delete) => self.deletions.delete(&delete, deletion.insert(Default::default())).await,
+            Kind::Purge(purge) => self.deletions.purge_deleted(&purge.keyspace_ids).await,
+            Kind::Drain(drain) => self.members.drain(drain.member_id, !drain.cancel).await,
         };
         self.edited.notify_one();
         match edited {
             Ok(index) => Ok(pb::Response { index, deletion, ..Default::default() }),
             Err(error) => Ok(pb::Response { rejection: Some(error.into_rejection()?), ..Default::default() }),
         }
-    }
-
-    /// `None` if the member does not respond, or runs a version without keyspaces.
-    pub(super) async fn fetch_report(&self, member: u64, keyspace_id: Option<u32>) -> Option<pb::MemberReport> {
-        if member == self.me() {
-            return self.report(keyspace_id).ok();
-        }
-        let request = encode(Kind::Report(pb::ReportRequest { keyspace_id }));
-        decode(self.cluster().peers().call(MemberId::new(member), Recipient::DEFAULT, request, REPORT_TIMEOUT).await)
-            .ok()?
-            .report
     }
 
     /// Uses a dedicated connection, because a slow request would make the shared one time out.

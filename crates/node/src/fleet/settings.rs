@@ -1,6 +1,6 @@
 //! Validates the names and settings of keyspaces.
 
-use super::KeyspaceError;
+use super::error::KeyspaceError;
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use quorate_proto::quorate_v1::KeyspaceSettings;
 use quorate_proto::settings::{

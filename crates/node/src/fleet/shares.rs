@@ -1,9 +1,8 @@
 //! Divides a member's memory among the replicas of its named keyspaces.
 
-use super::Fleet;
 use crate::common::config::Config;
 use crate::raft::TICKS_PER_ELECTION;
-use crate::replica::ReplicaFiles;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// A replica gets at most this fraction of each budget, however few there are.
@@ -21,30 +20,23 @@ fn share(budget: usize, replicas: usize, bytes_min: usize) -> usize {
     budget.div_ceil(replicas.max(SHARES_MIN)).max(bytes_min.min(budget.div_ceil(SHARES_MIN)))
 }
 
-impl Fleet {
-    /// The configuration of a replica that is about to start.
-    pub(super) fn replica_config(&self, id: u32) -> Config {
-        let config = &*self.config;
-        let catalog = self.catalog().unwrap_or_default();
-        let replicas = catalog.keyspaces().flat_map(|record| &record.replicas);
-        let replicas = replicas.filter(|replica| replica.member_id == self.me()).count();
-        let engine_cache_bytes =
-            Some(config.engine_cache_bytes).filter(|bytes| *bytes > 0).unwrap_or(ENGINE_CACHE_BYTES);
-        Config {
-            data_dir: ReplicaFiles::new(config, self.env().as_ref()).engine_dir(id),
-            engine_cache_bytes: share(engine_cache_bytes, replicas, CACHE_BYTES_MIN),
-            record_cache_bytes: share(config.record_cache_bytes, replicas, CACHE_BYTES_MIN),
-            tail_bytes_max: share(config.tail_bytes_max, replicas, WRITE_BUFFER_BYTES_MIN),
-            flush_observer: None,
-            // Well below the period of the ticks, so that openraft suppresses no heartbeat that a tick asks for.
-            heartbeat_interval: (self.tick_period() / 2).max(Duration::from_millis(1)),
-            ..Config::clone(config)
-        }
+/// The configuration of one of the member's `replicas`.
+pub(super) fn replica_config(member: &Config, data_dir: PathBuf, replicas: usize) -> Config {
+    let engine_cache_bytes = Some(member.engine_cache_bytes).filter(|bytes| *bytes > 0).unwrap_or(ENGINE_CACHE_BYTES);
+    Config {
+        data_dir,
+        engine_cache_bytes: share(engine_cache_bytes, replicas, CACHE_BYTES_MIN),
+        record_cache_bytes: share(member.record_cache_bytes, replicas, CACHE_BYTES_MIN),
+        tail_bytes_max: share(member.tail_bytes_max, replicas, WRITE_BUFFER_BYTES_MIN),
+        flush_observer: None,
+        // Well below the period of the ticks, so that openraft suppresses no heartbeat that a tick asks for.
+        heartbeat_interval: (tick_period(member.election_timeout) / 2).max(Duration::from_millis(1)),
+        ..member.clone()
     }
+}
 
-    pub(super) fn tick_period(&self) -> Duration {
-        self.config.election_timeout / TICKS_PER_ELECTION
-    }
+pub(super) fn tick_period(election_timeout: Duration) -> Duration {
+    election_timeout / TICKS_PER_ELECTION
 }
 
 #[cfg(test)]

@@ -73,7 +73,8 @@ impl Service {
     }
 
     fn replica(&self, id: Recipient) -> Option<Arc<Replica>> {
-        self.fleet.replica(ReplicaId::new(id.get())).or_else(|| self.fleet.replica_of(KeyspaceId::new(id.get())))
+        let replicas = &self.fleet.replicas;
+        replicas.get(ReplicaId::new(id.get())).or_else(|| replicas.of_keyspace(KeyspaceId::new(id.get())))
     }
 
     fn group(&self, id: Recipient) -> Result<Arc<Group>, pb::Failure> {
@@ -164,7 +165,7 @@ impl Service {
                 if !group.role().is_leader {
                     return Err(Error::NotLeader);
                 }
-                let ChangeOutcome { added, index } = Box::pin(self.fleet.change_membership(change)).await?;
+                let ChangeOutcome { added, index } = Box::pin(self.fleet.members.change_membership(change)).await?;
                 Ok(PeerResponse::MemberChange(pb::MemberChangeReply { added: added.map_or(0, MemberId::get), index }))
             }
             PeerRequest::ClusterInfo(request) => {

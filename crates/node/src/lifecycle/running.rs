@@ -1,7 +1,7 @@
 //! The resources of a running node, and their orderly shutdown.
 
 use super::peer_service::TunnelHandler;
-use super::wal::close_wal;
+use super::wal::{SHUTDOWN_TIMEOUT, close_wal};
 use crate::cluster::autopilot::Agent;
 use crate::cluster::health::Reporter;
 use crate::cluster::versions::RequestIdSupport;
@@ -15,13 +15,9 @@ use crate::recovery::Recovery;
 use parking_lot::Mutex;
 use quorate_wal::Wal;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-
-/// How long shutdown waits for the final writes.
-pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node.
 pub(crate) struct Running {
@@ -104,7 +100,7 @@ impl Running {
             // A failed member must not stay leader while it waits for a transferee, even if it fails during the
             // transfer.
             _ = stopped.wait_for(Option::is_some) => {}
-            () = self.fleet.step_down() => {}
+            () = self.fleet.replicas.step_down(&self.config) => {}
         }
         self.stopped.send_if_modified(|reason| {
             let first = reason.is_none();

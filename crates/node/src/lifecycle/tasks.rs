@@ -15,7 +15,7 @@ use crate::common::settings::Settings;
 use crate::common::stop_signal::stop;
 use crate::common::supervisor::Supervisor;
 use crate::env::{BoxFuture, Env};
-use crate::fleet::{Fleet, Host, Monitor, send_pulses};
+use crate::fleet::{Fleet, HostLoop, Monitor, send_pulses};
 use crate::integrity::rebuild::{self, IntegrityMonitor, PeersFile};
 use crate::integrity::scrub::{NamedGroups, Scrub};
 use crate::keyspace::Group;
@@ -57,9 +57,10 @@ impl Running {
         if let Some(agent) = autopilot {
             self.spawn("autopilot", agent.clone().announce());
         }
-        self.spawn("replica host", Host::new(fleet).run());
-        self.spawn("replica monitor", Monitor::new(fleet).run());
-        self.spawn("pulses", send_pulses(Arc::downgrade(fleet)));
+        self.spawn("replica host", HostLoop::new(&fleet.host).run());
+        let slow_disk = fleet.reporter.slow_disk.clone();
+        self.spawn("replica monitor", Monitor::new(&fleet.replicas, config.clone(), slow_disk).run());
+        self.spawn("pulses", send_pulses(Arc::downgrade(&fleet.replicas), config.election_timeout));
         self.spawn("reconciler", Reconciler::new(fleet, autopilot.clone()).run());
         self.spawn("WAL watch", stop_if_wal_panics(self.log_ended.clone(), stopped.clone()));
         let files = FileMonitor::new(weak(), wal.clone(), &config.data_dir, env.as_ref(), stopped.clone());
@@ -84,7 +85,7 @@ impl Running {
 
 fn named_groups(fleet: Weak<Fleet>) -> NamedGroups {
     Box::new(move || {
-        let replicas = fleet.upgrade().map(|fleet| fleet.named_replicas()).unwrap_or_default();
+        let replicas = fleet.upgrade().map(|fleet| fleet.replicas.named()).unwrap_or_default();
         replicas.iter().map(|replica| Arc::downgrade(&replica.group)).collect()
     })
 }

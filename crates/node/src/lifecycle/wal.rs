@@ -1,6 +1,5 @@
 //! Opens and closes the node's write-ahead log.
 
-use super::running::SHUTDOWN_TIMEOUT;
 use crate::common::DISK_FULL_BACKOFF;
 use crate::common::config::Config;
 use crate::common::error::Error;
@@ -18,7 +17,11 @@ use quorate_wal::{FatalHook, LogState, Preparer, Wal, WalError, WalOptions};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// How long shutdown waits for the final writes.
+pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An open log, and a flag that is set when its writer has finished.
 pub(super) type OpenWal = (Wal, watch::Receiver<bool>);

@@ -36,7 +36,7 @@ pub(super) async fn open_new_keyspaces(fleet: &Fleet) -> Result<(), KeyspaceErro
 
 /// Takes the keyspace's next step if that is due. Returns false if one of its replicas is down.
 async fn advance(fleet: &Fleet, catalog: &Catalog, record: &KeyspaceRecord) -> Result<bool, KeyspaceError> {
-    let survey = fleet.survey(Some(record.id)).await?;
+    let survey = fleet.surveyor.survey(Some(record.id)).await?;
     if are_in_step(record, &survey) {
         // The planner leaves out every keyspace whose leader is not in the survey.
         replica_steps::run(fleet, catalog, &survey, false).await?;

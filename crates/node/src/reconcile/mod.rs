@@ -81,7 +81,7 @@ impl Reconciler {
         let leads = role.is_leader && fleet.cluster().has_leader();
         self.observer.take_if(|observer| !leads || observer.term != role.term);
         if leads {
-            fleet.expire_deleted().await?;
+            fleet.deletions.expire_deleted().await?;
         }
         if let Some(rest) = self.rest.take().filter(|_| self.observer.is_some()) {
             self.rest = rest.skip_round(fleet)?;
@@ -93,7 +93,7 @@ impl Reconciler {
         let rest = Rest::new(fleet, &catalog);
         // Until the first keyspace, members may run a version that has no reports.
         let needs_survey = catalog.keyspaces().len() > 0 || catalog.default_leader_zone().is_some();
-        let mut survey = if needs_survey { fleet.survey(None).await? } else { Survey::default() };
+        let mut survey = if needs_survey { fleet.surveyor.survey(None).await? } else { Survey::default() };
         let observer = self.observer.get_or_insert_with(|| Observer::new(role.term, self.dead_member_timeout));
         let may_rebalance = observer.observe(fleet, &mut survey)?;
         let has_changed_members = change_members(fleet, self.autopilot.as_deref(), observer, &survey).await;

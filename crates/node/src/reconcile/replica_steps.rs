@@ -97,6 +97,7 @@ fn log(record: &KeyspaceRecord, step: Step, survey: &Survey) {
 /// Writes the steps to the catalog, except those whose keyspace or target has changed since `planned`.
 async fn record(fleet: &Fleet, planned: &Catalog, steps: &[(u32, Step)]) -> Result<u64, KeyspaceError> {
     fleet
+        .catalog
         .edit(|edit| {
             for (id, step) in steps {
                 let is_outdated = matches!(step, Step::Add { member, .. } if edit.base.is_draining(*member));

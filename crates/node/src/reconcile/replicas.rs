@@ -8,8 +8,9 @@
 mod tests;
 
 use crate::cluster::catalog::Catalog;
-use crate::fleet::loads::{Footprint, Loads};
-use crate::fleet::placement::{self, crowding, is_in_leader_zone, staying, supplies_leader_zone};
+use crate::fleet::listed::staying;
+use crate::fleet::placement::loads::{Footprint, Loads};
+use crate::fleet::placement::{self, crowding, is_in_leader_zone, supplies_leader_zone};
 use crate::fleet::settings;
 use crate::fleet::survey::{Condition, Survey};
 use quorate_proto::fleet_v1::{GroupAction, GroupMember, KeyspaceRecord, Leadership, Replica, ReplicaState};

@@ -64,7 +64,7 @@ pub(super) async fn retire(fleet: &Fleet, autopilot: Option<&Agent>, member: Mem
     if let Some(agent) = autopilot {
         agent.retire(fleet.cluster(), member).await;
     }
-    match fleet.change_membership(member_change::Change::Remove(member.get())).await {
+    match fleet.members.change_membership(member_change::Change::Remove(member.get())).await {
         // A leader that is to be removed hands over to another, which continues the scale-down.
         Ok(_) | Err(Error::NotLeader) => Ok(()),
         Err(error) => Err(error),

@@ -62,12 +62,15 @@ impl Departure {
             let heirs = views.iter().filter(is_current).filter_map(|view| view.named.get(&replica.keyspace));
             let standings =
                 heirs.filter(|heir| heir.keyspace_id < id).filter_map(|heir| heir.standing.clone()).collect();
-            let open = self.fleet.replica(replica.id).map(|running| running.group.state.store.clone());
+            let open = self.fleet.replicas.get(replica.id).map(|running| running.group.state.store.clone());
             if let Some(deleted) = views.iter().filter(is_current).find_map(|view| view.catalog.deleted_with(id)) {
-                self.fleet.retire(&replica, &Heirs::Deleted(Box::new(deleted.record.clone()))).await?;
+                self.fleet.retirement.retire(&replica, &Heirs::Deleted(Box::new(deleted.record.clone()))).await?;
                 continue;
             }
-            self.fleet.secure(&replica, open, &Heirs::Replicas { standings, predates_recovery: false }).await?;
+            self.fleet
+                .retirement
+                .secure(&replica, open, &Heirs::Replicas { standings, predates_recovery: false })
+                .await?;
         }
         Ok(())
     }

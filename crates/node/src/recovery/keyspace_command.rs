@@ -4,6 +4,7 @@ use super::plan::quorum::choose_survivor;
 use super::plan::survivor_choice;
 use super::steps::catalog::record_survivors;
 use crate::common::error::Error;
+use crate::fleet::admin::final_backup::has_backup;
 use crate::fleet::settings::{DEFAULT_KEYSPACE, invalid};
 use crate::fleet::survey::{Condition, Survey};
 use crate::fleet::{Fleet, KeyspaceError, describe_replica, named};
@@ -54,7 +55,7 @@ async fn choose_and_record(
         return invalid(format!("the revision bump must be at most {REVISION_BUMP_MAX}"));
     }
     let surveyed = named(&*fleet.catalog()?, &request.name)?.clone();
-    let survey = fleet.survey(Some(surveyed.id)).await?;
+    let survey = fleet.surveyor.survey(Some(surveyed.id)).await?;
     let (survivor, last_log) = choose_survivor(&surveyed, &survey)
         .map_err(|obstacle| KeyspaceError::Invalid(obstacle.describe(&request.name)))?;
     let mut reports = surveyed.replicas.iter().filter_map(|replica| survey.report(replica));
@@ -66,7 +67,7 @@ async fn choose_and_record(
         return invalid(format!("the most advanced survivor is now on member {name}; review the recovery again"));
     }
     let mut description = describe(&surveyed, survivor, &survey);
-    if fleet.has_backup(&surveyed) {
+    if has_backup(&surveyed, &fleet.config.options) {
         let warning = "the continuous backup may have later writes; compare the revision in `quorate backup list`";
         description.warnings.push(warning.into());
     }

@@ -33,7 +33,7 @@ impl LocalKeyspace {
             0 => Moment::TimeMillis(request.from_time_millis),
             revision => Moment::Revision(Revision::new(revision)),
         };
-        let past = match self.running.fleet.replay_point(&self.replica, moment).await {
+        let past = match self.running.fleet.archive.replay_point(&self.replica, moment).await {
             Replayed::Ready(past) => past,
             Replayed::Failed(reason) => return Ok(Err(reason)),
             Replayed::Pending(progress) => {

@@ -43,7 +43,7 @@ pub(super) fn add_named(running: &Running, out: &mut Scrape) {
     let catalog = running.fleet.catalog().unwrap_or_default();
     add_catalog(running, &catalog, out);
 
-    let mut replicas = running.fleet.named_replicas();
+    let mut replicas = running.fleet.replicas.named();
     replicas.sort_by_cached_key(|replica| rank(is_healthy(replica), replica.rate_limit.admitted.load(Relaxed)));
     // A replica of a deleted keyspace may still run beside that of its namesake, and a series must be unique.
     let is_listed = |replica: &Replica| {

@@ -3,56 +3,71 @@
 //! A deletion replaces the keyspace's record with a tombstone. Members keep their copies for as long as that exists, so
 //! a purge also reaches a member that is down.
 
-use super::admin::{Edited, named};
-use super::named_replica::cluster_id;
-use super::settings::invalid;
-use super::survey::Survey;
-use super::{Fleet, KeyspaceError};
-use crate::cluster::catalog::{Catalog, CatalogEdit, Deleted, votes};
+use super::checks::named;
+use crate::cluster::catalog::{CatalogEdit, Deleted, votes};
 use crate::common::options::NodeOptions;
+use crate::common::settings::Settings;
+use crate::data_dir::identity::keyspace_cluster_id;
+use crate::env::Env;
+use crate::fleet::error::KeyspaceError;
+use crate::fleet::local_catalog::{Edited, LocalCatalog};
+use crate::fleet::settings::invalid;
+use crate::fleet::survey::Survey;
+use crate::trash::Trash;
+use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica};
 use quorate_proto::quorate_v1::{KeyspaceDeleteRequest, KeyspaceDeleteResponse, KeyspaceSettings};
+use std::sync::Arc;
 
-impl Fleet {
-    pub(super) async fn delete(
-        &self,
-        request: &KeyspaceDeleteRequest,
-        response: &mut KeyspaceDeleteResponse,
-    ) -> Edited {
+pub(crate) struct Deletions {
+    pub config: Arc<Settings>,
+    pub env: Arc<dyn Env>,
+    pub cluster_id: ClusterId,
+    pub catalog: Arc<LocalCatalog>,
+    pub trash: Arc<Trash>,
+}
+
+impl Deletions {
+    pub async fn delete(&self, request: &KeyspaceDeleteRequest, response: &mut KeyspaceDeleteResponse) -> Edited {
         let name = request.name.as_str();
-        self.edit(|edit| {
-            let catalog = edit.base;
-            let earlier: Vec<_> = catalog.deleted().filter(|deleted| deleted.record.name == name).collect();
-            if request.purge() && request.cluster_id == 0 && catalog.find(name).is_none() && !earlier.is_empty() {
-                earlier.into_iter().for_each(|deleted| purge(edit, deleted));
-                return Ok(());
-            }
-            let record = named(catalog, name)?;
-            self.check_deletable(record, request)?;
-            edit.delete(record.id);
-            response.earlier_deletions = earlier.len() as u32;
-            // Only an older member leaves the field out. It would have dropped a request to purge, and it tells its
-            // client that nothing is kept.
-            let erases = request.purge.unwrap_or(true);
-            // A keyspace that is not ready has acknowledged no write.
-            response.kept_seconds = if erases || !record.is_ready { 0 } else { self.retention_seconds() };
-            if response.kept_seconds > 0 {
-                let now_ms = self.env().wall_clock_ms();
-                edit.add_tombstone(record, now_ms, now_ms.saturating_add(response.kept_seconds.saturating_mul(1000)));
-            }
-            tracing::warn!(keyspace = name, kept_seconds = response.kept_seconds, "deleting a keyspace");
-            Ok(())
-        })
-        .await
+        self.catalog
+            .edit(|edit| {
+                let catalog = edit.base;
+                let earlier: Vec<_> = catalog.deleted().filter(|deleted| deleted.record.name == name).collect();
+                if request.purge() && request.cluster_id == 0 && catalog.find(name).is_none() && !earlier.is_empty() {
+                    earlier.into_iter().for_each(|deleted| purge(edit, deleted));
+                    return Ok(());
+                }
+                let record = named(catalog, name)?;
+                self.check_deletable(record, request)?;
+                edit.delete(record.id);
+                response.earlier_deletions = earlier.len() as u32;
+                // Only an older member leaves the field out. It would have dropped a request to purge, and it tells its
+                // client that nothing is kept.
+                let erases = request.purge.unwrap_or(true);
+                // A keyspace that is not ready has acknowledged no write.
+                response.kept_seconds = if erases || !record.is_ready { 0 } else { self.retention_seconds() };
+                if response.kept_seconds > 0 {
+                    let now_ms = self.env.wall_clock_ms();
+                    edit.add_tombstone(
+                        record,
+                        now_ms,
+                        now_ms.saturating_add(response.kept_seconds.saturating_mul(1000)),
+                    );
+                }
+                tracing::warn!(keyspace = name, kept_seconds = response.kept_seconds, "deleting a keyspace");
+                Ok(())
+            })
+            .await
     }
 
-    pub(crate) fn check_deletable(
+    pub fn check_deletable(
         &self,
         record: &KeyspaceRecord,
         request: &KeyspaceDeleteRequest,
     ) -> Result<(), KeyspaceError> {
         let name = &record.name;
-        if request.cluster_id != 0 && request.cluster_id != cluster_id(self, record).get() {
+        if request.cluster_id != 0 && request.cluster_id != keyspace_cluster_id(self.cluster_id, record.id).get() {
             return invalid(format!("another keyspace has taken the name {name:?} meanwhile; nothing was deleted"));
         }
         if record.settings.as_ref().is_some_and(KeyspaceSettings::protect) {
@@ -70,20 +85,21 @@ impl Fleet {
         retention.as_secs().saturating_add((retention.subsec_nanos() > 0).into())
     }
 
-    pub(super) async fn purge_deleted(&self, ids: &[u32]) -> Edited {
-        self.edit(|edit| {
-            let catalog = edit.base;
-            ids.iter().filter_map(|id| catalog.get_deleted(*id)).for_each(|deleted| purge(edit, deleted));
-            Ok(())
-        })
-        .await
+    pub async fn purge_deleted(&self, ids: &[u32]) -> Edited {
+        self.catalog
+            .edit(|edit| {
+                let catalog = edit.base;
+                ids.iter().filter_map(|id| catalog.get_deleted(*id)).for_each(|deleted| purge(edit, deleted));
+                Ok(())
+            })
+            .await
     }
 
     /// Purges the keyspaces whose time is up, except those that are being undeleted.
-    pub(crate) async fn expire_deleted(&self) -> Result<(), KeyspaceError> {
-        let catalog = self.catalog()?;
+    pub async fn expire_deleted(&self) -> Result<(), KeyspaceError> {
+        let catalog = self.catalog.current()?;
         let has_expired = |deleted: &Deleted| {
-            deleted.tombstone.expires_millis <= self.env().wall_clock_ms()
+            deleted.tombstone.expires_millis <= self.env.wall_clock_ms()
                 && catalog.get(deleted.tombstone.successor_id).is_none()
         };
         let expired: Vec<_> = catalog.deleted().filter(has_expired).map(|deleted| deleted.record.id).collect();
@@ -97,17 +113,6 @@ impl Fleet {
 fn purge(edit: &mut CatalogEdit, deleted: Deleted) {
     tracing::info!(keyspace = deleted.record.name, keyspace_id = deleted.record.id, "purging a deleted keyspace");
     edit.drop_tombstone(deleted.record.id);
-}
-
-/// Checks that the keyspace with this ID is in the trash, and that no other undelete of it is under way.
-pub(super) fn check_undeletable(catalog: &Catalog, id: u32) -> Result<(), KeyspaceError> {
-    let Some(deleted) = catalog.get_deleted(id) else {
-        return invalid("the keyspace has just been purged or undeleted");
-    };
-    match catalog.get(deleted.tombstone.successor_id) {
-        Some(successor) => invalid(format!("the keyspace is already being undeleted as {:?}", successor.name)),
-        None => Ok(()),
-    }
 }
 
 /// Whether the members that responded give a reason to doubt that the keyspace can be undeleted. An earlier version

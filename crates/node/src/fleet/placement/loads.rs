@@ -1,8 +1,8 @@
 //! Weighs what each member holds and leads, by the number of keyspaces, their sizes and their traffic. Pure.
 
-use super::placement::staying;
-use super::survey::Survey;
 use crate::cluster::catalog::Catalog;
+use crate::fleet::listed::staying;
+use crate::fleet::survey::Survey;
 use quorate_proto::fleet_v1::KeyspaceRecord;
 use std::collections::BTreeMap;
 

@@ -1,15 +1,13 @@
 //! Chooses the members for a keyspace's replicas: within its zones, with enough disk space, spread over zones, and on
 //! the least loaded. Pure.
 
-use super::loads::Loads;
-use super::settings;
-use super::survey::Survey;
-use crate::cluster::catalog::Catalog;
-use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
+pub(crate) mod loads;
 
-pub(crate) fn staying(record: &KeyspaceRecord) -> impl Iterator<Item = &Replica> {
-    record.replicas.iter().filter(|replica| replica.state() == ReplicaState::Staying)
-}
+use crate::cluster::catalog::Catalog;
+use crate::fleet::settings;
+use crate::fleet::survey::Survey;
+use loads::Loads;
+use quorate_proto::fleet_v1::KeyspaceRecord;
 
 /// The members that are up and may hold a replica of the keyspace.
 pub(super) fn eligible<'a>(

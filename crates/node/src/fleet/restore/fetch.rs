@@ -3,17 +3,20 @@
 //! A recovery fetches before it changes anything, so a slow or damaged archive never leaves a replica half replaced.
 
 use super::continuation::Continuation;
-use super::points::Points;
+use super::error::RestoreError;
+use super::points::{Job, Points, Replayed};
 use super::staging::Files;
+use super::uploads::Uploads;
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
 use crate::common::keyspace_kind::KeyspaceKind;
 use crate::env::blocking;
-use crate::fleet::Fleet;
-use crate::fleet::restore::error::RestoreError;
+use crate::fleet::replicas::Replicas;
+use crate::fleet::storage::ReplicaStorage;
 use crate::raft::{self, ArchivedData, Provenance, Stored};
-use crate::snapshot::archive_reader::{ArchiveReader, ArchivedKeyspace};
+use crate::replica::Replica;
+use crate::snapshot::archive_reader::{ArchiveReader, ArchivedKeyspace, Moment};
 use crate::snapshot::replay::BaseInstall;
 use crate::timeline::history;
 use crate::timeline::relation::is_empty;
@@ -22,7 +25,8 @@ use parking_lot::Mutex;
 use quorate_core::{AuthState, Revision, Term};
 use quorate_proto::fleet_v1::{Fetch, FetchOutcome, LogPosition};
 use quorate_storage::SnapshotMeta;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -30,11 +34,14 @@ use std::time::Duration;
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// This member's archive, and what it has fetched from there.
-#[derive(Default)]
 pub(crate) struct ArchiveAccess {
+    replicas: Arc<Replicas>,
+    storage: Arc<ReplicaStorage>,
+    /// Holds the temporary engines.
+    dir: PathBuf,
     /// The default keyspace's covers the cluster. Another keyspace has one if it has a backup URL of its own.
     readers: Mutex<BTreeMap<KeyspaceId, Weak<dyn ArchiveReader>>>,
-    pub(super) points: Arc<Points>,
+    points: Arc<Points>,
     /// By the keyspace's name.
     fetched: Arc<Mutex<BTreeMap<String, Fetched>>>,
 }
@@ -47,6 +54,11 @@ struct Fetched {
 }
 
 impl ArchiveAccess {
+    pub(in crate::fleet) fn new(replicas: Arc<Replicas>, storage: Arc<ReplicaStorage>, uploads: &Uploads) -> Self {
+        let dir = uploads.dir.clone();
+        Self { replicas, storage, dir, readers: Mutex::default(), points: Arc::default(), fetched: Arc::default() }
+    }
+
     pub fn set_reader(&self, keyspace: KeyspaceId, reader: &Arc<dyn ArchiveReader>) {
         let mut readers = self.readers.lock();
         readers.retain(|_, other| other.strong_count() > 0);
@@ -58,7 +70,7 @@ impl ArchiveAccess {
         self.reader_of(KeyspaceId::DEFAULT)
     }
 
-    pub(super) fn reader_of(&self, keyspace: KeyspaceId) -> Option<Arc<dyn ArchiveReader>> {
+    fn reader_of(&self, keyspace: KeyspaceId) -> Option<Arc<dyn ArchiveReader>> {
         self.readers.lock().get(&keyspace)?.upgrade()
     }
 
@@ -69,11 +81,20 @@ impl ArchiveAccess {
             blocking(|| drop(fetched));
         }
     }
-}
 
-impl Fleet {
-    pub(crate) async fn fetch(&self, request: &Fetch) -> Result<Vec<FetchOutcome>, Error> {
-        let reader = self.archive.reader().ok_or(RestoreError::NoBackupUrl)?;
+    /// Starts to replay the replica's keyspace up to `moment`, unless that has begun, and waits briefly for it.
+    pub async fn replay_point(&self, replica: &Replica, moment: Moment) -> Replayed {
+        let keyspace = replica.group.state.keyspace_id;
+        let job = || {
+            let archives = BTreeSet::from([KeyspaceId::DEFAULT, keyspace]).into_iter().rev();
+            let readers = archives.filter_map(|id| self.reader_of(id)).collect();
+            Job::new(&self.storage, &self.dir, readers, replica, moment)
+        };
+        self.points.replay(keyspace, moment, job).await
+    }
+
+    pub async fn fetch(&self, request: &Fetch) -> Result<Vec<FetchOutcome>, Error> {
+        let reader = self.reader().ok_or(RestoreError::NoBackupUrl)?;
         let history = reader.history(&request.timeline).await.map_err(RestoreError::Archive)?;
         let mut outcomes = Vec::new();
         for id in &request.keyspaces {
@@ -87,7 +108,7 @@ impl Fleet {
                 Err(error) => return Err(error),
             });
         }
-        let table = Arc::downgrade(&self.archive.fetched);
+        let table = Arc::downgrade(&self.fetched);
         let id = request.id;
         tokio::spawn(async move {
             tokio::time::sleep(UNUSED_TIMEOUT).await;
@@ -101,13 +122,14 @@ impl Fleet {
     /// Returns the number of keys.
     async fn fetch_keyspace(&self, request: &Fetch, keyspace: &ArchivedKeyspace) -> Result<u64, Error> {
         tracing::info!(keyspace = keyspace.name, timeline = request.timeline, "replaying the backup for a recovery");
-        let env = self.env();
-        let dir = &self.uploads.dir;
+        let env = &self.storage.env;
+        let dir = &self.dir;
         let data_dir = dir.join(format!("{:016x}", env.random_u64()));
         let (files, _) = blocking(|| Files::create(env, dir, data_dir.clone())).map_err(Error::fatal)?;
-        let config = Config { data_dir, engine: self.config.engine, ..Config::default() };
+        let config = Config { data_dir, engine: self.storage.config.engine, ..Config::default() };
         let replica = self
-            .replica_of(KeyspaceId::new(keyspace.id.get()))
+            .replicas
+            .of_keyspace(KeyspaceId::new(keyspace.id.get()))
             .filter(|replica| !request.is_restore && replica.failure().is_none());
         let continuation = replica.as_ref().map(|replica| Continuation::new(replica.group.raft.lineage.stored()));
         let mut continuation = continuation.transpose().map_err(Error::fatal)?;
@@ -116,7 +138,7 @@ impl Fleet {
         let replay = {
             let begin = |header: &[u8]| {
                 base_end = raft::last_of(SnapshotMeta::decode(header)?.applied).map(LogPosition::from);
-                BaseInstall::new(&config, self.config.options.encryption.as_ref(), env.clone(), header)
+                BaseInstall::new(&config, self.storage.config.options.encryption.as_ref(), env.clone(), header)
             };
             let observe = |term: Term, index: u64, commands: &Bytes| {
                 let position = LogPosition { term: term.get(), index };
@@ -143,15 +165,15 @@ impl Fleet {
         let data = ArchivedData { store: blocking(|| replay.into_store())?, provenance, _files: Box::new(files) };
         let keys = data.store.metrics().keys;
         let fetched = Fetched { id: request.id, data, covered_log };
-        let _open = self.lock_open().await?;
-        blocking(|| drop(self.archive.fetched.lock().insert(keyspace.name.clone(), fetched)));
+        let _open = self.replicas.lock_open().await?;
+        blocking(|| drop(self.fetched.lock().insert(keyspace.name.clone(), fetched)));
         Ok(keys)
     }
 
     /// Returns the data that is to replace `replica`, after the trash has what only the replica may hold. `None` if
     /// there was no such fetch since this member started.
-    pub(crate) fn take_fetched(&self, id: u64, keyspace: &str, replica: Stored) -> Result<Option<ArchivedData>, Error> {
-        let mut table = self.archive.fetched.lock();
+    pub fn take_fetched(&self, id: u64, keyspace: &str, replica: Stored) -> Result<Option<ArchivedData>, Error> {
+        let mut table = self.fetched.lock();
         let fetched =
             if table.get(keyspace).is_some_and(|found| found.id == id) { table.remove(keyspace) } else { None };
         drop(table);
@@ -161,7 +183,7 @@ impl Fleet {
             && own.unapplied_write.is_none()
             && *replica.store.auth() == AuthState::default();
         if !is_empty(&own) && !is_unused && covered_log != own.last_log {
-            blocking(|| self.trash.keep(keyspace, replica, "`quorate recover` replaced it with the backup"))?;
+            blocking(|| self.storage.trash.keep(keyspace, replica, "`quorate recover` replaced it with the backup"))?;
         }
         Ok(Some(data))
     }

@@ -1,7 +1,7 @@
 //! Restores a snapshot file into a new keyspace. `docs/contributing/adr/2026-12-26-keyspace-restore.md` gives the
 //! design.
 //!
-//! The member that the client calls [relays](relay) the file to a member in the keyspace's zones, which
+//! The member that the client calls [relays](super::relay) the file to a member in the keyspace's zones, which
 //! [receives](uploads) it and builds an [engine](staging). That engine [becomes](first_replica) the first replica, and
 //! Raft copies it to the others. [`whole_cluster`] restores all keyspaces of a continuous backup, offline.
 //! [`fetch`] replays single keyspaces of it for `quorate recover`, and [`points`] for `quorate revert`.
@@ -14,7 +14,6 @@ pub(super) mod error;
 mod fetch;
 mod first_replica;
 mod points;
-mod relay;
 mod staging;
 mod uploads;
 mod whole_cluster;
@@ -22,6 +21,5 @@ mod whole_cluster;
 pub(crate) use fetch::ArchiveAccess;
 pub(super) use first_replica::create_first_replica;
 pub(crate) use points::Replayed;
-pub(crate) use relay::Relay;
 pub(super) use uploads::Uploads;
 pub use whole_cluster::ClusterReplay;

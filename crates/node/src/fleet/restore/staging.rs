@@ -10,8 +10,10 @@ use crate::common::error::Error;
 use crate::data_dir::encryption::{Ciphers, SpoolCipher};
 use crate::data_dir::storage::open_store;
 use crate::env::Env;
+use crate::fleet::error::KeyspaceError;
 use crate::fleet::settings::invalid;
-use crate::fleet::{Fleet, KeyspaceError};
+use crate::fleet::storage::ReplicaStorage;
+use crate::keyspace::Group;
 use crate::snapshot::restore::without_members;
 use crate::snapshot::{HashCheck, Opened, SNAPSHOT_CONTEXT};
 use crate::trash::Trash;
@@ -113,23 +115,28 @@ pub(crate) struct Staged {
 }
 
 impl Spool {
-    pub fn create(fleet: &Fleet, dir: &Path, id: u64, request: UploadBegin) -> Result<Self, KeyspaceError> {
-        let config = Config { data_dir: dir.join(format!("{id:016x}")), ..fleet.replica_config(0) };
+    pub fn create(
+        storage: &ReplicaStorage,
+        cluster: &Group,
+        dir: &Path,
+        id: u64,
+        request: UploadBegin,
+    ) -> Result<Self, KeyspaceError> {
+        let config = Config { data_dir: dir.join(format!("{id:016x}")), ..storage.replica_config(0) };
         if config.engine.path(&config.data_dir).is_none() {
             return invalid(format!("cannot restore into the {} engine; use redb or sled", config.engine.name()));
         }
-        let cluster = fleet.cluster();
         let quota_bytes = request.settings.as_ref().and_then(|it| it.quota_bytes).or(cluster.options.quota_bytes);
         let neighbour = cluster.state.store.clone();
         let limits = match request.undeletes {
             // A keyspace that had reached its quota must come back too.
             Some(_) => Limits { quota_bytes: None, neighbour, trash: None },
-            None => Limits { quota_bytes, neighbour, trash: Some((fleet.trash.clone(), fleet.catalog()?)) },
+            None => Limits { quota_bytes, neighbour, trash: Some((storage.trash.clone(), storage.catalog.current()?)) },
         };
         limits.check(0)?;
-        let (files, file) = Files::create(fleet.env(), dir, config.data_dir.clone()).map_err(disk_error)?;
+        let (files, file) = Files::create(&storage.env, dir, config.data_dir.clone()).map_err(disk_error)?;
         let cipher = SpoolCipher::new(SNAPSHOT_CONTEXT).map_err(disk_error)?;
-        let ciphers = fleet.ciphers.clone();
+        let ciphers = storage.ciphers.clone();
         Ok(Self { request, config, ciphers, limits, cipher, file, received_bytes: 0, stored_bytes: 0, files })
     }
 

@@ -1,10 +1,12 @@
 //! The uploads that this member receives. One that is canceled, fails or goes idle is deleted, as are all at a restart.
 
 use super::staging::{Spool, Staged};
-use crate::common::config::Config;
 use crate::data_dir::replicas::KEYSPACES_DIR;
-use crate::env::{Env, blocking};
-use crate::fleet::{Fleet, KeyspaceError, settings};
+use crate::env::blocking;
+use crate::fleet::error::KeyspaceError;
+use crate::fleet::replicas::Replicas;
+use crate::fleet::settings;
+use crate::fleet::storage::ReplicaStorage;
 use parking_lot::Mutex;
 use quorate_proto::fleet_v1::upload::Step;
 use quorate_proto::fleet_v1::{self as pb, KeyspaceRecord, UploadBegin, UploadState};
@@ -27,6 +29,8 @@ type Table = Mutex<BTreeMap<u64, Arc<Upload>>>;
 
 pub(in crate::fleet) struct Uploads {
     pub(super) dir: PathBuf,
+    replicas: Arc<Replicas>,
+    storage: Arc<ReplicaStorage>,
     table: Arc<Table>,
 }
 
@@ -45,14 +49,15 @@ enum Stage {
 
 impl Uploads {
     /// Deletes the uploads that the previous run left.
-    pub fn new(config: &Config, env: &dyn Env) -> Self {
-        let dir = config.data_dir.join(KEYSPACES_DIR).join(UPLOADS_DIR);
+    pub fn new(replicas: Arc<Replicas>, storage: Arc<ReplicaStorage>) -> Self {
+        let env = &storage.env;
+        let dir = storage.config.data_dir.join(KEYSPACES_DIR).join(UPLOADS_DIR);
         if env.disk().list(&dir).is_ok_and(|names| !names.is_empty())
             && let Err(error) = blocking(|| env.remove_engine_dir(&dir))
         {
             tracing::warn!(path = %dir.display(), %error, "cannot delete interrupted uploads");
         }
-        Self { dir, table: Arc::default() }
+        Self { dir, replicas, storage, table: Arc::default() }
     }
 
     /// Removes a complete upload, and returns its engine.
@@ -71,22 +76,9 @@ impl Uploads {
             blocking(|| drop(uploads));
         }
     }
-}
 
-/// A build that is running notices the removal, and deletes the files itself.
-fn remove(table: &Table, id: u64) {
-    let upload = table.lock().remove(&id);
-    blocking(|| drop(upload));
-}
-
-fn interrupted() -> KeyspaceError {
-    let seconds = IDLE_TIMEOUT.as_secs();
-    KeyspaceError::Upload(format!("the upload was idle for {seconds} s, or its member restarted; restore again"))
-}
-
-impl Fleet {
     /// Executes one step of an upload. After an error, the upload is deleted.
-    pub(in crate::fleet) async fn upload(&self, request: pb::Upload) -> Result<UploadState, KeyspaceError> {
+    pub async fn execute(&self, request: pb::Upload) -> Result<UploadState, KeyspaceError> {
         let pb::Upload { id, step } = request;
         let outcome = match step {
             Some(Step::Begin(request)) => self.begin_upload(id, request).await,
@@ -97,7 +89,7 @@ impl Fleet {
             Some(Step::Build(_)) => self.with_upload(id, |upload| self.build(upload)),
             Some(Step::Cancel(_)) | None => Err(interrupted()),
         };
-        outcome.inspect_err(|_| remove(&self.uploads.table, id))
+        outcome.inspect_err(|_| remove(&self.table, id))
     }
 
     fn with_upload<T>(
@@ -105,28 +97,28 @@ impl Fleet {
         id: u64,
         step: impl FnOnce(&Arc<Upload>) -> Result<T, KeyspaceError>,
     ) -> Result<T, KeyspaceError> {
-        let upload = self.uploads.table.lock().get(&id).cloned().ok_or_else(interrupted)?;
+        let upload = self.table.lock().get(&id).cloned().ok_or_else(interrupted)?;
         upload.activity.send_replace(());
         blocking(|| step(&upload))
     }
 
     async fn begin_upload(&self, id: u64, request: UploadBegin) -> Result<UploadState, KeyspaceError> {
         // Also keeps two uploads from passing the limit together.
-        let _open = self.lock_open().await?;
+        let _open = self.replicas.lock_open().await?;
         let record = KeyspaceRecord { settings: request.settings.clone(), ..KeyspaceRecord::default() };
         // The member may have restarted in another zone since it was chosen.
-        if !settings::allows_zone(&record, self.config.options.zone.as_deref().unwrap_or_default()) {
+        if !settings::allows_zone(&record, self.storage.config.options.zone.as_deref().unwrap_or_default()) {
             return Err(KeyspaceError::Placement("the chosen member has left the keyspace's zones".into()));
         }
-        if self.uploads.table.lock().len() >= UPLOADS_MAX {
+        if self.table.lock().len() >= UPLOADS_MAX {
             return Err(KeyspaceError::Upload(format!("the member is running {UPLOADS_MAX} restores; retry later")));
         }
         tracing::info!(keyspace = request.name, upload = format!("{id:016x}"), "receiving a backup");
-        let spool = blocking(|| Spool::create(self, &self.uploads.dir, id, request))?;
+        let spool = blocking(|| Spool::create(&self.storage, self.replicas.cluster(), &self.dir, id, request))?;
         let (activity, requests) = watch::channel(());
         let upload = Upload { stage: Mutex::new(Stage::Receiving(Box::new(spool))), activity };
-        self.uploads.table.lock().insert(id, Arc::new(upload));
-        tokio::spawn(remove_when_idle(Arc::downgrade(&self.uploads.table), id, requests));
+        self.table.lock().insert(id, Arc::new(upload));
+        tokio::spawn(remove_when_idle(Arc::downgrade(&self.table), id, requests));
         Ok(UploadState::default())
     }
 
@@ -146,10 +138,21 @@ impl Fleet {
                     *upload.stage.lock() = built.map_or_else(Stage::Failed, Stage::Built);
                 }
             };
-            self.env().spawn_dedicated("quorate-restore", Box::pin(build));
+            self.storage.env.spawn_dedicated("quorate-restore", Box::pin(build));
         }
         Ok(UploadState::default())
     }
+}
+
+/// A build that is running notices the removal, and deletes the files itself.
+fn remove(table: &Table, id: u64) {
+    let upload = table.lock().remove(&id);
+    blocking(|| drop(upload));
+}
+
+fn interrupted() -> KeyspaceError {
+    let seconds = IDLE_TIMEOUT.as_secs();
+    KeyspaceError::Upload(format!("the upload was idle for {seconds} s, or its member restarted; restore again"))
 }
 
 /// Ends with the upload.

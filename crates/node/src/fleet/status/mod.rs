@@ -6,13 +6,17 @@ mod redact;
 
 pub(crate) use redact::redact;
 
+use super::error::KeyspaceError;
+use super::local_catalog::LocalCatalog;
+use super::placement;
 use super::settings::{self, DEFAULT_KEYSPACE};
-use super::survey::{Survey, Surveyed};
-use super::{Fleet, KeyspaceError, cluster_id, placement};
+use super::survey::{Survey, Surveyed, Surveyor};
 use crate::cluster::catalog::Catalog;
 use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
+use crate::common::settings::Settings;
+use crate::data_dir::identity::keyspace_cluster_id;
 use crate::keyspace::Group;
 use crate::timeline::history;
 use health::Health;
@@ -21,38 +25,76 @@ use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica, ReplicaState};
 use quorate_proto::quorate_v1::{KeyspaceSettings, KeyspaceStatus, MemberDrainResponse, ReplicaStatus};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-/// The status of the keyspace with this name, or of all, starting with the default.
-pub(crate) async fn statuses(fleet: &Fleet, name: Option<&str>) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
-    let catalog = fleet.catalog()?;
-    let only = match name {
-        None => None,
-        Some(name) => {
-            settings::check_name(name)?;
-            Some(catalog.id_of(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?.get())
+pub(crate) struct Statuses {
+    pub config: Arc<Settings>,
+    pub cluster: Arc<Group>,
+    pub cluster_id: ClusterId,
+    pub catalog: Arc<LocalCatalog>,
+    pub surveyor: Arc<Surveyor>,
+}
+
+impl Statuses {
+    /// The status of the keyspace with this name, or of all, starting with the default.
+    pub async fn list(&self, name: Option<&str>) -> Result<Vec<KeyspaceStatus>, KeyspaceError> {
+        let catalog = self.catalog.current()?;
+        let only = match name {
+            None => None,
+            Some(name) => {
+                settings::check_name(name)?;
+                Some(catalog.id_of(name).ok_or_else(|| KeyspaceError::NotFound(name.to_owned()))?.get())
+            }
+        };
+        let is_wanted = |id: u32| only.is_none_or(|only| only == id);
+        let survey = self.surveyor.survey(only).await?;
+        let mut statuses = Vec::new();
+        if is_wanted(KeyspaceId::DEFAULT.get()) {
+            let record = self.default_record(&survey)?;
+            let problems = self.cluster_problems(&record, &catalog, &survey);
+            let mut status = describe(&record, self.cluster_id, &survey, problems);
+            status.trash_entries = survey.members.values().map(|member| member.trash_entries).sum();
+            statuses.push(status);
         }
-    };
-    let is_wanted = |id: u32| only.is_none_or(|only| only == id);
-    let survey = fleet.survey(only).await?;
-    let mut statuses = Vec::new();
-    if is_wanted(KeyspaceId::DEFAULT.get()) {
-        let record = default_record(fleet, &survey)?;
-        let problems = cluster_problems(fleet, &record, &catalog, &survey);
-        let mut status = describe(&record, fleet.default.cluster_id, &survey, problems);
-        status.trash_entries = survey.members.values().map(|member| member.trash_entries).sum();
-        statuses.push(status);
+        let mut records: Vec<_> = catalog.keyspaces().filter(|record| is_wanted(record.id)).collect();
+        records.sort_by_key(|record| &record.name);
+        for record in records {
+            let problems = placement_problems(record, &catalog, &survey);
+            statuses.push(describe(record, keyspace_cluster_id(self.cluster_id, record.id), &survey, problems));
+        }
+        Ok(statuses)
     }
-    let mut records: Vec<_> = catalog.keyspaces().filter(|record| is_wanted(record.id)).collect();
-    records.sort_by_key(|record| &record.name);
-    for record in records {
-        statuses.push(describe(
-            record,
-            cluster_id(fleet, record),
-            &survey,
-            placement_problems(record, &catalog, &survey),
-        ));
+
+    fn default_record(&self, survey: &Survey) -> Result<KeyspaceRecord, Error> {
+        let holders = membership::data_members(&self.cluster)?.into_iter().map(|member| member.id.get());
+        let holders = holders.filter(|id| survey.members.contains_key(id));
+        let replicas: Vec<_> = holders.map(|member_id| Replica { member_id, ..Replica::default() }).collect();
+        let mut settings = KeyspaceSettings::default();
+        settings.replicas = Some(replicas.len() as u32);
+        settings.leader_zone = self.catalog.current()?.default_leader_zone().map(str::to_owned);
+        settings.quota_bytes = self.cluster.space.quota_bytes();
+        Ok(KeyspaceRecord {
+            name: DEFAULT_KEYSPACE.into(),
+            settings: Some(settings),
+            replicas,
+            is_ready: true,
+            ..KeyspaceRecord::default()
+        })
     }
-    Ok(statuses)
+
+    /// The problems of the cluster's membership, which count as the default keyspace's.
+    fn cluster_problems(&self, default: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        if let Some(autopilot) = &self.config.options.autopilot {
+            problems.extend(too_few_voters(autopilot.cluster_size, default, survey));
+            problems.extend(blocked_replacement(catalog, survey));
+        } else {
+            problems.extend(unpromoted_members(&self.cluster, survey));
+        }
+        let strangers: BTreeSet<_> = survey.members.values().flat_map(|member| member.strangers.clone()).collect();
+        problems.extend(strangers.into_iter().map(Problem::Stranger));
+        problems
+    }
 }
 
 /// What remains on members that are being drained.
@@ -70,37 +112,6 @@ pub(crate) fn drain_progress(catalog: &Catalog, survey: &Survey, members: &[u64]
     }
     progress.keyspaces.sort();
     progress
-}
-
-fn default_record(fleet: &Fleet, survey: &Survey) -> Result<KeyspaceRecord, Error> {
-    let holders = membership::data_members(fleet.cluster())?.into_iter().map(|member| member.id.get());
-    let holders = holders.filter(|id| survey.members.contains_key(id));
-    let replicas: Vec<_> = holders.map(|member_id| Replica { member_id, ..Replica::default() }).collect();
-    let mut settings = KeyspaceSettings::default();
-    settings.replicas = Some(replicas.len() as u32);
-    settings.leader_zone = fleet.catalog()?.default_leader_zone().map(str::to_owned);
-    settings.quota_bytes = fleet.cluster().space.quota_bytes();
-    Ok(KeyspaceRecord {
-        name: DEFAULT_KEYSPACE.into(),
-        settings: Some(settings),
-        replicas,
-        is_ready: true,
-        ..KeyspaceRecord::default()
-    })
-}
-
-/// The problems of the cluster's membership, which count as the default keyspace's.
-fn cluster_problems(fleet: &Fleet, default: &KeyspaceRecord, catalog: &Catalog, survey: &Survey) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    if let Some(autopilot) = &fleet.config.options.autopilot {
-        problems.extend(too_few_voters(autopilot.cluster_size, default, survey));
-        problems.extend(blocked_replacement(catalog, survey));
-    } else {
-        problems.extend(unpromoted_members(fleet.cluster(), survey));
-    }
-    let strangers: BTreeSet<_> = survey.members.values().flat_map(|member| member.strangers.clone()).collect();
-    problems.extend(strangers.into_iter().map(Problem::Stranger));
-    problems
 }
 
 /// A forced cluster starts with one voter, and an operator may remove too many.

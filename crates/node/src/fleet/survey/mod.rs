@@ -1,13 +1,14 @@
 //! [`Survey`]: what all members have reported about their replicas.
 
-use super::Fleet;
+mod report;
+mod surveyor;
+
+pub(crate) use report::ReplicaReporter;
+pub(crate) use surveyor::Surveyor;
+
 use crate::cluster::Member;
-use crate::cluster::membership::{self, ChangeOutcome};
-use crate::common::error::Error;
 use crate::released::peer::PeerSupport;
-use futures::future::join_all;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Leadership, MemberReport, Replica, ReplicaReport};
-use quorate_proto::peer::member_change::Change;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -132,30 +133,5 @@ impl Survey {
 
     pub fn zone(&self, member: u64) -> &str {
         self.members.get(&member).map_or("", |member| &member.zone)
-    }
-}
-
-impl Fleet {
-    /// Queries all members concurrently about the keyspace with this ID, or about all.
-    pub(crate) async fn survey(&self, keyspace: Option<u32>) -> Result<Survey, Error> {
-        let queries = membership::members(self.cluster())?.into_iter().map(async |member| {
-            let id = member.id.get();
-            (id, Surveyed::new(member, self.fetch_report(id, keyspace).await))
-        });
-        let survey = Survey { members: join_all(queries).await.into_iter().collect() };
-        if keyspace.is_none() {
-            let reports = survey.members.values().flat_map(|member| &member.replicas).flat_map(BTreeMap::values);
-            *self.cluster().working_replicas.lock() =
-                reports.filter(|it| it.failure.is_empty()).map(|it| it.id).collect();
-        }
-        Ok(survey)
-    }
-
-    /// Changes the cluster's membership. A removal is checked against a new survey. Leader only.
-    pub async fn change_membership(&self, change: Change) -> Result<ChangeOutcome, Error> {
-        if matches!(change, Change::Remove(_)) && self.catalog()?.keyspaces().len() > 0 {
-            self.survey(None).await?;
-        }
-        membership::change(self.cluster(), &self.config, change).await
     }
 }

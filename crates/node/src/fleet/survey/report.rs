@@ -1,37 +1,49 @@
 //! Describes this member's replicas to the member that surveys the cluster.
 
-use super::recovered::disqualification;
-use super::{Fleet, alarms};
 use crate::cluster::catalog::Catalog;
 use crate::cluster::catch_up;
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
+use crate::fleet::alarms;
+use crate::fleet::monitor::SlowDisk;
+use crate::fleet::recovered::disqualification;
+use crate::fleet::replicas::Replicas;
+use crate::fleet::storage::ReplicaStorage;
 use crate::keyspace::Group;
 use crate::raft;
 use crate::released::peer::PeerSupport;
 use crate::replica::Replica;
+use parking_lot::Mutex;
 use quorate_proto::fleet_v1::{
     ClusterState, GroupMember, Leadership, LogPosition, MemberReport, ReplicaReport, ReplicaState, Row,
 };
 use quorate_wal::GroupLog;
+use std::sync::Arc;
 
-impl Fleet {
+pub(crate) struct ReplicaReporter {
+    pub(in crate::fleet) replicas: Arc<Replicas>,
+    pub(in crate::fleet) storage: Arc<ReplicaStorage>,
+    pub slow_disk: Arc<SlowDisk>,
+    pub strangers: Arc<Mutex<Vec<String>>>,
+}
+
+impl ReplicaReporter {
     /// Reports on the keyspace with this ID, or on all. Does not block on the disk.
     pub(crate) fn report(&self, keyspace: Option<u32>) -> Result<MemberReport, Error> {
-        let catalog = self.catalog()?;
+        let catalog = self.storage.catalog.current()?;
         let running = match keyspace {
-            Some(id) => self.replica_of(KeyspaceId::new(id)).into_iter().collect(),
-            None => self.all_replicas(),
+            Some(id) => self.replicas.of_keyspace(KeyspaceId::new(id)).into_iter().collect(),
+            None => self.replicas.all(),
         };
         let running = running.iter().map(|replica| {
             let is_compared = keyspace.is_some() && replica.kind().is_in_catalog();
             let standing = is_compared.then(|| replica.group.raft.lineage.stored().brief_standing());
             let standing = standing.transpose().map_err(Error::fatal)?;
-            Ok(ReplicaReport { standing, ..report(replica, &catalog, &self.config)? })
+            Ok(ReplicaReport { standing, ..report(replica, &catalog, &self.storage.config)? })
         });
         let mut replicas = running.collect::<Result<Vec<_>, Error>>()?;
-        let start_errors = self.start_errors.lock().clone();
+        let start_errors = self.replicas.start_errors.lock().clone();
         replicas.extend(start_errors.into_iter().map(|(id, failure)| ReplicaReport {
             id,
             failure,
@@ -39,11 +51,11 @@ impl Fleet {
             ..ReplicaReport::default()
         }));
         Ok(MemberReport {
-            zone: self.config.options.zone.clone().unwrap_or_default(),
+            zone: self.storage.config.options.zone.clone().unwrap_or_default(),
             replicas,
-            has_slow_disk: self.has_slow_disk(),
-            spare_disk_bytes: self.spare_disk_bytes().map(|bytes| bytes + self.trash.deleted_bytes(&catalog)),
-            trash_entries: self.trash.count_recovered(&catalog) as u32,
+            has_slow_disk: self.slow_disk.is_recent(),
+            spare_disk_bytes: self.spare_disk_bytes().map(|bytes| bytes + self.storage.trash.deleted_bytes(&catalog)),
+            trash_entries: self.storage.trash.count_recovered(&catalog) as u32,
             strangers: self.strangers.lock().clone(),
             ..PeerSupport::own_report()
         })
@@ -51,10 +63,10 @@ impl Fleet {
 
     /// How much a new replica could store before it would raise NOSPACE, as maintenance last measured it.
     fn spare_disk_bytes(&self) -> Option<u64> {
-        if self.cluster().log.is_short_of_space() {
+        if self.replicas.cluster().log.is_short_of_space() {
             return Some(0);
         }
-        Some(self.cluster().state.store.last_engine_disk()?.spare_bytes())
+        Some(self.replicas.cluster().state.store.last_engine_disk()?.spare_bytes())
     }
 
     /// The end of the log of a replica that is intact, but [may not run](disqualification) or has lost what it
@@ -62,23 +74,25 @@ impl Fleet {
     fn shelved_log_end(&self, catalog: &Catalog, id: u32) -> Option<LogPosition> {
         let record = catalog.keyspaces().find(|record| record.replicas.iter().any(|replica| replica.id == id))?;
         let awaits_backup = record.recovery.is_some_and(|recovery| {
-            let has_begun =
-                || log_end(&self.wal.group(id)).unwrap_or_default().index >= recovery.start.unwrap_or_default().index;
+            let has_begun = || {
+                log_end(&self.storage.wal.group(id)).unwrap_or_default().index
+                    >= recovery.start.unwrap_or_default().index
+            };
             recovery.replica_id == id && recovery.fetch_id != 0 && !has_begun()
         });
         if !awaits_backup {
-            disqualification(record, id, self.first_trusted_id)?;
+            disqualification(record, id, self.storage.first_trusted_id)?;
         }
-        self.wal.groups().contains(&id).then(|| log_end(&self.wal.group(id)))?
+        self.storage.wal.groups().contains(&id).then(|| log_end(&self.storage.wal.group(id)))?
     }
 
     /// What this member has applied of the default keyspace, apart from its data.
     pub(crate) fn cluster_state(&self) -> ClusterState {
-        let cluster = self.cluster();
+        let cluster = self.replicas.cluster();
         let applied = cluster.state.applied();
         let catalog = cluster.state.store.catalog();
         ClusterState {
-            member_id: self.me(),
+            member_id: self.replicas.me(),
             applied: Some(LogPosition { term: applied.term.get(), index: applied.index }),
             membership: cluster.state.store.membership(),
             catalog: catalog.iter().map(|(id, value)| Row { id: *id, value: value.clone() }).collect(),

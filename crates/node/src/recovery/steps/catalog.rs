@@ -19,7 +19,7 @@ pub(in crate::recovery) async fn record_survivors(
     fleet: &Fleet,
     choices: &[SurvivorChoice],
 ) -> Result<u64, KeyspaceError> {
-    let edited = fleet.edit(|edit| {
+    let edited = fleet.catalog.edit(|edit| {
         for choice in choices {
             let (record, survivor) = with_survivor(edit, choice)?;
             let holder = record.replicas.iter().find(|replica| replica.id == survivor);

@@ -129,7 +129,7 @@ impl Participant {
         }
         let fork = fork_of_default(env, ForkCause::Recovered, order.highest.unwrap_or_default(), me, &nodes);
         let newer = newer.map(|newer| Catalog::from_rows(&newer.catalog)).transpose()?;
-        let archived = self.fleet.take_fetched(order.fetch_id, DEFAULT_KEYSPACE, raft.lineage.stored())?;
+        let archived = self.fleet.archive.take_fetched(order.fetch_id, DEFAULT_KEYSPACE, raft.lineage.stored())?;
         if archived.is_none() && order.fetch_id != 0 {
             return Err(self.conflict("no longer has what it read from the backup"));
         }

@@ -47,13 +47,13 @@ impl OwnView {
         if is_detailed {
             // One unreadable replica must not hide the others.
             let named =
-                || fleet.named_replicas().iter().filter_map(|replica| self.replica_view(replica, true).ok()).collect();
+                || fleet.replicas.named().iter().filter_map(|replica| self.replica_view(replica, true).ok()).collect();
             view.named_replicas = blocking(named);
-            let state = fleet.cluster_state();
+            let state = fleet.reporter.cluster_state();
             view.membership = state.membership;
             view.catalog = state.catalog;
             view.members = member_addresses(fleet.cluster())?;
-            view.report = Some(fleet.report(None)?);
+            view.report = Some(fleet.reporter.report(None)?);
         }
         Ok(view)
     }

@@ -45,7 +45,7 @@ impl Follower {
             let Ok(_idle) = self.coordinating.try_lock() else { return Ok(()) };
             if has_discarded(&later.standing, &own.standing) {
                 for replica in stored_named_replicas(&self.fleet)? {
-                    self.fleet.retire(&replica, &Heirs::None(DISCARDED)).await?;
+                    self.fleet.retirement.retire(&replica, &Heirs::None(DISCARDED)).await?;
                 }
             }
             removal = Some(removed_message(self.fleet.cluster().state.member));
@@ -84,7 +84,7 @@ pub(super) async fn adopt_keyspaces(fleet: &Fleet, picture: &Picture, default: &
     if records.is_empty() || !own.leads() {
         return Ok(());
     }
-    let adopted = fleet.edit(|edit| {
+    let adopted = fleet.catalog.edit(|edit| {
         let base = edit.base;
         for record in records.values().filter(|record| is_free_in(base, record)) {
             tracing::warn!(keyspace = record.name, "listing a keyspace that the catalog had lost");

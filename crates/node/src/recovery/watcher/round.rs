@@ -79,7 +79,7 @@ impl<'a> Round<'a> {
     pub fn steer_named(&mut self, picture: &Picture, default: &Kin, successor: Option<&View>) {
         let own = picture.own();
         for view in own.named.values().filter(|view| !own.has_given_up(view)) {
-            let Some(replica) = self.fleet.replica(ReplicaId::new(view.id)) else { continue };
+            let Some(replica) = self.fleet.replicas.get(ReplicaId::new(view.id)) else { continue };
             let kin = picture.named_kin(default, 0, &view.keyspace, view.keyspace_id);
             let is_given_up =
                 |later: &View| later.standing.cluster_id != own.standing.cluster_id || later.has_given_up(view);
@@ -99,7 +99,7 @@ impl<'a> Round<'a> {
         // The replicas that are still to start have not been judged.
         if !has_started_replicas {
             let earlier = self.file.get();
-            let is_pending = |held: &&HeldReplica| self.fleet.replica(ReplicaId::new(held.id)).is_none();
+            let is_pending = |held: &&HeldReplica| self.fleet.replicas.get(ReplicaId::new(held.id)).is_none();
             self.rivals.held.extend(earlier.held.iter().filter(is_pending));
             for view in &earlier.members {
                 if self.rivals.members.iter().all(|known| known.member != view.member) {

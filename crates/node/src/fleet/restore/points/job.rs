@@ -4,17 +4,16 @@ use super::Replayed;
 use crate::common::config::Config;
 use crate::common::ids::KeyspaceId;
 use crate::env::{Env, blocking, bulkhead};
-use crate::fleet::Fleet;
 use crate::fleet::restore::staging::{Files, Staged, is_disk_low};
+use crate::fleet::storage::ReplicaStorage;
 use crate::replica::Replica;
 use crate::snapshot::archive_reader::{ArchiveReader, ArchivedLog, Moment, PointError};
 use crate::snapshot::replay::BaseInstall;
 use quorate_crypto::Keyring;
 use quorate_proto::quorate_v1::ReplayProgress;
 use quorate_storage::Store;
-use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
@@ -24,7 +23,7 @@ use tokio::time::{Instant, sleep};
 /// After working for this long, a replay rests for a quarter of that time.
 const STEP: Duration = Duration::from_millis(40);
 
-pub(super) struct Job {
+pub(in crate::fleet::restore) struct Job {
     keyspace: KeyspaceId,
     name: String,
     moment: Moment,
@@ -49,21 +48,25 @@ fn unreadable(error: impl Display) -> PointError {
 }
 
 impl Job {
-    pub fn new(fleet: &Fleet, replica: &Replica, moment: Moment) -> Self {
+    pub fn new(
+        storage: &ReplicaStorage,
+        dir: &Path,
+        readers: Vec<Arc<dyn ArchiveReader>>,
+        replica: &Replica,
+        moment: Moment,
+    ) -> Self {
         let keyspace = replica.group.state.keyspace_id;
         let store = &replica.group.state.store;
-        let archives = BTreeSet::from([KeyspaceId::DEFAULT, keyspace]).into_iter().rev();
-        let dir = fleet.uploads.dir.clone();
-        let data_dir = dir.join(format!("{:016x}", fleet.env().random_u64()));
+        let data_dir = dir.join(format!("{:016x}", storage.env.random_u64()));
         Self {
             keyspace,
             name: replica.keyspace.as_str().into(),
             moment,
-            readers: archives.filter_map(|id| fleet.archive.reader_of(id)).collect(),
-            env: fleet.env().clone(),
-            dir,
-            config: Config { data_dir, engine: fleet.config.engine, ..Config::default() },
-            keyring: fleet.config.options.encryption.clone(),
+            readers,
+            env: storage.env.clone(),
+            dir: dir.to_owned(),
+            config: Config { data_dir, engine: storage.config.engine, ..Config::default() },
+            keyring: storage.config.options.encryption.clone(),
             neighbour: Arc::downgrade(store),
             has_memory: store.metrics().index_bytes <= replica.resources.index_memory.tombstone_bytes_max(),
         }

@@ -4,13 +4,12 @@
 
 mod job;
 
+pub(super) use job::Job;
+
 use super::staging::Staged;
 use crate::common::ids::KeyspaceId;
 use crate::env::blocking;
-use crate::fleet::Fleet;
-use crate::replica::Replica;
 use crate::snapshot::archive_reader::Moment;
-use job::Job;
 use parking_lot::Mutex;
 use quorate_proto::quorate_v1::ReplayProgress;
 use std::sync::Arc;
@@ -64,6 +63,21 @@ impl Points {
         self.slots.lock().clear();
     }
 
+    /// Starts `job` unless the point has a slot, and waits briefly for its outcome.
+    pub async fn replay(self: &Arc<Self>, keyspace: KeyspaceId, moment: Moment, job: impl FnOnce() -> Job) -> Replayed {
+        let Some(mut state) = self.find_or_start(keyspace, moment, job) else {
+            sleep(CALL_WAIT).await;
+            return Replayed::Pending(ReplayProgress::default());
+        };
+        drop(timeout(CALL_WAIT, state.wait_for(|state| !matches!(state, Replayed::Pending(_)))).await);
+        let outcome = state.borrow().clone();
+        if matches!(outcome, Replayed::Failed(_)) {
+            // The next call tries again.
+            self.slots.lock().retain(|slot| !slot.state.same_channel(&state));
+        }
+        outcome
+    }
+
     /// Returns `None` if the point has no slot and none is free.
     fn find_or_start(
         self: &Arc<Self>,
@@ -104,24 +118,5 @@ impl Points {
         }
         blocking(|| drop(replay));
         blocking(|| drop(state));
-    }
-}
-
-impl Fleet {
-    /// Starts to replay the replica's keyspace up to `moment`, unless that has begun, and waits briefly for it.
-    pub(crate) async fn replay_point(&self, replica: &Replica, moment: Moment) -> Replayed {
-        let points = &self.archive.points;
-        let job = || Job::new(self, replica, moment);
-        let Some(mut state) = points.find_or_start(replica.group.state.keyspace_id, moment, job) else {
-            sleep(CALL_WAIT).await;
-            return Replayed::Pending(ReplayProgress::default());
-        };
-        drop(timeout(CALL_WAIT, state.wait_for(|state| !matches!(state, Replayed::Pending(_)))).await);
-        let outcome = state.borrow().clone();
-        if matches!(outcome, Replayed::Failed(_)) {
-            // The next call tries again.
-            points.slots.lock().retain(|slot| !slot.state.same_channel(&state));
-        }
-        outcome
     }
 }
