@@ -26,7 +26,7 @@ impl KeyspaceKind {
 
 /// What follows from holding the catalog.
 impl KeyspaceKind {
-    fn holds_catalog(self) -> bool {
+    pub fn holds_catalog(self) -> bool {
         self == Self::Default
     }
 

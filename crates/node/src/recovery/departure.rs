@@ -13,11 +13,12 @@ use super::views::scout::Scout;
 use super::watcher::Watcher;
 use super::watcher::follow::stored_named_replicas;
 use crate::common::error::Error;
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::blocking;
 use crate::fleet::retire::Heirs;
 use crate::fleet::settings::allows_zone;
-use crate::fleet::{DEFAULT_KEYSPACE, Fleet, KeyspaceError};
+use crate::fleet::{Fleet, KeyspaceError};
 use crate::raft::Hold;
 use crate::timeline::relation::{Relation, relation};
 use quorate_proto::fleet_v1::TrashOffer;
@@ -133,5 +134,6 @@ fn may_hold(receiver: &View, entry: &TrashEntry, sender: &View) -> bool {
         Some(origin) => sender.catalog.get_deleted(origin.keyspace_id).map(|deleted| deleted.record),
         None => sender.catalog.find(&entry.keyspace).map(AsRef::as_ref),
     };
-    entry.keyspace == DEFAULT_KEYSPACE || zone == own_zone || record.is_some_and(|record| allows_zone(record, zone))
+    let has_zones = KeyspaceKind::of_name(&entry.keyspace).is_in_catalog();
+    !has_zones || zone == own_zone || record.is_some_and(|record| allows_zone(record, zone))
 }

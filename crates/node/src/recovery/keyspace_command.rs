@@ -4,8 +4,9 @@ use super::plan::quorum::choose_survivor;
 use super::plan::survivor_choice;
 use super::steps::catalog::record_survivors;
 use crate::common::error::Error;
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::fleet::admin::final_backup::has_backup;
-use crate::fleet::settings::{DEFAULT_KEYSPACE, invalid};
+use crate::fleet::settings::invalid;
 use crate::fleet::survey::{Condition, Survey};
 use crate::fleet::{Fleet, KeyspaceError, describe_replica, named};
 use quorate_proto::fleet_v1::request::Kind;
@@ -47,7 +48,7 @@ async fn choose_and_record(
     fleet: &Fleet,
     request: KeyspaceRecoverRequest,
 ) -> Result<(u64, KeyspaceRecoverResponse), KeyspaceError> {
-    if request.name == DEFAULT_KEYSPACE {
+    if !KeyspaceKind::of_name(&request.name).is_in_catalog() {
         return invalid("the default keyspace is recovered with `quorate recover`");
     }
     let revision_bump = request.revision_bump.unwrap_or(REVISION_BUMP);

@@ -1,6 +1,7 @@
 //! Groups a keyspace's replicas into the sides of a split brain, and describes those to operators. Pure.
 
 use super::picture::{Kin, View};
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::timeline::history::{self, fork_id, recency, timeline_id, unshared_forks};
 use crate::timeline::relation::{Relation, is_empty, terms};
 use quorate_proto::fleet_v1::{Fork, ForkCause, ReplicaView, Standing};
@@ -86,7 +87,7 @@ impl Kin<'_> {
             let entries = own.last_log.unwrap_or_default().index.saturating_sub(own.applied.unwrap_or_default().index);
             facts.push(format!("later entries in its log, with writes that may have been acknowledged: {entries}"));
         }
-        if replica.keyspace_id == 0 {
+        if KeyspaceKind::of_id(replica.keyspace_id).holds_catalog() {
             let others: Vec<_> = rivals().map(|other| self.holders[other].0).collect();
             facts.extend(keyspaces_of_its_own(view, &others));
         }

@@ -1,6 +1,7 @@
 //! Amends a [`Plan`] with what the cluster's own archive has. Pure.
 
 use super::{Plan, Take, first_revision, new_entry, survivor_choice};
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::fleet::{DEFAULT_KEYSPACE, settings};
 use crate::recovery::picture::{Picture, View};
 use crate::snapshot::archive_reader::{ArchivedHistory, ArchivedKeyspace};
@@ -58,7 +59,7 @@ impl Plan {
             self.response.warnings.extend(problem.map(|problem| format!("keyspace {}: {problem}", entry.name)));
         }
         for keyspace in &history.keyspaces {
-            if keyspace.name != DEFAULT_KEYSPACE && !catalog.has_allocated(keyspace.id.get()) {
+            if KeyspaceKind::of_name(&keyspace.name).is_in_catalog() && !catalog.has_allocated(keyspace.id.get()) {
                 self.response
                     .warnings
                     .push(format!("the backup has a keyspace {} that no survivor knows; {HOW_TO_GET}", keyspace.name));
@@ -70,9 +71,11 @@ impl Plan {
     /// The position of the keyspace's entry, if the archive could be its source. In a split brain, the operator chooses.
     pub fn open_entry(&self, picture: &Picture, keyspace: &ArchivedKeyspace) -> Option<usize> {
         let entries = &self.response.keyspaces;
-        let record = picture.views[self.newest].catalog.find(&keyspace.name);
-        let is_same = keyspace.name == DEFAULT_KEYSPACE || record.is_some_and(|record| record.id == keyspace.id.get());
-        let has_catalog = entries.iter().all(|entry| entry.name != DEFAULT_KEYSPACE || entry.obstacle.is_empty());
+        let id = picture.views[self.newest].catalog.id_of(&keyspace.name);
+        let is_same = id.is_some_and(|id| id.get() == keyspace.id.get());
+        let has_catalog = entries
+            .iter()
+            .all(|entry| !KeyspaceKind::of_name(&entry.name).holds_catalog() || entry.obstacle.is_empty());
         entries
             .iter()
             .position(|entry| entry.name == keyspace.name && entry.sides.is_empty())

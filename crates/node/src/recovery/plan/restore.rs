@@ -4,6 +4,7 @@
 
 use super::archive::{entry_from, highest_revision};
 use super::{Plan, Take, blocked, first_revision, survivor_choice};
+use crate::common::keyspace_kind::KeyspaceKind;
 use crate::fleet::{DEFAULT_KEYSPACE, KeyspaceError, check_keyspace_name};
 use crate::recovery::picture::Picture;
 use crate::snapshot::archive_reader::{ArchivedHistory, ArchivedKeyspace};
@@ -47,7 +48,7 @@ pub(in crate::recovery) fn plan_restore(
     plan.archive.timeline.clone_from(&history.timeline);
     plan.response.warnings.clone_from(&history.warnings);
     for keyspace in &history.keyspaces {
-        if keyspace.name != DEFAULT_KEYSPACE {
+        if KeyspaceKind::of_name(&keyspace.name).is_in_catalog() {
             plan.restore_named(picture, usual, history, keyspace, now_ms)?;
         } else if !has_default {
             plan.restore_default(picture, history, keyspace, is_named)?;

@@ -93,8 +93,10 @@ impl OwnView {
         views.extend(others);
         let rivals = self.rivals.get();
         let current = views[0].fork_id();
-        let has_moved_on =
-            rivals.held.iter().any(|held| held.id == ReplicaId::DEFAULT.get() && held.fork_id != current);
+        let has_moved_on = rivals
+            .held
+            .iter()
+            .any(|held| ReplicaId::new(held.id).kind().represents_member() && held.fork_id != current);
         for remembered in rivals.members.iter().filter(|_| !has_moved_on) {
             let remembered = View::decode(remembered.clone(), None)?;
             let shares_url =
