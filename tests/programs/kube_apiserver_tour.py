@@ -12,7 +12,7 @@ import threading
 import time
 import urllib.parse
 
-PATIENCE = 60
+PATIENCE = 120
 TOKEN = "admin-token"
 WIDGETS = "/apis/example.org/v1/namespaces/tour/widgets"
 MERGE, JSON_PATCH, APPLY = (f"application/{kind}" for kind in ("merge-patch+json", "json-patch+json", "apply-patch+yaml"))
@@ -44,8 +44,9 @@ class Api:
             connection, response = self.open(method, path, body, kind)
             text = response.read().decode()
             connection.close()
-            # "Storage is (re)initializing": a client of Kubernetes waits then.
-            if response.status != 429 or time.monotonic() > end:
+            # A client of Kubernetes waits while storage is initializing (429), or while a cache is behind it (504).
+            is_transient = response.status == 429 or (response.status == 504 and method == "GET")
+            if not is_transient or time.monotonic() > end:
                 break
             time.sleep(0.2)
         if response.status >= 300:
@@ -118,10 +119,10 @@ class Watch(threading.Thread):
         until(is_there, f"{kind} {name}")
 
 
-def until(holds, what, patience=PATIENCE):
-    end = time.monotonic() + patience
+def until(holds, what):
+    end = time.monotonic() + PATIENCE
     while not holds():
-        assert time.monotonic() < end, f"not within {patience} s: {what}"
+        assert time.monotonic() < end, f"not within {PATIENCE} s: {what}"
         time.sleep(0.1)
 
 
@@ -160,7 +161,7 @@ def ready(api):
         except (OSError, http.client.HTTPException, Refused):
             return False
 
-    until(is_ready, f"{api.address} is ready", 120)
+    until(is_ready, f"{api.address} is ready")
 
 
 def define(one, other):
@@ -327,7 +328,7 @@ def compacted(one, token, version):
             assert error.code == 410, error
             return True
 
-    until(is_gone, "an old page has expired", 120)
+    until(is_gone, "an old page has expired")
     refused(410, lambda: one.get(WIDGETS, resourceVersion=version, resourceVersionMatch="Exact", limit=1))
 
 

@@ -12,11 +12,11 @@ use h2::{Reason, RecvStream, SendStream};
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use tokio::time::timeout;
 
 use crate::client::bytes;
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const WINDOW_BYTES: u32 = 16 << 20;
 const PREFIX_BYTES: usize = 5;
 
@@ -183,7 +183,7 @@ impl Call {
                     return Ok(M::decode(&self.buffer.split_to(end)[PREFIX_BYTES..])?);
                 }
             }
-            timeout(RESPONSE_TIMEOUT, self.read_frame()).await.context("no response")??;
+            timeout(WAIT_TIMEOUT, self.read_frame()).await.context("no response")??;
         }
     }
 

@@ -127,9 +127,9 @@ impl Client {
         });
         // Without keepalives, a connection to a partitioned member would hang until TCP times out.
         let channel = Endpoint::from(url)
-            .connect_timeout(deadline.min(Duration::from_secs(1)))
+            .connect_timeout(deadline)
             .http2_keep_alive_interval(Duration::from_secs(6))
-            .keep_alive_timeout(Duration::from_secs(4))
+            .keep_alive_timeout(deadline.max(Duration::from_secs(4)))
             .connect_with_connector_lazy(connector);
         Client { channel, selection, deadline }
     }

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Reading a stream stops after this long without data, because it may never end.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for each read of any other response.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The headers to compare. All others are implementation details.
 const HEADERS: &[&str] = &[
@@ -55,7 +54,7 @@ pub async fn request(address: &str, line: &str) -> Result<Response> {
     stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).await?;
     let mut response = Vec::new();
     let mut open = false;
-    let read_timeout = if is_endless_stream(path) { IDLE_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let read_timeout = if is_endless_stream(path) { IDLE_TIMEOUT } else { WAIT_TIMEOUT };
     loop {
         match timeout(read_timeout, stream.read_buf(&mut response)).await {
             Ok(Ok(0)) => break,

@@ -14,7 +14,7 @@
 //! - [`quorate`] runs the CLI of the binary under test, unless that is etcd.
 //! - [`tools`] finds third-party programs, and [`programs`] runs client scripts.
 //!
-//! Processes, ports and the server binary come from [`quorate_testkit`].
+//! Waits, processes, ports and the server binary come from [`quorate_testkit`].
 //!
 //! The harness uses only etcd's flags and wire API, so the same tests run against etcd: `QUORATE_BIN=/usr/bin/etcd
 //! cargo nextest run -p quorate-tests`. If etcd fails a test, the test is wrong.
@@ -35,7 +35,6 @@ pub mod memory;
 pub mod network;
 pub mod oversized;
 pub mod pki;
-pub mod poll;
 pub mod programs;
 pub mod quorate;
 pub mod replicas;

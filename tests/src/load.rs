@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_checker::register::assert_linearizable;
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use rand::distr::{Alphabetic, SampleString};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -16,8 +17,6 @@ use tonic::Status;
 use crate::client::{Client, Target};
 use crate::history::{Entry, History, Op, Outcome, seen};
 
-/// Detects a hang. `cargo xtask chaos` measures how long recovery takes.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of writes, and of reads, that a checked history must have.
 const CHECKED_MIN: usize = 100;
 
@@ -99,12 +98,8 @@ impl Load {
     /// # Panics
     /// If the cluster stops responding.
     pub async fn wait_progress(&self, count: usize) {
-        let start = Instant::now();
-        let before = self.completed();
-        while self.completed() < before + count {
-            assert!(start.elapsed() < PROGRESS_TIMEOUT, "only {} of {count} responses", self.completed() - before);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let target = self.completed() + count;
+        eventually(&format!("{target} responses"), async || accept_if(self.completed(), |&done| done >= target)).await;
     }
 
     /// Runs until the history is long enough to be meaningful, then stops the clients and checks it.
@@ -117,10 +112,7 @@ impl Load {
             let reads = entries.iter().filter(|entry| matches!(entry.outcome, Outcome::Read { .. })).count();
             writes.min(reads) >= CHECKED_MIN
         };
-        let start = Instant::now();
-        while !is_long_enough(self.history.entries()) && start.elapsed() < PROGRESS_TIMEOUT {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        eventually("enough reads and writes to check", async || is_long_enough(self.history.entries())).await;
         assert_linearizable(&self.finish().await, CHECKED_MIN, CHECKED_MIN);
     }
 
@@ -134,12 +126,12 @@ impl Load {
         for task in self.tasks {
             task.await.expect("a client of the load panicked");
         }
-        for (endpoint, client) in self.target.endpoints.iter().zip(self.target.clients(Duration::from_secs(10))) {
+        for (endpoint, client) in self.target.endpoints.iter().zip(self.target.clients(WAIT_TIMEOUT)) {
             for key in 0..self.spec.keys {
                 let op = Op::Get { key: key_name(&self.spec, key), serializable: false };
                 let start = self.history.now();
-                let outcome = call(&client, &op).await;
-                let outcome = outcome.unwrap_or_else(|status| panic!("last read from {endpoint}: {status}"));
+                let outcome =
+                    eventually(&format!("a last read from {endpoint}"), async || call(&client, &op).await).await;
                 self.history.record(start, op, outcome);
             }
         }

@@ -1,19 +1,17 @@
 //! Requests whose responses and watch events exceed what a memory-limited member can hold.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use tonic::{Code, Streaming};
 
 use crate::client::{Client, Target, bytes, prefix_end, revision};
 
 const PREFIX: &str = "oversized/";
 const VALUE_BYTES: usize = 256 << 10;
-const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Stores `mib` MiB through `member`, asks for all of it in one response, and then deletes it while every member has
 /// watchers that want the previous values. `mib` must exceed the members' limit on one response.
@@ -22,7 +20,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// Unless the oversized requests are rejected without effect, each watcher that accepts fragments gets every event, and
 /// each other watcher is told to start over.
 pub async fn run(target: &Target, member: usize, mib: u32) -> Result<()> {
-    let client = target.client(member, DEADLINE);
+    let client = target.client(member, WAIT_TIMEOUT);
     let keys = ((mib as usize) << 20) / VALUE_BYTES;
     let value = "x".repeat(VALUE_BYTES);
     let mut filled = 0;
@@ -42,7 +40,7 @@ pub async fn run(target: &Target, member: usize, mib: u32) -> Result<()> {
     ensure!(count == keys as i64, "the rejected delete left {count} of {keys} keys");
 
     let mut watchers = Vec::new();
-    for client in target.clients(DEADLINE) {
+    for client in target.clients(WAIT_TIMEOUT) {
         for fragment in [true, false] {
             watchers.push((fragment, watch(&client, filled + 1, fragment).await?));
         }
@@ -51,7 +49,7 @@ pub async fn run(target: &Target, member: usize, mib: u32) -> Result<()> {
     let readers = watchers.into_iter().map(|(fragment, responses)| async move {
         if fragment { read_fragments(responses, keys).await } else { read_cancellation(responses, deleted).await }
     });
-    tokio::time::timeout(DEADLINE, try_join_all(readers)).await.context("a watcher is stuck")?.map(drop)
+    tokio::time::timeout(WAIT_TIMEOUT, try_join_all(readers)).await.context("a watcher is stuck")?.map(drop)
 }
 
 async fn watch(client: &Client, start_revision: i64, fragment: bool) -> Result<Streaming<WatchResponse>> {

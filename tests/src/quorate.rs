@@ -4,6 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Result, bail};
 use quorate_testkit::Server;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 
 use crate::tools::program;
 
@@ -44,12 +45,14 @@ impl Quorate {
         command
     }
 
-    /// Runs a command and returns its stdout.
+    /// Runs a command that should succeed, however long it takes, and returns its stdout.
     ///
     /// # Errors
     /// When the command fails. The error includes its output.
     pub fn run(&self, args: &[&str]) -> Result<String> {
-        let output = self.output(args);
+        let timeout = format!("{}s", WAIT_TIMEOUT.as_secs());
+        let timeouts = [("QUORATE_COMMAND_TIMEOUT", &timeout), ("QUORATE_DIAL_TIMEOUT", &timeout)];
+        let output = self.command().envs(timeouts).args(args).output()?;
         let stdout = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {

@@ -6,7 +6,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::ops::{Deref, DerefMut};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quorate_client::{Client, ConnectOptions, TlsOptions};
@@ -16,10 +16,10 @@ use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, StatusRequest,
 };
-use quorate_testkit::{ProcessCluster, Server, free_address};
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually, eventually_blocking};
+use quorate_testkit::{ProcessCluster, STABLE_LEADER, Server, free_address};
 use quorate_tls::testing::{Ca, Identity, IdentityFiles};
 
-use crate::cluster::WAIT_TIMEOUT;
 use crate::tools::{Etcdctl, scratch_dir};
 
 /// A TLS cluster.
@@ -110,22 +110,17 @@ impl SecureCluster {
     }
 
     async fn add_users(&self, client: &Client) -> Result<()> {
-        client.with_timeout(WAIT_TIMEOUT * 2).get("ready", None).await?;
+        client.get("ready", None).await?;
         let auth = client.auth();
         for (name, password, role) in [("root", "secret", "root"), ("app", "plain", "app")] {
             let user =
                 AuthUserAddRequest { name: name.into(), password: password.into(), ..AuthUserAddRequest::default() };
-            let start = Instant::now();
-            loop {
-                match auth.user_add(user.clone()).await {
-                    // As in etcd, auth is unavailable until the cluster version is decided.
-                    Err(error) if error.to_string().contains("not capable") && start.elapsed() < WAIT_TIMEOUT => {
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                    }
-                    Err(error) => return Err(error.into()),
-                    Ok(_) => break,
-                }
-            }
+            // As in etcd, auth is unavailable until the cluster version is decided.
+            let is_early = |error: &quorate_client::Error| error.to_string().contains("not capable");
+            eventually("the cluster version", async || {
+                accept_if(auth.user_add(user.clone()).await, |added| !added.as_ref().is_err_and(is_early))
+            })
+            .await?;
             auth.role_add(AuthRoleAddRequest { name: role.into() }).await?;
             auth.user_grant_role(AuthUserGrantRoleRequest { user: name.into(), role: role.into() }).await?;
         }
@@ -142,7 +137,7 @@ impl SecureCluster {
     pub async fn connect(&self, endpoints: Vec<String>, user: Option<(&str, &str)>) -> Client {
         let tls =
             TlsOptions::new().ca_file(self.file("ca.pem")).identity(self.file("client.pem"), self.file("client.key"));
-        let mut options = ConnectOptions::new().tls(tls).timeout(Duration::from_secs(10));
+        let mut options = ConnectOptions::new().tls(tls).timeout(WAIT_TIMEOUT);
         if let Some((name, password)) = user {
             options = options.user(name, password);
         }
@@ -154,20 +149,19 @@ impl SecureCluster {
     /// # Panics
     /// On timeout.
     pub async fn wait_leader(&self) -> usize {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
+        eventually("a leader", async || {
             for member in self.running() {
                 let client = self.connect(vec![self.endpoint(member)], Some(("root", "secret"))).await;
                 let status = client.with_timeout(Duration::from_secs(2)).maintenance().status(StatusRequest {}).await;
                 if let Ok(status) = status
                     && status.header.is_some_and(|header| header.member_id == status.leader)
                 {
-                    return member;
+                    return Some(member);
                 }
             }
-            assert!(Instant::now() < deadline, "no leader after {WAIT_TIMEOUT:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            None
+        })
+        .await
     }
 
     /// Waits for a failover in a cluster [`with_users`](Self::with_users), and connects as root to a survivor. A
@@ -260,6 +254,7 @@ impl SecureCluster {
             .args(standard_flags)
             .args(["--listen-metrics-urls", &format!("http://{}", self.metrics_addresses[member])])
             .args(["--initial-cluster-token", "secure"])
+            .args((self.len() > 1).then_some(STABLE_LEADER))
             .args(&self.flags[member]);
         if self.ca_is_system_wide {
             command.env("SSL_CERT_FILE", self.file("ca.pem")).env_remove("SSL_CERT_DIR");
@@ -289,27 +284,7 @@ impl SecureCluster {
     /// # Panics
     /// On timeout, with the last error.
     pub fn eventually(&self, ctl: &Etcdctl, args: &[&str]) -> String {
-        let deadline = Instant::now() + WAIT_TIMEOUT * 2;
-        loop {
-            match ctl.run(args) {
-                Ok(text) => return text,
-                Err(error) => assert!(Instant::now() < deadline, "{error:#}"),
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-
-    /// Polls until `condition` holds.
-    ///
-    /// # Panics
-    /// On timeout.
-    #[track_caller]
-    pub fn wait_until(&self, description: &str, mut condition: impl FnMut() -> bool) {
-        let deadline = Instant::now() + WAIT_TIMEOUT * 2;
-        while !condition() {
-            assert!(Instant::now() < deadline, "timed out waiting for: {description}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        eventually_blocking(&format!("etcdctl {args:?}"), || ctl.run(args))
     }
 
     /// Waits until a member can serve a linearizable read.

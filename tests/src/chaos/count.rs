@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use quorate_testkit::wait::try_eventually;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -18,8 +19,6 @@ use crate::cluster::{Cluster, ClusterSpec};
 use crate::engines::Engines;
 
 const WRITERS: usize = 8;
-/// A healthy cluster acknowledges a write within this time even on a busy machine.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kind of crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +60,7 @@ struct Writers {
 /// # Errors
 /// When an acknowledged write is lost or recovery is too slow.
 pub async fn run(count: &Count) -> Result<()> {
-    let mut spec = ClusterSpec::new(count.members).on(count.engines);
+    let mut spec = ClusterSpec::new(count.members).on(count.engines).with_fast_elections();
     spec.flags.clone_from(&count.flags);
     if count.crash == Crash::PowerCut {
         spec = spec.on_disks();
@@ -180,12 +179,8 @@ fn draw_victims(members: usize, random: &mut SmallRng) -> Vec<usize> {
 impl Writers {
     /// Waits for an acknowledged write in this round. Without one, the crash would test nothing.
     async fn wait_for_write(&self) -> Result<()> {
-        let start = Instant::now();
-        while self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
-            ensure!(start.elapsed() < WRITE_TIMEOUT, "no write was acknowledged in {WRITE_TIMEOUT:?}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        Ok(())
+        let has_write = async || !self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        try_eventually("an acknowledged write", has_write).await
     }
 
     /// Returns the writes acknowledged since the previous call.

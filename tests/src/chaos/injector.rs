@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::{
     DefragmentRequest, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     SnapshotRequest,
 };
+use quorate_testkit::wait::{WAIT_TIMEOUT, try_eventually};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -23,12 +24,9 @@ use crate::client::{Client, Target};
 use crate::cluster::Cluster;
 use crate::syncs;
 
-/// Every member must serve requests within this time after a fault ends.
-pub const RECOVERY_MAX: Duration = Duration::from_secs(10);
-/// The run aborts if recovery takes longer than this.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Long, because a membership change may first have to wait for a leader and for healthy members.
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
+/// Every member must serve requests within this time after a fault ends. An unoptimized build's speed says nothing
+/// about the product, so there only a hang is a violation.
+pub const RECOVERY_MAX: Duration = if cfg!(debug_assertions) { WAIT_TIMEOUT } else { Duration::from_secs(10) };
 const SYNC_DELAY: Duration = Duration::from_millis(300);
 
 /// Injects the faults of a plan into a cluster.
@@ -355,7 +353,7 @@ impl FaultInjector {
     async fn fail_syncs(&mut self, victim: usize, hold: Duration) -> Result<()> {
         let mut strace = syncs::fail(self.cluster.pid(victim))?;
         // The load writes continuously, so an fsync follows as soon as there is a leader.
-        let exit_status = self.cluster.wait_exit(victim, RECOVERY_MAX).await;
+        let exit_status = tokio::time::timeout(RECOVERY_MAX, self.cluster.wait_exit(victim)).await.ok();
         match exit_status {
             None => {
                 syncs::end(&mut strace)?;
@@ -488,9 +486,7 @@ impl FaultInjector {
                 .map(|_| false),
         })
         .await?;
-        if self.cluster.wait_exit(member, MEMBERSHIP_TIMEOUT).await.is_none() {
-            bail!("m{member} is still running {MEMBERSHIP_TIMEOUT:?} after its removal");
-        }
+        try_eventually(&format!("the removed m{member} to exit"), async || self.cluster.try_exit(member)).await?;
         self.update_pids();
         Ok(())
     }
@@ -501,26 +497,19 @@ impl FaultInjector {
         goal: &str,
         step: impl AsyncFn(&Client, &[Member]) -> Result<bool, Status>,
     ) -> Result<()> {
-        let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
-        let mut last = None;
-        for member in (0..self.members).cycle() {
-            let client = self.cluster.client(member);
-            let list = client.cluster().member_list(MemberListRequest { linearizable: true }).await;
-            let outcome = match list {
-                Ok(list) => step(&client, &list.into_inner().members).await,
-                Err(status) => Err(status),
-            };
-            match outcome {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(status) => last = Some(status),
+        let mut attempts = 0;
+        try_eventually(goal, async || {
+            // A member that is cut off holds the request, so move on to the next one.
+            let client = self.targets[0].client(attempts % self.members, Duration::from_secs(5));
+            attempts += 1;
+            let list =
+                client.with_deadline(client.cluster().member_list(MemberListRequest { linearizable: true })).await?;
+            if !step(&client, &list.members).await? {
+                bail!("the members are {:?}", list.members);
             }
-            if Instant::now() > deadline {
-                bail!("timed out after {MEMBERSHIP_TIMEOUT:?} waiting for {goal}; last error: {last:?}");
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        Ok(())
+            Ok(())
+        })
+        .await
     }
 
     /// Restarts members that have exited. An exit is a violation unless `fault` permits it.
@@ -551,16 +540,14 @@ impl FaultInjector {
         // One at a time, the probes of many keyspaces would measure their own latency instead of the recovery.
         let concurrency = if self.operator.is_some() { probes.len() } else { 1 };
         for batch in probes.chunks(concurrency) {
-            let deadline = start + RECOVERY_TIMEOUT;
+            let deadline = start + WAIT_TIMEOUT;
             let mut running: JoinSet<_> =
                 batch.iter().cloned().map(|(target, member)| probes::wait_serving(target, member, deadline)).collect();
             running.spawn(self.crowd().write(self.recoveries.len(), deadline));
             while !running.is_empty() {
                 match tokio::time::timeout(probes::BACKOFF, running.join_next()).await {
                     Ok(None) => {}
-                    Ok(Some(outcome)) => {
-                        outcome?.with_context(|| format!("no recovery within {RECOVERY_TIMEOUT:?}"))?
-                    }
+                    Ok(Some(outcome)) => outcome?.with_context(|| format!("no recovery within {WAIT_TIMEOUT:?}"))?,
                     Err(_) => self.restart_exited(fault)?,
                 }
             }

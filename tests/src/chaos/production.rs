@@ -7,22 +7,20 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
+use quorate_testkit::wait::{WAIT_TIMEOUT, try_eventually};
 
-use super::keyspaces::{containing, wait_for};
+use super::keyspaces::containing;
 use super::timeline::Timeline;
 use super::workload::END_KEY;
 use crate::client::{Client, Target};
-use crate::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use crate::cluster::{Cluster, ClusterSpec};
 use crate::engines::Engines;
 use crate::pki;
 use crate::quorate::Quorate;
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn key_file(dir: &Path) -> PathBuf {
     dir.join("master.key")
@@ -61,7 +59,7 @@ pub async fn start_secured(mut spec: ClusterSpec, flags: impl Fn(&Path) -> Vec<S
         spec.quorate_flags.extend(flags(dir));
     };
     let Some(cluster) = Cluster::start_configured(spec, configure).await else { return Ok(None) };
-    enable_auth(&Client::new(&cluster.endpoint(0), REQUEST_TIMEOUT)).await.context("cannot enable authentication")?;
+    enable_auth(&Client::new(&cluster.endpoint(0), WAIT_TIMEOUT)).await.context("cannot enable authentication")?;
     Ok(Some(cluster))
 }
 
@@ -74,7 +72,7 @@ pub async fn create_keyspace(quorate: &Quorate, cluster: &Cluster, name: &str) -
     let output = as_root(quorate, cluster, 0).args(["keyspace", "create", name, &replicas]).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let client = Target::new(&cluster.endpoints()).named(name).client(0, WAIT_TIMEOUT);
-    wait_for("a first write", async || Ok(client.put("first", "1").await.map(drop)?)).await?;
+    try_eventually("a first write", async || Ok(client.put("first", "1").await.map(drop)?)).await?;
     Ok(client)
 }
 
@@ -92,8 +90,9 @@ async fn enable_auth(client: &Client) -> Result<()> {
 /// covers.
 pub(super) async fn check(cluster: &Cluster, archived: &[Target], timeline: &Timeline) -> Result<()> {
     let quorate = Quorate::find().context("the production profile needs Quorate as the server")?;
-    wait_for("`check health` to pass", async || check_health(&quorate, cluster)).await?;
-    wait_for("the archive to hold the last writes", async || check_restore(&quorate, cluster, archived).await).await?;
+    try_eventually("`check health` to pass", async || check_health(&quorate, cluster)).await?;
+    try_eventually("the archive to hold the last writes", async || check_restore(&quorate, cluster, archived).await)
+        .await?;
     quorate.run(&["backup", "verify", &archive_url(cluster.dir()), &key_flag(cluster.dir())])?;
     timeline.log("the archive verifies, and a restore has the last write of each of its keyspaces");
 
@@ -143,8 +142,8 @@ async fn check_restore(quorate: &Quorate, cluster: &Cluster, archived: &[Target]
     let restored = Cluster::start_on(spec, restore).await.context("cannot start the restored cluster")?;
     for target in archived {
         let copy = Target { endpoints: restored.endpoints(), ..target.clone() };
-        let (_, expected) = target.client(0, REQUEST_TIMEOUT).get(END_KEY, false).await?;
-        let (_, found) = copy.client(0, REQUEST_TIMEOUT).get(END_KEY, false).await?;
+        let (_, expected) = target.client(0, WAIT_TIMEOUT).get(END_KEY, false).await?;
+        let (_, found) = copy.client(0, WAIT_TIMEOUT).get(END_KEY, false).await?;
         ensure!(expected.is_some() && found == expected, "the restored {} has {found:?}", target.name());
     }
     Ok(())

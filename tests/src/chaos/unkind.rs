@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 
 use super::probes;
 use crate::client::Target;
@@ -12,8 +13,6 @@ use crate::dns::Answers;
 
 /// Longer than the election timeout.
 const SLOWNESS: Duration = Duration::from_millis(1500);
-/// Allows for a few slow attempts, and for elections after them.
-const SERVING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a new connection meets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -63,9 +62,9 @@ impl Obstacle {
 
         let start = Instant::now();
         let serving = members.clone().filter(|member| !is_blocked(*member)).flat_map(|member| {
-            targets.iter().map(move |target| probes::wait_serving(target.clone(), member, start + SERVING_TIMEOUT))
+            targets.iter().map(move |target| probes::wait_serving(target.clone(), member, start + WAIT_TIMEOUT))
         });
-        try_join_all(serving).await.with_context(|| format!("no service within {SERVING_TIMEOUT:?} of {self:?}"))?;
+        try_join_all(serving).await.with_context(|| format!("no service within {WAIT_TIMEOUT:?} of {self:?}"))?;
         let took = start.elapsed();
         tokio::time::sleep(hold.saturating_sub(took)).await;
 

@@ -12,6 +12,7 @@ use anyhow::{Result, bail, ensure};
 use quorate_checker::history::{Entry, Op, Outcome};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
@@ -85,17 +86,17 @@ impl Watchers {
     ///
     /// # Errors
     /// When a watcher saw an invalid event or did not reach `revision` in time.
-    pub async fn finish(self, revision: i64, timeout: Duration) -> Result<Vec<Ledger>> {
+    pub async fn finish(self, revision: i64) -> Result<Vec<Ledger>> {
         self.end.store(revision, Ordering::Relaxed);
         let mut ledgers = Vec::new();
-        let deadline = tokio::time::Instant::now() + timeout;
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         for (number, mut task) in self.tasks.into_iter().enumerate() {
             match tokio::time::timeout_at(deadline, &mut task).await {
                 Ok(ledger) => ledgers.push(ledger??),
                 Err(_) => {
                     task.abort();
                     let seen = self.seen[number].load(Ordering::Relaxed);
-                    bail!("watcher {number} reached revision {seen} instead of {revision} within {timeout:?}");
+                    bail!("watcher {number} reached revision {seen} instead of {revision} within {WAIT_TIMEOUT:?}");
                 }
             }
         }

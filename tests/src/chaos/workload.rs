@@ -12,6 +12,7 @@ use anyhow::{Context, Result};
 use quorate_checker::history::{Entry, Op, Outcome};
 use quorate_checker::register;
 use quorate_proto::etcdserverpb::CompactionRequest;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use tokio::task::JoinHandle;
 
 use super::leases::Leases;
@@ -29,8 +30,6 @@ const COMPACTION_INTERVAL: Duration = Duration::from_secs(3);
 const PREFIX: &str = "chaos";
 /// The key of each workload's last write.
 pub(super) const END_KEY: &str = "chaos/end";
-/// How long the watchers may take to catch up at the end.
-const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// A history with fewer responses proves nothing.
 const RESPONSES_MIN: usize = 100;
 
@@ -131,11 +130,11 @@ impl Workload {
         let context = || format!("keyspace {}", target.name());
         let key = END_KEY.to_owned();
         let value = format!("{}end", target.value_prefix());
-        let end = target.client(0, Duration::from_secs(5)).put(&key, &value).await.with_context(context)?;
+        let end = target.client(0, WAIT_TIMEOUT).put(&key, &value).await.with_context(context)?;
         let op = Op::Put { key, value };
         let at = timeline.now();
         history.push(Entry { start: at, end: at, op, outcome: Outcome::Wrote { revision: end } });
-        let ledgers = watchers.finish(end, WATCH_TIMEOUT).await.with_context(context)?;
+        let ledgers = watchers.finish(end).await.with_context(context)?;
         Ok(Observations { timeline, history, ledgers, end })
     }
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_testkit::relay::{Delay, Relay};
-use quorate_testkit::{Member, ProcessCluster, Server, Signal};
+use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_testkit::{Member, ProcessCluster, STABLE_LEADER, Server, Signal};
 use tempfile::TempDir;
 
 pub use self::spec::ClusterSpec;
@@ -22,9 +23,6 @@ use crate::memory::MemoryGroup;
 use crate::network::{Namespaces, Network, NetworkKind};
 use crate::pki;
 use crate::tools::{scratch_dir, skip};
-
-/// How long a test waits for a running cluster to react.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What one member runs on.
 #[derive(Debug)]
@@ -253,9 +251,9 @@ impl Cluster {
         self.spec.zones.iter().cycle().nth(member).map(String::as_str)
     }
 
-    /// A client of one member with a deadline of five seconds.
+    /// A client of one member for requests that should get a response.
     pub fn client(&self, member: usize) -> Client {
-        Client::new(&self.endpoint(member), Duration::from_secs(5))
+        Client::new(&self.endpoint(member), WAIT_TIMEOUT)
     }
 
     /// The links between the members.
@@ -314,6 +312,7 @@ impl Cluster {
             .args(self.identity_flags(member))
             .args(self.member(member).serving_flags())
             .args(["--initial-cluster-state", if *joins { "existing" } else { "new" }])
+            .args(self.spec.has_stable_leader.then_some(STABLE_LEADER))
             .args(&self.spec.flags)
             .args(extra_flags);
         if self.spec.tls {
@@ -427,7 +426,7 @@ impl Cluster {
     /// When the member is not running or does not exit in time.
     pub async fn terminate(&mut self, member: usize) -> ExitStatus {
         self.process(member).signal(Signal::TERM);
-        self.wait_exit(member, WAIT_TIMEOUT).await.expect("the member exits on SIGTERM")
+        self.wait_exit(member).await
     }
 
     /// Starts a stopped member on its existing data.

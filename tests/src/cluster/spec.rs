@@ -15,6 +15,8 @@ pub struct ClusterSpec {
     pub nodes: usize,
     /// Storage engines. Quorate only.
     pub engines: Engines,
+    /// Whether members get [`STABLE_LEADER`](quorate_testkit::STABLE_LEADER) instead of the default election timeout.
+    pub has_stable_leader: bool,
     /// Extra flags for every member.
     pub flags: Vec<String>,
     /// Extra flags that are passed only to Quorate.
@@ -44,11 +46,12 @@ pub struct ClusterSpec {
 }
 
 impl ClusterSpec {
-    /// `nodes` members on loopback, with both engines among them.
+    /// `nodes` members on loopback, with both engines among them, and with a stable leader if there are several.
     pub fn new(nodes: usize) -> ClusterSpec {
         ClusterSpec {
             nodes,
             engines: Engines::Mixed,
+            has_stable_leader: nodes > 1,
             flags: Vec::new(),
             quorate_flags: Vec::new(),
             discovery_flags: Vec::new(),
@@ -93,9 +96,10 @@ impl ClusterSpec {
         self
     }
 
-    /// Lengthens the election timeout, so that a busy machine does not replace the leader that a test relies on.
-    pub fn with_stable_leader(self) -> ClusterSpec {
-        self.flag("--election-timeout=3000")
+    /// Keeps the default election timeout, for a test that waits for several elections and tolerates additional ones.
+    pub fn with_fast_elections(mut self) -> ClusterSpec {
+        self.has_stable_leader = false;
+        self
     }
 
     /// Adds a flag.

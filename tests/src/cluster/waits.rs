@@ -1,17 +1,17 @@
 //! Asks the members about their state, and waits for the one that a test needs.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_proto::etcdserverpb::{DowngradeRequest, MemberListRequest};
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 
 use super::Cluster;
 use crate::client::Client;
-use crate::poll::eventually;
 use crate::{http, replicas};
 
-/// How long to wait for a member to start or catch up, or for an election. This depends on the machine's load.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A member that is starting or has no leader can hold a request, so a probe gives up early and is repeated.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// A new cluster commits its version shortly after it starts to serve. That entry would otherwise change hashes,
@@ -27,16 +27,18 @@ impl Cluster {
 
     /// Waits until every member reports healthy on `/health`, which needs no credentials.
     pub(super) async fn wait_healthy(&self) {
-        let deadline = Instant::now() + READY_TIMEOUT;
         for member in self.running() {
-            let address = &self.member(member).client.address;
-            while !http::request(address, "GET /health").await.is_ok_and(|response| response.body.contains("\"true\""))
-            {
-                self.assert_not_exited(member);
-                assert!(Instant::now() < deadline, "m{member} is not healthy after {READY_TIMEOUT:?}");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            self.wait_for_page(member, "/health", |body| body.contains("\"true\"")).await;
         }
+    }
+
+    async fn wait_for_page(&self, member: usize, path: &str, holds: impl Fn(&str) -> bool) {
+        eventually(&format!("m{member} to pass {path}"), async || {
+            self.assert_not_exited(member);
+            let response = http::request(&self.member(member).client.address, &format!("GET {path}")).await;
+            accept_if(response, |response| response.as_ref().is_ok_and(|response| holds(&response.body))).map(drop)
+        })
+        .await;
     }
 
     /// Returns the running member that reports itself as leader, if any.
@@ -59,14 +61,15 @@ impl Cluster {
     /// # Panics
     /// On timeout.
     pub async fn wait_leader(&self) -> usize {
-        let deadline = Instant::now() + READY_TIMEOUT;
-        loop {
-            if let Some(leader) = self.leader().await {
-                return leader;
-            }
-            assert!(Instant::now() < deadline, "no leader among {:?} after {READY_TIMEOUT:?}", self.running());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        eventually(&format!("a leader among {:?}", self.running()), async || self.leader().await).await
+    }
+
+    /// Waits for a leader other than `old`, and returns its index.
+    ///
+    /// # Panics
+    /// On timeout.
+    pub async fn wait_new_leader(&self, old: usize) -> usize {
+        eventually(&format!("a successor of m{old}"), async || self.leader().await.filter(|new| *new != old)).await
     }
 
     /// Waits until every running member serves a linearizable read.
@@ -84,16 +87,12 @@ impl Cluster {
     /// # Panics
     /// On timeout, or as soon as the member has exited.
     pub async fn wait_member_serving(&self, member: usize) {
-        let deadline = Instant::now() + READY_TIMEOUT;
-        let client = Client::new(&self.endpoint(member), Duration::from_secs(2));
-        loop {
-            match client.get("probe", false).await {
-                Ok(_) => return,
-                Err(status) => assert!(Instant::now() < deadline, "m{member} after {READY_TIMEOUT:?}: {status}"),
-            }
+        let client = Client::new(&self.endpoint(member), PROBE_TIMEOUT);
+        eventually(&format!("m{member} to serve"), async || {
             self.assert_not_exited(member);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            client.get("probe", false).await
+        })
+        .await;
     }
 
     /// Waits until a member passes `/readyz`, which includes having rejoined its named keyspaces.
@@ -101,12 +100,28 @@ impl Cluster {
     /// # Panics
     /// On timeout, or as soon as the member has exited.
     pub async fn wait_member_ready(&self, member: usize) {
-        let is_ready = async || {
-            self.assert_not_exited(member);
-            let response = http::request(&self.member(member).client.address, "GET /readyz").await;
-            response.is_ok_and(|response| response.body == "ok\n")
+        self.wait_for_page(member, "/readyz", |body| body == "ok\n").await;
+    }
+
+    /// Waits until every running member has flushed its engine twice more, and so has had the chance to purge its log.
+    ///
+    /// # Panics
+    /// On timeout.
+    pub async fn wait_for_flushes(&self) {
+        let flushes = |member| {
+            let page = self.member(member).metrics().expect("metrics");
+            let count =
+                page.lines().find_map(|line| line.strip_prefix("etcd_disk_backend_commit_duration_seconds_count "));
+            count.expect("the count of flushes").to_owned()
         };
-        eventually(&format!("m{member} is ready"), READY_TIMEOUT, is_ready).await;
+        let running = self.running();
+        for _ in 0..2 {
+            let before: Vec<_> = running.iter().map(|&member| (member, flushes(member))).collect();
+            eventually("a write", async || self.client(running[0]).put("flush", "1").await).await;
+            for (member, count) in before {
+                eventually(&format!("m{member} to flush"), async || flushes(member) != count).await;
+            }
+        }
     }
 
     fn assert_not_exited(&self, member: usize) {
@@ -142,16 +157,10 @@ impl Cluster {
     }
 
     async fn assert_hashes_equal(&self, endpoint: impl Fn(usize) -> String) {
-        let client = |member| Client::new(&endpoint(member), Duration::from_secs(5));
-        let deadline = Instant::now() + READY_TIMEOUT;
-        loop {
-            // Members apply a compaction at different times, so retry.
-            let clients: Vec<_> = self.running().into_iter().map(|member| (member, client(member))).collect();
-            match replicas::compare(&clients).await {
-                Ok(revision) => return println!("replicas are equal at revision {revision}"),
-                Err(error) => assert!(Instant::now() < deadline, "{error:#}"),
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        let client = |member| (member, Client::new(&endpoint(member), WAIT_TIMEOUT));
+        let clients: Vec<_> = self.running().into_iter().map(client).collect();
+        // Members apply a compaction at different times, so retry.
+        let revision = eventually("equal replicas", async || replicas::compare(&clients).await).await;
+        println!("replicas are equal at revision {revision}");
     }
 }

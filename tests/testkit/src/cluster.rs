@@ -4,12 +4,17 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use tempfile::TempDir;
 
+use crate::wait::eventually;
 use crate::{Member, Process, Signal, read_log};
+
+/// Lengthens the election timeout, so that a busy machine does not replace the leader that a test relies on.
+///
+/// A failover then takes up to 4 s, and a lease lasts at least 5 s. A later `--election-timeout` overrides this flag.
+pub const STABLE_LEADER: &str = "--election-timeout=3000";
 
 /// Members, identified by their index. A method that acts on a member's process panics unless that is running.
 ///
@@ -229,13 +234,9 @@ impl ProcessCluster {
         Some(status)
     }
 
-    /// Waits for a member to exit. Returns `None` on timeout.
-    pub async fn wait_exit(&mut self, member: usize, timeout: Duration) -> Option<ExitStatus> {
-        let deadline = Instant::now() + timeout;
-        while self.process(member).exit_status().is_none() && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        self.try_exit(member)
+    /// Waits for a member to exit, and panics if it does not.
+    pub async fn wait_exit(&mut self, member: usize) -> ExitStatus {
+        eventually(&format!("{} to exit", self.member(member).name), async || self.try_exit(member)).await
     }
 
     /// Blocks until a member exits, and panics if it does not.

@@ -1,4 +1,4 @@
-//! Helpers shared by the tests and benchmarks of all crates: programs, ports, processes, clusters and delayed links.
+//! Helpers shared by the tests and benchmarks of all crates: waits, programs, ports, processes and clusters.
 
 mod cluster;
 mod layers;
@@ -9,8 +9,9 @@ mod programs;
 pub mod relay;
 mod server;
 mod source_paths;
+pub mod wait;
 
-pub use cluster::ProcessCluster;
+pub use cluster::{ProcessCluster, STABLE_LEADER};
 pub use layers::{assert_layers, assert_no_import_cycles};
 pub use member::{Member, Url};
 pub use ports::{free_address, free_network, free_port, free_port_range};

@@ -4,15 +4,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
-/// The limit of every wait. Only a hang reaches it, even on an overloaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use crate::wait::eventually_blocking;
 
 /// A running process. Dropping it kills the process and, if the test failed, prints the tail of its log.
 #[derive(Debug)]
@@ -75,7 +72,7 @@ impl Process {
     /// # Panics
     /// On timeout.
     pub fn pause(&self) {
-        self.signal(Signal::STOP);
+        eventually_blocking("the process to pause", || self.exit_status().is_some() || !has_active_thread(self.id()));
         // Threads keep running until one of them is scheduled to handle the signal.
         self.poll("the process to pause", || self.exit_status().is_some() || !has_active_thread(self.id()));
     }
@@ -105,8 +102,9 @@ impl Process {
     /// On timeout.
     #[track_caller]
     pub fn wait_exit(&self) -> ExitStatus {
-        self.poll("the process to exit", || self.exit_status().is_some());
-        self.exit_status().expect("the process has exited")
+        eventually_blocking(&format!("the exit of the process that logs to {}", self.log.display()), || {
+            self.exit_status()
+        })
     }
 
     /// Polls until `condition` holds.
@@ -115,22 +113,13 @@ impl Process {
     /// On timeout, or as soon as the process has exited.
     #[track_caller]
     pub fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        self.poll(what, || {
+        eventually_blocking(what, || {
             // Read the status first: the process may fulfil the condition just before it exits.
             let status = self.exit_status();
             let holds = condition();
             assert!(holds || status.is_none(), "the process exited ({status:?}) while waiting for {what}");
             holds
         });
-    }
-
-    #[track_caller]
-    fn poll(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let start = Instant::now();
-        while !condition() {
-            assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what}; see {}", self.log.display());
-            std::thread::sleep(POLL_INTERVAL);
-        }
     }
 
     fn child(&self) -> MutexGuard<'_, Child> {

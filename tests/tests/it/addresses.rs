@@ -1,13 +1,14 @@
 //! Endpoint and URL forms, and bootstrapping next to members that are starting, down or part of another cluster.
 
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::eventually;
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 
 async fn start(nodes: usize) -> Option<(Quorate, Cluster)> {
-    Some((Quorate::find()?, Cluster::start(ClusterSpec::new(nodes)).await?))
+    Some((Quorate::find()?, Cluster::start(ClusterSpec::new(nodes).with_fast_elections()).await?))
 }
 
 fn put(quorate: &Quorate, endpoints: &str, flags: &[&str]) {
@@ -67,15 +68,11 @@ async fn peer_urls_match_by_address_when_founding_and_joining() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_waits_for_an_older_cluster_to_release_its_ports() {
     let Some((quorate, mut cluster)) = start(2).await else { return };
-    let deadline = Instant::now() + WAIT_TIMEOUT;
     for member in 0..2 {
         cluster.kill9(member);
         std::fs::remove_dir_all(cluster.data_dir(member)).expect("the data is removed");
         cluster.restart_with(member, &["--initial-cluster-token=newer"]);
-        while !cluster.log(0).contains("cluster ID mismatch") {
-            assert!(Instant::now() < deadline, "{}", cluster.log(0));
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        eventually("the mismatch", async || cluster.log(0).contains("cluster ID mismatch")).await;
     }
     cluster.wait_serving().await;
     put(&quorate, &cluster.endpoint(0), &[]);

@@ -1,11 +1,12 @@
 //! `ls`, `history`, `diff`, `du`, `put --ttl` and the cluster overview, through the CLI and the Rust client.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{BrowseOptions, Client, ConnectOptions, DeleteOptions, Op, PutOptions, Txn};
 use quorate_proto::etcdserverpb::LeaseLeasesRequest;
 use quorate_proto::quorate_v1::{ClusterOverviewRequest, ClusterOverviewResponse};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::manual::mask_times;
 use quorate_tests::quorate::Quorate;
 use serde_json::{Value, json};
@@ -57,15 +58,10 @@ impl Site {
     }
 
     async fn overview_when(&self, holds: impl Fn(&ClusterOverviewResponse) -> bool) -> ClusterOverviewResponse {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            let overview = self.client.overview().cluster_overview(ClusterOverviewRequest::default()).await.unwrap();
-            if holds(&overview) {
-                return overview;
-            }
-            assert!(Instant::now() < deadline, "{overview:#?}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        eventually("a matching overview", async || {
+            accept_if(self.client.overview().cluster_overview(ClusterOverviewRequest::default()).await.unwrap(), &holds)
+        })
+        .await
     }
 }
 

@@ -12,7 +12,7 @@ const DELAY: Duration = Duration::from_millis(20);
 
 fn spec() -> ClusterSpec {
     // The delaying relay shares this process with the clients, so a burst can hold up heartbeats on a busy machine.
-    ClusterSpec::new(3).with_peer_delay(DELAY).with_stable_leader()
+    ClusterSpec::new(3).with_peer_delay(DELAY)
 }
 
 async fn leader_and_follower(cluster: &Cluster) -> [BurstClient; 2] {

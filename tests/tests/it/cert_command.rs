@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
+use quorate_testkit::wait::eventually_blocking;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{Etcdctl, in_path, program, scratch_dir, skip};
@@ -331,7 +332,7 @@ fn a_cluster_runs_on_the_printed_flags_and_is_renewed_without_a_restart() {
     assert_serving(&cluster);
 
     assert!(!shell.output(&curl("client", &cluster.peer_url(0))).status.success());
-    cluster.wait_until("the peer port to reject the client", || cluster.log(0).contains("not on the allow list"));
+    eventually_blocking("the peer port to reject the client", || cluster.log(0).contains("not on the allow list"));
 
     shell.run("quorate cert renew ca --days 5000; quorate cert renew");
     let (renewed, _) = shell.run("openssl x509 -in certs/member.crt -noout -serial");

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use quorate_testkit::wait::eventually_blocking;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{in_path, skip};
@@ -52,7 +53,7 @@ impl Fixture {
     }
 
     fn assert_rejected(&self, name: &str, logged: &str) {
-        self.cluster.wait_until(logged, || {
+        eventually_blocking(logged, || {
             assert!(self.run_as(name, &["--command-timeout=1s", "get", "k"]).is_err(), "{name} was accepted");
             self.cluster.log(0).contains(logged)
         });

@@ -1,10 +1,11 @@
 //! `quorate check health` against real clusters.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions};
 use quorate_proto::quorate_v1::{MemberReportRequest, MemberZoneRequest};
 use quorate_testkit::Server;
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually, eventually_blocking};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
@@ -19,8 +20,6 @@ const UNKNOWN: i32 = 3;
 
 /// Keeps the test machine's own disk from affecting the result. Later flags override these.
 const LENIENT: [&str; 2] = ["--warning-disk=100", "--warning-fsync=1h"];
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Checker {
     quorate: Quorate,
@@ -41,15 +40,8 @@ impl Checker {
     /// Waits for a check that exits with `code` and prints `text`.
     #[track_caller]
     fn wait_for(&self, flags: &[&str], code: i32, text: &str) -> String {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            let (actual, output) = self.run(flags);
-            if actual == code && output.contains(text) {
-                return output;
-            }
-            assert!(Instant::now() < deadline, "expected {code} and {text:?} for {flags:?}, got {actual}: {output}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        let matches = |(actual, output): &(i32, String)| *actual == code && output.contains(text);
+        eventually_blocking(&format!("{code} and {text:?} for {flags:?}"), || accept_if(self.run(flags), matches)).1
     }
 
     #[track_caller]
@@ -107,12 +99,12 @@ async fn slow_fsyncs_are_measured() {
     let checker = Checker::new(&cluster.endpoints());
     let client = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
     let mut strace = syncs::delay(cluster.pid(0), Duration::from_millis(300)).unwrap();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
     // strace takes a moment to attach.
-    while checker.run(&["--warning-fsync=299ms", "--critical-fsync=1h"]).0 != WARNING {
-        assert!(Instant::now() < deadline, "the delay was not measured");
+    eventually("the delay to be measured", async || {
         client.put("key", "value", None).await.unwrap();
-    }
+        accept_if(checker.run(&["--warning-fsync=299ms", "--critical-fsync=1h"]), |(code, _)| *code == WARNING)
+    })
+    .await;
     syncs::end(&mut strace).unwrap();
     let document = checker.wait_for_json(&["--warning-fsync=1ms", "--critical-fsync=299ms"], CRITICAL, "fsync latency");
     assert!(document["measurements"]["fsync_seconds"].as_f64().unwrap() >= 0.3, "{document}");

@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use quorate_testkit::wait::eventually;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::programs::Program;
 use quorate_tests::quorate::Quorate;
@@ -60,13 +61,8 @@ async fn a_failing_command_exits_and_releases_its_keys() {
     // Keep stdin open: neither `cat` nor the exit may wait for more input.
     let mut input = watch.stdin.take().expect("piped stdin");
     writeln!(input, "watch a --rev 1 -- sh -c 'cat; exit 3'").expect("write to stdin");
-    let start_time = Instant::now();
-    while watch.try_wait().expect("poll the process").is_none() && start_time.elapsed() < Duration::from_secs(20) {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    // This fails harmlessly if the process has already exited.
-    let _ = watch.kill();
-    assert_eq!(watch.wait().expect("the process exits").code(), Some(1));
+    let status = eventually("the watch to exit", async || watch.try_wait().expect("poll the process")).await;
+    assert_eq!(status.code(), Some(1));
 
     let mut candidate = command(&cluster, &quorate, "elect e me").spawn().expect("quorate");
     // Close stdout, so that printing the election result fails.

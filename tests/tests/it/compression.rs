@@ -4,11 +4,11 @@ use std::ops::{ControlFlow, Range};
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_storage::{Batch, EngineConfig, EngineKind, open_engine};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use quorate_tests::http;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
@@ -41,7 +41,7 @@ pub fn incompressible(bytes: usize) -> String {
 }
 
 pub async fn wait_for_log(cluster: &Cluster, member: usize, text: &str) {
-    eventually(text, WAIT_TIMEOUT, async || cluster.log(member).contains(text)).await;
+    eventually(text, async || cluster.log(member).contains(text)).await;
 }
 
 async fn put(cluster: &Cluster, numbers: Range<usize>) {
@@ -84,7 +84,7 @@ async fn existing_data_is_compressed_then_encrypted_and_converted_back(engines: 
     cluster.restart_with(0, &[KEY_A]);
     cluster.wait_serving().await;
     let in_use = async || cluster.client(0).status().await.expect("a status").db_size_in_use as usize;
-    eventually("the conversion", WAIT_TIMEOUT, async || in_use().await > 40 * VALUE_BYTES).await;
+    eventually("the conversion", async || in_use().await > 40 * VALUE_BYTES).await;
     assert_has_keys(&cluster, 0, 40).await;
 }
 

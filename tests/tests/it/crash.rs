@@ -35,7 +35,7 @@ mod nightly {
 }
 
 async fn one_member_after_another_is_killed(engines: Engines) {
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines).with_fast_elections()).await else { return };
     let load = Load::start(LoadSpec::default(), &cluster.endpoints());
     let mut random = SmallRng::seed_from_u64(7);
     for _ in 0..5 {
@@ -51,10 +51,10 @@ async fn one_member_after_another_is_killed(engines: Engines) {
 }
 
 async fn the_leader_is_killed_repeatedly(engines: Engines) {
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines).with_fast_elections()).await else { return };
     let load = Load::start(LoadSpec { seed: 2, ..LoadSpec::default() }, &cluster.endpoints());
     for _ in 0..4 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        load.wait_progress(100).await;
         let leader = cluster.wait_leader().await;
         cluster.kill9(leader);
         load.wait_progress(100).await;
@@ -66,10 +66,10 @@ async fn the_leader_is_killed_repeatedly(engines: Engines) {
 }
 
 async fn all_members_are_killed_at_once(engines: Engines) {
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines).with_fast_elections()).await else { return };
     let load = Load::start(LoadSpec { seed: 3, ..LoadSpec::default() }, &cluster.endpoints());
-    for round in 0..4_u64 {
-        tokio::time::sleep(Duration::from_millis(400 + 150 * round)).await;
+    for round in 0..4 {
+        load.wait_progress(100 + 50 * round).await;
         cluster.crash_all();
         load.wait_progress(100).await;
     }
@@ -82,7 +82,7 @@ async fn a_single_member_is_killed_and_keeps_everything(engines: Engines) {
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(1).on(engines)).await else { return };
     let load = Load::start(LoadSpec { seed: 4, ..LoadSpec::default() }, &cluster.endpoints());
     for _ in 0..3 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        load.wait_progress(100).await;
         cluster.kill9(0);
         cluster.restart(0);
         load.wait_progress(100).await;

@@ -1,11 +1,12 @@
 //! Disaster recovery: replacing a lost member under load, forcing a new cluster from one survivor, and removing a
 //! member while it is down.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
+use quorate_testkit::wait::{accept_if, eventually};
 use quorate_tests::client::Client;
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use tonic::Code;
 
@@ -15,11 +16,10 @@ async fn member_count(client: &Client) -> usize {
 }
 
 async fn wait_members(client: &Client, expected: usize) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while member_count(client).await != expected {
-        assert!(Instant::now() < deadline, "not {expected} members after {WAIT_TIMEOUT:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually(&format!("{expected} members"), async || {
+        accept_if(member_count(client).await, |&count| count == expected)
+    })
+    .await;
 }
 
 /// Adds a member to a single-member cluster and waits until it serves.
@@ -36,7 +36,7 @@ async fn join(cluster: &mut Cluster, survivor: usize) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_needed_for_quorum_is_neither_removed_nor_replaced() {
     let Some(quorate) = Quorate::find() else { return };
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).with_fast_elections()).await else { return };
     let leader = cluster.wait_leader().await;
     let lost = (leader + 1) % 3;
     let other = (leader + 2) % 3;
@@ -46,20 +46,17 @@ async fn a_member_needed_for_quorum_is_neither_removed_nor_replaced() {
     ];
     cluster.kill9(lost);
     let client = cluster.client(leader);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        // Once the leader notices that one member is down, it must reject removing the healthy one, which would cost
-        // the quorum.
-        let request = MemberRemoveRequest { id: ids[1] };
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        let error =
-            client.with_deadline(client.cluster().member_remove(request)).await.expect_err("the removal is rejected");
-        if error.message() == "etcdserver: unhealthy cluster" {
-            assert_eq!(error.code(), Code::Unavailable);
-            break;
-        }
-        assert!(Instant::now() < deadline, "{error}");
-    }
+    // The leader counts a member as active for two election timeouts. After that, it must reject removing the healthy
+    // one, which would cost the quorum.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let error = eventually("the rejection", async || {
+        let removal = client.with_deadline(client.cluster().member_remove(MemberRemoveRequest { id: ids[1] })).await;
+        accept_if(removal.expect_err("the removal is rejected"), |error| {
+            error.message() == "etcdserver: unhealthy cluster"
+        })
+    })
+    .await;
+    assert_eq!(error.code(), Code::Unavailable);
     client.put("still", "there").await.expect("the cluster serves");
 
     // With two of three members down, the membership cannot change, and the command explains why.
@@ -111,7 +108,7 @@ async fn one_survivor_forces_a_new_cluster_and_others_join() {
 
     // A member of the old cluster learns that it was removed.
     cluster.restart(0);
-    let status = cluster.wait_exit(0, WAIT_TIMEOUT).await.expect("the old member exits");
+    let status = cluster.wait_exit(0).await;
     assert!(!status.success());
     assert!(cluster.log(0).contains("permanently removed"), "the log gives the reason");
     cluster.assert_replicas_equal().await;
@@ -137,13 +134,12 @@ async fn a_member_removed_while_down_exits_and_logs_why() {
     cluster.kill9(removed);
     // etcd allows the removal only after it notices that the member is down.
     let client = cluster.client(leader);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while let Err(error) = client.with_deadline(client.cluster().member_remove(MemberRemoveRequest { id })).await {
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    eventually("the removal", async || {
+        client.with_deadline(client.cluster().member_remove(MemberRemoveRequest { id })).await
+    })
+    .await;
     cluster.restart(removed);
-    let status = cluster.wait_exit(removed, WAIT_TIMEOUT).await.expect("the removed member exits");
+    let status = cluster.wait_exit(removed).await;
     if cluster.is_quorate() {
         assert!(!status.success());
         assert!(cluster.log(removed).contains("the member has been permanently removed from the cluster"));
@@ -256,17 +252,11 @@ mod slow {
         cluster.restart(new);
         cluster.wait_member_serving(new).await;
         assert_eq!(load.await.expect("the load"), 0, "writes failed during the replacement");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            // Wait until the new member is a voter and has caught up.
+        eventually("the new member to be a voter and to catch up", async || {
             let status = cluster.client(new).status().await.expect("a status");
-            if !status.is_learner && cluster.client(new).get("load/299", false).await.is_ok_and(|(_, kv)| kv.is_some())
-            {
-                break;
-            }
-            assert!(Instant::now() < deadline, "the new member does not catch up");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+            !status.is_learner && cluster.client(new).get("load/299", false).await.is_ok_and(|(_, kv)| kv.is_some())
+        })
+        .await;
         cluster.assert_replicas_equal().await;
         let (_, output) = quorate.run_failing(&replace);
         assert!(output.contains("has been started"), "{output}");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_testkit::wait::eventually_blocking;
 use quorate_testkit::{Process, free_address};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::dns::{NXDOMAIN, Question};
@@ -198,10 +199,10 @@ fn bootstraps_and_connects_through_srv_records_with_tls() {
     let discovery = ["--discovery-srv=cluster.test", "--discovery-srv-server", &dns.address];
     let run = |args: &[&str]| quorate.run(&[&discovery[..], &tls[..], args].concat());
     // A member publishes its name after it has started.
-    cluster.wait_until("all members to start", || {
+    eventually_blocking("all members to start", || {
         run(&["member", "list"]).is_ok_and(|list| list.matches(", started, ").count() == 3)
     });
-    cluster.wait_until("a write", || run(&["put", "found", "by name"]).is_ok());
+    eventually_blocking("a write", || run(&["put", "found", "by name"]).is_ok());
     assert_eq!(run(&["get", "found"]).expect("a get"), "found\nby name\n");
     let list = run(&["member", "list"]).expect("a list");
     for member in 0..3 {
@@ -326,8 +327,9 @@ fn peers_without_their_own_ca_require_a_certificate_for_the_domain() {
         if is_domain {
             cluster.wait_healthy(0);
         } else {
-            cluster
-                .wait_until("a rejected peer", || (0..2).any(|member| cluster.log(member).contains("refused_by_peer")));
+            eventually_blocking("a rejected peer", || {
+                (0..2).any(|member| cluster.log(member).contains("refused_by_peer"))
+            });
         }
     }
 }

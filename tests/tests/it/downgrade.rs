@@ -1,11 +1,10 @@
 //! The Downgrade API: validation, responses, and the status that members report during a downgrade.
 
-use std::time::{Duration, Instant};
-
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::{DowngradeInfo, DowngradeRequest};
+use quorate_testkit::wait::{accept_if, eventually};
 use quorate_tests::client::Client;
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use tonic::Code;
 
 async fn downgrade(client: &Client, action: DowngradeAction, version: &str) -> Result<String, (Code, String)> {
@@ -22,16 +21,13 @@ async fn downgrade_status(client: &Client) -> (String, DowngradeInfo) {
     (status.storage_version, status.downgrade_info.unwrap_or_default())
 }
 
-async fn eventually(cluster: &Cluster, expected: (&str, bool, &str)) {
+async fn wait_for_status(cluster: &Cluster, expected: (&str, bool, &str)) {
     let (storage, enabled, target) = expected;
     let expected = (storage.to_owned(), DowngradeInfo { enabled, target_version: target.to_owned() });
-    let deadline = Instant::now() + WAIT_TIMEOUT;
     for member in cluster.running() {
         let client = cluster.client(member);
-        while downgrade_status(&client).await != expected {
-            assert!(Instant::now() < deadline, "m{member}: {:?}, not {expected:?}", downgrade_status(&client).await);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let what = format!("{expected:?} on m{member}");
+        eventually(&what, async || accept_if(downgrade_status(&client).await, |status| *status == expected)).await;
     }
 }
 
@@ -66,10 +62,10 @@ async fn a_downgrade_is_enabled_and_cancelled() {
         );
     }
     assert_eq!(downgrade(&client, Cancel, "").await, Ok("3.6".into()), "no downgrade is in progress");
-    eventually(&cluster, ("3.6.0", false, "")).await;
+    wait_for_status(&cluster, ("3.6.0", false, "")).await;
 
     assert_eq!(downgrade(&client, Enable, "3.5").await, Ok("3.6".into()));
-    eventually(&cluster, ("3.5.0", true, "3.5.0")).await;
+    wait_for_status(&cluster, ("3.5.0", true, "3.5.0")).await;
     let other = cluster.client(1);
     assert_eq!(downgrade(&other, Validate, "3.5").await, invalid("invalid downgrade target version"));
     assert_eq!(downgrade(&other, Enable, "3.4").await, failed_precondition("cluster has a downgrade job in progress"));
@@ -79,9 +75,9 @@ async fn a_downgrade_is_enabled_and_cancelled() {
     cluster.kill9(2);
     cluster.restart(2);
     cluster.wait_serving().await;
-    eventually(&cluster, ("3.5.0", true, "3.5.0")).await;
+    wait_for_status(&cluster, ("3.5.0", true, "3.5.0")).await;
 
     assert_eq!(downgrade(&other, Cancel, "").await, Ok("3.5".into()));
-    eventually(&cluster, ("3.6.0", false, "")).await;
+    wait_for_status(&cluster, ("3.6.0", false, "")).await;
     assert_eq!(downgrade(&client, Validate, "3.5").await, Ok("3.6".into()));
 }

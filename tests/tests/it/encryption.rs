@@ -6,7 +6,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use quorate_storage::{Batch, EngineConfig, EngineKind, open_engine, open_for_check};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use quorate_tests::quorate::Quorate;
@@ -80,7 +80,7 @@ async fn assert_start_rejected(cluster: &mut Cluster, flags: &[&str], expected: 
     let before = files(&cluster.data_dir(0));
     let logged = cluster.log(0).len();
     cluster.restart_with(0, flags);
-    assert_eq!(cluster.wait_exit(0, WAIT_TIMEOUT).await.expect("an exit").code(), Some(1));
+    assert_eq!(cluster.wait_exit(0).await.code(), Some(1));
     let log = cluster.log(0).split_off(logged);
     assert!(log.contains(expected) && !log.contains("corrupt"), "{log}");
     assert!(files(&cluster.data_dir(0)) == before, "{flags:?} changed the directory");

@@ -6,17 +6,14 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
 
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_testkit::{Member, Process, Server, program};
 use quorate_tests::client::Client;
 use quorate_tests::http;
-use quorate_tests::poll::eventually;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use crate::compression::incompressible;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `None` if the tests run against etcd.
 fn quorate() -> Option<Server> {
@@ -24,8 +21,8 @@ fn quorate() -> Option<Server> {
 }
 
 async fn connect(member: &Member) -> Client {
-    let client = Client::new(&member.client_url(), TIMEOUT);
-    eventually("a first write", TIMEOUT, async || client.put("first", "value").await.is_ok()).await;
+    let client = Client::new(&member.client_url(), WAIT_TIMEOUT);
+    eventually("a first write", async || client.put("first", "value").await).await;
     client
 }
 
@@ -69,7 +66,7 @@ async fn a_member_serves_and_stops_while_its_log_is_not_read() {
     let alive = http::request(&format!("127.0.0.1:{}", member.client.port()), "GET /livez").await.unwrap();
     assert_eq!(alive.body, "ok\n");
     kill_process(Pid::from_child(&child.0), Signal::TERM).unwrap();
-    eventually("the exit", TIMEOUT, async || child.0.try_wait().unwrap().is_some()).await;
+    eventually("the exit", async || child.0.try_wait().unwrap().is_some()).await;
     assert!(child.0.wait().unwrap().success());
 }
 
@@ -78,7 +75,7 @@ async fn a_log_reader_that_resumes_gets_the_first_line_and_the_last() {
     let Some(server) = quorate() else { return };
     let dir = tempfile::tempdir().unwrap();
     let (child, unread) = start_with_blocked_log(&server, &Member::new(dir.path(), "m").unwrap()).await;
-    unread.set_read_timeout(Some(TIMEOUT)).unwrap();
+    unread.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let mut lines = BufReader::new(unread).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.contains("serving clients")));
     kill_process(Pid::from_child(&child.0), Signal::TERM).unwrap();
@@ -92,11 +89,10 @@ async fn every_acknowledged_write_can_be_saved_after_the_wal_is_deleted() {
     let (member, process, client) = start(&server, dir.path(), &[]).await;
     let mut acknowledged = client.put("key", "before").await.unwrap();
     std::fs::remove_dir_all(member.data_dir.join("wal")).unwrap();
-    let deadline = Instant::now() + TIMEOUT;
-    while let Ok(revision) = client.put("key", "after").await {
-        assert!(Instant::now() < deadline, "the member keeps acknowledging writes");
-        acknowledged = revision;
-    }
+    eventually("a write to fail", async || {
+        client.put("key", "after").await.map(|revision| acknowledged = revision).is_err()
+    })
+    .await;
     process.wait_exit();
     let mut save = program(server.binary());
     save.args(["snapshot", "save"]).arg(dir.path().join("saved.db")).arg("--data-dir").arg(&member.data_dir);

@@ -1,8 +1,8 @@
 //! Runs two versions of etcdctl against a cluster and checks their exact output.
 
 use std::io::{BufRead, BufReader};
-use std::time::Duration;
 
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::tools::{Etcdctl, skip};
 
@@ -18,12 +18,8 @@ fn versions() -> Vec<Etcdctl> {
 
 /// Starts a cluster and points etcdctl at it.
 async fn start(etcdctl: &Etcdctl) -> Option<(Cluster, Etcdctl)> {
-    start_with(etcdctl, ClusterSpec::new(3)).await
-}
-
-async fn start_with(etcdctl: &Etcdctl, spec: ClusterSpec) -> Option<(Cluster, Etcdctl)> {
     println!("etcdctl {}", etcdctl.version);
-    let cluster = Cluster::start(spec).await?;
+    let cluster = Cluster::start(ClusterSpec::new(3)).await?;
     let etcdctl = etcdctl.with_endpoints(&cluster.endpoints());
     Some((cluster, etcdctl))
 }
@@ -159,7 +155,7 @@ async fn watches() {
         let mut seen = Vec::new();
         while seen.len() < expected.len() {
             // Do not panic here, or the watch process would be left running.
-            let Ok(line) = lines.recv_timeout(Duration::from_secs(10)) else { break };
+            let Ok(line) = lines.recv_timeout(WAIT_TIMEOUT) else { break };
             seen.push(line);
         }
         watch.kill().expect("the process exits");
@@ -210,9 +206,7 @@ async fn members_and_endpoints() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maintenance() {
     for etcdctl in versions() {
-        let Some((cluster, etcdctl)) = start_with(&etcdctl, ClusterSpec::new(3).with_stable_leader()).await else {
-            return;
-        };
+        let Some((cluster, etcdctl)) = start(&etcdctl).await else { return };
         check(&etcdctl, "put a 1", "OK\n");
         check(&etcdctl, "alarm list", "");
         check(&etcdctl, "alarm disarm", "");
@@ -249,15 +243,7 @@ async fn a_member_is_added_and_removed() {
         let name = format!("m{member}");
         // The server may reject the change until its peers have been healthy for a few seconds.
         let args = ["member", "add", name.as_str(), "--learner", "--peer-urls", url.as_str()];
-        let mut added = etcdctl.run(&args);
-        for _ in 0..40 {
-            if added.is_ok() {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(250)).await;
-            added = etcdctl.run(&args);
-        }
-        let added = added.expect("member add");
+        let added = eventually("member add", async || etcdctl.run(&args)).await;
         let id = added.split_whitespace().nth(1).expect("an id").to_owned();
         // etcdctl right-aligns IDs and omits leading zeros.
         assert!(added.starts_with(&format!("Member {id:>16} added to cluster ")), "{added}");
@@ -274,16 +260,9 @@ async fn a_member_is_added_and_removed() {
 }
 
 /// Retries a command until it succeeds, which may require a leader election.
-async fn eventually(etcdctl: &Etcdctl, line: &str, expected: &str) {
+async fn check_eventually(etcdctl: &Etcdctl, line: &str, expected: &str) {
     let args: Vec<&str> = line.split_whitespace().collect();
-    for _ in 0..40 {
-        match etcdctl.run(&args) {
-            Ok(printed) => return assert_eq!(printed, expected, "etcdctl {line}"),
-            Err(error) => println!("etcdctl {line}: {error:#}"),
-        }
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
-    panic!("etcdctl {line} never succeeded");
+    assert_eq!(eventually(line, async || etcdctl.run(&args)).await, expected, "etcdctl {line}");
 }
 
 mod slow {
@@ -326,7 +305,7 @@ mod slow {
             check_fails(&etcdctl, "user list --user ann:annpw", "etcdserver: permission denied");
 
             cluster.kill9(leader);
-            eventually(&etcdctl, "get app/1 --user ann:annpw", "app/1\nx\n").await;
+            check_eventually(&etcdctl, "get app/1 --user ann:annpw", "app/1\nx\n").await;
             check(
                 &etcdctl,
                 "role revoke-permission app z --from-key=true --user root:rootpw",
@@ -336,7 +315,7 @@ mod slow {
                 cluster.kill9(member);
             }
             (0..3).for_each(|member| cluster.restart(member));
-            eventually(&etcdctl, "put app/2 y --user ann:annpw", "OK\n").await;
+            check_eventually(&etcdctl, "put app/2 y --user ann:annpw", "OK\n").await;
             check_fails(&etcdctl, "put z y --user ann:annpw", "etcdserver: permission denied");
             check_fails(&etcdctl, "user delete root --user root:rootpw", "etcdserver: invalid auth management");
             check(&etcdctl, "auth disable --user root:rootpw", "Authentication Disabled\n");

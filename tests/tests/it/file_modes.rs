@@ -4,9 +4,9 @@ use std::fs::Metadata;
 use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::eventually;
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 
 const NOBODY: u32 = 65534;
@@ -47,7 +47,7 @@ async fn data_files_are_private_and_stay_with_the_directorys_owner() {
         let run = |line: &str| quorate.run(&line.split(' ').collect::<Vec<_>>());
         run(&format!("--endpoints {} keyspace create a", cluster.endpoint(0))).unwrap();
         run(&format!("--endpoints {} snapshot save {}", cluster.endpoint(0), file.display())).unwrap();
-        eventually("a backup", WAIT_TIMEOUT, async || run(&format!("backup verify {url}")).is_ok()).await;
+        eventually("a backup", async || run(&format!("backup verify {url}")).is_ok()).await;
         assert!(cluster.terminate(0).await.success());
         assert_none(&cluster.data_dir(0), is_exposed);
         assert_none(root.path(), is_exposed);

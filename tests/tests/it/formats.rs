@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_core::{Change, Delta, GroupId, KeyRange, Lease, LeaseId, Record, Rev, Revision, SystemChange};
 use quorate_storage::engine::{Batch, Engine, MemoryEngine};
 use quorate_storage::{Applied, StorageError, Store, StoreConfig};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::scratch_dir;
@@ -22,9 +23,6 @@ use quorate_wal::{Completion, LogEntry, LogState, OsDisk, Wal, WalError, WalOpti
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use sha2::{Digest, Sha256};
-
-/// The time limit of one round, allowing for a loaded machine.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Boundary values that tend to break decoders.
 const EDGE_VALUES: [u64; 8] = [0, 1, 0x7f, 0xff, 0x7fff_ffff, 0xffff_ffff, 0x7fff_ffff_ffff_ffff, u64::MAX];
@@ -45,7 +43,7 @@ fn rounds(default: u64, mut round: impl FnMut(&mut StdRng)) {
             println!("reproduce with QUORATE_FUZZ_SEED={seed} QUORATE_FUZZ_ROUNDS=1");
             std::panic::resume_unwind(panic);
         }
-        assert!(start.elapsed() < ROUND_TIMEOUT, "seed {seed} took {:?}", start.elapsed());
+        assert!(start.elapsed() < WAIT_TIMEOUT, "seed {seed} took {:?}", start.elapsed());
     }
 }
 
@@ -378,16 +376,13 @@ async fn directory_round(cluster: &mut Cluster, files: &BTreeMap<PathBuf, Vec<u8
     cluster.restart(0);
     let repro = format!("reproduce with QUORATE_FUZZ_SEED={seed} QUORATE_FUZZ_ROUNDS=1, {}", path.display());
     let client = cluster.client(0);
-    let deadline = Instant::now() + ROUND_TIMEOUT;
-    let served = loop {
-        if cluster.wait_exit(0, Duration::from_millis(100)).await.is_some() {
-            break false;
+    let served = eventually(&format!("the member to serve or exit; {repro}"), async || {
+        if cluster.try_exit(0).is_some() {
+            return Ok(false);
         }
-        if client.get("probe", false).await.is_ok() {
-            break true;
-        }
-        assert!(Instant::now() < deadline, "the member neither serves nor exits; {repro}: {}", cluster.log(0));
-    };
+        client.get("probe", false).await.map(|_| true)
+    })
+    .await;
     println!("{}: {}", path.display(), if served { "served" } else { "rejected" });
     let log = cluster.log(0);
     assert!(!log.contains("panicked"), "{repro}: {log}");

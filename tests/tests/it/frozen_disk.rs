@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, RwLock, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::{KeyRange, RangeRequest, SortOrder};
@@ -13,10 +13,9 @@ use quorate_node::Node;
 use quorate_node::env::{BoxFuture, ByteStream, Env, Listener, OsEnv};
 use quorate_storage::engine::{ProgressFn, Visit};
 use quorate_storage::{Batch, DiskSpace, Engine, EngineConfig, EngineError, EngineKind, EngineUsage};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually_blocking};
 use quorate_wal::Disk;
 use tokio::runtime::{Builder, Handle};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Freezer {
@@ -158,11 +157,7 @@ fn the_only_worker_stays_free_for_probes() {
     reads.push(
         runtime.spawn(async move { streamed.range_chunks(all).await.unwrap().read_chunk(10, 1000).await.unwrap().kvs }),
     );
-    let deadline = Instant::now() + TIMEOUT;
-    while freezer.gets.load(SeqCst) < reads.len() {
-        assert!(Instant::now() < deadline, "a read that waits for the disk holds up the others");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually_blocking("every read to reach the disk", || freezer.gets.load(SeqCst) >= reads.len());
 
     let (probed, (done, finished)) = (node.clone(), mpsc::channel());
     runtime.spawn(async move {
@@ -171,7 +166,7 @@ fn the_only_worker_stays_free_for_probes() {
         probed.range(serializable(KeyRange::Single("absent".into()))).await.unwrap();
         done.send(()).unwrap();
     });
-    finished.recv_timeout(TIMEOUT).expect("probes do not wait for the disk");
+    finished.recv_timeout(WAIT_TIMEOUT).expect("probes do not wait for the disk");
 
     drop(frozen);
     for read in reads {

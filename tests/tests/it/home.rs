@@ -3,14 +3,12 @@
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
+use quorate_testkit::wait::{accept_if, eventually_blocking};
 use quorate_testkit::{free_network, log_tail};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{program, scratch_dir};
 use rustix::process::{Pid, Signal, kill_process_group};
-
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A user's home directory, and what their shell has left running.
 pub struct Home {
@@ -77,15 +75,8 @@ impl Home {
     /// Repeats a script until its output has every one of `expected`.
     #[track_caller]
     pub fn wait_for(&self, script: &str, expected: &[&str]) -> String {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let (_, output) = self.try_run(script);
-            if expected.iter().all(|text| output.contains(text)) {
-                return output;
-            }
-            assert!(Instant::now() < deadline, "{script}: expected {expected:?} in:\n{output}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        let has_all = |output: &String| expected.iter().all(|text| output.contains(text));
+        eventually_blocking(&format!("{expected:?} from {script}"), || accept_if(self.try_run(script).1, has_all))
     }
 
     /// The path and contents of every file below a directory, without links.

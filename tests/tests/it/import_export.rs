@@ -4,15 +4,13 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, GetOptions, Op, PutOptions, Txn};
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_testkit::{Process, Server, free_address};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{bundled, in_path, skip};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server, and the CLI running in its scratch directory.
 struct Site {
@@ -27,7 +25,7 @@ impl Site {
     }
 
     async fn on(cluster: Cluster) -> Option<Site> {
-        let client = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(TIMEOUT)).await.unwrap();
+        let client = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
         Some(Site { cluster, quorate: Quorate::find()?, client })
     }
 
@@ -188,7 +186,7 @@ async fn a_killed_import_is_completed_by_running_it_again() {
     site.write_rows("rows.csv", 1500, 10);
     let mut watch = site.client.watch("0", None).await.unwrap();
     let import = Process::start(site.command("import rows.csv --key id"), site.cluster.dir().join("log")).unwrap();
-    tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the first key is written");
+    tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await.expect("the first key is written");
     import.kill();
     site.run("import rows.csv --key id --existing fail");
     let keys = site.keys().await;

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quorate_client::{Client, ConnectOptions, Error, KeyspaceOptions};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
-use quorate_tests::poll::eventually;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
@@ -98,7 +98,7 @@ async fn recording_client(entry: &str, is_firewalled: bool) -> (Client, Dialed) 
     let dialed = Dialed::default();
     let address = entry.trim_start_matches("http://").to_owned();
     let record = dialed.clone();
-    let options = ConnectOptions::new().keyspace("a").timeout(WAIT_TIMEOUT).connect_timeout(WAIT_TIMEOUT * 10);
+    let options = ConnectOptions::new().keyspace("a").timeout(WAIT_TIMEOUT).connect_timeout(WAIT_TIMEOUT);
     let options = options.dialer(move |endpoint| {
         let target = endpoint.authority().to_string();
         record.lock().unwrap().insert(target.clone());
@@ -122,7 +122,7 @@ async fn the_client_follows_a_drained_replica_and_falls_back_to_its_endpoint() {
     let first = holder().await;
 
     let (firewalled, dialed) = recording_client(&cluster.endpoint((first + 1) % 3), true).await;
-    eventually("the client dials the replica", WAIT_TIMEOUT, async || dialed.lock().unwrap().len() > 1).await;
+    eventually("the client dials the replica", async || dialed.lock().unwrap().len() > 1).await;
     let mut watch = firewalled.watch("key", None).await.unwrap();
     firewalled.put("key", "before", None).await.unwrap();
     assert_eq!(watch.next().await.unwrap().unwrap().events[0].kv.value, "before");
@@ -134,7 +134,7 @@ async fn the_client_follows_a_drained_replica_and_falls_back_to_its_endpoint() {
     assert_eq!(firewalled.get("key", None).await.unwrap().kvs[0].value, "before");
 
     let (direct, dialed) = recording_client(&cluster.endpoint(first), false).await;
-    eventually("the client dials the replica", WAIT_TIMEOUT, async || dialed.lock().unwrap().len() > 1).await;
+    eventually("the client dials the replica", async || dialed.lock().unwrap().len() > 1).await;
     cluster.kill9(first);
     assert_eq!(direct.get("key", None).await.unwrap().kvs[0].value, "before");
 }

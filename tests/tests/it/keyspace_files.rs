@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use quorate_client::{Client, ConnectOptions, GetOptions, KeyspaceOptions};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
@@ -29,7 +29,7 @@ fn spec(members: usize, engines: Engines) -> ClusterSpec {
 }
 
 async fn connect(cluster: &Cluster, keyspace: &str) -> Client {
-    let options = ConnectOptions::new().keyspace(keyspace).direct(false).timeout(WAIT_TIMEOUT * 3);
+    let options = ConnectOptions::new().keyspace(keyspace).direct(false).timeout(WAIT_TIMEOUT);
     Client::connect(cluster.endpoints(), options).await.expect("a client")
 }
 
@@ -131,7 +131,7 @@ async fn a_corrupt_wal_segment_is_dropped_only_if_every_engine_has_its_entries()
     create(&cluster, "busy", 30).await;
     let deleted = replica_dir(&cluster, 0, "deleted");
     connect(&cluster, "default").await.keyspace_delete("deleted").await.expect("a deletion");
-    eventually("the replica to be deleted", WAIT_TIMEOUT * 3, async || !deleted.exists()).await;
+    eventually("the replica to be deleted", async || !deleted.exists()).await;
     assert!(cluster.terminate(0).await.success());
     let data_dir = cluster.data_dir(0);
     let segment = data_dir.join(format!("wal/{:016x}.wal", 2));
@@ -144,7 +144,7 @@ async fn a_corrupt_wal_segment_is_dropped_only_if_every_engine_has_its_entries()
     let aside = cluster.dir().join("aside");
     fs::rename(&idle, &aside).expect("a rename");
     cluster.restart(0);
-    assert_eq!(cluster.wait_exit(0, WAIT_TIMEOUT * 3).await.expect("an exit").code(), Some(1));
+    assert_eq!(cluster.wait_exit(0).await.code(), Some(1));
     assert!(cluster.log(0).contains(&segment.display().to_string()), "{}", cluster.log(0));
     let snapshot = cluster.dir().join("snapshot.db").display().to_string();
     let dir_flag = path_flag("data-dir", &data_dir);
@@ -159,7 +159,7 @@ async fn a_corrupt_wal_segment_is_dropped_only_if_every_engine_has_its_entries()
     assert_has_keys(&cluster, "busy", 30).await;
     put(&cluster, "idle", 1..2).await;
     assert_has_keys(&cluster, "idle", 2).await;
-    eventually("the segment to be freed", WAIT_TIMEOUT * 3, async || !segment.exists()).await;
+    eventually("the segment to be freed", async || !segment.exists()).await;
     assert!(cluster.terminate(0).await.success());
     quorate.run(&["debug", "verify", &dir_flag, KEY_A]).expect("no fault");
 }
@@ -205,7 +205,7 @@ async fn a_stopped_replica_is_saved_with_the_entries_of_its_log(engines: Engines
     fs::create_dir(data_dir.join("removed.tmp")).expect("a directory");
     cluster.restart(0);
     let removed = data_dir.join("removed");
-    eventually("the data to be set aside", WAIT_TIMEOUT * 3, async || removed.exists()).await;
+    eventually("the data to be set aside", async || removed.exists()).await;
     let removed_flag = path_flag("data-dir", &removed);
     quorate.run(&["snapshot", "save", &default, &removed_flag, &wal_flag, KEY_A]).expect("a snapshot");
     cluster.kill9(0);
@@ -246,7 +246,7 @@ mod slow {
                 }
                 cluster.restart_with(member, flags);
                 cluster.wait_member_ready(member).await;
-                eventually("the corrupt replica to be replaced", WAIT_TIMEOUT * 3, async || !corrupt.exists()).await;
+                eventually("the corrupt replica to be replaced", async || !corrupt.exists()).await;
                 put(&cluster, "a", keys..keys + 1).await;
                 keys += 1;
                 cluster.assert_keyspace_replicas_equal("a").await;

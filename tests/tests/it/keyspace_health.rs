@@ -1,16 +1,16 @@
 //! `quorate check health` and the console's overview in a cluster with named keyspaces.
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_check_covers_a_keyspaces_quota_backup_and_quorum() {
     let Some(quorate) = Quorate::find() else { return };
     let spec = ClusterSpec { zones: ["a", "a", "b"].map(String::from).into(), ..ClusterSpec::new(3) };
-    let Some(mut cluster) = Cluster::start(spec.with_stable_leader()).await else { return };
+    let Some(mut cluster) = Cluster::start(spec).await else { return };
     let endpoint = cluster.endpoint(0);
     let run = |arguments: &str| {
         let common = ["--endpoints", &endpoint, "--command-timeout=20s"];
@@ -29,12 +29,12 @@ async fn the_check_covers_a_keyspaces_quota_backup_and_quorum() {
     admin.keyspace_create("single", KeyspaceOptions::new().replicas(1).zones(["b"]), None).await.unwrap();
 
     let has_backup_error = async || run("--keyspace small check health --cluster").contains("cannot write the backup");
-    eventually("the failing backup", WAIT_TIMEOUT * 3, has_backup_error).await;
+    eventually("the failing backup", has_backup_error).await;
     assert_eq!(overview("small").await.matches(r#""quota_bytes":"1048576""#).count(), 3);
     // The keyspace's status takes the error from the backup periodically.
     let is_in_status =
         async || admin.keyspace_status("small").await.unwrap().backups.iter().any(|it| !it.error.is_empty());
-    eventually("the error in the keyspace's status", WAIT_TIMEOUT, is_in_status).await;
+    eventually("the error in the keyspace's status", is_in_status).await;
     let output = run("check health --cluster");
     assert!(output.contains("keyspace small has a failing backup") && !output.contains("no backup"), "{output}");
 
@@ -48,7 +48,7 @@ async fn the_check_covers_a_keyspaces_quota_backup_and_quorum() {
 
     cluster.kill9(2);
     let has_leader = async || admin.keyspace_status("small").await.unwrap().state == "degraded";
-    eventually("the other keyspace to have a leader", WAIT_TIMEOUT * 3, has_leader).await;
+    eventually("the other keyspace to have a leader", has_leader).await;
     let outage = "keyspace single is unavailable";
     let output = run("check health");
     assert!(output.contains(&format!("CRITICAL: {outage}")), "{output}");

@@ -2,9 +2,9 @@
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient, watch_client::WatchClient};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http::request;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -27,7 +27,7 @@ impl Fleet {
         let zones = ["a", "b"].map(String::from).into();
         let names = ["busy", "quiet"];
         let spec = ClusterSpec { zones, keyspace_listeners: names.map(String::from).into(), ..ClusterSpec::new(2) };
-        let cluster = Cluster::start(spec.with_stable_leader().flag(flag)).await?;
+        let cluster = Cluster::start(spec.flag(flag)).await?;
         let admin = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
         for name in names {
             admin.keyspace_create(name, KeyspaceOptions::new().replicas(1).zones(["a"]), None).await.unwrap();
@@ -69,7 +69,7 @@ impl Fleet {
     }
 
     async fn wait_released(&self, gauge: &str) {
-        eventually(gauge, WAIT_TIMEOUT, async || self.metric(0, gauge).await + self.metric(1, gauge).await == 0).await;
+        eventually(gauge, async || self.metric(0, gauge).await + self.metric(1, gauge).await == 0).await;
     }
 }
 
@@ -103,8 +103,7 @@ async fn stalled_uploads_to_the_json_gateway() {
     let head = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nQuorate-Keyspace: busy\r\nContent-Length: 900000\r\n\r\n";
     let mut upload = TcpStream::connect(fleet.address(FORWARDER, "default")).await.unwrap();
     upload.write_all(format!(r#"{head}{{"value":"{}"#, "A".repeat(20_000)).as_bytes()).await.unwrap();
-    eventually("the upload", WAIT_TIMEOUT, async || fleet.metric(FORWARDER, "quorate_requests_bytes").await == 900_000)
-        .await;
+    eventually("the upload", async || fleet.metric(FORWARDER, "quorate_requests_bytes").await == 900_000).await;
     let rejection = fleet.put_and_get(FORWARDER, "busy", VALUE_BYTES).await.unwrap_err();
     assert_eq!(limit_of(&rejection), Some("max-inflight-bytes"));
     fleet.assert_others_serve("busy").await;
@@ -150,7 +149,7 @@ async fn leaked_connections() {
 }
 
 mod slow {
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
     use quorate_tests::chaos::production;
     use tokio::task::JoinSet;
@@ -162,38 +161,34 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_backlog_is_rejected_and_reported_with_all_features_on() {
         let Some(quorate) = Quorate::find() else { return };
-        let mut cluster = production::start(ClusterSpec::new(3).with_stable_leader()).await.unwrap().unwrap();
+        let mut cluster = production::start(ClusterSpec::new(3)).await.unwrap().unwrap();
         let busy = production::create_keyspace(&quorate, &cluster, "busy").await.unwrap();
         let quiet = production::create_keyspace(&quorate, &cluster, "quiet").await.unwrap();
         (1..3).for_each(|member| cluster.stop(member));
 
-        let began = Instant::now();
         let mut keys = (0..).map(|number| format!("key-{number}"));
         let mut writes = JoinSet::new();
-        let (rejected_key, rejection) = loop {
-            assert!(began.elapsed() < 2 * WAIT_TIMEOUT, "no rejection, with {} writes in flight", writes.len());
-            for key in keys.by_ref().take(100) {
+        let (rejected_key, rejection) = eventually("a rejection", async || {
+            for key in keys.by_ref().take(50) {
                 let client = busy.clone();
                 writes.spawn(async move { client.put(&key, "v").await.map_err(|status| (key, status)) });
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
             let mut failures = std::iter::from_fn(|| writes.try_join_next()).map(|write| write.unwrap().unwrap_err());
-            if let Some(rejected) = failures.find(|(_, status)| status.code() == Code::ResourceExhausted) {
-                break rejected;
-            }
-        };
+            failures.find(|(_, status)| status.code() == Code::ResourceExhausted)
+        })
+        .await;
         assert_eq!(rejection.metadata().get("quorate-limit").unwrap(), "backlog");
         let neighbour = tokio::time::timeout(Duration::from_secs(1), quiet.put("k", "v")).await;
         assert!(neighbour.is_err(), "the write of a quiet keyspace must wait for the quorum: {neighbour:?}");
 
         (1..3).for_each(|member| cluster.cont(member));
         writes.shutdown().await;
-        eventually("a warning", WAIT_TIMEOUT, async || {
+        eventually("a warning", async || {
             let health = production::as_root(&quorate, &cluster, 0).args(["check", "health"]).output().unwrap();
             String::from_utf8_lossy(&health.stdout).contains("was overloaded and rejected writes")
         })
         .await;
-        eventually("a write", WAIT_TIMEOUT, async || busy.put("after", "v").await.is_ok()).await;
+        eventually("a write", async || busy.put("after", "v").await).await;
         assert_eq!(busy.get(&rejected_key, false).await.unwrap().1, None);
     }
 }

@@ -6,12 +6,10 @@ use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::health::health_check_response::ServingStatus;
 use quorate_proto::health::health_client::HealthClient;
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client that stays on one endpoint, as an unmodified etcd client does.
 async fn connect(endpoint: &str) -> Client {
@@ -26,7 +24,7 @@ async fn request(endpoint: &str, line: &str) -> (u16, String) {
 
 async fn wait_for_status(endpoint: &str, path: &str, expected: u16) {
     let has_status = async || request(endpoint, &format!("GET {path}")).await.0 == expected;
-    eventually(&format!("{endpoint}{path} to return {expected}"), TIMEOUT, has_status).await;
+    eventually(&format!("{endpoint}{path} to return {expected}"), has_status).await;
 }
 
 async fn grpc_health(endpoint: &str) -> HealthClient<tonic::transport::Channel> {
@@ -71,7 +69,7 @@ async fn a_keyspaces_port_describes_that_keyspace_and_no_other() {
     }
     assert_eq!(request(forwarder, "GET /leader").await.0, 503);
     let has_key = async || request(replica, "GET /metrics").await.1.contains("\netcd_debugging_mvcc_keys_total 1\n");
-    eventually("the tenant's key in its metrics", TIMEOUT, has_key).await;
+    eventually("the tenant's key in its metrics", has_key).await;
 
     let listed = async |client: &Client| {
         let mut urls: Vec<_> = client.member_list().await.unwrap().into_iter().flat_map(|it| it.client_urls).collect();
@@ -80,7 +78,7 @@ async fn a_keyspaces_port_describes_that_keyspace_and_no_other() {
     };
     let mut expected = ports[1..].to_vec();
     expected.sort();
-    eventually("the replicas' URLs", TIMEOUT, async || listed(&tenant).await == expected).await;
+    eventually("the replicas' URLs", async || listed(&tenant).await == expected).await;
 
     let alarm = |action: &str| format!(r#"POST /v3/maintenance/alarm {{"action":"{action}","alarm":"NOSPACE"}}"#);
     assert_eq!(request(forwarder, &alarm("ACTIVATE")).await.0, 200);
@@ -96,7 +94,7 @@ async fn a_keyspaces_port_describes_that_keyspace_and_no_other() {
     let survivor = if forwarded_to == cluster.member_id(0, 1).await.unwrap() { 1 } else { 2 };
     cluster.kill9(3 - survivor);
     let not_serving = async { while statuses.message().await.unwrap().unwrap().status() == ServingStatus::Serving {} };
-    tokio::time::timeout(TIMEOUT, not_serving).await.expect("the gRPC health service reports the outage");
+    tokio::time::timeout(WAIT_TIMEOUT, not_serving).await.expect("the gRPC health service reports the outage");
     for port in [forwarder, &ports[survivor]] {
         wait_for_status(port, "/health", 503).await;
         wait_for_status(port, "/health?serializable=true", 200).await;
@@ -104,7 +102,7 @@ async fn a_keyspaces_port_describes_that_keyspace_and_no_other() {
     }
     wait_for_status(forwarder, "/readyz/linearizable_read", 503).await;
     let names_cause = async || request(&ports[survivor], "GET /readyz").await.1.contains("etcdserver: no leader");
-    eventually("a readiness check that does not wait for its timeout", TIMEOUT, names_cause).await;
+    eventually("a readiness check that does not wait for its timeout", names_cause).await;
     wait_for_status(&cluster.endpoint(0), "/health", 200).await;
     let request_list = quorate_proto::etcdserverpb::MemberListRequest { linearizable: false };
     let options = ConnectOptions::new().require_leader(false).timeout(WAIT_TIMEOUT);
@@ -118,7 +116,7 @@ async fn a_keyspaces_port_describes_that_keyspace_and_no_other() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         ports[1..].iter().all(|port| text.matches(&format!("{port} is healthy")).count() == 1)
     };
-    eventually("each member to be checked once", TIMEOUT, all_healthy).await;
+    eventually("each member to be checked once", all_healthy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,7 +130,7 @@ async fn everything_that_a_tenant_stores_counts_against_its_quota() {
     let size_stays_near_quota = async |keyspace: &str| {
         let port = cluster.keyspace_endpoint(0, keyspace);
         let is_written_back = async || request(&port, "GET /metrics").await.1.contains("\nquorate_tail_bytes 0\n");
-        eventually("the write-back", TIMEOUT, is_written_back).await;
+        eventually("the write-back", is_written_back).await;
         let size = admin.keyspace_status(keyspace).await.unwrap().size_bytes;
         assert!(size < 2 * QUOTA_BYTES, "{keyspace} stores {size} bytes");
     };
@@ -198,7 +196,7 @@ async fn everything_that_a_tenant_stores_counts_against_its_quota() {
     for alarm in root.alarm_list().await.unwrap() {
         root.alarm_disarm(alarm.member_id, alarm.alarm()).await.unwrap();
     }
-    eventually("a write after freeing space", TIMEOUT, async || root.put("k", "v", None).await.is_ok()).await;
+    eventually("a write after freeing space", async || root.put("k", "v", None).await).await;
 }
 
 mod slow {
@@ -220,22 +218,22 @@ mod slow {
         // The watch resumes only once the tunnel to the frozen member has been closed.
         let is_written =
             async || connect(&cluster.keyspace_endpoint(frozen % 3 + 1, "tenant")).await.put("k", "v", None).await;
-        eventually("a write without the frozen member", TIMEOUT, async || is_written().await.is_ok()).await;
-        tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the watch resumes").unwrap().unwrap();
+        eventually("a write without the frozen member", async || is_written().await).await;
+        tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await.expect("the watch resumes").unwrap().unwrap();
 
-        // A call that dials the frozen member waits for the election timeout, which is a second. Load can delay any one
+        // A call that dials the frozen member waits for the election timeout, which is 3 s. Load can delay any one
         // call as much, but not most of those that are spaced further apart than the dials.
         let mut stalls = 0;
         for _ in 0..7 {
             tokio::time::sleep(Duration::from_millis(600)).await;
             let start = std::time::Instant::now();
             assert_ne!(chosen().await, preferred);
-            stalls += usize::from(start.elapsed() >= Duration::from_secs(1));
+            stalls += usize::from(start.elapsed() >= Duration::from_secs(3));
         }
         assert!(stalls < 5, "{stalls} of 7 calls stalled");
 
         cluster.cont(frozen);
-        eventually("calls to return to the member", TIMEOUT, async || chosen().await == preferred).await;
+        eventually("calls to return to the member", async || chosen().await == preferred).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -245,7 +243,7 @@ mod slow {
         let spec = ClusterSpec::new(1).on(quorate_tests::engines::Engines::Redb);
         let Some(cluster) = Cluster::start(spec).await else { return };
         let endpoint = cluster.endpoint(0);
-        let admin = Client::connect([&endpoint], ConnectOptions::new().timeout(TIMEOUT)).await.unwrap();
+        let admin = Client::connect([&endpoint], ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
         let mut creations = tokio::task::JoinSet::new();
         for index in 0..=DETAILED_MAX {
             let admin = admin.clone();
@@ -264,7 +262,7 @@ mod slow {
             samples.map(|rest| rest.split('"').next().unwrap().to_owned()).collect()
         };
         for metric in ["replicas", "has_leader", "is_serving"] {
-            eventually(metric, TIMEOUT, async || with(metric, " 1").await.len() == DETAILED_MAX + 1).await;
+            eventually(metric, async || with(metric, " 1").await.len() == DETAILED_MAX + 1).await;
         }
         let detailed = with("index_bytes", "").await;
         assert_eq!(detailed.len(), DETAILED_MAX);

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use quorate_client::{
     Client, ConnectOptions, Error, GetOptions, KeyspaceOptions, KeyspaceUpload, PutOptions, RestoreOptions,
 };
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
-use quorate_tests::poll::eventually;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 
 use crate::keyspace_cli::Cli;
@@ -73,7 +73,7 @@ async fn begin(cluster: &Cluster, admin: &Client, zone: &str, holder: usize, sna
     let mut upload = admin.begin_keyspace_restore("copy", options).await.unwrap();
     upload.write(snapshot).await.unwrap();
     let has_data = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 0);
-    eventually("stored data", WAIT_TIMEOUT, async || keyspace_files(cluster, holder).iter().any(has_data)).await;
+    eventually("stored data", async || keyspace_files(cluster, holder).iter().any(has_data)).await;
     upload
 }
 
@@ -119,10 +119,10 @@ async fn a_point_in_time_is_restored_beside_its_source_and_starts_a_timeline() {
         ends
     };
     cli.run(&format!("keyspace create a --backup-url {url}"));
-    eventually("a base", WAIT_TIMEOUT, async || window_ends() == [1]).await;
+    eventually("a base", async || window_ends() == [1]).await;
     cli.run("--keyspace a put key good");
     cli.run("--keyspace a put key bad");
-    eventually("the archived writes", WAIT_TIMEOUT, async || window_ends() == [3]).await;
+    eventually("the archived writes", async || window_ends() == [3]).await;
 
     cli.fails(&format!("keyspace restore b {url} --to-revision 9"), "outside the restorable window");
     let restored =
@@ -131,7 +131,7 @@ async fn a_point_in_time_is_restored_beside_its_source_and_starts_a_timeline() {
     assert_eq!(cli.run("--keyspace b get key"), "key\ngood\n");
     cli.fails("--keyspace b get key --rev 2", "compacted");
     cli.run("--keyspace b put key better");
-    eventually("a second timeline", WAIT_TIMEOUT, async || window_ends() == [3, 3_153_600_000_001]).await;
+    eventually("a second timeline", async || window_ends() == [3, 3_153_600_000_001]).await;
     cli.run(&format!("backup verify {url}"));
 }
 
@@ -203,7 +203,7 @@ async fn an_interrupted_upload_is_deleted() {
     let upload = begin(&cluster, &admin, "eu", 1, &snapshot).await;
     assert!(!has_secret(&keyspace_files(&cluster, 1)), "the upload is stored encrypted");
     drop(upload);
-    eventually("the upload to be deleted", WAIT_TIMEOUT, async || keyspace_files(&cluster, 1).is_empty()).await;
+    eventually("the upload to be deleted", async || keyspace_files(&cluster, 1).is_empty()).await;
 
     let upload = begin(&cluster, &admin, "eu", 1, &snapshot).await;
     cluster.kill9(1);
@@ -264,7 +264,7 @@ mod slow {
         let admin = connect(&cluster, 0, "default").await;
         // The first use of keyspaces needs all members.
         admin.keyspace_create("other", KeyspaceOptions::new().replicas(1), None).await.unwrap();
-        let lease = admin.lease_grant(3).await.unwrap().id;
+        let lease = admin.lease_grant(5).await.unwrap().id;
         let _keep_alive = admin.lease_keep_alive(lease).await.unwrap();
         admin.put("key", "value", PutOptions::new().lease(lease)).await.unwrap();
         let snapshot = std::fs::read(save(&cluster, &cli, "")).unwrap();
@@ -278,10 +278,9 @@ mod slow {
         let has_leader = async || {
             admin.keyspace_status("copy").await.is_ok_and(|status| status.replicas.iter().any(|it| it.role == "leader"))
         };
-        eventually("the first replica", WAIT_TIMEOUT, has_leader).await;
-        let later = admin.lease_grant(4).await.unwrap().id;
-        eventually("a longer lease to expire", WAIT_TIMEOUT, async || !admin.leases().await.unwrap().contains(&later))
-            .await;
+        eventually("the first replica", has_leader).await;
+        let later = admin.lease_grant(6).await.unwrap().id;
+        eventually("a longer lease to expire", async || !admin.leases().await.unwrap().contains(&later)).await;
         let status = admin.keyspace_status("copy").await.unwrap();
         assert_eq!((status.state.as_str(), status.keys, restore.is_finished()), ("restoring", 1, false));
         assert!(status.problems[0].contains("cannot place 2 replicas"), "{status:?}");
@@ -289,7 +288,6 @@ mod slow {
         cluster.restart_with(1, &["--zone=eu"]);
         assert_eq!(restore.await.unwrap().unwrap().keyspace.unwrap().replicas.len(), 2);
         let copy = connect(&cluster, 0, "copy").await;
-        eventually("the lease to expire", WAIT_TIMEOUT, async || copy.get("key", None).await.unwrap().kvs.is_empty())
-            .await;
+        eventually("the lease to expire", async || copy.get("key", None).await.unwrap().kvs.is_empty()).await;
     }
 }

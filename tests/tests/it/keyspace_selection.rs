@@ -3,8 +3,7 @@
 use quorate_client::{Client, ConnectOptions, Error, KeyspaceOptions, TlsOptions};
 use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_testkit::free_port;
-use quorate_tests::cluster::WAIT_TIMEOUT;
-use quorate_tests::poll::eventually;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::{in_path, skip};
 
@@ -89,7 +88,7 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
             let list = client.cluster().member_list(MemberListRequest::default()).await.expect("the members");
             list.members[0].client_urls == std::slice::from_ref(holders_url)
         };
-        eventually("the replica's own port in the member list", WAIT_TIMEOUT, lists_holder).await;
+        eventually("the replica's own port in the member list", lists_holder).await;
     }
 
     // The JSON gateway rejects a client with only a certificate if its own keyspace has authentication on.
@@ -118,7 +117,7 @@ async fn server_names_and_listeners_select_a_keyspace_with_its_own_users() {
             let list = by_name(member, "/v3/cluster/member/list", &["-d", "{}"]);
             (0..2).all(|listed| list.contains(&format!(r#""clientURLs":["https://both.m{listed}.ks.test:443"]"#)))
         };
-        eventually("both members' names", WAIT_TIMEOUT * 3, lists_both).await;
+        eventually("both members' names", lists_both).await;
         assert_eq!(by_name(member, "/debug/vars", &[]), "404 page not found\n");
     }
 

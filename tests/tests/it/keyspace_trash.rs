@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_proto::quorate_v1::KeyspaceDeleteRequest;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::chaos::production;
 use quorate_tests::client::{Client, Target};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
 use quorate_tests::pki;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -89,7 +89,7 @@ impl Site {
     }
 
     async fn wait_for_copies(&self, member: usize, count: usize) {
-        eventually(&format!("{count} copies on member {member}"), WAIT_TIMEOUT * 3, async || {
+        eventually(&format!("{count} copies on member {member}"), async || {
             let files = self.files(member, "trash");
             let entries = files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "entry"));
             entries.count() == count && files.len() == 2 * count
@@ -129,7 +129,7 @@ async fn delete_under_load(site: &Site, name: &str) -> (String, Vec<String>) {
             }
         });
     }
-    eventually("some writes", WAIT_TIMEOUT * 3, async || count.load(Ordering::Relaxed) >= 100).await;
+    eventually("some writes", async || count.load(Ordering::Relaxed) >= 100).await;
     let said = site.run(&format!("keyspace delete {name} --yes"));
     (said, writers.join_all().await.concat())
 }
@@ -206,7 +206,7 @@ mod slow {
 
         // On a busy machine a deletion may give up on the backup. Only one that does not warn promises the last writes.
         let mut acknowledged = Vec::new();
-        eventually("a deletion without a warning", WAIT_TIMEOUT * 6, async || {
+        eventually("a deletion without a warning", async || {
             site.run_in("a", "del load/ --prefix");
             let (said, keys) = delete_under_load(&site, "a").await;
             acknowledged = keys;
@@ -337,8 +337,7 @@ mod slow {
         let Some(site) = Site::start(ClusterSpec::new(1).quorate_flag("--trash-retention=2s")).await else { return };
         site.create("a", "1").await;
         assert_eq!(site.json("keyspace delete a --yes")["kept_seconds"], 2);
-        eventually("the expiry", WAIT_TIMEOUT * 3, async || site.json("trash list")["deleted_keyspaces"] == json!([]))
-            .await;
+        eventually("the expiry", async || site.json("trash list")["deleted_keyspaces"] == json!([])).await;
         site.wait_for_copies(0, 0).await;
     }
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, Error, GetOptions, KeyspaceOptions, WatchOptions};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 
 /// A client that stays on its endpoints, as an unmodified etcd client does.
@@ -33,7 +33,7 @@ fn replica_files(cluster: &Cluster, member: usize) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_replica_forwards_every_kind_of_call() {
     let Some(_) = Quorate::find() else { return };
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(2).with_stable_leader()).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(2)).await else { return };
     let admin = connect(&cluster.endpoints(), "default").await;
     admin.keyspace_create("a", KeyspaceOptions::new().replicas(1), None).await.expect("a keyspace");
     let holder = holders(&admin, "a").await[0];
@@ -69,7 +69,7 @@ async fn a_member_without_a_replica_forwards_every_kind_of_call() {
     assert!(client.get("k", None).await.expect("a get after a restart").kvs[0].value == large);
 
     admin.keyspace_delete("a").await.expect("a deletion");
-    eventually("the files to be deleted", WAIT_TIMEOUT * 3, async || replica_files(&cluster, holder) == 0).await;
+    eventually("the files to be deleted", async || replica_files(&cluster, holder) == 0).await;
     admin.keyspace_create("a", KeyspaceOptions::new(), None).await.expect("a new keyspace");
     assert_eq!(count(&connect(&[other], "a").await).await, 0);
 }
@@ -95,25 +95,25 @@ async fn quota_rate_limit_compaction_and_backup_belong_to_one_keyspace() {
     let range = r#"POST /v3/kv/range @Quorate-Keyspace=slow {"key":"aw=="}"#;
     let address = endpoints[0].trim_start_matches("http://");
     let is_throttled = async || http::request(address, range).await.expect("a response").body.contains("too many");
-    eventually("the rate limit", WAIT_TIMEOUT * 3, is_throttled).await;
+    eventually("the rate limit", is_throttled).await;
     for client in [&admin, &short, &admin, &short] {
         client.put("k", vec![7; 1 << 20], None).await.expect("another keyspace accepts writes");
     }
     let first_version = || GetOptions::new().revision(2).count_only();
-    eventually("a compaction", WAIT_TIMEOUT * 3, async || short.get("k", first_version()).await.is_err()).await;
+    eventually("a compaction", async || short.get("k", first_version()).await.is_err()).await;
     admin.get("k", first_version()).await.expect("the default keyspace keeps its history");
 
     admin.keyspace_update("small", KeyspaceOptions::new().quota_bytes(1 << 30)).await.expect("an update");
-    eventually("the alarm to clear", WAIT_TIMEOUT * 3, async || small.put("k", "v", None).await.is_ok()).await;
+    eventually("the alarm to clear", async || small.put("k", "v", None).await).await;
     admin.keyspace_update("slow", KeyspaceOptions::new().requests_per_second(0)).await.expect("an update");
-    eventually("the limit to be lifted", WAIT_TIMEOUT * 3, async || slow.put("k", "v", None).await.is_ok()).await;
+    eventually("the limit to be lifted", async || slow.put("k", "v", None).await).await;
 
     short.put("archived", "v", None).await.expect("a put");
     let metrics = http::request(address, "GET /metrics").await.expect("the metrics").body;
     assert!(metrics.contains("quorate_keyspace_keys{keyspace=\"short\"} 2\n"), "{metrics}");
     let has_base =
         || quorate.run(&["backup", "list", &archive, "-w", "json"]).is_ok_and(|list| list.contains("\"bases\""));
-    eventually("a base snapshot", WAIT_TIMEOUT * 3, async || has_base()).await;
+    eventually("a base snapshot", async || has_base()).await;
     assert!(cluster.terminate(0).await.success());
     std::fs::remove_dir_all(cluster.data_dir(0)).expect("the member is wiped");
     let identity = cluster.identity_flags(0);
@@ -155,17 +155,11 @@ async fn a_drain_and_a_dead_member_lose_no_write_and_no_event() {
     });
 
     let id = cluster.member_id(drained, drained).await.expect("an ID");
-    eventually("the drain", WAIT_TIMEOUT * 3, async || {
-        admin.member_drain(id).await.is_ok_and(|left| left.keyspaces.is_empty())
-    })
-    .await;
-    eventually("the files to be deleted", WAIT_TIMEOUT * 3, async || replica_files(&cluster, drained) == 0).await;
+    eventually("the drain", async || admin.member_drain(id).await.is_ok_and(|left| left.keyspaces.is_empty())).await;
+    eventually("the files to be deleted", async || replica_files(&cluster, drained) == 0).await;
     assert!(!holders(&admin, "a").await.contains(&drained));
     cluster.kill9(killed);
-    eventually("a write without the dead member", WAIT_TIMEOUT * 3, async || {
-        client.put("last", "v", None).await.is_ok()
-    })
-    .await;
+    eventually("a write without the dead member", async || client.put("last", "v", None).await.is_ok()).await;
     stop.store(true, Relaxed);
     let acknowledged = writer.await.expect("the writer");
 
@@ -186,7 +180,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_backup_keeps_its_timeline_through_a_restart_and_a_move() {
         let Some(quorate) = Quorate::find() else { return };
-        let Some(mut cluster) = Cluster::start(ClusterSpec::new(2).with_stable_leader()).await else { return };
+        let Some(mut cluster) = Cluster::start(ClusterSpec::new(2)).await else { return };
         let endpoints = cluster.endpoints();
         let archive = cluster.dir().join("archive");
         let admin = connect(&endpoints, "default").await;
@@ -199,7 +193,7 @@ mod slow {
             let revision =
                 connect(&endpoints, "a").await.put(name, "v", None).await.expect("a put").revision.to_string();
             let restore = ["--endpoints", &endpoints[0], "keyspace", "restore", name, &url, "--to-revision", &revision];
-            eventually("the write to be restorable", WAIT_TIMEOUT * 3, async || quorate.run(&restore).is_ok()).await;
+            eventually("the write to be restorable", async || quorate.run(&restore).is_ok()).await;
             assert_eq!(count(&connect(&endpoints, name).await).await, keys);
             assert_eq!(std::fs::read_dir(&archive).expect("the archive").count(), 1, "timelines once {name}");
             admin.keyspace_delete(name).await.expect("a deletion");
@@ -212,7 +206,7 @@ mod slow {
 
         let holder = admin.keyspace_status("a").await.expect("a status").replicas[0].member_id;
         let is_drained = async || admin.member_drain(holder).await.expect("a drain").keyspaces.is_empty();
-        eventually("the move", WAIT_TIMEOUT * 3, is_drained).await;
+        eventually("the move", is_drained).await;
         admin.member_cancel_drain(holder).await.expect("a canceled drain");
         put_and_restore("moved", 3).await;
     }

@@ -4,10 +4,10 @@
 //! minutes, so it runs only with `cargo xtask test kube_fleet --run-ignored only`.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use quorate_client::{Client, KeyspaceOptions};
 use quorate_testkit::free_port;
+use quorate_testkit::wait::eventually;
 use quorate_tests::programs::Program;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::script;
@@ -19,19 +19,16 @@ const MEMBERS: usize = 5;
 
 /// Waits until all keyspaces are healthy, and the members that hold replicas are exactly `expected`.
 async fn wait_for_holders(admin: &Client, expected: &[&str]) {
-    let deadline = Instant::now() + Duration::from_secs(90);
-    loop {
+    eventually(&format!("replicas on {expected:?}"), async || {
         let keyspaces = admin.keyspace_list().await.unwrap_or_default();
         let named = || keyspaces.iter().skip(1);
         let mut holders: Vec<_> = named().flat_map(|it| &it.replicas).map(|it| it.member_name.as_str()).collect();
         holders.sort_unstable();
         holders.dedup();
-        if holders == expected && named().all(|keyspace| keyspace.state == "healthy") {
-            return;
-        }
-        assert!(Instant::now() < deadline, "waiting for replicas on {expected:?}: {keyspaces:#?}");
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
+        let is_placed = holders == expected && named().all(|keyspace| keyspace.state == "healthy");
+        is_placed.then_some(()).ok_or(keyspaces)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,7 +58,7 @@ async fn three_kube_apiservers_lose_no_write_and_no_event_while_members_change()
         cluster.set_flags(member, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     }
     (0..4).for_each(|member| cluster.spawn(member));
-    let admin = cluster.connect(cluster.endpoints(), None).await.with_timeout(Duration::from_secs(60));
+    let admin = cluster.connect(cluster.endpoints(), None).await;
     wait_until_members(&admin, 4).await;
     for name in KEYSPACES {
         admin.keyspace_create(name, KeyspaceOptions::new(), Some("secret")).await.expect("a keyspace");
@@ -91,9 +88,8 @@ async fn three_kube_apiservers_lose_no_write_and_no_event_while_members_change()
 }
 
 async fn wait_until_members(admin: &Client, count: usize) {
-    let deadline = Instant::now() + Duration::from_secs(90);
-    while !admin.keyspace_status("default").await.is_ok_and(|it| it.replicas.len() == count && it.state == "healthy") {
-        assert!(Instant::now() < deadline, "the cluster does not have {count} members");
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
+    let is_whole = async || {
+        admin.keyspace_status("default").await.is_ok_and(|it| it.replicas.len() == count && it.state == "healthy")
+    };
+    eventually(&format!("{count} members"), is_whole).await;
 }

@@ -3,24 +3,21 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::{Client, bytes};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
-use quorate_tests::poll::eventually;
 
 const CLIENTS: usize = 8;
-/// The timeout for the whole test, including one election per kill.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client that moves to the next endpoint after a failure.
 struct Worker {
     endpoints: Vec<String>,
     endpoint_index: usize,
     lease: i64,
-    deadline: Instant,
 }
 
 impl Worker {
@@ -38,7 +35,7 @@ impl Worker {
                 Ok(response) => return response,
                 Err(failure) => failure,
             };
-            assert!(Instant::now() < self.deadline, "{operation}: {failure}");
+            println!("{operation}: {failure}");
             self.endpoint_index += 1;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -95,7 +92,7 @@ async fn a_partitioned_member_does_not_release_a_lock_later() {
     // The cleanup after the first attempt counts as a request until it has ended. etcd has no such metric.
     let is_idle = async || cluster.member(isolated).metrics().unwrap().contains("\nquorate_requests_open 0\n");
     if cluster.is_quorate() {
-        eventually("the cleanup has ended", WAIT_TIMEOUT, is_idle).await;
+        eventually("the cleanup has ended", is_idle).await;
     } else {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -108,23 +105,19 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_lock_is_exclusive_while_leaders_are_killed() {
-        let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+        let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).with_fast_elections()).await else { return };
         let holders = Arc::new(AtomicUsize::new(0));
         let newest = Arc::new(AtomicI64::new(0));
-        let deadline = Instant::now() + WAIT_TIMEOUT;
         let is_done = Arc::new(AtomicBool::new(false));
         let mut workers = tokio::task::JoinSet::new();
         for endpoint_index in 0..CLIENTS {
-            let worker = Worker { endpoints: cluster.endpoints(), endpoint_index, lease: 0, deadline };
+            let worker = Worker { endpoints: cluster.endpoints(), endpoint_index, lease: 0 };
             workers.spawn(worker.run(holders.clone(), newest.clone(), is_done.clone()));
         }
         // Each turn at the lock takes two revisions.
         let wait_for_turns = async || {
             let target = newest.load(Ordering::SeqCst) + 4 * CLIENTS as i64;
-            while newest.load(Ordering::SeqCst) < target {
-                assert!(Instant::now() < deadline, "the lock has stopped changing hands");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+            eventually("the lock to change hands", async || newest.load(Ordering::SeqCst) >= target).await;
         };
         for _ in 0..2 {
             wait_for_turns().await;
@@ -135,7 +128,9 @@ mod slow {
             cluster.wait_member_serving(leader).await;
         }
         is_done.store(true, Ordering::SeqCst);
-        while let Some(outcome) = workers.join_next().await {
+        while let Some(outcome) =
+            tokio::time::timeout(WAIT_TIMEOUT, workers.join_next()).await.expect("the clients end")
+        {
             outcome.expect("every client acquires the lock");
         }
         cluster.assert_replicas_equal().await;

@@ -6,14 +6,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
+use quorate_testkit::wait::{accept_if, eventually_blocking};
 use quorate_testkit::{Process, Server, Signal};
 use quorate_tests::manual::{recipe, recipes};
 use quorate_tests::tools::{bundled, in_path, program, scratch_dir, skip};
-
-/// How long to wait for a command to succeed.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Recipes that other tests run.
 const RUN_ELSEWHERE: &[&str] = &[
@@ -147,14 +144,9 @@ impl Site {
     /// Retries commands until they succeed, because the cluster may not be ready yet.
     #[track_caller]
     pub fn eventually(&self, commands: &str) -> String {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let output = self.try_run(commands);
-            if output.status.success() || Instant::now() > deadline {
-                return self.checked(commands, output);
-            }
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        let output =
+            eventually_blocking(commands, || accept_if(self.try_run(commands), |output| output.status.success()));
+        self.checked(commands, output)
     }
 
     /// Retries a recipe whose first line looks up a member `ID`. The lookup runs only once, because a failed attempt

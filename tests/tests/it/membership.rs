@@ -1,12 +1,11 @@
 //! Membership changes on a running cluster.
 
-use std::time::{Duration, Instant};
-
 use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, RangeRequest,
 };
+use quorate_testkit::wait::eventually;
 use quorate_tests::client::{Client, bytes};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use tonic::{Code, Request, Status};
@@ -24,17 +23,12 @@ engine_tests! {
 /// Retries a membership change until it is accepted. The server may reject it until its peers have been healthy for a
 /// while or a learner has caught up. Any other error fails the test.
 async fn change<T>(client: &Client, call: impl AsyncFn() -> Result<tonic::Response<T>, Status>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        match client.with_deadline(call()).await {
-            Ok(response) => return response,
-            Err(status) => {
-                let is_transient = matches!(status.code(), Code::Unavailable | Code::FailedPrecondition);
-                assert!(is_transient && Instant::now() < deadline, "{status}");
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    eventually("the membership change", async || {
+        client.with_deadline(call()).await.inspect_err(|status| {
+            assert!(matches!(status.code(), Code::Unavailable | Code::FailedPrecondition), "{status}");
+        })
+    })
+    .await
 }
 
 async fn add(cluster: &Cluster, via: usize, member: usize, is_learner: bool) -> u64 {
@@ -104,16 +98,9 @@ async fn a_learner_serves_only_serializable_reads_and_status(engines: Engines) {
     cluster.restart(learner);
 
     let client = cluster.client(learner);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        // The learner responds immediately, but has the key only once it has caught up.
-        if let Ok((_, Some(kv))) = client.get("key/4", true).await {
-            assert_eq!(kv.value, "value");
-            break;
-        }
-        assert!(Instant::now() < deadline, "no serializable read from the learner");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    // The learner responds immediately, but has the key only once it has caught up.
+    let kv = eventually("a serializable read from the learner", async || client.get("key/4", true).await.ok()?.1).await;
+    assert_eq!(kv.value, "value");
     let error = client.get("key/4", false).await.expect_err("a linearizable read from a learner");
     assert_rejected_by_learner(&error);
     let error = client.put("key/4", "other").await.expect_err("a write to a learner");
@@ -138,11 +125,11 @@ async fn a_removed_member_stops(engines: Engines) {
     let removed = (leader + 1) % 3;
     let id = cluster.member_id(leader, removed).await.expect("the member ID");
     remove(&cluster, leader, id).await;
-    cluster.wait_exit(removed, WAIT_TIMEOUT).await.expect("the removed member exits");
+    cluster.wait_exit(removed).await;
 
     // It cannot rejoin with its old data.
     cluster.restart(removed);
-    cluster.wait_exit(removed, WAIT_TIMEOUT).await.expect("the removed member exits again");
+    cluster.wait_exit(removed).await;
     cluster.client(leader).put("after", "x").await.expect("two of two members serve");
     cluster.assert_replicas_equal().await;
 }
@@ -152,7 +139,7 @@ async fn the_leader_removes_itself(engines: Engines) {
     let leader = cluster.wait_leader().await;
     let id = cluster.member_id(leader, leader).await.expect("the member ID");
     remove(&cluster, leader, id).await;
-    cluster.wait_exit(leader, WAIT_TIMEOUT).await.expect("the removed leader exits");
+    cluster.wait_exit(leader).await;
     let next = cluster.wait_leader().await;
     assert_ne!(next, leader);
     cluster.wait_serving().await;
@@ -170,7 +157,7 @@ async fn a_member_that_lost_its_data_cannot_rejoin(engines: Engines) {
 
     // A voter without its log could help elect a leader that lacks entries that this voter had acknowledged.
     cluster.restart(wiped);
-    let status = cluster.wait_exit(wiped, WAIT_TIMEOUT).await.expect("a wiped member does not start");
+    let status = cluster.wait_exit(wiped).await;
     assert!(!status.success(), "{status}");
 
     // To recover, remove the member and add it with a new ID.

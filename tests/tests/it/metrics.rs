@@ -1,10 +1,11 @@
 //! Metrics that etcd's alerts use have the values that those alerts expect.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, Error, PutOptions};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::{engine_tests, http};
@@ -24,15 +25,11 @@ async fn scrape(cluster: &Cluster, member: usize) -> Samples {
 }
 
 async fn wait_for(cluster: &Cluster, member: usize, series: &str, holds: impl Fn(f64) -> bool) -> Samples {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
+    eventually(series, async || {
         let samples = scrape(cluster, member).await;
-        if samples.get(series).is_some_and(|value| holds(*value)) {
-            return samples;
-        }
-        assert!(Instant::now() < deadline, "{series} is {:?}", samples.get(series));
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        accept_if(samples.get(series).copied(), |value| value.is_some_and(&holds)).map(|_| samples)
+    })
+    .await
 }
 
 async fn start(spec: ClusterSpec) -> Option<(Cluster, Client)> {
@@ -128,7 +125,7 @@ async fn every_member_times_applies_and_log_writes_and_the_serving_member_times_
 async fn a_paused_leader_counts_late_heartbeats() {
     const LATE: &str = "etcd_server_heartbeat_send_failures_total";
     // The election timeout is long enough for the leader to survive the pause.
-    let spec = ClusterSpec::new(2).flag("--heartbeat-interval=100").flag("--election-timeout=3000");
+    let spec = ClusterSpec::new(2).flag("--heartbeat-interval=100");
     let Some((mut cluster, _)) = start(spec).await else { return };
     let leader = cluster.wait_leader().await;
     let before = scrape(&cluster, leader).await[LATE];

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{BrowseOptions, Client, ConnectOptions, GetOptions, PutOptions, WatchOptions};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -13,8 +13,9 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use quorate_testkit::{Process, free_address};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
@@ -52,16 +53,8 @@ async fn connect(endpoints: &[String]) -> Client {
     Client::connect(endpoints, ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.expect("a client")
 }
 
-async fn eventually<T: PartialEq + Debug>(expected: T, probe: impl AsyncFn() -> T) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let seen = probe().await;
-        if seen == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{seen:?}, not {expected:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+async fn wait_until_equal<T: PartialEq + Debug>(expected: T, probe: impl AsyncFn() -> T) {
+    eventually(&format!("{expected:?}"), async || accept_if(probe().await, |seen| *seen == expected)).await;
 }
 
 async fn keys(client: &Client) -> Vec<String> {
@@ -110,7 +103,7 @@ async fn writes_and_watches_survive_the_loss_of_any_member() {
     let puts = r#"grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 12"#;
     assert!(proxy.page("/proxy/metrics").await.contains(puts));
     (0..2).for_each(|member| cluster.kill9(member));
-    eventually(true, async || proxy.page("/health").await.contains("no leader")).await;
+    wait_until_equal(true, async || proxy.page("/health").await.contains("no leader")).await;
     assert_eq!(client.get(*key, GetOptions::new().serializable()).await.expect("a read").kvs[0].version, 12);
 }
 
@@ -230,10 +223,12 @@ async fn clients_that_never_read_do_not_block_others() {
         }
     }
     tcp_gateway.process.kill();
-    eventually(true, async || proxy.page("/metrics").await.contains("etcd_debugging_mvcc_watch_stream_total 0\n"))
-        .await;
+    wait_until_equal(true, async || {
+        proxy.page("/metrics").await.contains("etcd_debugging_mvcc_watch_stream_total 0\n")
+    })
+    .await;
     // The only open request is this scrape.
-    eventually(true, async || proxy.page("/proxy/metrics").await.contains("quorate_requests_open 1\n")).await;
+    wait_until_equal(true, async || proxy.page("/proxy/metrics").await.contains("quorate_requests_open 1\n")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -255,7 +250,7 @@ async fn clients_do_not_inherit_the_proxys_permissions() {
     assert!(app.metrics().await.unwrap().contains("quorate_auth_enabled 1"));
     // The proxy uses its own permissions to register itself.
     let root = cluster.connect(proxy_endpoints(), Some(("root", "secret"))).await;
-    eventually(vec!["app/a".to_owned(), format!("proxies/{}", proxy.address)], async || keys(&root).await).await;
+    wait_until_equal(vec!["app/a".to_owned(), format!("proxies/{}", proxy.address)], async || keys(&root).await).await;
     let without_certificate =
         ["--endpoints", &proxy_endpoints()[0], "--cacert", &cluster.file("ca.pem"), "--command-timeout=1s"];
     quorate.run_failing(&[&without_certificate[..], &["member", "list"]].concat());
@@ -266,14 +261,14 @@ async fn proxies_discover_each_other_and_sync_their_endpoints() {
     let Some(quorate) = Quorate::find() else { return };
     let Some(etcd) = bundled("etcd") else { return skip("etcd 3.5.1") };
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
-    let line = "grpc-proxy start --advertise-client-url HERE --resolver-prefix proxies --resolver-ttl 3";
+    let line = "grpc-proxy start --advertise-client-url HERE --resolver-prefix proxies --resolver-ttl 5";
     let theirs = Proxy::start(&etcd, cluster.dir(), &cluster.endpoints(), line);
     let line = format!("{line} --endpoints-auto-sync-interval 100ms");
     let ours = Proxy::start(quorate.binary(), cluster.dir(), &[cluster.endpoint(0)], &line);
     let member_count = async |proxy: &Proxy| proxy.client().await.member_list().await.unwrap().len();
-    eventually([2, 2], async || [member_count(&ours).await, member_count(&theirs).await]).await;
+    wait_until_equal([2, 2], async || [member_count(&ours).await, member_count(&theirs).await]).await;
     theirs.process.kill();
-    eventually(1, async || member_count(&ours).await).await;
+    wait_until_equal(1, async || member_count(&ours).await).await;
     cluster.kill9(0);
     ours.client().await.get("a", None).await.expect("a read through a discovered member");
 }
@@ -286,26 +281,29 @@ async fn a_hung_member_receives_no_more_requests() {
     let follower = (cluster.wait_leader().await + 1) % 3;
     cluster.stop(follower);
     // Each connection picks a member at random.
-    let all_are_served = async || {
+    eventually("the proxy to avoid the member", async || {
         for _ in 0..30 {
-            proxy.client().await.with_timeout(Duration::from_secs(1)).put("a", "1", None).await?;
+            proxy.client().await.with_timeout(Duration::from_secs(5)).put("a", "1", None).await?;
         }
         Ok::<(), quorate_client::Error>(())
-    };
-    eventually(Ok(()), all_are_served).await;
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keep_alives_avoid_a_learner() {
     let Some(quorate) = Quorate::find() else { return };
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(1).with_stable_leader()).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec { has_stable_leader: true, ..ClusterSpec::new(1) }).await else {
+        return;
+    };
     let voter = connect(&[cluster.endpoint(0)]).await;
     voter.lease().lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("a lease");
     let learner = cluster.prepare_member();
     let add = MemberAddRequest { peer_urls: vec![cluster.peer_url(learner)], is_learner: true };
     voter.cluster().member_add(add).await.expect("a learner");
     cluster.restart(learner);
-    eventually(true, async || cluster.client(learner).status().await.is_ok_and(|status| status.leader != 0)).await;
+    wait_until_equal(true, async || cluster.client(learner).status().await.is_ok_and(|status| status.leader != 0))
+        .await;
     let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start");
     // Each connection picks a member at random. The bare client does not retry.
     let all_are_renewed = async || {
@@ -317,7 +315,7 @@ async fn keep_alives_avoid_a_learner() {
         }
         Ok::<(), tonic::Status>(())
     };
-    eventually(Ok(()), async || all_are_renewed().await.map_err(|status| status.to_string())).await;
+    wait_until_equal(Ok(()), async || all_are_renewed().await.map_err(|status| status.to_string())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -333,7 +331,7 @@ async fn unreachable_member_urls_fall_back_to_the_configured_endpoints() {
     let line = "grpc-proxy start --endpoints-auto-sync-interval 100ms";
     let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), line);
     let log = cluster.dir().join(format!("proxy-{}.log", proxy.address));
-    eventually(true, async || std::fs::read_to_string(&log).is_ok_and(|log| log.contains(&advertised))).await;
+    wait_until_equal(true, async || std::fs::read_to_string(&log).is_ok_and(|log| log.contains(&advertised))).await;
     gateway.process.kill();
     proxy.client().await.get("a", None).await.expect("a read through the configured endpoint");
 }

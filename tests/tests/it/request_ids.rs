@@ -1,8 +1,8 @@
 //! The record of request IDs is replicated state: a member has it however it got its data.
 
 use quorate_client::{Client, Compare, ConnectOptions, Is, Op, OpResponse, Txn};
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
-use std::time::Duration;
 
 const WRITE: i64 = -0x5155_4f52_4154_4501;
 const SETTLE: i64 = WRITE - 1;
@@ -24,7 +24,7 @@ async fn settle(client: &Client, nonce: i64) -> Option<bool> {
 }
 
 pub async fn connect(cluster: &Cluster, member: usize) -> Client {
-    let options = ConnectOptions::new().timeout(Duration::from_secs(60));
+    let options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
     Client::connect([cluster.endpoint(member)], options).await.expect("a client")
 }
 

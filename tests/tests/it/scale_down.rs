@@ -2,7 +2,8 @@
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_testkit::Server;
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{in_path, skip};
 
@@ -65,7 +66,7 @@ async fn remove_the_leader_through_itself(cluster: Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survives_removing_the_leader_that_it_is_connected_to() {
     if Quorate::find().is_some()
-        && let Some(cluster) = Cluster::start(ClusterSpec::new(3).with_stable_leader()).await
+        && let Some(cluster) = Cluster::start(ClusterSpec::new(3)).await
     {
         remove_the_leader_through_itself(cluster).await;
     }
@@ -103,7 +104,7 @@ mod slow {
     async fn removes_dead_members_then_learners_then_members_of_the_crowded_zone() {
         let Some(quorate) = Quorate::find() else { return };
         // The expected order depends on the leader.
-        let Some(mut cluster) = Cluster::start(ClusterSpec::new(5).with_stable_leader()).await else { return };
+        let Some(mut cluster) = Cluster::start(ClusterSpec::new(5)).await else { return };
         // By name alone, m3 would go before these two.
         for member in [0, 1] {
             cluster.terminate(member).await;
@@ -125,7 +126,7 @@ mod slow {
 
         assert_eq!(scale_down(&cluster, 1, "3").unwrap(), ["m2", "m5", "m1"]);
         assert_eq!(names(&cluster, 0).await, ["m0", "m3", "m4"]);
-        assert!(cluster.wait_exit(1, WAIT_TIMEOUT).await.is_some(), "a removed member exits");
+        cluster.wait_exit(1).await;
         assert_eq!(client(&cluster, 0).await.get("key", None).await.unwrap().kvs.len(), 1);
         let again =
             quorate.run(&["member", "scale-down", "3", "-w", "json", "--endpoints", &cluster.endpoint(0)]).unwrap();
@@ -136,8 +137,7 @@ mod slow {
     async fn works_with_etcd() {
         let Some(etcd) = in_path("etcd") else { return skip("etcd-server") };
         if Quorate::find().is_some()
-            && let Some(cluster) =
-                Cluster::start_with(Server::at(&etcd), ClusterSpec::new(3).with_stable_leader()).await
+            && let Some(cluster) = Cluster::start_with(Server::at(&etcd), ClusterSpec::new(3)).await
         {
             remove_the_leader_through_itself(cluster).await;
         }
@@ -151,7 +151,7 @@ mod nightly {
     async fn a_failed_drain_cancels_only_the_drains_that_the_command_started() {
         let Some(_) = Quorate::find() else { return };
         let spec = ClusterSpec { zones: ["a", "b", "c"].map(String::from).into(), ..ClusterSpec::new(3) };
-        let Some(cluster) = Cluster::start(spec.with_stable_leader()).await else { return };
+        let Some(cluster) = Cluster::start(spec).await else { return };
         let admin = client(&cluster, 0).await;
         admin.keyspace_create("pinned", KeyspaceOptions::new().replicas(1).zones(["b"]), None).await.unwrap();
         admin.member_drain(cluster.member_id(0, 2).await.unwrap()).await.unwrap();

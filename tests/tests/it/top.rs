@@ -1,8 +1,8 @@
 //! `quorate top` and the slow-request log name the sources of the load.
 
 use quorate_client::{Client, ConnectOptions};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
-use quorate_tests::poll::eventually;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use serde_json::Value;
 
@@ -15,7 +15,7 @@ fn has(report: &Value, list: &str, keyspace: &str, name: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_member_reports_for_all_and_a_tenant_sees_only_its_keyspace() {
     let Some(quorate) = Quorate::find() else { return };
-    let spec = ClusterSpec::new(3).with_stable_leader().flag("--warning-unary-request-duration=1us");
+    let spec = ClusterSpec::new(3).flag("--warning-unary-request-duration=1us");
     let Some(mut cluster) = Cluster::start(spec).await else { return };
     let cli = Cli { quorate, endpoint: cluster.endpoint(0) };
     cli.run("keyspace create shop");
@@ -28,7 +28,7 @@ async fn one_member_reports_for_all_and_a_tenant_sees_only_its_keyspace() {
 
     let is_bordered_hex = |line: &str| line.starts_with('|') && line.contains(r"\x6f\x72\x64\x65\x72\x73\x2f");
     // On a busy machine, the writes can leave the window before the reports are made.
-    eventually("reports with the writes", WAIT_TIMEOUT * 3, async || {
+    eventually("reports with the writes", async || {
         default.put("/private/plans/1", "v", None).await.unwrap();
         shop.put("orders/17", "confidential", None).await.unwrap();
         let of_tenant = cli.json("--keyspace shop --user root:pw top --once");
@@ -46,7 +46,7 @@ async fn one_member_reports_for_all_and_a_tenant_sees_only_its_keyspace() {
     let names_caller =
         |line: &str| ["took too long", "shop", "root", "127.0.0.1", "orders/17"].map(|it| line.contains(it));
     let is_logged = async || cluster.log(2).lines().any(|line| names_caller(line) == [true; 5]);
-    eventually("the slow request's log line", WAIT_TIMEOUT, is_logged).await;
+    eventually("the slow request's log line", is_logged).await;
     assert!(!cluster.log(2).contains("confidential"));
 
     cluster.kill9(1);

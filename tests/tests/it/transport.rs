@@ -4,12 +4,13 @@ use std::io::{BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, TlsOptions};
 use quorate_proto::etcdserverpb::LeaseKeepAliveRequest;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually_blocking};
 use quorate_testkit::{Process, free_address};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::program;
 use quorate_tls::testing::Ca;
@@ -49,14 +50,6 @@ impl Servers {
         command.args(["grpc-proxy", "start", "--endpoints", &addresses[0], "--listen-addr", &addresses[1]]).args(flags);
         let proxy = start_listening(command, cluster.dir(), &addresses[1]);
         Some(Servers { cluster, _proxy: proxy, addresses })
-    }
-}
-
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -316,11 +309,11 @@ async fn a_connection_closed_by_a_limit_is_logged_and_counted() {
         client.send(&frame(PING, 0, 0, &[0; 8]).repeat(4));
         client.socket.read_to_end(&mut Vec::new()).unwrap();
         let page = || String::from_utf8(probe(address, &format!("GET {path} HTTP/1.0\n\n")).1).unwrap();
-        wait_until("the metric", || {
+        eventually_blocking("the metric", || {
             page().contains("quorate_connections_dropped_total{reason=\"too_many_pings\"} 1\n")
         });
     }
-    wait_until("the log line", || servers.cluster.log(0).contains("too_many_pings"));
+    eventually_blocking("the log line", || servers.cluster.log(0).contains("too_many_pings"));
 }
 
 #[tokio::test]

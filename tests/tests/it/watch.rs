@@ -10,8 +10,9 @@ use quorate_proto::etcdserverpb::{
     WatchResponse,
 };
 use quorate_proto::mvccpb::Event;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_tests::client::{Client, bytes, prefix_end};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use tokio::sync::mpsc;
@@ -174,7 +175,7 @@ fn add_events(seen: &mut BTreeMap<i64, (String, String)>, events: Vec<Event>) {
 }
 
 async fn a_watch_resumes_across_crashes(engines: Engines) {
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines).with_fast_elections()).await else { return };
     let clients: Vec<Client> = (0..3).map(|member| cluster.client(member)).collect();
     let watching = tokio::spawn({
         let clients = clients.clone();

@@ -1,16 +1,15 @@
 //! The Rust client prefers the members of its own zone and the leader, and a leader prefers its keyspace's zone.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_testkit::Server;
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{in_path, skip};
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The members that serve the next twelve reads. Every read must succeed.
 async fn serving(client: &Client) -> BTreeSet<u64> {
@@ -23,15 +22,11 @@ async fn serving(client: &Client) -> BTreeSet<u64> {
 }
 
 async fn wait_until_served_by(client: &Client, members: &[u64]) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let actual = serving(client).await;
-        if actual == members.iter().copied().collect() {
-            return;
-        }
-        assert!(Instant::now() < deadline, "served by {actual:?}, not {members:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let expected: BTreeSet<u64> = members.iter().copied().collect();
+    eventually(&format!("{members:?} to serve"), async || {
+        accept_if(serving(client).await, |actual| *actual == expected)
+    })
+    .await;
 }
 
 async fn connect(cluster: &Cluster, zone: &str) -> Client {

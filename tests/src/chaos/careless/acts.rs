@@ -5,11 +5,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use quorate_testkit::wait::try_eventually;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::{Episode, MEMBERS, SPARE, list, text};
-use crate::chaos::keyspaces::wait_for;
+use crate::client::Target;
 
 impl Episode {
     pub(super) fn any_member(&mut self) -> usize {
@@ -110,7 +111,12 @@ impl Episode {
 
     /// As in a test of VM backups, beside an original that serves.
     async fn run_clone(&mut self, member: usize) -> Result<()> {
-        if self.cluster.client(member).get("any", false).await.is_err() {
+        if Target::new(&self.cluster.endpoints())
+            .client(member, Duration::from_secs(5))
+            .get("any", false)
+            .await
+            .is_err()
+        {
             return Ok(());
         }
         self.timeline.log(&format!("run a clone of m{member}"));
@@ -144,7 +150,7 @@ impl Episode {
 
     /// Runs `quorate recover` until the cluster is whole.
     pub(super) async fn repair(&mut self) -> Result<()> {
-        wait_for("the repair", async || {
+        try_eventually("the repair", async || {
             let member = self.any_member();
             if let Some(mut command) = self.plan(member)? {
                 let output = command.output()?;

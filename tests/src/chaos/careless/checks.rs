@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use prost::Message;
 use quorate_proto::fleet_v1::{Activity, Rivals};
+use quorate_testkit::wait::try_eventually;
 
 use super::writers::{PREFIX, Write};
 use super::{Episode, MEMBERS, list, text};
-use crate::chaos::keyspaces::wait_for;
 use crate::client::Target;
 
 /// Long enough for every member to have asked every other.
@@ -23,7 +23,7 @@ async fn keys(target: &Target, member: usize) -> Result<BTreeSet<String>> {
 
 async fn served_keys(target: &Target) -> Result<BTreeSet<String>> {
     let mut attempts = 0;
-    wait_for(&format!("any member to serve {}", target.name()), async || {
+    try_eventually(&format!("any member to serve {}", target.name()), async || {
         attempts += 1;
         keys(target, attempts % MEMBERS).await
     })

@@ -12,11 +12,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quorate_testkit::wait::try_eventually;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_json::Value;
 
-use super::keyspaces::wait_for;
 use super::production;
 use super::timeline::Timeline;
 use crate::client::Target;
@@ -67,7 +67,8 @@ impl Episode {
         let timeline = Timeline::start();
         let quorate = Quorate::find().context("a recovery needs Quorate as the server")?;
         let engines = if seed.is_multiple_of(4) { Engines::Sled } else { Engines::Redb };
-        let cluster = production::start(ClusterSpec::new(MEMBERS).on(engines).in_namespaces()).await?;
+        let cluster =
+            production::start(ClusterSpec::new(MEMBERS).on(engines).in_namespaces().with_fast_elections()).await?;
         let mut cluster = cluster.context("cannot start a cluster on this machine")?;
         let targets = vec![Target::new(&cluster.endpoints())];
         cluster.prepare_member();
@@ -82,12 +83,12 @@ impl Episode {
     }
 
     async fn run(&mut self, seed: u64) -> Result<()> {
-        wait_for("the cluster to form", async || self.check_whole()).await?;
+        try_eventually("the cluster to form", async || self.check_whole()).await?;
         // Without a named keyspace, a forced member drops the others.
         if !seed.is_multiple_of(3) {
             self.run_command(0, &["keyspace", "create", "tenant"])?;
             self.targets.push(self.targets[0].named("tenant"));
-            wait_for("the new keyspace", async || self.check_whole()).await?;
+            try_eventually("the new keyspace", async || self.check_whole()).await?;
         }
         self.writers.start(&self.targets);
         let rolled_back = self.any_member();
@@ -104,7 +105,7 @@ impl Episode {
         self.reunite().await?;
         self.repair().await?;
         self.check_no_write_is_destroyed().await?;
-        wait_for("`check health` to pass", async || production::check_health(&self.quorate, &self.cluster)).await
+        try_eventually("`check health` to pass", async || production::check_health(&self.quorate, &self.cluster)).await
     }
 
     fn command(&self, member: usize, args: &[&str]) -> Command {

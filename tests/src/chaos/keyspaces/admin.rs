@@ -1,32 +1,19 @@
 //! Calls the `Keyspaces` service during faults, through any member that responds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use quorate_proto::quorate_v1::{
     KeyspaceCreateRequest, KeyspaceDeleteRequest, KeyspaceListRequest, KeyspaceSettings, KeyspaceStatus,
     KeyspaceUpdateRequest, MemberDrainRequest, MemberDrainResponse, ReplicaStatus, ZoneList,
 };
+use quorate_testkit::wait::try_eventually;
 use tonic::{Code, Status};
 
 use super::layout::REPLICAS;
 use crate::client::{Client, Target};
 
-/// Detects a hang. It covers the longest fault, and the recovery from it.
-const TIMEOUT: Duration = Duration::from_secs(90);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const BACKOFF: Duration = Duration::from_millis(200);
-
-/// Polls `attempt` until it succeeds. After the timeout, returns its last error.
-pub(in crate::chaos) async fn wait_for<T>(goal: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(BACKOFF).await,
-            outcome => return outcome.with_context(|| format!("timed out after {TIMEOUT:?} waiting for {goal}")),
-        }
-    }
-}
 
 /// The index of the member that holds a replica. `None` if the member has left the cluster.
 pub(super) fn holder(replica: &ReplicaStatus) -> Option<usize> {
@@ -50,7 +37,7 @@ impl Admin {
     /// failed, because that one may still have taken effect.
     async fn call<T>(&self, goal: &str, call: impl AsyncFn(&Client, bool) -> Result<T, Status>) -> Result<T> {
         let mut attempts = 0;
-        let outcome = wait_for(goal, async || {
+        let outcome = try_eventually(goal, async || {
             let client = self.default.client(attempts % self.default.endpoints.len(), REQUEST_TIMEOUT);
             attempts += 1;
             match call(&client, attempts > 1).await {
@@ -121,7 +108,7 @@ impl Admin {
 
     /// Drains a member, and waits until it is empty.
     pub async fn drain(&self, member_id: u64) -> Result<()> {
-        wait_for("the drain", async || {
+        try_eventually("the drain", async || {
             let left = self.set_draining(member_id, true).await?;
             ensure!(left.keyspaces.is_empty(), "{left:?}");
             Ok(())
@@ -149,7 +136,7 @@ impl Admin {
     }
 
     pub async fn wait_healthy(&self) -> Result<Vec<KeyspaceStatus>> {
-        wait_for("all keyspaces to be healthy", async || self.list_healthy().await).await
+        try_eventually("all keyspaces to be healthy", async || self.list_healthy().await).await
     }
 }
 

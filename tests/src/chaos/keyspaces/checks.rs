@@ -1,10 +1,9 @@
 //! Checks where the replicas of named keyspaces are, and that they are equal.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
+use quorate_testkit::wait::{WAIT_TIMEOUT, try_eventually};
 
-use super::admin::{Admin, holders, wait_for};
+use super::admin::{Admin, holders};
 use super::files;
 use super::layout::Layout;
 use crate::chaos::timeline::Timeline;
@@ -15,7 +14,7 @@ use crate::replicas;
 /// Waits until every keyspace is healthy with equal replicas, and each member has the files of exactly its replicas.
 pub(super) async fn converged(admin: &Admin, cluster: &Cluster, timeline: &Timeline) -> Result<()> {
     // Rebalancing may move a replica during an attempt, and members delete files in the background.
-    let summaries = wait_for("the keyspaces to converge", async || {
+    let summaries = try_eventually("the keyspaces to converge", async || {
         let all = admin.list_healthy().await?;
         let named = || all.iter().skip(1);
         for member in cluster.running() {
@@ -29,7 +28,7 @@ pub(super) async fn converged(admin: &Admin, cluster: &Cluster, timeline: &Timel
             let name = &status.name;
             let members = holders(status);
             let target = admin.default.named(&status.name);
-            let client = |&member: &usize| (member, target.client(member, Duration::from_secs(5)));
+            let client = |&member: &usize| (member, target.client(member, WAIT_TIMEOUT));
             let clients: Vec<_> = members.iter().map(client).collect();
             let revision = replicas::compare(&clients).await.map_err(|error| error.context(name.clone()))?;
             summaries.push(format!("{name}: the replicas on {members:?} are equal at revision {revision}"));

@@ -15,7 +15,6 @@ mod layout;
 mod operator;
 mod scratch;
 
-pub(super) use admin::wait_for;
 pub use crowd::Crowd;
 pub(super) use files::containing;
 pub use layout::{Layout, MEMBERS, WORKLOADS_MAX};

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use quorate_testkit::wait::try_eventually;
 use tonic::Code;
 
-use super::admin::{Admin, wait_for};
+use super::admin::Admin;
 use crate::client::Client;
 
 pub(super) const NAME: &str = "scratch";
@@ -21,16 +22,18 @@ fn clients(admin: &Admin) -> Vec<Client> {
 pub(super) async fn fill(admin: &Admin) -> Result<()> {
     let clients = clients(admin);
     for (member, client) in clients.iter().enumerate() {
-        let found = wait_for("a read of the scratch keyspace", async || Ok(client.get(KEY, false).await?)).await?;
+        let found =
+            try_eventually("a read of the scratch keyspace", async || Ok(client.get(KEY, false).await?)).await?;
         ensure!(found == (1, None), "the new scratch keyspace is not empty on m{member}: {found:?}");
     }
-    wait_for("a write to the scratch keyspace", async || Ok(clients[0].put(KEY, VALUE).await?)).await.map(drop)
+    try_eventually("a write to the scratch keyspace", async || Ok(clients[0].put(KEY, VALUE).await?)).await.map(drop)
 }
 
 /// Checks that the write has survived the faults since [`fill`].
 pub(super) async fn check_filled(admin: &Admin) -> Result<()> {
     for (member, client) in clients(admin).iter().enumerate() {
-        let (_, found) = wait_for("a read of the scratch keyspace", async || Ok(client.get(KEY, false).await?)).await?;
+        let (_, found) =
+            try_eventually("a read of the scratch keyspace", async || Ok(client.get(KEY, false).await?)).await?;
         ensure!(found.as_ref().is_some_and(|kv| kv.value == VALUE), "the scratch keyspace on m{member} has {found:?}");
     }
     Ok(())
@@ -39,7 +42,7 @@ pub(super) async fn check_filled(admin: &Admin) -> Result<()> {
 /// Waits until every member rejects the keyspace as unknown.
 pub(super) async fn wait_deleted(admin: &Admin) -> Result<()> {
     for (member, client) in clients(admin).iter().enumerate() {
-        wait_for("the scratch keyspace to be unknown", async || match client.get(KEY, true).await {
+        try_eventually("the scratch keyspace to be unknown", async || match client.get(KEY, true).await {
             Err(status) if status.code() == Code::NotFound => Ok(()),
             outcome => bail!("m{member} responds with {outcome:?}"),
         })

@@ -16,6 +16,7 @@ use quorate_proto::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use tokio_stream::{Stream, StreamExt};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -23,8 +24,6 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
-
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Fields that differ between servers: IDs, the Raft term, remaining TTLs and hashes.
 const MASKED_FIELDS: &[&str] = &["cluster_id: ", "member_id: ", "raft_term: ", " ttl: ", "hash: "];
@@ -51,9 +50,9 @@ impl Call {
 
     /// Sends the request and returns the response as text.
     pub async fn send(&self, channel: &Channel, metadata: Metadata) -> String {
-        match tokio::time::timeout(RESPONSE_TIMEOUT, (self.send)(channel.clone(), metadata)).await {
+        match tokio::time::timeout(WAIT_TIMEOUT, (self.send)(channel.clone(), metadata)).await {
             Ok(response) => response,
-            Err(_) => format!("no response within {RESPONSE_TIMEOUT:?}"),
+            Err(_) => format!("no response within {WAIT_TIMEOUT:?}"),
         }
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, PutOptions};
 use quorate_proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -12,7 +13,7 @@ async fn a_follower_denies_one_lease_and_the_client_keeps_the_others() {
     let Some(cluster) = Cluster::start(spec).await else { return };
     let leader = cluster.wait_leader().await;
     let connect = async |member, user: &str| {
-        let options = ConnectOptions::new().user(user, "pw").timeout(Duration::from_secs(20));
+        let options = ConnectOptions::new().user(user, "pw").timeout(WAIT_TIMEOUT);
         Client::connect([cluster.endpoint(member)], options).await.unwrap()
     };
     let root = connect(leader, "root").await;

@@ -1,6 +1,7 @@
 //! Objects that are deleted, and archives that are not what the members take them for.
 
 use quorate_client::KeyspaceOptions;
+use quorate_testkit::wait::eventually;
 
 use super::keyspaces::{connect, write};
 use super::timelines::copy_directory;
@@ -10,7 +11,7 @@ use super::*;
 const FREQUENT_AUDITS: &str = "--backup-retention=16s";
 
 async fn wait_for_gaps(cluster: &Cluster, count: f64) {
-    wait("a repair", async || (metric(cluster, 0, "quorate_backup_gaps_total").await == count).then_some(())).await;
+    eventually("a repair", async || metric(cluster, 0, "quorate_backup_gaps_total").await == count).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +44,7 @@ mod nightly {
             archive.wait_for_keyspace("a", write(&cluster, "a", "2").await).await;
             std::fs::remove_file(object).unwrap();
             wait_for_gaps(&cluster, repairs).await;
-            wait("the timeline", async || (archive.timelines().len() as f64 > repairs).then_some(())).await;
+            eventually("the timeline", async || archive.timelines().len() as f64 > repairs).await;
         }
         archive.wait_for_keyspace("a", 5).await;
         assert!(archive.restore_report(&[]).contains("keyspace a to revision 5\n"));

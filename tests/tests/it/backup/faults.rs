@@ -1,5 +1,7 @@
 //! Crashes, outages, corruption, retention and shared URLs.
 
+use quorate_testkit::wait::eventually;
+
 use super::*;
 
 /// Makes the archive unwritable until dropped. A file in its place stops even root.
@@ -43,7 +45,7 @@ async fn a_recreated_cluster_with_the_same_id_leaves_the_old_timeline_alone() {
     put(&cluster, "a", "second").await;
     let revision = put(&cluster, "b", "second").await;
     let has_expired = || archive.windows().iter().any(|window| window["start"]["revision"] == revision);
-    wait("retention", async || has_expired().then_some(())).await;
+    eventually("retention", async || has_expired()).await;
     cluster.terminate(0).await;
     archive.run("verify", &[]).unwrap();
     let timelines = archive.timelines();
@@ -84,21 +86,6 @@ mod slow {
         revision
     }
 
-    /// Waits until every member has flushed its engine twice more, and so has had the chance to purge its log.
-    async fn wait_for_flushes(cluster: &Cluster) {
-        const FLUSHES: &str = "etcd_disk_backend_commit_duration_seconds_count";
-        for _ in 0..2 {
-            let mut before = Vec::new();
-            for member in cluster.running() {
-                before.push((member, metric(cluster, member, FLUSHES).await));
-            }
-            put(cluster, "flush", "1").await;
-            for (member, count) in before {
-                wait("a flush", async || (metric(cluster, member, FLUSHES).await > count).then_some(())).await;
-            }
-        }
-    }
-
     #[tokio::test(flavor = "multi_thread")]
     async fn killed_leaders_leave_no_gap_even_during_an_outage() {
         let Some(archive) = Archive::new() else { return };
@@ -108,7 +95,7 @@ mod slow {
             let outage = (round == 1).then(|| Outage::begin(&archive));
             write_megabyte(&cluster, &round.to_string()).await;
             if outage.is_some() {
-                wait_for_flushes(&cluster).await;
+                cluster.wait_for_flushes().await;
             }
             let leader = cluster.wait_leader().await;
             cluster.kill9(leader);
@@ -131,7 +118,7 @@ mod slow {
         archive.wait_for(put(&cluster, "first", "1").await).await;
         let outage = Outage::begin(&archive);
         let lost = write_megabyte(&cluster, "lost").await - 8;
-        wait("the gap", async || (metric(&cluster, 0, "quorate_backup_gaps_total").await == 1.0).then_some(())).await;
+        eventually("the gap", async || metric(&cluster, 0, "quorate_backup_gaps_total").await == 1.0).await;
         assert!(metric(&cluster, 0, "quorate_backup_lag_seconds").await > 0.0);
         let endpoint = format!("--endpoints={}", cluster.endpoint(0));
         let health = String::from_utf8(archive.quorate.output(&["check", "health", &endpoint]).stdout).unwrap();
@@ -139,7 +126,7 @@ mod slow {
 
         drop(outage);
         archive.wait_for(put(&cluster, "last", "1").await).await;
-        wait("no lag", async || (metric(&cluster, 0, "quorate_backup_lag_seconds").await == 0.0).then_some(())).await;
+        eventually("no lag", async || metric(&cluster, 0, "quorate_backup_lag_seconds").await == 0.0).await;
         assert_eq!((archive.timelines().len(), archive.windows().len()), (1, 2));
         assert!(archive.run("verify", &[]).unwrap().contains("\n  gap\n"));
         assert!(archive.rejected_restore(&[&format!("--to-revision={lost}")]).contains("outside"));
@@ -190,7 +177,7 @@ mod slow {
             put(&cluster, &key.to_string(), &crate::compression::incompressible(1_250_000)).await;
         }
         let is_whole = |base: &PathBuf| base.metadata().unwrap().len() > 10 << 20;
-        wait("a base of everything", async || archive.objects("base").pop().filter(is_whole)).await;
+        eventually("a base of everything", async || archive.objects("base").pop().filter(is_whole)).await;
         let expected = keys(&cluster, 0).await;
         cluster.terminate(0).await;
         let mut bases = archive.objects("base");

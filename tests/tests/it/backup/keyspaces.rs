@@ -1,6 +1,7 @@
 //! The backup of a whole cluster, with its named keyspaces.
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 
 use super::*;
 use crate::keyspace_cli::Cli;
@@ -26,7 +27,7 @@ impl Archive {
 
     pub(super) async fn wait_for_keyspace(&self, name: &str, revision: i64) {
         let end = || Some(self.keyspace(name)["windows"].as_array()?.last()?["end"]["revision"].clone());
-        wait(name, async || end().filter(|end| *end == revision)).await;
+        eventually(name, async || end().filter(|end| *end == revision)).await;
     }
 
     /// Waits until the default keyspace's window has passed the present, and returns a time from there.
@@ -69,20 +70,20 @@ async fn a_deleted_keyspace_returns_with_the_write_just_before_its_deletion() {
 }
 
 pub(super) async fn connect(cluster: &Cluster, keyspace: &str) -> Client {
-    let options = ConnectOptions::new().keyspace(keyspace).direct(false).require_leader(false).timeout(TIMEOUT);
+    let options = ConnectOptions::new().keyspace(keyspace).direct(false).require_leader(false).timeout(WAIT_TIMEOUT);
     let options = if keyspace == "locked" { options.user("root", "pw") } else { options };
     let endpoint = cluster.endpoint(cluster.running()[0]);
-    wait("a connection", async || Client::connect([endpoint.clone()], options.clone()).await.ok()).await
+    eventually("a connection", async || Client::connect([endpoint.clone()], options.clone()).await).await
 }
 
 pub(super) async fn write(cluster: &Cluster, keyspace: &str, value: &str) -> i64 {
     let client = connect(cluster, keyspace).await;
-    wait("a write", async || client.put("k", value, None).await.ok()).await.revision
+    eventually("a write", async || client.put("k", value, None).await).await.revision
 }
 
 pub(super) async fn read(cluster: &Cluster, keyspace: &str) -> String {
     let client = connect(cluster, keyspace).await;
-    let found = wait("a read", async || client.get("k", None).await.ok()).await;
+    let found = eventually("a read", async || client.get("k", None).await).await;
     String::from_utf8(found.kvs[0].value.to_vec()).unwrap()
 }
 
@@ -127,7 +128,7 @@ async fn a_member_without_the_key_uploads_nothing_and_health_says_so() {
     write(&cluster, "a", "secret").await;
     let cli = archive.cli(&cluster);
     let health = || Some(printed(&cli, "check health")).filter(|it| it.contains("keyspace a has a failing backup"));
-    assert!(wait("the warning", async || health()).await.contains("this member has no key"));
+    assert!(eventually("the warning", async || health()).await.contains("this member has no key"));
     cluster.terminate(0).await;
     assert_eq!(["pack", "base", "catalog"].map(|kind| archive.shared(kind).len()), [0; 3]);
     assert_eq!(own_objects(), before);
@@ -157,9 +158,9 @@ async fn health_warns_while_members_encrypt_the_backup_with_different_keys() {
     let warns = |line| printed(&cli, line).contains("members encrypt the backup with different keys");
     assert!(warns("check health --cluster"));
     // Without --cluster, only the uploads show the other member's key.
-    wait("the warning", async || {
+    eventually("the warning", async || {
         printed(&cli, "move-leader m1");
-        warns("check health").then_some(())
+        warns("check health")
     })
     .await;
 
@@ -244,10 +245,8 @@ mod slow {
             archive.wait_for_keyspace(name, write(&cluster, name, "secret-early").await).await;
         }
         let cli = archive.cli(&cluster);
-        wait("the warning", async || {
-            printed(&cli, "check health").contains("keyspace zoned has no backup").then_some(())
-        })
-        .await;
+        eventually("the warning", async || printed(&cli, "check health").contains("keyspace zoned has no backup"))
+            .await;
         let saved = printed(&cli, &format!("snapshot save {}/snapshot.db", archive.dir.path().display()));
         assert!(saved.contains("leaves out locked, single, zoned;"), "{saved}");
         let early = archive.now(&cluster).await;
@@ -321,7 +320,7 @@ mod slow {
             admin.keyspace_create(&format!("k{number}"), KeyspaceOptions::new(), None).await.unwrap();
             clients.push(connect(&cluster, &format!("k{number}")).await);
         }
-        wait("the first bases", async || (archive.shared("base").len() == KEYSPACES).then_some(())).await;
+        eventually("the first bases", async || archive.shared("base").len() == KEYSPACES).await;
 
         // A slow machine only makes fewer requests.
         let start = Instant::now();
@@ -344,7 +343,7 @@ mod slow {
         let old_packs = archive.shared("pack");
         cluster.restart_with(0, &["--backup-retention=2s", "--backup-base-interval=1s"]);
         let has_expired = || archive.shared("base").len() == 2 && old_packs.iter().all(|pack| !pack.exists());
-        wait("retention", async || (has_expired() && archive.keyspace("k2").is_null()).then_some(())).await;
+        eventually("retention", async || has_expired() && archive.keyspace("k2").is_null()).await;
         cluster.terminate(0).await;
         archive.run("verify", &[]).unwrap();
         let report = archive.restore_report(&[]);

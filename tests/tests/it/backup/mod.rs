@@ -14,17 +14,15 @@ mod slow {
 }
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb::KeyValue;
+use quorate_testkit::wait::eventually;
 use quorate_tests::client::bytes;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
 use quorate_tests::quorate::Quorate;
 use serde_json::Value;
-
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 struct Archive {
     quorate: Quorate,
@@ -67,7 +65,7 @@ impl Archive {
     /// Waits until a window ends at `revision`, and returns the time at which it ends.
     async fn wait_for(&self, revision: i64) -> String {
         let window = || self.windows().into_iter().find(|window| window["end"]["revision"] == revision);
-        wait("the archive to catch up", async || window()).await["end"]["time"].as_str().unwrap().to_owned()
+        eventually("the archive to catch up", async || window()).await["end"]["time"].as_str().unwrap().to_owned()
     }
 
     /// Starts a new cluster from the archive. It keeps the revision, so that its keys compare equal.
@@ -101,34 +99,23 @@ impl Archive {
     }
 }
 
-async fn wait<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(value) = attempt().await {
-            return value;
-        }
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
 /// Writes through any running member, repeating the write while there is no leader. Returns its revision.
 async fn put(cluster: &Cluster, key: &str, value: &str) -> i64 {
-    wait("a write", async || cluster.client(cluster.running()[0]).put(key, value).await.ok()).await
+    eventually("a write", async || cluster.client(cluster.running()[0]).put(key, value).await).await
 }
 
 /// All keys at `revision`, or at the latest one for 0.
 async fn keys(cluster: &Cluster, revision: i64) -> Vec<KeyValue> {
     let request = RangeRequest { key: bytes("\0"), range_end: bytes("\0"), revision, ..RangeRequest::default() };
     let mut kv = cluster.client(cluster.running()[0]).kv().max_decoding_message_size(usize::MAX);
-    wait("a read", async || kv.range(request.clone()).await.ok()).await.into_inner().kvs
+    eventually("a read", async || kv.range(request.clone()).await).await.into_inner().kvs
 }
 
 /// Waits until `check health` prints `text`.
 async fn wait_for_health(cluster: &Cluster, member: usize, text: &str) {
     let endpoint = format!("--endpoints={}", cluster.endpoint(member));
     let health = || Quorate::find().unwrap().output(&["check", "health", &endpoint]).stdout;
-    wait(text, async || String::from_utf8(health()).unwrap().contains(text).then_some(())).await;
+    eventually(text, async || String::from_utf8(health()).unwrap().contains(text)).await;
 }
 
 async fn metric(cluster: &Cluster, member: usize, name: &str) -> f64 {

@@ -1,12 +1,14 @@
 //! `quorate recover` with an encrypted archive as a source.
 
+use quorate_testkit::wait::eventually;
+
 use super::keyspaces::{read, write};
 use super::timelines::copy_directory;
 use super::*;
 
 impl Archive {
     async fn start_encrypted(&self, members: usize) -> Cluster {
-        Cluster::start(self.spec(members).flag(&self.key_flag())).await.unwrap()
+        Cluster::start(self.spec(members).with_fast_elections().flag(&self.key_flag())).await.unwrap()
     }
 
     /// Writes to the keyspaces, and waits until the archive has that.
@@ -38,10 +40,10 @@ impl Archive {
     }
 
     async fn wait_for_plan(&self, cluster: &Cluster) {
-        wait("a plan", async || {
+        eventually("a plan", async || {
             let (has_succeeded, text) = self.attempt(cluster, &["recover", "--dry-run"]);
             println!("{text}");
-            (has_succeeded && text.contains("Keyspace default")).then_some(())
+            (has_succeeded && text.contains("Keyspace default"))
         })
         .await;
     }
@@ -115,8 +117,10 @@ mod slow {
             let endpoint = format!("--endpoints={}", cluster.endpoint(member));
             for keyspace in ALL {
                 let get = ["get", "k", "--consistency=s", "--keyspace", keyspace, &endpoint];
-                wait("a member to follow", async || archive.quorate.run(&get).ok().filter(|found| found == "k\nnew\n"))
-                    .await;
+                eventually("a member to follow", async || {
+                    archive.quorate.run(&get).ok().filter(|found| found == "k\nnew\n")
+                })
+                .await;
             }
         }
         assert_eq!(cli.run("trash list"), "The trash is empty\n");
@@ -193,8 +197,7 @@ mod slow {
         let from = ["--yes", "--from", &archive.url()];
         archive.recover(&cluster, &from, false, "holds no earlier cluster");
         lose_all_volumes(&mut cluster).await;
-        wait("the warning", async || archive.attempt(&cluster, &["check", "health"]).1.contains(WARNING).then_some(()))
-            .await;
+        eventually("the warning", async || archive.attempt(&cluster, &["check", "health"]).1.contains(WARNING)).await;
         let elsewhere = format!("{}-other", archive.url());
         archive.recover(&cluster, &["--yes", "--from", &elsewhere], false, "only from their own --backup-url");
 
@@ -212,9 +215,9 @@ mod slow {
         assert_eq!(cli.run("user list"), "app\n");
         cli.fails("--keyspace locked get k", "user name is empty");
         assert!(cli.json("keyspace status a").to_string().contains("67108864"));
-        wait("the end of the warning", async || {
+        eventually("the end of the warning", async || {
             let (_, health) = archive.attempt(&cluster, &["check", "health"]);
-            (health.contains("backup_lag") && !health.contains(WARNING)).then_some(())
+            (health.contains("backup_lag") && !health.contains(WARNING))
         })
         .await;
         assert_eq!(cli.run("trash list"), "The trash is empty\n");

@@ -1,5 +1,6 @@
 //! What a restore yields.
 
+use quorate_testkit::wait::eventually;
 use quorate_tests::engines::Engines;
 
 use super::*;
@@ -56,7 +57,7 @@ async fn a_revision_inside_a_batch_is_exact_from_any_base() {
         revision = puts.join_all().await.into_iter().max().unwrap();
         archive.wait_for(revision).await;
     }
-    wait("a later base", async || (archive.objects("base").len() > 1).then_some(())).await;
+    eventually("a later base", async || archive.objects("base").len() > 1).await;
     for target in [1, 27, 126, revision] {
         let restored = archive.restore(ClusterSpec::new(1), &[&format!("--to-revision={target}")]).await;
         assert_eq!(keys(&restored, 0).await, keys(&cluster, target).await, "revision {target}");
@@ -73,11 +74,11 @@ async fn a_new_base_does_not_split_the_window() {
     let cluster = Cluster::start(archive.spec(1).flag("--backup-base-interval=1s")).await.unwrap();
     archive.wait_for(put(&cluster, "key", "value").await).await;
     // The writes keep every new base ahead of the last segment.
-    wait("three more bases", async || {
+    eventually("three more bases", async || {
         put(&cluster, "key", "value").await;
         let windows = archive.windows();
         assert_eq!(windows.len(), 1, "{windows:?}");
-        (archive.objects("base").len() > 3).then_some(())
+        (archive.objects("base").len() > 3)
     })
     .await;
 }
@@ -129,7 +130,7 @@ async fn an_encrypted_archive_needs_its_key_and_outlives_a_rotation() {
     let new_key = old_key;
     let retired = format!("--encryption-old-key-file={new}");
     cluster.restart_with(0, &[&retired]);
-    wait("a base under the new key", async || (archive.objects("base").len() == 2).then_some(())).await;
+    eventually("a base under the new key", async || archive.objects("base").len() == 2).await;
     archive.wait_for(put(&cluster, "secret-too", "secret-value").await).await;
     archive.run("verify", &[&new_key, &retired]).unwrap();
     let restored = archive.restore(ClusterSpec::new(1).flag(&new_key), &[&new_key]).await;

@@ -1,6 +1,7 @@
 //! Archives that hold several histories: of a drill, a clone, reverted machines, or a cluster that lost its volumes.
 
 use quorate_client::KeyspaceOptions;
+use quorate_testkit::wait::eventually;
 
 use super::keyspaces::{connect, write};
 use super::*;
@@ -11,7 +12,7 @@ const DIVERGED: &str = "machines were copied or reverted";
 impl Archive {
     /// Waits until there are two timelines with a base, and returns the flag that selects each.
     async fn two_timelines(&self) -> [String; 2] {
-        wait("a second timeline", async || (self.windows().len() >= 2).then_some(())).await;
+        eventually("a second timeline", async || self.windows().len() >= 2).await;
         let flag = |timeline: &Value| format!("--timeline={}", timeline["id"].as_str().unwrap());
         self.timelines().iter().map(flag).collect::<Vec<_>>().try_into().unwrap()
     }
@@ -21,9 +22,9 @@ impl Archive {
         wait_for_health(cluster, 0, warning).await;
         self.run("retire", &[timeline]).unwrap();
         let endpoint = format!("--endpoints={}", cluster.endpoint(0));
-        wait("the end of the warning", async || {
+        eventually("the end of the warning", async || {
             let health = String::from_utf8(self.quorate.output(&["check", "health", &endpoint]).stdout).unwrap();
-            (health.contains("backup_lag") && !health.contains(warning)).then_some(())
+            (health.contains("backup_lag") && !health.contains(warning))
         })
         .await;
     }

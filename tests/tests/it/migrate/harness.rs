@@ -2,14 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, GetOptions, KeyValue};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_testkit::{Process, ProcessCluster, Server};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{bundled, in_path, scratch_dir, skip};
-
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// etcd 3.4 and etcd 3.5, or a skip.
 pub fn etcd_versions() -> Option<[Server; 2]> {
@@ -31,11 +29,11 @@ impl Cluster {
         let dir = scratch_dir().unwrap();
         let command = || {
             let mut command = server.command();
-            command.args(flags);
+            command.args((size > 1).then_some(quorate_testkit::STABLE_LEADER)).args(flags);
             command
         };
         let processes = ProcessCluster::start(dir, size, command).unwrap();
-        let client = Client::connect(processes.endpoints(), ConnectOptions::new().timeout(TIMEOUT)).await.unwrap();
+        let client = Client::connect(processes.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
         client.get("ready", None).await.unwrap();
         Cluster { client, processes }
     }
@@ -121,14 +119,15 @@ pub async fn keys_at(client: &Client, revision: i64) -> Vec<KeyValue> {
 }
 
 /// Polls until `condition` holds, while `process` runs.
-pub async fn eventually(process: &Process, what: &str, condition: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !condition().await {
+pub async fn wait_while_running(process: &Process, what: &str, condition: impl AsyncFn() -> bool) {
+    eventually(what, async || {
+        let holds = condition().await;
+        if !holds {
             process.check_running().unwrap();
-            tokio::time::sleep(Duration::from_millis(20)).await;
         }
-    };
-    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
+        holds
+    })
+    .await;
 }
 
 /// Asserts that the revision, the keys and the leases are the same.

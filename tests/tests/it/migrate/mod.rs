@@ -44,7 +44,7 @@ async fn a_running_empty_cluster_is_seeded_and_follows_every_kind_of_revision() 
     from.delete(vec![0, 255], None).await.unwrap();
     let unused = from.lease_grant(400).await.unwrap().id;
     let last = revision(from).await;
-    eventually(&follower, "the last revision", async || revision(to).await == last).await;
+    wait_while_running(&follower, "the last revision", async || revision(to).await == last).await;
     for revision in first..=last {
         assert!(keys_at(from, revision).await == keys_at(to, revision).await, "revision {revision} differs");
     }
@@ -53,7 +53,7 @@ async fn a_running_empty_cluster_is_seeded_and_follows_every_kind_of_revision() 
     from.compact(last).await.unwrap();
     let is_compacted =
         async || to.get("a", GetOptions::new().revision(last - 1)).await.is_err_and(|it| it.is_compacted());
-    eventually(&follower, "the compaction", is_compacted).await;
+    wait_while_running(&follower, "the compaction", is_compacted).await;
     migrate.expect(&["--cutover"], 0, &format!("match at revision {last}"));
     expect_exit(&follower, 0, "Cutover complete");
     assert_same(from, to).await;
@@ -162,8 +162,8 @@ async fn a_foreign_write_and_an_overtaking_compaction_are_reported() {
         tokio::join!(Cluster::start(&etcd, 1, &[]), Cluster::quorate(1), Cluster::quorate(1));
     source.client.put("key", "value", None).await.unwrap();
     let [first, second] = [&written, &overtaken].map(|target| Migrate::new(&source, target).follow());
-    eventually(&first, "revision 2", async || revision(&written.client).await == 2).await;
-    eventually(&second, "revision 2", async || revision(&overtaken.client).await == 2).await;
+    wait_while_running(&first, "revision 2", async || revision(&written.client).await == 2).await;
+    wait_while_running(&second, "revision 2", async || revision(&overtaken.client).await == 2).await;
 
     written.client.put("stray", "value", None).await.unwrap();
     second.signal(Signal::TERM);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_client::{Client, ConnectOptions, PutOptions};
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::*;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_testkit::{Process, Server};
 use quorate_tests::secure::SecureCluster;
 use tokio::task::JoinSet;
@@ -29,7 +30,7 @@ async fn write_until(client: Client, writer: usize, stop: Arc<AtomicBool>) {
 
 async fn wait_for_progress(follower: &Process, source: &Cluster, target: &Cluster) {
     let goal = revision(&source.client).await + 20;
-    eventually(follower, "more revisions", async || revision(&target.client).await >= goal).await;
+    wait_while_running(follower, "more revisions", async || revision(&target.client).await >= goal).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,7 +136,7 @@ async fn a_snapshot_seeds_a_tls_target_and_only_the_source_expires_leases() {
     let written = from.put("expiring", "value", PutOptions::new().lease(expiring)).await.unwrap().revision;
     // etcd 3.4 reveals this only in a snapshot.
     change_password(&from).await;
-    eventually(&follower, "the expiry", async || revision(&to).await > written).await;
+    wait_while_running(&follower, "the expiry", async || revision(&to).await > written).await;
     migrate.expect(&["--cutover"], 1, r#"user "app" has a different password"#);
     change_password(&to).await;
     migrate.expect(&["--cutover"], 0, "Cutover complete");
@@ -149,7 +150,7 @@ async fn users_are_copied_to_a_running_target_and_later_changes_are_reported() {
     let (source, target) = tokio::join!(Cluster::start(&etcd, 1, &["--bcrypt-cost=4"]), Cluster::quorate(1));
     enable_auth(&source.client).await;
     let log_in = async |cluster: &Cluster, name: &str| {
-        let options = ConnectOptions::new().timeout(TIMEOUT).user(name, format!("{name}-secret"));
+        let options = ConnectOptions::new().timeout(WAIT_TIMEOUT).user(name, format!("{name}-secret"));
         Client::connect(cluster.client.endpoints(), options).await.unwrap()
     };
     let mut migrate = Migrate::new(&source, &target);

@@ -3,14 +3,12 @@
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually_blocking};
 use quorate_testkit::{Process, free_port};
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::conda_program;
-
-/// Long enough for CoreDNS to start or for a leader election.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running CoreDNS, killed on drop.
 struct CoreDns {
@@ -39,15 +37,10 @@ impl CoreDns {
 
     /// Polls until `name` resolves to `addresses`.
     fn expect(&self, name: &str, addresses: &[Ipv4Addr]) {
-        let start = Instant::now();
-        loop {
-            let response = self.addresses(name);
-            if response.as_deref() == Some(addresses) {
-                return;
-            }
-            assert!(start.elapsed() < WAIT_TIMEOUT, "{name}: {response:?}, not {addresses:?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let matches = |response: &Option<Vec<Ipv4Addr>>| response.as_deref() == Some(addresses);
+        eventually_blocking(&format!("{name} to resolve to {addresses:?}"), || {
+            accept_if(self.addresses(name), matches)
+        });
     }
 
     /// Returns the sorted addresses of `name`, or `None` without a valid response within a second.

@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_testkit::free_port;
+use quorate_testkit::wait::{accept_if, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::programs::Program;
 use quorate_tests::secure::SecureCluster;
@@ -23,7 +24,8 @@ fn addresses(cluster: &Cluster) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_patroni_leader_survives_a_store_failover() {
     let Some(python) = Python::with("patroni") else { return };
-    let mut cluster = SecureCluster::with_users().await;
+    // A failover must end within Patroni's `retry_timeout`.
+    let mut cluster = SecureCluster::with_users_and_flags(&["--election-timeout=1000"]).await;
     let mut command = python.command(&script("patroni_dcs.py"));
     command.args((0..cluster.len()).map(|member| cluster.client_address(member)));
     let mut program = Program::start_on(&cluster, command);
@@ -39,9 +41,6 @@ const USER: &str = "postgres";
 
 /// The system Python, because that user may have no access to the one in `PATH`.
 const PYTHON: &str = "/usr/bin/python3";
-
-/// Covers `initdb`, and a failover, which takes longer than Patroni's TTL of 20 s.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A Patroni process and its PostgreSQL, both killed on drop.
 struct Node {
@@ -134,11 +133,10 @@ async fn get(address: &str, path: &str) -> Option<String> {
 
 /// Waits until a node has a role.
 async fn wait_role(node: &Node, wanted: &str) {
-    let started = Instant::now();
-    while node.role().await != wanted {
-        assert!(started.elapsed() < WAIT_TIMEOUT, "{} did not become {wanted}: {:?}", node.name, node.role().await);
-        tokio::time::sleep(Duration::from_millis(300)).await;
-    }
+    eventually(&format!("{} to become {wanted}", node.name), async || {
+        accept_if(node.role().await, |role| role == wanted)
+    })
+    .await;
 }
 
 /// The `bin` directory of the newest installed PostgreSQL.
@@ -158,7 +156,7 @@ async fn two_nodes_with_postgresql_elect_keep_and_change_their_leader() {
     if !probe.status().is_ok_and(|status| status.success()) {
         return skip("root, the user postgres, and a build directory that this user may read");
     }
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).with_fast_elections()).await else { return };
     // Use `/tmp`, because the other user may have no access to the build directory.
     let dir = tempfile::Builder::new().prefix("patroni-").tempdir_in("/tmp").expect("a directory");
     let owned = Command::new("chown").args([USER, &dir.path().display().to_string()]).status();

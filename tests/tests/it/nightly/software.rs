@@ -3,18 +3,15 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use quorate_client::GetOptions;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_testkit::{Process, free_address, free_port};
 use quorate_tests::http;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::conda_program;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
-
-/// Long enough for a program to start, for a leader election, or for a dead Vault's 15 s lease to expire.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a program in the cluster's directory with a clean environment, so that proxy settings do not leak in.
 fn start(binary: &Path, cluster: &SecureCluster, name: &str, arguments: &[String]) -> Process {
@@ -27,17 +24,13 @@ fn start(binary: &Path, cluster: &SecureCluster, name: &str, arguments: &[String
 /// Retries a request, in the format of [`http::request`], until it succeeds with `expected` in the body. Returns the
 /// body.
 async fn expect(address: &str, request: &str, expected: &str) -> String {
-    let start = Instant::now();
-    loop {
-        let response = match http::request(address, request).await {
-            Ok(response) if response.status.starts_with("HTTP/1.1 2") && response.body.contains(expected) => {
-                return response.body;
-            }
-            response => response,
-        };
-        assert!(start.elapsed() < WAIT_TIMEOUT, "{request}: {response:?}, not {expected:?}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    eventually(&format!("{expected:?} from {request}"), async || match http::request(address, request).await {
+        Ok(response) if response.status.starts_with("HTTP/1.1 2") && response.body.contains(expected) => {
+            Ok(response.body)
+        }
+        response => Err(response),
+    })
+    .await
 }
 
 async fn kill_leader(cluster: &mut SecureCluster) {

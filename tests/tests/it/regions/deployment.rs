@@ -4,16 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_proto::quorate_v1::KeyspaceListRequest;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::Target;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
 use quorate_tests::manual::recipe;
 use quorate_tests::pki;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::program;
-
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The zone whose member is in no client's endpoints.
 const TIEBREAKER: &str = "tiebreaker";
@@ -45,6 +43,7 @@ impl Deployment {
         let (zones, flags) = zones_and_flags(name);
         let spec = ClusterSpec::new(zones.len())
             .on(Engines::Redb)
+            .with_fast_elections()
             .with_peer_delay(round_trip / 2)
             .flag(&format!("--encryption-key-file={}", key_file.display()));
         let cluster = Cluster::start_configured(ClusterSpec { zones, tls: true, ..spec }, |spec, _, peers| {
@@ -64,7 +63,7 @@ impl Deployment {
             .env("PATH", &self.binary_dir)
             .env("ARCHIVE", &self.archive_url)
             .env("QUORATE_ENDPOINTS", self.target("default").endpoints.join(","))
-            .env("QUORATE_COMMAND_TIMEOUT", format!("{}s", TIMEOUT.as_secs()))
+            .env("QUORATE_COMMAND_TIMEOUT", format!("{}s", WAIT_TIMEOUT.as_secs()))
             .envs(["QUORATE_CACERT", "QUORATE_CERT", "QUORATE_KEY"].into_iter().zip(credentials))
             .output()
             .unwrap();
@@ -90,9 +89,9 @@ impl Deployment {
     /// Waits until a member in `region` leads the keyspace and every running member votes in it. Returns the leader.
     pub async fn wait_leader_in(&self, keyspace: &str, region: &str) -> usize {
         let members = self.members_in(region);
-        let client = self.target("default").client(members[0], TIMEOUT);
+        let client = self.target("default").client(members[0], WAIT_TIMEOUT);
         let mut leader = None;
-        eventually(&format!("{keyspace} is led from {region}"), TIMEOUT, async || {
+        eventually(&format!("{keyspace} is led from {region}"), async || {
             let request = KeyspaceListRequest::default();
             let Ok(list) = client.with_deadline(client.keyspaces().keyspace_list(request)).await else { return false };
             let Some(status) = list.keyspaces.iter().find(|status| status.name == keyspace) else { return false };

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::manual::recipe;
-use quorate_tests::poll::eventually;
 use quorate_tests::tools::scratch_dir;
 
-use super::deployment::{Deployment, TIMEOUT};
+use super::deployment::Deployment;
 use super::writer::Writer;
 
 const REGION_ROUND_TRIP: Duration = Duration::from_millis(40);
@@ -26,7 +26,7 @@ async fn start_writing(deployment: &Deployment, setup: &str) -> Vec<(&'static st
         let writer = Writer::start(&deployment.target(keyspace), leader);
         let first = writer.first_after(Instant::now()).await;
         let is_archived = async || deployment.archived_revision(keyspace) >= Some(first.revision);
-        eventually("the archive has a first write", TIMEOUT, is_archived).await;
+        eventually("the archive has a first write", is_archived).await;
         writers.push((keyspace, writer));
     }
     // The random part keeps the outage from always starting just after one of the uploads, which are a second apart.
@@ -78,7 +78,7 @@ async fn fails_over_without_loss(layout: &str) {
     deployment.run(&recipe("regions-move-leaders"));
     for (keyspace, writer) in &writers {
         let leader = deployment.wait_leader_in(keyspace, "west").await;
-        let (_, lost) = writer.kept_and_lost(&deployment.target(keyspace).client(leader, TIMEOUT)).await;
+        let (_, lost) = writer.kept_and_lost(&deployment.target(keyspace).client(leader, WAIT_TIMEOUT)).await;
         assert!(lost.is_empty(), "{keyspace} lost {lost:?}");
         if *keyspace == MEASURED_KEYSPACE {
             outage.report(layout, writer, lost.len()).await;
@@ -94,7 +94,7 @@ async fn fails_over_without_loss(layout: &str) {
     for (keyspace, writer) in &writers {
         let leader = deployment.wait_leader_in(keyspace, "east").await;
         writer.first_after(Instant::now()).await;
-        let (_, lost) = writer.kept_and_lost(&deployment.target(keyspace).client(leader, TIMEOUT)).await;
+        let (_, lost) = writer.kept_and_lost(&deployment.target(keyspace).client(leader, WAIT_TIMEOUT)).await;
         assert!(lost.is_empty(), "after the region's return, {keyspace} lacks {lost:?}");
     }
 }
@@ -126,7 +126,7 @@ async fn one_region_loses_only_the_writes_after_its_last_upload() {
     for ((keyspace, writer), archived) in writers.iter().zip(archived) {
         let resumed = writer.first_after(outage.all_killed).await;
         let leader = west.wait_leader_in(keyspace, "west").await;
-        let (kept, lost) = writer.kept_and_lost(&west.target(keyspace).client(leader, TIMEOUT)).await;
+        let (kept, lost) = writer.kept_and_lost(&west.target(keyspace).client(leader, WAIT_TIMEOUT)).await;
         let last_restored = kept.iter().rfind(|write| write.sent < resumed.sent).expect("a restored write");
         assert!(last_restored.revision < resumed.revision, "{keyspace}: the revision went back");
         for write in &lost {

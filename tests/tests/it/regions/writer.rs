@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_tests::client::{Client, Target, bytes};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-
-use super::deployment::TIMEOUT;
 
 const PREFIX: &str = "writes/";
 const PUT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +57,7 @@ impl Writer {
     pub async fn first_after(&self, time: Instant) -> Write {
         let mut writes = self.writes.clone();
         let has_one = writes.wait_for(|writes| writes.last().is_some_and(|write| write.sent > time));
-        let writes = tokio::time::timeout(TIMEOUT, has_one).await.expect("a write succeeds").unwrap();
+        let writes = tokio::time::timeout(WAIT_TIMEOUT, has_one).await.expect("a write succeeds").unwrap();
         writes.iter().find(|write| write.sent > time).unwrap().clone()
     }
 

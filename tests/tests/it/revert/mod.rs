@@ -13,7 +13,8 @@ use std::time::{Duration, SystemTime};
 
 use quorate_client::store::Db;
 use quorate_client::{Client, ConnectOptions, Op, Txn};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 
 use crate::keyspace_cli::Cli;
@@ -27,7 +28,7 @@ async fn start(spec: ClusterSpec) -> Option<(Cluster, Cli, Db)> {
 }
 
 async fn connect(cluster: &Cluster, member: usize) -> Db {
-    let options = ConnectOptions::new().direct(false).timeout(WAIT_TIMEOUT * 3);
+    let options = ConnectOptions::new().direct(false).timeout(WAIT_TIMEOUT);
     Client::connect([cluster.endpoint(member)], options).await.unwrap().db()
 }
 

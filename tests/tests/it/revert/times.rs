@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt as _;
 use quorate_client::store::Db;
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::eventually;
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
-use quorate_tests::poll::eventually;
 
 use super::{connect, fill, now, now_text, start};
 use crate::old_data;
@@ -77,7 +77,7 @@ mod slow {
         });
         fill(&db, 300, &rand::random::<[u8; 1000]>()).await;
         let is_purged = async || first_segments.iter().all(|segment| !segment.exists());
-        eventually("the early write to leave both logs", WAIT_TIMEOUT * 3, is_purged).await;
+        eventually("the early write to leave both logs", is_purged).await;
 
         cluster.restart(2);
         assert_eq!(times(&connect(&cluster, 2).await, "early").await, written);

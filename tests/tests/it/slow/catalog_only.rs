@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 
 const SECRET: &str = "only-for-voters";
 
 async fn connect(cluster: &Cluster, member: usize, options: ConnectOptions) -> Client {
-    Client::connect([cluster.endpoint(member)], options.timeout(WAIT_TIMEOUT * 3)).await.expect("a client")
+    Client::connect([cluster.endpoint(member)], options.timeout(WAIT_TIMEOUT)).await.expect("a client")
 }
 
 fn contains_secret(path: &Path) -> bool {
@@ -70,6 +70,6 @@ async fn a_learner_forwards_the_default_keyspace_and_stores_it_only_once_it_is_p
     assert!(offline.expect_err("no keys to save").to_string().contains("this member is catalog-only"));
 
     run("--user root:pw member scale-down 1 --keep m1").expect("a scale-down");
-    eventually("the voter to exit", WAIT_TIMEOUT * 3, async || cluster.try_exit(0).is_some()).await;
+    eventually("the voter to exit", async || cluster.try_exit(0).is_some()).await;
     assert_eq!(admin.get("before", None).await.expect("a get").kvs[0].value, SECRET.as_bytes());
 }

@@ -69,7 +69,7 @@ async fn a_lagging_member_catches_up_under_load(engines: Engines) {
         let load = Load::start(spec, &cluster.endpoints());
         cluster.restart(lagging);
         cluster.wait_member_serving(lagging).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        load.wait_progress(100).await;
         load.assert_linearizable().await;
         assert_written(&cluster, lagging, round + 1).await;
         cluster.assert_replicas_equal().await;
@@ -87,8 +87,7 @@ async fn a_large_snapshot_does_not_block_writes(engines: Engines) {
     for number in 0..MIB * 4 {
         client.put(&format!("large/{number}"), &"v".repeat(256 << 10)).await.expect("a put");
     }
-    // The log is purged after one idle second.
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    cluster.wait_for_flushes().await;
     let term = client.status().await.expect("a status").raft_term;
 
     cluster.restart(lagging);

@@ -5,13 +5,14 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_core::GroupId;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, CompactionRequest, HashKvRequest};
 use quorate_storage::testing::alter_values;
 use quorate_storage::{EngineConfig, EngineKind, Store, StoreConfig, open_engine};
+use quorate_testkit::wait::{accept_if, eventually};
 use quorate_tests::client::Client;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::{Engines, corrupt_redb};
@@ -19,9 +20,6 @@ use quorate_tests::http;
 use tonic::Code;
 
 use crate::compression::incompressible;
-
-/// The timeout for a periodic check or a rebuild.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Changes the value of `key` in a stopped member's data, keeping the checksums valid.
 fn alter(data_dir: &Path, engine: EngineKind, key: &str) {
@@ -68,16 +66,9 @@ async fn corrupt_member(cluster: &mut Cluster, member: usize) {
 }
 
 async fn wait_for_alarm(client: &Client, member: u64) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let raised = corrupt_alarms(client).await;
-        if !raised.is_empty() {
-            assert_eq!(raised, [member], "only the diverged member has an alarm");
-            return;
-        }
-        assert!(Instant::now() < deadline, "no alarm was raised");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let raised =
+        eventually("an alarm", async || accept_if(corrupt_alarms(client).await, |raised| !raised.is_empty())).await;
+    assert_eq!(raised, [member], "only the diverged member has an alarm");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,7 +78,7 @@ async fn a_diverged_member_does_not_start() {
         let spec = ClusterSpec::new(3).quorate_flag("--self-rebuild=false").quorate_flag(forced);
         let Some(mut cluster) = start(spec).await else { return };
         corrupt_member(&mut cluster, member).await;
-        let status = cluster.wait_exit(member, WAIT_TIMEOUT).await.expect("the member exits");
+        let status = cluster.wait_exit(member).await;
         assert_eq!(status.code(), Some(1));
         let log = cluster.log(member);
         for fragment in
@@ -112,11 +103,10 @@ async fn the_leader_detects_a_diverged_member() {
         .quorate_flag("--experimental-initial-corrupt-check=false")
         .quorate_flag("--corrupt-check-time=1s");
     let Some(mut cluster) = start(spec).await else { return };
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !(0..3).any(|member| cluster.log(member).contains("corruption check passed")) {
-        assert!(Instant::now() < deadline, "no check has passed");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually("a check to pass", async || {
+        (0..3).any(|member| cluster.log(member).contains("corruption check passed"))
+    })
+    .await;
     assert_eq!(corrupt_alarms(&cluster.client(0)).await, [0; 0]);
     corrupt_member(&mut cluster, 0).await;
     cluster.wait_serving().await;
@@ -236,32 +226,22 @@ impl Load {
 
 /// Waits until the member has rebuilt itself, serves again, and has no CORRUPT alarm.
 async fn wait_rebuilt(cluster: &Cluster, member: usize) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let has_rebuilt = || cluster.log(member).contains("this member has rebuilt its state from the others");
-    while !has_rebuilt() {
-        assert!(Instant::now() < deadline, "the member did not rebuild: {}", cluster.log(member));
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually("a rebuild", async || cluster.log(member).contains("this member has rebuilt its state from the others"))
+        .await;
     cluster.wait_member_serving(member).await;
-    while !corrupt_alarms(&cluster.client(member)).await.is_empty() {
-        assert!(Instant::now() < deadline, "the alarm was not cleared");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually("the alarm to clear", async || corrupt_alarms(&cluster.client(member)).await.is_empty()).await;
 }
 
 /// Waits until the member rejects even a serializable read.
 async fn wait_out_of_service(client: &Client) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        match client.get("key42", true).await {
-            Err(status) if status.message().contains("the member is out of service until it has rebuilt itself") => {
-                assert_eq!(status.code(), Code::Unavailable);
-                return;
-            }
-            Ok(_) | Err(_) => assert!(Instant::now() < deadline, "the member still serves corrupt data"),
+    let status = eventually("the member to stop serving", async || match client.get("key42", true).await {
+        Err(status) if status.message().contains("the member is out of service until it has rebuilt itself") => {
+            Ok(status)
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        outcome => Err(outcome),
+    })
+    .await;
+    assert_eq!(status.code(), Code::Unavailable);
 }
 
 async fn assert_has_keys(client: &Client, keys: &[String]) {
@@ -366,19 +346,14 @@ async fn a_single_member_reports_corruption_and_serves_no_wrong_value() {
 /// first read.
 pub async fn wait_checkpoint(cluster: &Cluster, member: usize) {
     let address = cluster.endpoint(member).replace("http://", "");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
+    eventually(&format!("m{member} to complete its checkpoint"), async || {
         let page = http::request(&address, "GET /metrics").await.expect("metrics").body;
         let is_zero = |name| {
             page.lines().any(|line| line.strip_prefix(name).is_some_and(|value| value.trim().parse() == Ok(0.0)))
         };
-        if ["quorate_tail_bytes", "quorate_checkpoint_keys", "quorate_checkpoint_lag_records"].into_iter().all(is_zero)
-        {
-            return;
-        }
-        assert!(Instant::now() < deadline, "m{member} did not complete its checkpoint");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        ["quorate_tail_bytes", "quorate_checkpoint_keys", "quorate_checkpoint_lag_records"].into_iter().all(is_zero)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -391,7 +366,7 @@ async fn an_unreadable_engine_file_causes_a_rebuild_or_an_error_that_names_it() 
         if flags.is_empty() {
             wait_rebuilt(&cluster, member).await;
         } else {
-            let status = cluster.wait_exit(member, WAIT_TIMEOUT).await.expect("the process exits");
+            let status = cluster.wait_exit(member).await;
             assert_eq!(status.code(), Some(1), "{}", cluster.log(member));
             let log = cluster.log(member);
             assert!(log.contains("engine.redb is corrupt") && log.contains("quorate member replace"), "{log}");
@@ -487,15 +462,11 @@ async fn a_member_rebuilds_itself_at_most_three_times_in_a_row() {
         cluster.restart(2);
         if round <= 3 {
             let rebuilt = || cluster.log(2).matches("this member has rebuilt its state from the others").count();
-            let deadline = Instant::now() + WAIT_TIMEOUT;
-            while rebuilt() < round {
-                assert!(Instant::now() < deadline, "round {round}: {}", cluster.log(2));
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
+            eventually(&format!("rebuild {round}"), async || rebuilt() >= round).await;
             cluster.wait_member_serving(2).await;
         }
     }
-    let status = cluster.wait_exit(2, WAIT_TIMEOUT).await.expect("the member exits");
+    let status = cluster.wait_exit(2).await;
     assert_eq!(status.code(), Some(1));
     let log = cluster.log(2);
     assert!(
@@ -538,12 +509,11 @@ async fn a_member_whose_engine_is_older_than_its_log_rebuilds_itself() {
     cluster.restart(2);
     cluster.wait_member_serving(2).await;
     let segment = cluster.data_dir(2).join(format!("wal/{:016x}.wal", 1));
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while segment.exists() {
-        assert!(Instant::now() < deadline, "the log is never purged");
+    eventually("the log to be purged", async || {
         cluster.client(0).put("large", &incompressible(16 << 10)).await.expect("a put");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        !segment.exists()
+    })
+    .await;
     cluster.terminate(2).await;
     std::fs::write(&engine, older).expect("the older file");
     cluster.restart(2);
@@ -561,7 +531,7 @@ async fn startup_checks_the_engine_after_a_panic_regardless_of_its_size() {
     cluster.terminate(2).await;
     corrupt_redb(&dir);
     cluster.restart_with(2, &["--self-rebuild=false"]);
-    cluster.wait_exit(2, WAIT_TIMEOUT).await.expect("the process exits");
+    cluster.wait_exit(2).await;
     let before = panics(cluster.log(2));
     assert!(before > 0 && dir.join("SUSPECT").exists(), "{}", cluster.log(2));
     cluster.restart(2);

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use quorate_client::{ConnectOptions, KeyspaceOptions};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::{Client, Target, bytes, prefix_end, revision};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use quorate_tests::load::{Load, LoadSpec};
-use quorate_tests::poll::eventually;
 use tonic::Code;
 
 // The WAL and each engine handle a full disk differently.
@@ -85,7 +85,9 @@ async fn put_until_rejected(client: &Client, written: &mut BTreeMap<String, Stri
 
 /// Restarts a member if it exited because the disk filled during an engine write. Returns whether it did.
 async fn restart_if_exited(cluster: &mut Cluster, member: usize) -> bool {
-    let Some(status) = cluster.wait_exit(member, Duration::from_millis(100)).await else { return false };
+    let Ok(status) = tokio::time::timeout(Duration::from_millis(100), cluster.wait_exit(member)).await else {
+        return false;
+    };
     println!("m{member} exited on a full disk: {status}");
     assert!(!status.success(), "{status}");
     cluster.restart(member);
@@ -94,11 +96,7 @@ async fn restart_if_exited(cluster: &mut Cluster, member: usize) -> bool {
 
 /// Waits until a put succeeds. Freeing disk space must be the only intervention needed.
 async fn wait_writable(client: &Client) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while let Err(status) = client.put("room", "again").await {
-        assert!(Instant::now() < deadline, "no write succeeded within {WAIT_TIMEOUT:?} of freeing space: {status}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually("a write after freeing space", async || client.put("room", "again").await).await;
 }
 
 async fn assert_has_values(client: &Client, written: &BTreeMap<String, String>) {
@@ -143,18 +141,14 @@ async fn a_single_member_killed_on_a_full_disk_loses_nothing(engines: Engines) {
     let mut written = BTreeMap::new();
     cluster.fill_disk(0);
     put_until_rejected(&client, &mut written).await;
-    if cluster.wait_exit(0, Duration::from_millis(100)).await.is_none() {
-        cluster.kill9(0);
-    }
+    cluster.kill9(0);
 
     // The member may or may not start on a full disk, but it must not lose data.
     cluster.restart(0);
-    let mut timeout = Duration::from_secs(3);
-    let deadline = Instant::now() + WAIT_TIMEOUT * 3;
-    while cluster.wait_exit(0, timeout).await.is_none() && client.get("probe", false).await.is_err() {
-        assert!(Instant::now() < deadline, "the member neither serves nor exits");
-        timeout = Duration::from_millis(100);
-    }
+    eventually("the member to serve or exit", async || {
+        cluster.try_exit(0).is_some() || client.get("probe", false).await.is_ok()
+    })
+    .await;
     if cluster.is_running(0) {
         assert_has_values(&client, &written).await;
         println!("the member serves on a full disk");
@@ -180,7 +174,7 @@ async fn all_disks_fill_under_load(engines: Engines) {
 
 async fn fill_under_load(cluster: &mut Cluster, members: &[usize]) {
     let load = Load::start(LoadSpec { seed: 31, ..LoadSpec::default() }, &cluster.endpoints());
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    load.wait_progress(100).await;
     for &member in members {
         cluster.fill_disk(member);
     }
@@ -200,7 +194,7 @@ async fn fill_under_load(cluster: &mut Cluster, members: &[usize]) {
     wait_writable(&client).await;
     cluster.wait_serving().await;
     assert_eq!(alarms(&client).await, [0; 0]);
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    load.wait_progress(100).await;
     load.assert_linearizable().await;
     cluster.assert_replicas_equal().await;
 }
@@ -237,12 +231,7 @@ async fn a_disk_fills_with_many_writes_in_flight(engines: Engines) {
             })
         })
         .collect();
-    tokio::time::sleep(Duration::from_millis(700)).await;
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while busy_writers.load(Ordering::Relaxed) < WRITERS {
-        assert!(Instant::now() < deadline, "not every writer has written all its keys");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("every writer to write all its keys", async || busy_writers.load(Ordering::Relaxed) >= WRITERS).await;
     cluster.fill_disk(0);
     let mut written = BTreeMap::new();
     for writer in writers {
@@ -342,28 +331,26 @@ async fn a_member_low_on_space_during_a_snapshot_does_not_block_writes(engines: 
         }
         client.put(&format!("data/{number}"), &value).await.expect("one copy of the state fits");
     }
-    // The log is purged up to the engine's durable index, one second after the last write.
-    for _ in 0..3 {
-        client.put("pause", "1").await.expect("a put");
-        tokio::time::sleep(Duration::from_millis(1500)).await;
-    }
+    cluster.wait_for_flushes().await;
 
     cluster.restart(lagging);
     let returning = Client::new(&cluster.endpoint(lagging), Duration::from_secs(2));
     let last = format!("data/{}", VALUES - 1);
-    let mut deadline = Instant::now() + WAIT_TIMEOUT;
-    let mut has_caught_up = false;
-    while Instant::now() < deadline {
+    let write_meanwhile = async || {
         // The member may not be serving yet.
         let _ = returning.put("meanwhile", "0").await;
         client.put("meanwhile", "1").await.expect("one member's disk does not block the cluster");
-        if !has_caught_up && returning.get(&last, true).await.is_ok_and(|(_, kv)| kv.is_some()) {
-            // Keep writing while it deletes its old state.
-            has_caught_up = true;
-            deadline = Instant::now() + Duration::from_secs(4);
-        }
+    };
+    eventually("the member to catch up", async || {
+        write_meanwhile().await;
+        returning.get(&last, true).await.is_ok_and(|(_, kv)| kv.is_some())
+    })
+    .await;
+    // Keep writing while it deletes its old state.
+    let until = Instant::now() + Duration::from_secs(4);
+    while Instant::now() < until {
+        write_meanwhile().await;
     }
-    assert!(has_caught_up, "m{lagging} does not catch up within {WAIT_TIMEOUT:?}");
     assert!(cluster.log(lagging).contains("receiving a snapshot"), "the member caught up without a snapshot");
     assert_eq!(alarms(&client).await, [0; 0]);
     cluster.assert_replicas_equal().await;
@@ -389,7 +376,7 @@ async fn a_member_clears_its_alarm_that_is_missing_from_its_own_log(engines: Eng
 async fn a_move_to_a_full_member_waits_for_space_and_blocks_no_write(engines: Engines) {
     const CAUSE: &str = "not enough disk space on m2";
     let spec = ClusterSpec { zones: ["a", "b", "c"].map(String::from).into(), ..ClusterSpec::new(3) };
-    let Some(cluster) = start_on(spec.on(engines).on_disks_of(512).with_stable_leader()).await else { return };
+    let Some(cluster) = start_on(spec.on(engines).on_disks_of(512)).await else { return };
     let options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
     let admin = quorate_client::Client::connect([&cluster.endpoint(0)], options).await.unwrap();
     admin.keyspace_create("app", KeyspaceOptions::new().replicas(1).zones(["a"]), None).await.unwrap();
@@ -399,7 +386,7 @@ async fn a_move_to_a_full_member_waits_for_space_and_blocks_no_write(engines: En
     // Less than the reserve, but enough for the log.
     cluster.fill_disk_leaving(2, 40 << 20);
     let has_alarm = async || !admin.keyspace_status("default").await.unwrap().alarms.is_empty();
-    eventually("m2 to notice its disk", WAIT_TIMEOUT, has_alarm).await;
+    eventually("m2 to notice its disk", has_alarm).await;
     let rejection = admin.keyspace_update("app", KeyspaceOptions::new().zones(["c"])).await.unwrap_err();
     assert!(rejection.to_string().contains(CAUSE), "{rejection}");
 
@@ -414,6 +401,6 @@ async fn a_move_to_a_full_member_waits_for_space_and_blocks_no_write(engines: En
 
     cluster.free_disk_space(2);
     let has_moved = async || status().await.replicas.iter().map(|replica| &replica.member_name).eq(["m2"]);
-    eventually("the move", WAIT_TIMEOUT * 3, has_moved).await;
+    eventually("the move", has_moved).await;
     writer.put("k", "moved").await.expect("a put");
 }

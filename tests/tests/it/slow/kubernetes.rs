@@ -24,8 +24,9 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_testkit::Server;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::{Client, bytes, prefix_end, revision};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{mpsc, watch};
@@ -357,9 +358,9 @@ impl ApiServer {
     }
 
     /// A consistent read from the cache: fetches the current revision and waits for the cache to reach it.
-    async fn read_consistently(&self, timeout: Duration) -> Result<i64, Status> {
+    async fn read_consistently(&self) -> Result<i64, Status> {
         let mut attempt = 0;
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let base_revision = loop {
             let client = self.client(attempt);
             let request = RangeRequest { key: bytes(REGISTRY), limit: 1, ..RangeRequest::default() };
@@ -378,8 +379,7 @@ impl ApiServer {
 
     async fn read(&self) {
         while !self.stopped() {
-            // The timeout covers reopening a watch whose member died, which keepalive pings detect within seconds.
-            self.read_consistently(WAIT_TIMEOUT).await.expect("a consistent read from the cache");
+            self.read_consistently().await.expect("a consistent read from the cache");
             Counts::add(&self.counts.consistent_reads);
             sleep(Duration::from_millis(200)).await;
         }
@@ -437,7 +437,7 @@ async fn assert_stale_reflector_must_relist(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_caches_equal_lists_while_the_leader_dies_and_history_is_compacted() {
-    let spec = ClusterSpec::new(3).flag("--experimental-watch-progress-notify-interval=1s");
+    let spec = ClusterSpec::new(3).with_fast_elections().flag("--experimental-watch-progress-notify-interval=1s");
     if !Server::find().expect("a server binary").is_quorate() {
         return println!("the available etcd releases send progress ahead of events");
     }
@@ -471,13 +471,19 @@ async fn watch_caches_equal_lists_while_the_leader_dies_and_history_is_compacted
         others.spawn(async move { compactor.compact().await });
         others.spawn(async move { reader.read().await });
     }
-    sleep(Duration::from_secs(2)).await;
+    let wait_for_activity = async || {
+        for (counter, more) in [(&counts.written, 20), (&counts.compactions, 2)] {
+            let target = counter.load(Ordering::Relaxed) + more;
+            eventually("writes and compactions", async || counter.load(Ordering::Relaxed) >= target).await;
+        }
+    };
+    wait_for_activity().await;
     let leader = cluster.wait_leader().await;
     cluster.kill9(leader);
-    sleep(Duration::from_secs(3)).await;
+    wait_for_activity().await;
     cluster.restart(leader);
     cluster.wait_member_serving(leader).await;
-    sleep(Duration::from_secs(2)).await;
+    wait_for_activity().await;
     let required = [
         (&counts.written, 20),
         (&counts.conflicts, 1),
@@ -485,16 +491,13 @@ async fn watch_caches_equal_lists_while_the_leader_dies_and_history_is_compacted
         (&counts.compactions, 1),
         (&counts.consistent_reads, 5),
     ];
-    let deadline = Instant::now() + WAIT_TIMEOUT * 3;
-    while required.iter().any(|(counter, min)| counter.load(Ordering::Relaxed) < *min) {
-        assert!(Instant::now() < deadline, "too little activity: {counts:?}");
-        sleep(Duration::from_millis(100)).await;
-    }
+    let is_enough = || required.iter().all(|(counter, min)| counter.load(Ordering::Relaxed) >= *min);
+    eventually("activity of every kind", async || is_enough().then_some(()).ok_or(&counts)).await;
 
     stop.store(true, Ordering::Relaxed);
     others.join_all().await;
     for server in &servers {
-        server.read_consistently(WAIT_TIMEOUT).await.expect("every cache catches up");
+        server.read_consistently().await.expect("every cache catches up");
     }
     stop_caches.store(true, Ordering::Relaxed);
     caches.join_all().await;

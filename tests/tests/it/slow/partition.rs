@@ -1,9 +1,10 @@
 //! Network partitions. Each member runs in its own network namespace, and clients can reach all of them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use quorate_testkit::wait::eventually;
 use quorate_tests::client::Client;
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
 use quorate_tests::load::{Load, LoadSpec};
@@ -17,10 +18,7 @@ engine_tests! {
 }
 
 async fn assert_writes(client: &Client) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while let Err(status) = client.put("key", "after").await {
-        assert!(Instant::now() < deadline, "the majority does not accept writes: {status}");
-    }
+    eventually("the majority to accept a write", async || client.put("key", "after").await).await;
 }
 
 async fn a_minority_rejects_requests_that_need_a_quorum(engines: Engines) {
@@ -32,19 +30,19 @@ async fn a_minority_rejects_requests_that_need_a_quorum(engines: Engines) {
 
     // The majority elects a new leader. Clients can still reach the old one.
     assert_writes(&cluster.client(others[0])).await;
-    let minority = Client::new(&cluster.endpoint(isolated), Duration::from_secs(4));
+    let minority = Client::new(&cluster.endpoint(isolated), Duration::from_secs(2));
     let read = minority.get("key", false).await;
     assert!(read.is_err(), "the minority served a linearizable read: {read:?}");
     let write = minority.put("key", "lost").await;
     assert!(write.is_err(), "the minority acknowledged a write: {write:?}");
+    let minority = cluster.client(isolated);
     let (_, kv) = minority.get("key", true).await.expect("a serializable read needs no quorum");
     if cluster.is_quorate() {
-        assert_eq!(minority.status().await.expect("status needs no quorum").errors, ["etcdserver: no leader"]);
-        assert!(
-            cluster.log(isolated).contains("no leader with a quorum"),
-            "the isolated member did not log the lost leader"
-        );
-        assert!(cluster.log(others[0]).contains("there is a leader"), "the majority did not log its leader");
+        let errors = async || minority.status().await.expect("status needs no quorum").errors;
+        eventually("the lost leader in the status", async || errors().await == ["etcdserver: no leader"]).await;
+        for (member, text) in [(isolated, "no leader with a quorum"), (others[0], "there is a leader")] {
+            eventually(text, async || cluster.log(member).contains(text)).await;
+        }
     }
     assert_eq!(kv.expect("the key exists").value, "before");
 
@@ -60,13 +58,15 @@ async fn a_minority_rejects_requests_that_need_a_quorum(engines: Engines) {
 }
 
 async fn the_leader_is_partitioned_under_load(engines: Engines) {
-    let Some(cluster) = Cluster::start(ClusterSpec::new(3).on(engines).in_namespaces()).await else { return };
+    let spec = ClusterSpec::new(3).on(engines).in_namespaces().with_fast_elections();
+    let Some(cluster) = Cluster::start(spec).await else { return };
     let load = Load::start(LoadSpec { seed: 6, ..LoadSpec::default() }, &cluster.endpoints());
     for _ in 0..2 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        load.wait_progress(100).await;
         let leader = cluster.wait_leader().await;
         cluster.links().split(&[leader], &[(leader + 1) % 3, (leader + 2) % 3]).expect("a partition");
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        cluster.wait_new_leader(leader).await;
+        load.wait_progress(200).await;
         cluster.links().heal().expect("heal the partition");
         cluster.wait_serving().await;
     }
@@ -75,18 +75,19 @@ async fn the_leader_is_partitioned_under_load(engines: Engines) {
 }
 
 async fn asymmetric_partitions_under_load(engines: Engines) {
-    let Some(cluster) = Cluster::start(ClusterSpec::new(3).on(engines).in_namespaces()).await else { return };
+    let spec = ClusterSpec::new(3).on(engines).in_namespaces().with_fast_elections();
+    let Some(cluster) = Cluster::start(spec).await else { return };
     let load = Load::start(LoadSpec { seed: 8, ..LoadSpec::default() }, &cluster.endpoints());
     for drops_incoming in [true, false] {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        load.wait_progress(100).await;
         let leader = cluster.wait_leader().await;
         for other in [(leader + 1) % 3, (leader + 2) % 3] {
             // A leader that can send but not receive suppresses elections, yet cannot commit.
             let (from, to) = if drops_incoming { (other, leader) } else { (leader, other) };
             cluster.links().cut(from, to).expect("a partition");
         }
-        tokio::time::sleep(Duration::from_secs(4)).await;
         assert_writes(&cluster.client((leader + 1) % 3)).await;
+        load.wait_progress(200).await;
         cluster.links().heal().expect("heal the partition");
         cluster.wait_serving().await;
     }
@@ -97,14 +98,14 @@ async fn asymmetric_partitions_under_load(engines: Engines) {
 async fn three_members_make_progress_with_one_link_cut(engines: Engines) {
     let Some(cluster) = Cluster::start(ClusterSpec::new(3).on(engines).in_namespaces()).await else { return };
     let load = Load::start(LoadSpec { seed: 9, ..LoadSpec::default() }, &cluster.endpoints());
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    load.wait_progress(100).await;
     // Cut the leader from one follower. Both still reach the third member, so any leader has a quorum.
     let leader = cluster.wait_leader().await;
     let follower = (leader + 1) % 3;
     cluster.links().split(&[leader], &[follower]).expect("a partition");
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // Long enough for the follower to campaign.
+    tokio::time::sleep(Duration::from_secs(4)).await;
     assert_writes(&cluster.client((leader + 2) % 3)).await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
     load.wait_progress(50).await;
     cluster.links().heal().expect("heal the partition");
     cluster.wait_serving().await;

@@ -16,19 +16,17 @@ engine_tests! {
     a_lagging_follower_does_not_enforce_stale_auth_rules: redb;
 }
 
-/// Longer than any election takes.
-const PAUSE: Duration = Duration::from_secs(4);
-
 async fn a_paused_leader_serves_nothing_stale(engines: Engines) {
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines).with_fast_elections()).await else { return };
     // The deadline outlasts the pause, so the old leader responds to queued requests when it resumes.
     let spec = LoadSpec { deadline: Duration::from_secs(8), seed: 5, clients: 18, ..LoadSpec::default() };
     let load = Load::start(spec, &cluster.endpoints());
     for _ in 0..3 {
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        load.wait_progress(100).await;
         let leader = cluster.wait_leader().await;
         cluster.stop(leader);
-        tokio::time::sleep(PAUSE).await;
+        cluster.wait_new_leader(leader).await;
+        load.wait_progress(200).await;
         cluster.cont(leader);
         cluster.wait_serving().await;
     }
@@ -39,7 +37,7 @@ async fn a_paused_leader_serves_nothing_stale(engines: Engines) {
 async fn a_read_queued_at_a_paused_leader_sees_newer_writes(engines: Engines) {
     let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).on(engines)).await else { return };
     let old = cluster.wait_leader().await;
-    let old_client = Client::new(&cluster.endpoint(old), Duration::from_secs(15));
+    let old_client = cluster.client(old);
     old_client.put("pause/key", "before").await.expect("a put");
     cluster.stop(old);
 

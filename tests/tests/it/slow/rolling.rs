@@ -16,7 +16,8 @@ use quorate_client::{
 };
 use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_testkit::Server;
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
 use quorate_tests::history::{History, Op, Outcome, seen};
 use quorate_tests::tools::{Etcdctl, skip};
@@ -114,7 +115,7 @@ async fn a_rolling_upgrade_and_the_way_back_cost_no_request() {
             continue;
         }
         // The format has now changed. The old binary must report that and leave the data untouched.
-        cluster.wait_exit(member, WAIT_TIMEOUT).await.expect("the old binary exits");
+        cluster.wait_exit(member).await;
         assert!(cluster.log(member).contains("has format"), "{}", cluster.log(member));
         cluster.set_server(member, new.clone());
         cluster.restart(member);
@@ -194,11 +195,12 @@ impl Clients {
             None => cluster.endpoint(member),
         };
         let endpoints: Vec<String> = (0..cluster.len()).map(endpoint).collect();
-        let client = Client::connect(&endpoints, ConnectOptions::new()).await.expect("endpoints");
+        let client = Client::connect(&endpoints, ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.expect("endpoints");
         let history = Arc::new(History::default());
         let stop = Arc::new(AtomicBool::new(false));
         let calls = Arc::new(AtomicUsize::new(0));
-        let granted = client.lease_grant(5).await.expect("a lease");
+        // Renewed every few seconds, and still long enough for a starved machine.
+        let granted = client.lease_grant(20).await.expect("a lease");
         client.put("held", "", PutOptions::new().lease(granted.id)).await.expect("a key with a lease");
         let lease = client.lease_keep_alive(granted.id).await.expect("the lease is kept alive");
         // The watch is confirmed before the first write, so it must see all of them.
@@ -229,11 +231,7 @@ impl Clients {
     /// Waits until `calls` more requests have succeeded.
     async fn wait_progress(&self, calls: usize) {
         let before = self.calls.load(Ordering::Relaxed);
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while self.calls.load(Ordering::Relaxed) < before + calls {
-            assert!(Instant::now() < deadline, "no progress within {WAIT_TIMEOUT:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        eventually("more requests", async || self.calls.load(Ordering::Relaxed) >= before + calls).await;
     }
 
     /// Stops all clients and checks their results.

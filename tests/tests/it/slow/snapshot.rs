@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, LeaseGrantRequest, PutRequest, SnapshotRequest, WatchCreateRequest, WatchRequest,
 };
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::{Client, bytes};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{Etcdctl, scratch_dir};
@@ -82,11 +83,7 @@ async fn a_member_restored_from_another_snapshot_cannot_join() {
     std::fs::remove_dir_all(cluster.data_dir(2)).expect("remove the data directory");
     restore_member(&quorate, &cluster, 2, &files[1], &[]);
     cluster.restart(2);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !cluster.log(2).contains("cluster ID mismatch") {
-        assert!(Instant::now() < deadline, "{}", cluster.log(2));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the mismatch", async || cluster.log(2).contains("cluster ID mismatch")).await;
     let (_, found) = cluster.client(0).get("a", false).await.expect("the others serve");
     assert_eq!(found.expect("the key").value, "0");
     assert!(cluster.client(2).get("a", false).await.is_err(), "the mismatched member must not serve");
@@ -106,11 +103,7 @@ async fn saved_under_load_and_restored_to_clusters_of_one_three_and_five() {
     client.with_deadline(client.kv().put(leased)).await.expect("a put");
 
     let writer = Writer::start(cluster.client(1), "during");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while client.get("during/0", false).await.expect("a read").1.is_none() {
-        assert!(Instant::now() < deadline, "the writer did not start");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the writer to start", async || client.get("during/0", false).await.expect("a read").1).await;
     let file = cluster.dir().join("backup.db");
     let output =
         quorate.run(&["--endpoints", &cluster.endpoint(0), "snapshot", "save", path_text(&file)]).expect("a save");
@@ -437,7 +430,7 @@ async fn a_large_snapshot_is_streamed_with_little_memory() {
     if !cluster.is_quorate() {
         return;
     }
-    let client = Client::new(&cluster.endpoint(0), Duration::from_secs(60));
+    let client = cluster.client(0);
     for number in 0..VALUES {
         client.put(&format!("key/{number}"), &"v".repeat(VALUE_BYTES)).await.expect("a put");
     }

@@ -9,11 +9,11 @@ use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
     MoveLeaderRequest, PutRequest, RequestOp, StatusResponse, TxnRequest, request_op::Request,
 };
+use quorate_testkit::wait::eventually;
 use quorate_tests::client::Client;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::{Etcdctl, skip};
 use tonic::{Code, Status};
@@ -21,9 +21,6 @@ use tonic::{Code, Status};
 const QUOTA: usize = 4 << 20;
 const VALUE: usize = 256 << 10;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-
-/// The timeout for the alarm to clear.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn small_quota(members: usize) -> ClusterSpec {
     // The size of the WAL is irrelevant to these tests.
@@ -121,7 +118,7 @@ async fn an_exceeded_quota_rejects_only_requests_that_need_space() {
 
         free_space(&cluster, &other).await;
         if cluster.is_quorate() {
-            eventually("the alarm clears automatically", WAIT_TIMEOUT, async || alarms(&client).await.is_empty()).await;
+            eventually("the alarm clears automatically", async || alarms(&client).await.is_empty()).await;
         } else {
             disarm(&client).await;
         }
@@ -159,7 +156,7 @@ async fn a_leader_over_its_quota_rejects_forwarded_writes() {
         if !cluster.is_quorate() {
             disarm(&client).await;
         }
-        eventually("there is space again", WAIT_TIMEOUT, async || client.put("small", "1").await.is_ok()).await;
+        eventually("there is space again", async || client.put("small", "1").await).await;
     })
     .await;
 }
@@ -174,7 +171,7 @@ async fn the_reported_size_follows_the_data(engines: Engines) {
         assert_no_space(Err::<(), _>(fill(&client).await));
         // sled's files grow only when it flushes.
         let is_full = async || status(&client).await.db_size_in_use > (QUOTA * 3 / 4) as i64;
-        eventually("the size in use approaches the quota", WAIT_TIMEOUT, is_full).await;
+        eventually("the size in use approaches the quota", is_full).await;
         let full = status(&client).await;
         assert!(full.db_size >= full.db_size_in_use, "{full:?}");
         if cluster.is_quorate() {
@@ -182,7 +179,7 @@ async fn the_reported_size_follows_the_data(engines: Engines) {
         }
         free_space(&cluster, &client).await;
         let has_free_space = async || status(&client).await.db_size_in_use < (4 * VALUE) as i64;
-        eventually("space is counted as free", WAIT_TIMEOUT, has_free_space).await;
+        eventually("space is counted as free", has_free_space).await;
     })
     .await;
 }
@@ -215,7 +212,7 @@ async fn an_alarm_from_before_a_restart_clears_automatically() {
         if !cluster.is_quorate() {
             disarm(&client).await;
         }
-        eventually("there is space again", WAIT_TIMEOUT, async || client.put("small", "1").await.is_ok()).await;
+        eventually("there is space again", async || client.put("small", "1").await).await;
     })
     .await;
 }

@@ -4,8 +4,9 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use quorate_testkit::wait::eventually;
 use quorate_testkit::{Process, Server, free_address};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::{Engines, corrupt_redb};
@@ -14,8 +15,6 @@ use quorate_tests::tools::scratch_dir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The timeout for a member to report its startup phase or to serve.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable";
 const OK: &str = "HTTP/1.1 200 OK";
 
@@ -25,15 +24,11 @@ async fn get(address: &str, path: &str) -> Response {
 
 /// Waits until the body of `path` contains `text`.
 async fn wait_for(address: &str, path: &str, text: &str) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let response = http::request(address, &format!("GET {path}")).await;
-        match &response {
-            Ok(response) if response.body.contains(text) => return,
-            Ok(_) | Err(_) => assert!(Instant::now() < deadline, "{path} never returned {text:?}: {response:?}"),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually(&format!("{text:?} from {path}"), async || match http::request(address, &format!("GET {path}")).await {
+        Ok(response) if response.body.contains(text) => Ok(()),
+        response => Err(response),
+    })
+    .await;
 }
 
 /// Checks every probe endpoint of a member that is still starting because of `reason`.

@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, TlsOptions, WatchOptions};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually_blocking};
 use quorate_testkit::{Server, free_port};
-use quorate_tests::cluster::WAIT_TIMEOUT;
 use quorate_tests::manual::recipe;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::{SecureCluster, credentials};
@@ -104,7 +104,7 @@ async fn only_valid_client_certificates_are_accepted() {
     }
     if cluster.is_quorate() {
         for reason in ["no_certificate", "unknown_issuer", "expired", "revoked", "plaintext"] {
-            cluster.wait_until(reason, || rejections(&cluster, 0, "client", reason) > 0.0);
+            eventually_blocking(reason, || rejections(&cluster, 0, "client", reason) > 0.0);
         }
         assert!(cluster.log(0).contains("rejected a connection"));
     }
@@ -179,7 +179,7 @@ async fn stalled_handshakes_time_out_and_do_not_block_others() {
         }
     }
     // A connection is closed before it is counted.
-    cluster.wait_until("1,500 stalled handshakes", || rejections(&cluster, 0, "client", "stalled") >= 1500.0);
+    eventually_blocking("1,500 stalled handshakes", || rejections(&cluster, 0, "client", "stalled") >= 1500.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -442,7 +442,7 @@ fn joins_with(identity: impl Fn(&Ca) -> Identity, flags: &[&str]) -> Option<bool
     };
     let has_leader = || cluster.http(0, "/metrics").is_ok_and(|text| text.contains("\netcd_server_has_leader 1"));
     let mut joined = false;
-    cluster.wait_until("a leader or a rejected peer", || {
+    eventually_blocking("a leader or a rejected peer", || {
         joined = has_leader();
         joined || is_rejected()
     });
@@ -509,10 +509,10 @@ async fn kubeadms_flags_and_probes_work() {
         // etcd 3.4 does not support the last flag, which is acceptable.
         wait_serving(&cluster, &ctl, "apiserver");
     }
-    cluster.wait_until("/health", || cluster.http(0, "/health?serializable=true&exclude=NOSPACE").is_ok());
+    eventually_blocking("/health", || cluster.http(0, "/health?serializable=true&exclude=NOSPACE").is_ok());
     if cluster.is_quorate() {
         for probe in ["/livez", "/readyz"] {
-            cluster.wait_until(probe, || cluster.http(0, probe).is_ok());
+            eventually_blocking(probe, || cluster.http(0, probe).is_ok());
         }
     }
 }
@@ -624,7 +624,7 @@ async fn peers_use_tls_over_unix_sockets() {
     // The socket accepts only TLS.
     let mut plain = std::os::unix::net::UnixStream::connect(cluster.peer_address(0)).expect("a socket");
     std::io::Write::write_all(&mut plain, b"GET /version HTTP/1.1\r\n\r\n").expect("write the file");
-    cluster.wait_until("a rejection of plaintext", || rejections(&cluster, 0, "peer", "plaintext") > 0.0);
+    eventually_blocking("a rejection of plaintext", || rejections(&cluster, 0, "peer", "plaintext") > 0.0);
 
     // A member is rejected with a certificate from another CA, even though it was connected before.
     cluster.kill9(2);
@@ -663,7 +663,7 @@ fn rejections(cluster: &SecureCluster, member: usize, side: &str, reason: &str) 
 
 /// Waits until m0 or m1 has rejected a peer's certificate from an unknown CA.
 fn wait_for_foreign_peer(cluster: &SecureCluster) {
-    cluster.wait_until("a rejected peer", || {
+    eventually_blocking("a rejected peer", || {
         (0..2).any(|member| rejections(cluster, member, "peer", "unknown_issuer") > 0.0)
     });
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quorate_client::health::NOT_READY;
 use quorate_client::{Client, ConnectOptions};
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::Etcdctl;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,7 +29,7 @@ async fn a_restarted_survivor_responds_to_diagnosis_and_holds_other_clients() {
     let Some(healthy) = Cluster::start(ClusterSpec::new(1)).await else { return };
     let endpoint = cluster.endpoint(0);
     let address = endpoint.trim_start_matches("http://");
-    eventually("the client port", WAIT_TIMEOUT, async || http::request(address, "GET /version").await.is_ok()).await;
+    eventually("the client port", async || http::request(address, "GET /version").await.is_ok()).await;
     let mut held = TcpStream::connect(address).await.unwrap();
     held.write_all(CLIENT_HELLO).await.unwrap();
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_tests::cluster::{Cluster, ClusterSpec, WAIT_TIMEOUT};
+use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::quorate::Quorate;
 use quorate_tests::tools::program;
 
@@ -72,7 +72,7 @@ async fn assert_serves(cluster: &mut Cluster, flags: &[&str], expected: &str) {
 async fn assert_start_fails(cluster: &mut Cluster, flags: &[&str], expected: &str) {
     let logged = cluster.log(0).len();
     cluster.restart_with(0, flags);
-    assert_eq!(cluster.wait_exit(0, WAIT_TIMEOUT).await.and_then(|status| status.code()), Some(1));
+    assert_eq!(cluster.wait_exit(0).await.code(), Some(1));
     let log = &cluster.log(0)[logged..];
     assert!(log.contains(expected), "{log}");
 }

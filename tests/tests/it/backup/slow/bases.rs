@@ -1,6 +1,7 @@
 //! When bases are taken, and which of them are kept. The clusters have all other features on.
 
 use quorate_proto::etcdserverpb::CompactionRequest;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::chaos::production;
 use quorate_tests::client::Client;
 
@@ -16,7 +17,7 @@ impl Archive {
 async fn start(archive: &Archive) -> (Cluster, [Client; 2]) {
     let cluster = production::start_secured(archive.spec(1), |_| vec![archive.key_flag()]).await.unwrap().unwrap();
     let named = production::create_keyspace(&archive.quorate, &cluster, "named").await.unwrap();
-    let default = Client::new(&cluster.endpoint(0), TIMEOUT);
+    let default = Client::new(&cluster.endpoint(0), WAIT_TIMEOUT);
     archive.wait_for_keyspace("named", named.put("k", "0").await.unwrap()).await;
     archive.wait_for(default.put("k", "0").await.unwrap()).await;
     (cluster, [default, named])
@@ -71,11 +72,11 @@ async fn thinned_bases_leave_every_point_restorable() {
     let mut points = Vec::new();
     for value in ["1", "2", "3", "4"] {
         let before = archive.bases();
-        let named = wait("a write", async || clients[1].put("k", value).await.ok()).await;
+        let named = eventually("a write", async || clients[1].put("k", value).await).await;
         archive.wait_for_keyspace("named", named).await;
-        points.push((wait("a write", async || clients[0].put("k", value).await.ok()).await, named));
+        points.push((eventually("a write", async || clients[0].put("k", value).await).await, named));
         let has_grown = || archive.bases().iter().zip(before).all(|(now, before)| *now > before);
-        wait("new bases", async || has_grown().then_some(())).await;
+        eventually("new bases", async || has_grown()).await;
     }
     cluster.terminate(0).await;
     let before = archive.bases();
@@ -93,12 +94,12 @@ async fn thinned_bases_leave_every_point_restorable() {
     cluster.restart(0);
     let warning = ["found damage in the older part", "/default/base/", "keyspace named: ", "replace each such base"];
     let warns = |text: String| warning.iter().all(|part| text.contains(part));
-    wait("a warning about both", async || warns(health(&archive, &cluster)).then_some(())).await;
+    eventually("a warning about both", async || warns(health(&archive, &cluster))).await;
     assert!(second.iter().all(|base| base.exists()), "a base was deleted in favor of a corrupt one");
     oldest.iter().for_each(|object| flip_last_bit(object));
-    wait("the end of the warning", async || (!health(&archive, &cluster).contains("corrupt")).then_some(())).await;
+    eventually("the end of the warning", async || !health(&archive, &cluster).contains("corrupt")).await;
     let has_shrunk = || archive.bases().iter().zip(before).all(|(now, before)| *now < before);
-    wait("thinning", async || has_shrunk().then_some(())).await;
+    eventually("thinning", async || has_shrunk()).await;
     cluster.terminate(0).await;
     archive.run("verify", &[&archive.key_flag()]).unwrap();
     for (default, named) in points {

@@ -1,6 +1,7 @@
 //! Restores to a time after the leader's clock was wrong.
 
 use quorate_client::KeyspaceOptions;
+use quorate_testkit::wait::eventually;
 
 use crate::backup::keyspaces::{connect, write};
 use crate::backup::*;
@@ -17,10 +18,10 @@ async fn a_clock_that_was_ahead_hides_no_later_write() {
     // Twelve years, so that the first digits of a time tell the two clocks apart.
     let is_ahead = |time: &str| time[..4].parse::<u32>().unwrap() > before[..4].parse::<u32>().unwrap() + 1;
     cluster.set_clock(0, "+400000000");
-    wait("the jump", async || is_ahead(&tick().await).then_some(())).await;
+    eventually("the jump", async || is_ahead(&tick().await)).await;
     archive.wait_for_keyspace("a", write(&cluster, "a", "ahead").await).await;
     cluster.set_clock(0, "+0");
-    wait("the correction", async || (!is_ahead(&tick().await)).then_some(())).await;
+    eventually("the correction", async || !is_ahead(&tick().await)).await;
     let revision = put(&cluster, "k", "after").await;
     let after = archive.wait_for(revision).await;
     tick().await;

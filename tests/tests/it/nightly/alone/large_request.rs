@@ -1,8 +1,7 @@
 //! A request near a `--max-request-bytes` of 100 MiB passes through forwarding, the WAL, both engines and catch-up.
 
-use std::time::{Duration, Instant};
-
 use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::client::{Client, bytes};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
@@ -12,16 +11,9 @@ engine_tests! {
     a_100_mib_value_replicates_and_survives_a_crash: mixed;
 }
 
-const TIMEOUT: Duration = Duration::from_secs(120);
-
 async fn assert_stored(cluster: &Cluster, member: usize, value: &str) {
-    // An unoptimized build needs longer to store the value than `wait_member_serving` allows.
-    let deadline = Instant::now() + TIMEOUT;
-    while let Err(status) = cluster.client(member).get("probe", false).await {
-        assert!(Instant::now() < deadline, "member {member} is not ready: {status}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    let mut kv = Client::new(&cluster.endpoint(member), TIMEOUT).kv().max_decoding_message_size(usize::MAX);
+    eventually("a read", async || cluster.client(member).get("probe", false).await).await;
+    let mut kv = Client::new(&cluster.endpoint(member), WAIT_TIMEOUT).kv().max_decoding_message_size(usize::MAX);
     let request = RangeRequest { key: bytes("large"), ..Default::default() };
     let response = kv.range(request).await.expect("a read").into_inner();
     assert!(response.kvs[0].value == value.as_bytes(), "member {member} has a different value");
@@ -36,7 +28,7 @@ async fn a_100_mib_value_replicates_and_survives_a_crash(engines: Engines) {
     let absent = (leader + 2) % 3;
     cluster.kill9(absent);
     let value = "0123456789".repeat((10 << 20) - 10);
-    Client::new(&cluster.endpoint(follower), TIMEOUT).put("large", &value).await.expect("a put");
+    Client::new(&cluster.endpoint(follower), WAIT_TIMEOUT).put("large", &value).await.expect("a put");
 
     for member in [leader, follower] {
         cluster.kill9(member);

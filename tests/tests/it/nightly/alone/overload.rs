@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, WatchCreateRequest, WatchRequest};
+use quorate_testkit::wait::eventually;
 use quorate_tests::client::{Client, Target, bytes, prefix_end};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::memory::Usage;
@@ -23,8 +24,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x0
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_survives_an_overload_attack() {
-    // The attackers starve a debug build of CPU for longer than the default election timeout.
-    let spec = ClusterSpec::new(3).with_memory_limit(MEMORY_MIB).with_stable_leader();
+    let spec = ClusterSpec::new(3).with_memory_limit(MEMORY_MIB);
     let Some(cluster) = Cluster::start(spec).await else { return };
     if !cluster.is_quorate() {
         return skip("Quorate as the server");
@@ -35,7 +35,8 @@ async fn the_cluster_survives_an_overload_attack() {
 
     let peak = attack(&cluster, leader).await;
 
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.wait_serving().await;
+    eventually("a put after the attack", async || other.put("other", "first").await).await;
     for number in 0..PROBES {
         other.put("other", &number.to_string()).await.expect("a put after the attack");
     }

@@ -1,8 +1,8 @@
 //! Reverts to a point that only the continuous backup has.
 
-use quorate_tests::cluster::{ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::eventually;
+use quorate_tests::cluster::ClusterSpec;
 use quorate_tests::engines::Engines;
-use quorate_tests::poll::eventually;
 use quorate_tests::tools::scratch_dir;
 
 use crate::keyspace_trash::{Site, text};
@@ -33,10 +33,7 @@ async fn only_a_keyspaces_root_reads_its_backup_and_never_that_of_an_earlier_nam
     fails("get k --rev 3", "required revision has been compacted");
     let is_recorded =
         |line: &str| ["ArchiveDiff", "\"from_revision\":3", "\"root\""].iter().all(|part| line.contains(part));
-    eventually("the audit line", WAIT_TIMEOUT, async || {
-        std::fs::read_to_string(&audit).unwrap().lines().any(is_recorded)
-    })
-    .await;
+    eventually("the audit line", async || std::fs::read_to_string(&audit).unwrap().lines().any(is_recorded)).await;
 
     fails("revert first --to-revision 4 --yes --user app:pw", "permission denied");
     let said = site.run_in("a", "revert k --to-revision 4 --yes --user app:pw");
@@ -82,5 +79,5 @@ async fn without_authentication_the_backup_is_read_only_after_an_opt_in() {
     assert_eq!(cli.run("--keyspace own get k"), "k\n1\n");
 
     let copies = || std::fs::read_dir(cluster.data_dir(0).join("keyspaces/uploads")).unwrap().count();
-    eventually("the temporary copies to be deleted", WAIT_TIMEOUT * 4, async || copies() == 0).await;
+    eventually("the temporary copies to be deleted", async || copies() == 0).await;
 }

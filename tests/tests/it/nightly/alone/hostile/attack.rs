@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_tests::client::{Client, bytes, prefix_end};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -21,8 +22,6 @@ use tonic::{Code, Status, Streaming};
 
 use super::{HUGE_VALUES, wire};
 
-/// Long enough that a slow machine returns the rejection instead of a timeout.
-pub const DEADLINE: Duration = Duration::from_secs(40);
 const SMALL_REQUEST_CLIENTS: usize = 30;
 const LARGE_WRITERS: usize = 6;
 const LISTERS: usize = 4;
@@ -141,7 +140,7 @@ impl Attacker {
     }
 
     fn client(&self) -> Client {
-        Client::new(&self.endpoint, DEADLINE)
+        Client::new(&self.endpoint, WAIT_TIMEOUT)
     }
 
     fn address(&self) -> &str {
@@ -234,7 +233,7 @@ impl Attacker {
 
     async fn count_watchers(&self, mut responses: Streaming<WatchResponse>) {
         for _ in 0..WATCHERS {
-            match tokio::time::timeout(DEADLINE, responses.next()).await {
+            match tokio::time::timeout(WAIT_TIMEOUT, responses.next()).await {
                 Ok(Some(Ok(response))) if response.canceled => {
                     self.outcomes.count_as("watches", response.cancel_reason)
                 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use attack::Attack;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_tests::client::Client;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
@@ -23,7 +24,6 @@ engine_tests! {
 const MEMORY_MIB: u32 = 1024;
 /// The attack lasts at least this long, and until every limit has rejected a request.
 const ATTACK_MIN: Duration = Duration::from_secs(6);
-const ATTACK_TIMEOUT: Duration = Duration::from_secs(90);
 /// Writes that a well-behaved client must have had acknowledged before the attack ends.
 const WRITES_MIN: usize = 5;
 /// The number of 1 MiB values that the attackers list.
@@ -33,8 +33,6 @@ async fn an_attack_does_not_harm_other_clients(engines: Engines) {
     let spec = ClusterSpec::new(3)
         .on(engines)
         .with_memory_limit(MEMORY_MIB)
-        // The attackers starve a debug build of CPU for longer than the default election timeout.
-        .with_stable_leader()
         .quorate_flag("--max-concurrent-requests=2048")
         .quorate_flag("--max-inflight-bytes=33554432")
         .quorate_flag("--max-proposal-bytes=16777216")
@@ -80,7 +78,7 @@ async fn term(client: &Client) -> u64 {
 /// Runs a well-behaved client until the attack has reached every limit. Returns the revision of each acknowledged
 /// write.
 async fn run_normal_client(cluster: &Cluster, attack: &Attack) -> BTreeMap<String, i64> {
-    let clients: Vec<_> = cluster.endpoints().iter().map(|endpoint| Client::new(endpoint, attack::DEADLINE)).collect();
+    let clients: Vec<_> = cluster.endpoints().iter().map(|endpoint| Client::new(endpoint, WAIT_TIMEOUT)).collect();
     let start = Instant::now();
     let mut acknowledged = BTreeMap::new();
     let mut errors = BTreeMap::new();
@@ -89,11 +87,7 @@ async fn run_normal_client(cluster: &Cluster, attack: &Attack) -> BTreeMap<Strin
         || acknowledged.len() < WRITES_MIN
         || !attack.outcomes().has_reached_every_limit()
     {
-        assert!(
-            start.elapsed() < ATTACK_TIMEOUT,
-            "write errors: {errors:?}; attacker outcomes:\n{}",
-            attack.outcomes()
-        );
+        assert!(start.elapsed() < WAIT_TIMEOUT, "write errors: {errors:?}; attacker outcomes:\n{}", attack.outcomes());
         number += 1;
         let key = format!("patient/{number:06}");
         match clients[number % clients.len()].put(&key, &key).await {

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions, TlsOptions};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_testkit::{Process, free_address, free_port};
-use quorate_tests::poll::eventually;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::conda_program;
@@ -16,7 +15,6 @@ use serde_json::{Value, json};
 use crate::encryption::KEY_A;
 use crate::slow::alone::kube_apiserver::{kube_apiserver, start_apiserver};
 
-pub const TIMEOUT: Duration = Duration::from_secs(180);
 const KEYSPACE: &str = "tenant";
 
 pub struct ControlPlane {
@@ -38,7 +36,8 @@ impl ControlPlane {
         let cluster = start_cluster(&endpoints).await;
         let tls = TlsOptions::new().ca_file(cluster.file("ca.pem"));
         let tls = tls.identity(cluster.file("tenant.pem"), cluster.file("tenant.key"));
-        let store = Client::connect(endpoints.clone(), ConnectOptions::new().tls(tls).timeout(TIMEOUT)).await.unwrap();
+        let store =
+            Client::connect(endpoints.clone(), ConnectOptions::new().tls(tls).timeout(WAIT_TIMEOUT)).await.unwrap();
 
         let provider = json!({ "aescbc": { "keys": [{ "name": "key1", "secret": "q".repeat(32) }] } });
         let encryption = json!({
@@ -118,13 +117,13 @@ impl ControlPlane {
     }
 
     pub async fn wait_for(&self, path: &str, holds: impl Fn(&Value) -> bool) {
-        eventually(path, TIMEOUT, async || self.request("GET", path, None).is_ok_and(|object| holds(&object))).await;
+        eventually(path, async || self.request("GET", path, None).is_ok_and(|object| holds(&object))).await;
     }
 
     pub async fn wait_until_gone(&self, path: &str) {
         let is_gone =
             async || self.request("GET", path, None).is_err_and(|error| error.to_string().contains("NotFound"));
-        eventually(&format!("the deletion of {path}"), TIMEOUT, is_gone).await;
+        eventually(&format!("the deletion of {path}"), is_gone).await;
     }
 
     /// Runs `quorate revert` as the keyspace's root. Both results hold everything that it printed.
@@ -161,13 +160,13 @@ async fn start_cluster(keyspace_urls: &[String]) -> SecureCluster {
         cluster.set_flags(member, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     }
     cluster.spawn_all();
-    let admin = cluster.connect(cluster.endpoints(), None).await.with_timeout(TIMEOUT);
+    let admin = cluster.connect(cluster.endpoints(), None).await.with_timeout(WAIT_TIMEOUT);
     let is_healthy = async |name| {
         let status = admin.keyspace_status(name).await;
         status.is_ok_and(|status| status.replicas.len() == keyspace_urls.len() && status.state == "healthy")
     };
-    eventually("a healthy cluster", TIMEOUT, async || is_healthy("default").await).await;
+    eventually("a healthy cluster", async || is_healthy("default").await).await;
     admin.keyspace_create(KEYSPACE, KeyspaceOptions::new(), Some("secret")).await.unwrap();
-    eventually("a healthy keyspace", TIMEOUT, async || is_healthy(KEYSPACE).await).await;
+    eventually("a healthy keyspace", async || is_healthy(KEYSPACE).await).await;
     cluster
 }

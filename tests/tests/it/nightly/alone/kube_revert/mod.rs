@@ -8,11 +8,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_client::{Client, GetOptions, KeyValue, WatchOptions};
-use quorate_tests::poll::eventually;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use self::control_plane::{ControlPlane, TIMEOUT};
+use self::control_plane::ControlPlane;
 use self::shop::{APPS, CLUSTER_ROLE, CUSTOM, DEFINITIONS, PASSWORD, SHOP};
 
 const NAMESPACE_KEY: &str = "/registry/namespaces/shop";
@@ -32,7 +32,7 @@ async fn a_deleted_namespace_returns_from_the_archive_and_stays() {
     let terminating: i64 = plane.delete(SHOP)["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
     plane.wait_until_gone(SHOP).await;
     assert_eq!(objects(&plane.store).await, Objects::new());
-    eventually("kube-apiserver's compaction", TIMEOUT, async || {
+    eventually("kube-apiserver's compaction", async || {
         let past = plane.store.get(NAMESPACE_KEY, GetOptions::new().revision(terminating)).await;
         past.is_err_and(|error| error.is_compacted())
     })
@@ -54,7 +54,7 @@ async fn a_deleted_namespace_returns_from_the_archive_and_stays() {
     // Controllers soon update some objects, so the first version of each is compared.
     let mut restored = Objects::new();
     while restored.len() < original.len() {
-        for event in timeout(TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap().events {
+        for event in timeout(WAIT_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap().events {
             let key = String::from_utf8(event.kv.key.to_vec()).unwrap();
             if original.contains_key(&key) {
                 restored.entry(key).or_insert(event.kv);
@@ -125,7 +125,7 @@ fn creations(objects: &Objects) -> BTreeMap<&str, i64> {
 /// Returns a time and the objects at that time. Times are precise to a second, so the objects must be at rest.
 async fn quiet_moment(store: &Client) -> (String, Objects) {
     let mut moment = None;
-    eventually("the controllers to settle", TIMEOUT, async || {
+    eventually("the controllers to settle", async || {
         let before = objects(store).await;
         sleep(Duration::from_secs(3)).await;
         let time = Command::new("date").args(["-u", "+%FT%TZ"]).output().unwrap().stdout;
