@@ -38,7 +38,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use tokio::task::JoinSet;
 
 use fault::Fault;
 use injector::FaultInjector;
@@ -273,8 +272,8 @@ async fn drive(
         operator.settle().await?;
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let finishing: JoinSet<_> = workloads.into_iter().map(Workload::finish).collect();
-    for observations in finishing.join_all().await {
+    let finishing = workloads.into_iter().map(Workload::finish);
+    for observations in futures::future::join_all(finishing).await {
         observations?.check();
     }
     injector.cluster.assert_replicas_equal().await;

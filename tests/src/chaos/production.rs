@@ -72,7 +72,7 @@ pub async fn create_keyspace(quorate: &Quorate, cluster: &Cluster, name: &str) -
     let output = as_root(quorate, cluster, 0).args(["keyspace", "create", name, &replicas]).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let client = Target::new(&cluster.endpoints()).named(name).client(0, WAIT_TIMEOUT);
-    try_eventually("a first write", async || Ok(client.put("first", "1").await.map(drop)?)).await?;
+    try_eventually("a first write", async || client.put("first", "1").await).await?;
     Ok(client)
 }
 

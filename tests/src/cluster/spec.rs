@@ -15,7 +15,7 @@ pub struct ClusterSpec {
     pub nodes: usize,
     /// Storage engines. Quorate only.
     pub engines: Engines,
-    /// Whether members get [`STABLE_LEADER`](quorate_testkit::STABLE_LEADER) instead of the default election timeout.
+    /// Whether members get [`quorate_testkit::STABLE_LEADER`] instead of the default election timeout.
     pub has_stable_leader: bool,
     /// Extra flags for every member.
     pub flags: Vec<String>,

@@ -72,9 +72,9 @@ impl Process {
     /// # Panics
     /// On timeout.
     pub fn pause(&self) {
-        eventually_blocking("the process to pause", || self.exit_status().is_some() || !has_active_thread(self.id()));
+        self.signal(Signal::STOP);
         // Threads keep running until one of them is scheduled to handle the signal.
-        self.poll("the process to pause", || self.exit_status().is_some() || !has_active_thread(self.id()));
+        eventually_blocking("the process to pause", || self.exit_status().is_some() || !has_active_thread(self.id()));
     }
 
     /// The exit status, or `None` while the process is running.

@@ -1,11 +1,12 @@
 //! Waits for a condition, under the one time limit that all tests share.
 //!
 //! A condition returns a `bool`, an `Option` or a `Result`. With a `Result`, a timeout reports the last error.
+//! The limit is in real time, even if the test has paused tokio's clock.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, ensure};
 
 /// The limit of every wait, and of every request that must succeed. Only a hang reaches it, even on a starved machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -70,19 +71,15 @@ pub async fn eventually<O: Observation>(what: &str, condition: impl AsyncFnMut()
 /// # Errors
 /// After [`WAIT_TIMEOUT`].
 pub async fn try_eventually<O: Observation>(what: &str, mut condition: impl AsyncFnMut() -> O) -> Result<O::Value> {
-    let mut seen = "no response".to_owned();
-    let poll = async {
-        loop {
-            let start = Instant::now();
-            match condition().await.into_result() {
-                Ok(value) => return value,
-                Err(latest) => seen = latest,
-            }
-            tokio::time::sleep(pause_after(start)).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let start = Instant::now();
+        match condition().await.into_result() {
+            Ok(value) => return Ok(value),
+            Err(seen) => ensure!(Instant::now() < deadline, timed_out(what, &seen)),
         }
-    };
-    let outcome = tokio::time::timeout(WAIT_TIMEOUT, poll).await;
-    outcome.map_err(|_| timed_out(what, &seen))
+        tokio::time::sleep(pause_after(start)).await;
+    }
 }
 
 /// Like [`eventually`], but blocks the thread.
@@ -107,6 +104,6 @@ fn pause_after(check_started: Instant) -> Duration {
     check_started.elapsed().clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-fn timed_out(what: &str, seen: &str) -> anyhow::Error {
-    anyhow!("timed out after {WAIT_TIMEOUT:?} waiting for {what}; last seen: {seen}")
+fn timed_out(what: &str, seen: &str) -> String {
+    format!("timed out after {WAIT_TIMEOUT:?} waiting for {what}; last seen: {seen}")
 }

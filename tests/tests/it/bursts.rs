@@ -11,7 +11,6 @@ use quorate_tests::tools::skip;
 const DELAY: Duration = Duration::from_millis(20);
 
 fn spec() -> ClusterSpec {
-    // The delaying relay shares this process with the clients, so a burst can hold up heartbeats on a busy machine.
     ClusterSpec::new(3).with_peer_delay(DELAY)
 }
 

@@ -137,7 +137,8 @@ async fn diagnostics_need_a_user_but_no_role() {
         let words: Vec<_> = command.split(' ').chain(["--endpoints", &checker.endpoints]).collect();
         checker.quorate.run(&words).unwrap();
     }
-    let anonymous = Client::connect(cluster.endpoints(), ConnectOptions::new()).await.unwrap().diagnostics();
+    let anonymous =
+        Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap().diagnostics();
     let report = anonymous.member_report(MemberReportRequest::default()).await.map(drop);
     let zone = anonymous.member_zone(MemberZoneRequest::default()).await.map(drop);
     for result in [report, zone] {

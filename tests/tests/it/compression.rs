@@ -97,7 +97,9 @@ async fn a_quota_counts_uncompressed_bytes_and_the_status_shows_both_sizes() {
     wait_for_log(&cluster, 0, ENABLED).await;
     let admin = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
     admin.keyspace_create("tenant", KeyspaceOptions::new().replicas(1).quota_bytes(QUOTA_BYTES), None).await.unwrap();
-    let tenant = Client::connect(cluster.endpoints(), ConnectOptions::new().keyspace("tenant")).await.unwrap();
+    let tenant = Client::connect(cluster.endpoints(), ConnectOptions::new().keyspace("tenant").timeout(WAIT_TIMEOUT))
+        .await
+        .unwrap();
     let mut accepted = 0;
     while accepted < 200 && tenant.put(accepted.to_string(), value(accepted, 60_000), None).await.is_ok() {
         accepted += 1;

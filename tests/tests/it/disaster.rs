@@ -74,7 +74,7 @@ async fn one_survivor_forces_a_new_cluster_and_others_join() {
     if Quorate::find().is_none() {
         return;
     }
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).with_fast_elections()).await else { return };
     let survivor = 1;
     let client = cluster.client(survivor);
     for number in 0..40 {
@@ -150,7 +150,7 @@ async fn a_member_removed_while_down_exits_and_logs_why() {
 async fn the_survivor_bumps_its_revision_past_those_of_the_lost_members() {
     const FLAGS: &[&str] = &["--force-new-cluster", "--force-new-cluster-bump-amount=1000"];
     let Some(quorate) = Quorate::find() else { return };
-    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3)).await else { return };
+    let Some(mut cluster) = Cluster::start(ClusterSpec::new(3).with_fast_elections()).await else { return };
     let leader = cluster.wait_leader().await;
     let survivor = (leader + 1) % 3;
     let other = (leader + 2) % 3;

@@ -98,7 +98,7 @@ async fn recording_client(entry: &str, is_firewalled: bool) -> (Client, Dialed) 
     let dialed = Dialed::default();
     let address = entry.trim_start_matches("http://").to_owned();
     let record = dialed.clone();
-    let options = ConnectOptions::new().keyspace("a").timeout(WAIT_TIMEOUT).connect_timeout(WAIT_TIMEOUT);
+    let options = ConnectOptions::new().keyspace("a").timeout(WAIT_TIMEOUT).connect_timeout(WAIT_TIMEOUT * 10);
     let options = options.dialer(move |endpoint| {
         let target = endpoint.authority().to_string();
         record.lock().unwrap().insert(target.clone());

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
-use quorate_tests::cluster::{Cluster, WAIT_TIMEOUT};
+use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_tests::cluster::Cluster;
 use quorate_tests::engines::Engines;
 use quorate_tests::quorate::Quorate;
 

@@ -103,7 +103,7 @@ async fn writes_and_watches_survive_the_loss_of_any_member() {
     let puts = r#"grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 12"#;
     assert!(proxy.page("/proxy/metrics").await.contains(puts));
     (0..2).for_each(|member| cluster.kill9(member));
-    wait_until_equal(true, async || proxy.page("/health").await.contains("no leader")).await;
+    eventually("the lost leader", async || proxy.page("/health").await.contains("no leader")).await;
     assert_eq!(client.get(*key, GetOptions::new().serializable()).await.expect("a read").kvs[0].version, 12);
 }
 
@@ -223,12 +223,15 @@ async fn clients_that_never_read_do_not_block_others() {
         }
     }
     tcp_gateway.process.kill();
-    wait_until_equal(true, async || {
+    eventually("the streams to close", async || {
         proxy.page("/metrics").await.contains("etcd_debugging_mvcc_watch_stream_total 0\n")
     })
     .await;
     // The only open request is this scrape.
-    wait_until_equal(true, async || proxy.page("/proxy/metrics").await.contains("quorate_requests_open 1\n")).await;
+    eventually("the requests to end", async || {
+        proxy.page("/proxy/metrics").await.contains("quorate_requests_open 1\n")
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -302,8 +305,10 @@ async fn keep_alives_avoid_a_learner() {
     let add = MemberAddRequest { peer_urls: vec![cluster.peer_url(learner)], is_learner: true };
     voter.cluster().member_add(add).await.expect("a learner");
     cluster.restart(learner);
-    wait_until_equal(true, async || cluster.client(learner).status().await.is_ok_and(|status| status.leader != 0))
-        .await;
+    eventually("the learner to have a leader", async || {
+        cluster.client(learner).status().await.is_ok_and(|status| status.leader != 0)
+    })
+    .await;
     let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), "grpc-proxy start");
     // Each connection picks a member at random. The bare client does not retry.
     let all_are_renewed = async || {
@@ -331,7 +336,8 @@ async fn unreachable_member_urls_fall_back_to_the_configured_endpoints() {
     let line = "grpc-proxy start --endpoints-auto-sync-interval 100ms";
     let proxy = Proxy::start(quorate.binary(), cluster.dir(), &cluster.endpoints(), line);
     let log = cluster.dir().join(format!("proxy-{}.log", proxy.address));
-    wait_until_equal(true, async || std::fs::read_to_string(&log).is_ok_and(|log| log.contains(&advertised))).await;
+    eventually("the advertised URL", async || std::fs::read_to_string(&log).is_ok_and(|log| log.contains(&advertised)))
+        .await;
     gateway.process.kill();
     proxy.client().await.get("a", None).await.expect("a read through the configured endpoint");
 }

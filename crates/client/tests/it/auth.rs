@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, options, wait_until};
+use crate::common::{Cluster, LONG_TTL_SECONDS, options};
 use quorate_client::{Client, Code, Error, PutOptions};
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserGrantRoleRequest,
 };
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use tokio::time::timeout;
 
 /// Starts a cluster with authentication enabled, where the user `app` may read and write `app/`. Also returns a root
@@ -74,7 +75,7 @@ async fn tokens_are_renewed_and_watches_and_leases_continue() {
     app.put("app/a", "3", None).await.unwrap();
     let mut values = Vec::new();
     while values.len() < 3 {
-        let batch = timeout(HANG_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
+        let batch = timeout(WAIT_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
         values.extend(batch.events.into_iter().map(|event| event.kv.value));
     }
     assert_eq!(values, ["1", "2", "3"]);
@@ -105,7 +106,7 @@ async fn a_lock_without_permission_leaks_no_task() {
     for _ in 0..20 {
         assert!(session.lock("other").await.unwrap_err().is_permission_denied());
     }
-    wait_until("the tasks of the rejected calls have ended", async || tasks() < before + 10).await;
+    eventually("the tasks of the rejected calls to end", async || tasks() < before + 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,12 +126,13 @@ async fn a_password_change_invalidates_existing_tokens() {
 
 /// Retries a put until it succeeds, because a leader failure leaves some outcomes unknown.
 async fn put_with_retries(client: &Client, value: &str) {
-    let attempt = async {
-        while let Err(error) = client.put("app/a", value, None).await {
-            assert!(!matches!(error, Error::Rejected { .. }), "{error:?}");
-        }
-    };
-    timeout(HANG_TIMEOUT, attempt).await.expect("the cluster should recover");
+    eventually("a put", async || {
+        client
+            .put("app/a", value, None)
+            .await
+            .inspect_err(|error| assert!(!matches!(error, Error::Rejected { .. }), "{error:?}"))
+    })
+    .await;
 }
 
 mod slow {
@@ -162,7 +164,7 @@ mod slow {
         put_with_retries(&app, "3").await;
         let mut seen = Vec::new();
         while seen.last().is_none_or(|value| *value != "3") {
-            let batch = timeout(HANG_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
+            let batch = timeout(WAIT_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
             seen.extend(batch.events.into_iter().map(|event| event.kv.value));
         }
         // The last put may have been applied more than once.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::common::{Cluster, HANG_TIMEOUT, NEVER, options, wait_until};
+use crate::common::{Cluster, NEVER, options};
 use quorate_client::{Client, Code, Compare, Error, TlsOptions, Txn};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use tokio::time::timeout;
 
 fn put(key: &str, value: &str) -> PutRequest {
@@ -63,14 +64,10 @@ async fn a_cluster_without_a_leader_reports_writes_as_unavailable() {
     cluster.kill(0);
     cluster.kill(1);
     // Until the third member detects the lost quorum, it accepts writes and they time out.
-    let started = Instant::now();
-    let error = loop {
-        let error = impatient.kv().put(put("a", "2")).await.unwrap_err();
-        if !error.is_unknown_outcome() {
-            break error;
-        }
-        assert!(started.elapsed() < HANG_TIMEOUT, "{error:?}");
-    };
+    let error = eventually("a known outcome", async || {
+        accept_if(impatient.kv().put(put("a", "2")).await.unwrap_err(), |error| !error.is_unknown_outcome())
+    })
+    .await;
     assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
     let stale = client.kv().range(RangeRequest { serializable: true, ..range("a") }).await.unwrap();
     assert_eq!(stale.kvs[0].value, "1");
@@ -90,7 +87,7 @@ struct Progress {
 impl Progress {
     async fn wait_for_more_puts(&self) {
         let target = self.acknowledged.load(Relaxed) + 200;
-        wait_until("more puts are acknowledged", async || self.acknowledged.load(Relaxed) >= target).await;
+        eventually("more puts", async || self.acknowledged.load(Relaxed) >= target).await;
     }
 }
 
@@ -170,7 +167,7 @@ mod slow {
         progress.stop.store(true, Relaxed);
         let mut unknown_total = 0;
         for (key, writer) in keys.iter().zip(writers) {
-            let (acknowledged, unknown) = timeout(HANG_TIMEOUT, writer).await.expect("no put succeeded").unwrap();
+            let (acknowledged, unknown) = timeout(WAIT_TIMEOUT, writer).await.expect("no put succeeded").unwrap();
             unknown_total += unknown;
             let version = client.kv().range(range(key)).await.unwrap().kvs[0].version;
             assert!(

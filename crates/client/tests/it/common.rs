@@ -4,14 +4,12 @@
 //! server`), or else `etcd` from `PATH`. Without either, the tests are skipped. The default suite runs them against
 //! Quorate, and the slow suite against etcd.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_client::{Client, Code, ConnectOptions, Error};
 use quorate_proto::etcdserverpb::StatusRequest;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_testkit::{ProcessCluster, Signal, in_path, program, skip};
-
-/// The limit for anything that should finish promptly. Only a hang reaches it, even on an overloaded machine.
-pub const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Longer than any test. Disables a timeout that would otherwise hide the wrong behaviour.
 pub const NEVER: Duration = Duration::from_secs(3600);
@@ -25,16 +23,7 @@ pub const SHORT_TTL_SECONDS: i64 = 15;
 
 /// Client options under which a slow server causes no timeouts.
 pub fn options() -> ConnectOptions {
-    ConnectOptions::new().timeout(HANG_TIMEOUT).ping(Duration::from_secs(10), HANG_TIMEOUT)
-}
-
-/// Polls `condition` until it holds, and panics after [`HANG_TIMEOUT`].
-pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let started = Instant::now();
-    while !condition().await {
-        assert!(started.elapsed() < HANG_TIMEOUT, "timed out waiting until {description}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    ConnectOptions::new().timeout(WAIT_TIMEOUT).ping(Duration::from_secs(10), WAIT_TIMEOUT)
 }
 
 /// A [`ProcessCluster`] that is reached through the client under test.
@@ -119,35 +108,29 @@ impl Cluster {
     /// Like [`leader`](Self::leader), for a cluster that needs connect options such as credentials.
     pub async fn leader_with(&self, options: ConnectOptions) -> usize {
         let client = self.client_with(options).await;
-        let mut leader = None;
-        wait_until("all members agree on a leader", async || {
+        eventually("all members to agree on a leader", async || {
             let mut statuses = Vec::new();
             for url in self.urls() {
                 statuses.push(client.status(&url).await.unwrap());
             }
-            leader = statuses.iter().position(|candidate| {
+            statuses.iter().position(|candidate| {
                 statuses.iter().all(|status| status.leader == candidate.header.unwrap().member_id)
-            });
-            leader.is_some()
+            })
         })
-        .await;
-        leader.unwrap()
+        .await
     }
 
     async fn wait_until_ready(&self, i: usize) {
-        let started = Instant::now();
         let client = Client::connect([self.url(i)], ConnectOptions::new()).await.unwrap();
-        loop {
-            let status = client.maintenance().status(StatusRequest {}).await;
-            match &status {
-                Ok(status) if status.leader != 0 => return,
-                // With authentication enabled, the server rejects this anonymous request, which shows that it is up.
-                Err(Error::Rejected { code: Code::InvalidArgument, .. }) => return,
-                Ok(_) | Err(_) => {}
-            }
+        eventually(&format!("member {i} to be ready"), async || {
             self.processes.process(i).check_running().unwrap();
-            assert!(started.elapsed() < HANG_TIMEOUT, "member {i} not ready: {status:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            match client.maintenance().status(StatusRequest {}).await {
+                Ok(status) if status.leader != 0 => Ok(()),
+                // With authentication enabled, the server rejects this anonymous request, which shows that it is up.
+                Err(Error::Rejected { code: Code::InvalidArgument, .. }) => Ok(()),
+                status => Err(status),
+            }
+        })
+        .await;
     }
 }

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, NEVER};
+use quorate_testkit::wait::WAIT_TIMEOUT;
+
+use crate::common::{Cluster, LONG_TTL_SECONDS, NEVER};
 
 mod slow {
     use super::*;
@@ -25,7 +27,7 @@ mod slow {
                 mirror.sync().await.unwrap();
                 next
             };
-            lock = tokio::time::timeout(HANG_TIMEOUT, hand_over).await.unwrap();
+            lock = tokio::time::timeout(WAIT_TIMEOUT, hand_over).await.unwrap();
             println!("member {member} held things up for {:?}", frozen.elapsed());
             assert!(mirror.get(lock.key()).is_some());
             cluster.freeze(member, false);

@@ -114,7 +114,7 @@ async fn members_can_be_listed_added_and_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maintenance_calls_work_on_every_member() {
     // A busy machine must not cause an election while the test moves the leader.
-    let Some(cluster) = Cluster::start_with(3, &["--election-timeout=3000"]).await else { return };
+    let Some(cluster) = Cluster::start_with(3, &[quorate_testkit::STABLE_LEADER]).await else { return };
     let client = cluster.client().await;
     fill(&client, "a=1 b=2").await;
     client.get("a", None).await.unwrap();

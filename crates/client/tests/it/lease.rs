@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, SHORT_TTL_SECONDS, wait_until};
+use crate::common::{Cluster, LONG_TTL_SECONDS, SHORT_TTL_SECONDS};
 use quorate_client::{Error, PutOptions};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -23,6 +24,15 @@ async fn revoking_a_lease_deletes_its_keys() {
     assert!(client.put("a", "", PutOptions::new().lease(lease.id)).await.unwrap_err().is_lease_lost());
 }
 
+async fn wait_for_renewal(client: &quorate_client::Client, lease: i64) {
+    let mut previous = i64::MAX;
+    eventually("a renewal", async || {
+        let remaining = client.lease_time_to_live(lease).await.unwrap().unwrap().remaining_seconds;
+        remaining > std::mem::replace(&mut previous, remaining)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_lease_is_reported_as_lost() {
     let Some(cluster) = Cluster::start(1).await else { return };
@@ -30,7 +40,7 @@ async fn a_revoked_lease_is_reported_as_lost() {
     let lease = client.lease_grant(SHORT_TTL_SECONDS).await.unwrap();
     let mut alive = client.lease_keep_alive(lease.id).await.unwrap();
     client.lease_revoke(lease.id).await.unwrap();
-    let error = timeout(HANG_TIMEOUT, alive.lost()).await.unwrap();
+    let error = timeout(WAIT_TIMEOUT, alive.lost()).await.unwrap();
     assert!(matches!(error, Error::LeaseLost { id, .. } if id == lease.id), "{error:?}");
     assert!(!alive.is_alive());
     assert!(client.lease_keep_alive(lease.id).await.unwrap_err().is_lease_lost());
@@ -58,16 +68,11 @@ mod slow {
         let lease = client.lease_grant(SHORT_TTL_SECONDS).await.unwrap();
         client.put("a", "", PutOptions::new().lease(lease.id)).await.unwrap();
         let alive = client.lease_keep_alive(lease.id).await.unwrap();
-        let mut previous = SHORT_TTL_SECONDS;
-        wait_until("a background renewal extends the lease", async || {
-            let remaining = client.lease_time_to_live(lease.id).await.unwrap().unwrap().remaining_seconds;
-            remaining > std::mem::replace(&mut previous, remaining)
-        })
-        .await;
+        wait_for_renewal(&client, lease.id).await;
         assert!(alive.is_alive());
         assert_eq!(client.get("a", None).await.unwrap().count, 1);
         drop(alive);
-        wait_until("the lease expires", async || client.get("a", None).await.unwrap().count == 0).await;
+        eventually("the lease to expire", async || client.get("a", None).await.unwrap().count == 0).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,8 +90,7 @@ mod slow {
             client.get("a", None).await.unwrap();
             assert!(alive.is_alive(), "lost with member {i}: {}", alive.lost().await);
         }
-        // After a whole TTL, the lease is alive only if it was renewed after the last failure.
-        tokio::time::sleep(Duration::from_secs(SHORT_TTL_SECONDS.unsigned_abs())).await;
+        wait_for_renewal(&client, lease.id).await;
         assert!(alive.is_alive(), "{}", alive.lost().await);
         assert_eq!(client.get("a", None).await.unwrap().count, 1);
     }

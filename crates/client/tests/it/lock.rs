@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::common::{Cluster, HANG_TIMEOUT, LONG_TTL_SECONDS, SHORT_TTL_SECONDS, wait_until};
+use crate::common::{Cluster, LONG_TTL_SECONDS, SHORT_TTL_SECONDS};
 use quorate_client::{Client, Op, PutOptions, Session, Txn};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use tokio::time::timeout;
 
 async fn keys(client: &Client, prefix: &str) -> usize {
@@ -16,7 +17,7 @@ async fn keys(client: &Client, prefix: &str) -> usize {
 }
 
 async fn wait_keys(client: &Client, prefix: &str, count: usize) {
-    wait_until(&format!("there are {count} keys under {prefix}"), async || keys(client, prefix).await == count).await;
+    eventually(&format!("{count} keys under {prefix}"), async || keys(client, prefix).await == count).await;
 }
 
 /// Raises or clears a CORRUPT alarm, which makes the server reject deletes and lease revocations.
@@ -84,7 +85,7 @@ async fn dropping_releases_waits_locks_and_sessions() {
     let fence = Txn::new().when([held.is_held()]).then([Op::put("a", "1", None)]);
     assert!(client.txn(fence.clone()).await.unwrap().succeeded);
     drop(held);
-    timeout(HANG_TIMEOUT, two.lock("l")).await.unwrap().unwrap().unlock().await.unwrap();
+    timeout(WAIT_TIMEOUT, two.lock("l")).await.unwrap().unwrap().unlock().await.unwrap();
     assert!(!client.txn(fence).await.unwrap().succeeded, "a former holder must be fenced");
     // That also works on a thread without a runtime.
     let held = one.lock("l").await.unwrap();
@@ -96,7 +97,7 @@ async fn dropping_releases_waits_locks_and_sessions() {
     assert_eq!(keys(&client, "e/").await, 1, "a leadership keeps its session alive");
     drop(leadership);
     wait_keys(&client, "e/", 0).await;
-    wait_until("the leases are revoked", async || client.leases().await.unwrap().is_empty()).await;
+    eventually("the leases are revoked", async || client.leases().await.unwrap().is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,7 +114,7 @@ async fn a_rejected_unlock_is_retried_in_the_background() {
             metrics.lines().filter(|line| line.starts_with("grpc_server_handled") && line.contains("DataLoss"));
         series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
     };
-    wait_until("the background cleanup has failed too", async || rejections() >= 2.0).await;
+    eventually("the background cleanup has failed too", async || rejections() >= 2.0).await;
     alarm(&client, AlarmAction::Deactivate).await;
     wait_keys(&client, "l/", 0).await;
     assert!(session.is_alive());
@@ -130,11 +131,11 @@ async fn a_put_that_arrives_after_the_unlock_does_not_bring_the_lock_back() {
     timeout(Duration::from_millis(10), &mut waiter).await.unwrap_err();
     // Jump past the deadline of the first put, which leaves its outcome unknown. The client then sends another.
     tokio::time::pause();
-    tokio::time::advance(HANG_TIMEOUT).await;
+    tokio::time::advance(WAIT_TIMEOUT).await;
     tokio::time::resume();
     timeout(Duration::from_millis(10), &mut waiter).await.unwrap_err();
     cluster.freeze(0, false);
-    let held = timeout(HANG_TIMEOUT, waiter).await.unwrap().unwrap();
+    let held = timeout(WAIT_TIMEOUT, waiter).await.unwrap().unwrap();
     let key = held.key().to_vec();
     held.unlock().await.unwrap();
     client.put(key, "late", PutOptions::new().lease(session.lease())).await.unwrap();
@@ -151,19 +152,19 @@ async fn an_observer_survives_a_server_failure() {
     let first = one.campaign("e", "one").await.unwrap();
     let value_of =
         |leader: quorate_client::LeaderResponse| String::from_utf8(leader.kv.unwrap().value.to_vec()).unwrap();
-    assert_eq!(value_of(timeout(HANG_TIMEOUT, observer.next()).await.unwrap().unwrap()), "one");
+    assert_eq!(value_of(timeout(WAIT_TIMEOUT, observer.next()).await.unwrap().unwrap()), "one");
     first.proclaim("uno").await.unwrap();
-    assert_eq!(value_of(timeout(HANG_TIMEOUT, observer.next()).await.unwrap().unwrap()), "uno");
+    assert_eq!(value_of(timeout(WAIT_TIMEOUT, observer.next()).await.unwrap().unwrap()), "uno");
     let candidate = tokio::spawn(async move { two.campaign("e", "two").await });
     wait_keys(&client, "e/", 2).await;
     let leader = cluster.leader().await;
     cluster.kill(leader);
     first.resign().await.unwrap();
-    let second = timeout(HANG_TIMEOUT, candidate).await.unwrap().unwrap().unwrap();
-    assert_eq!(value_of(timeout(HANG_TIMEOUT, observer.next()).await.unwrap().unwrap()), "two");
+    let second = timeout(WAIT_TIMEOUT, candidate).await.unwrap().unwrap().unwrap();
+    assert_eq!(value_of(timeout(WAIT_TIMEOUT, observer.next()).await.unwrap().unwrap()), "two");
     cluster.restart(leader).await;
     second.proclaim("due").await.unwrap();
-    assert_eq!(value_of(timeout(HANG_TIMEOUT, observer.next()).await.unwrap().unwrap()), "due");
+    assert_eq!(value_of(timeout(WAIT_TIMEOUT, observer.next()).await.unwrap().unwrap()), "due");
 }
 
 mod slow {
@@ -178,7 +179,7 @@ mod slow {
         alarm(&client, AlarmAction::Activate).await;
         session.close().await.unwrap_err();
         alarm(&client, AlarmAction::Deactivate).await;
-        assert!(timeout(HANG_TIMEOUT, held.lost()).await.unwrap().is_lease_lost());
+        assert!(timeout(WAIT_TIMEOUT, held.lost()).await.unwrap().is_lease_lost());
         wait_keys(&client, "l/", 0).await;
     }
 
@@ -195,11 +196,11 @@ mod slow {
         };
         wait_keys(&client, "l/", 2).await;
         client.lease_revoke(two.lease()).await.unwrap();
-        let error = timeout(HANG_TIMEOUT, waiter).await.unwrap().unwrap().unwrap_err();
+        let error = timeout(WAIT_TIMEOUT, waiter).await.unwrap().unwrap().unwrap_err();
         assert!(error.is_lease_lost() && !two.is_alive(), "{error:?}");
         assert!(two.lock("l").await.unwrap_err().is_lease_lost());
         client.lease_revoke(one.lease()).await.unwrap();
-        assert!(timeout(HANG_TIMEOUT, held.lost()).await.unwrap().is_lease_lost());
+        assert!(timeout(WAIT_TIMEOUT, held.lost()).await.unwrap().is_lease_lost());
         held.unlock().await.unwrap();
         one.close().await.unwrap();
     }

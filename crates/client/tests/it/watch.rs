@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, HANG_TIMEOUT, NEVER, options};
+use crate::common::{Cluster, NEVER, options};
 use quorate_client::{Client, ConnectOptions, DeleteOptions, Error, EventKind, Op, Txn, Watch, WatchOptions};
 use quorate_proto::etcdserverpb::CompactionRequest;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use tokio::time::timeout;
 
 /// Reads `count` events and formats each as `mod_revision key kind`.
 async fn read(watch: &mut Watch, count: usize) -> Vec<String> {
     let mut events = Vec::new();
     while events.len() < count {
-        let batch = timeout(HANG_TIMEOUT, watch.next()).await;
+        let batch = timeout(WAIT_TIMEOUT, watch.next()).await;
         let batch = batch.unwrap_or_else(|_| panic!("{count} events expected, stuck after {events:?}"));
         events.extend(batch.unwrap().unwrap().events.into_iter().map(|event| {
             let kind = if event.kind == EventKind::Put { "put" } else { "delete" };
@@ -135,7 +136,7 @@ async fn progress_on_request_reaches_every_watch() {
             seen = batch.revision;
         }
     }
-    assert_eq!(timeout(HANG_TIMEOUT, watches[1].next()).await.unwrap().unwrap().unwrap().events, []);
+    assert_eq!(timeout(WAIT_TIMEOUT, watches[1].next()).await.unwrap().unwrap().unwrap().events, []);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -154,7 +155,7 @@ async fn a_fragmented_revision_arrives_complete() {
     let mut batches = 0;
     let mut complete = 0;
     while complete < 62 {
-        let batch = timeout(HANG_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
+        let batch = timeout(WAIT_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
         batches += 1;
         complete = batch.revision;
         keys.extend(batch.events.into_iter().map(|event| String::from_utf8(event.kv.key.to_vec()).unwrap()));
@@ -223,7 +224,7 @@ async fn a_watch_fails_over_from_a_hung_server() {
 async fn client_without_other_timeouts(cluster: &Cluster) -> Client {
     let options = ConnectOptions::new().connect_timeout(NEVER).ping(NEVER, NEVER);
     // The attempt timeout comes from the options, so this extends only the caller's wait.
-    cluster.client_with(options).await.with_timeout(HANG_TIMEOUT)
+    cluster.client_with(options).await.with_timeout(WAIT_TIMEOUT)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -294,7 +295,7 @@ mod slow {
         let history = client.get("w/1", None).await.unwrap();
         assert!(history.kvs[0].version >= 3 * 8 * 25);
         for reader in readers {
-            let events = timeout(HANG_TIMEOUT, reader).await.expect("the reader should reach the end").unwrap();
+            let events = timeout(WAIT_TIMEOUT, reader).await.expect("the reader should reach the end").unwrap();
             assert_eq!(events as i64, history.kvs[0].version);
         }
     }

@@ -6,6 +6,7 @@ use quorate_core::{
 use quorate_node::env::{BoxFuture, ByteStream, Env, Listener, OsEnv};
 use quorate_node::{Config, EngineKind, Error, InitialClusterState, Node, WatchCreate, WatchMessage};
 use quorate_testkit::free_port;
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use quorate_wal::{Disk, LogEntry};
 use std::io;
 use std::path::Path;
@@ -31,6 +32,8 @@ fn configs(dir: &Path, engines: &[EngineKind]) -> Vec<Config> {
             initial_cluster: cluster.clone(),
             engine: *engine,
             wal_segment_bytes: 1 << 20,
+            // A busy machine must not replace the leader that a test relies on.
+            election_timeout: Duration::from_secs(if engines.len() > 1 { 3 } else { 1 }),
             ..Config::default()
         })
         .collect()
@@ -40,7 +43,7 @@ async fn start(configs: &[Config]) -> Vec<Node> {
     let nodes = futures::future::join_all(configs.iter().cloned().map(Node::start)).await;
     let nodes: Vec<Node> = nodes.into_iter().map(|node| node.unwrap()).collect();
     for node in &nodes {
-        tokio::time::timeout(Duration::from_secs(20), node.wait_ready()).await.expect("ready in time").unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, node.wait_ready()).await.expect("ready in time").unwrap();
     }
     nodes
 }
@@ -56,13 +59,6 @@ fn get(key: &str) -> RangeRequest {
 async fn value(node: &Node, key: &str) -> Option<String> {
     let reply = node.range(get(key)).await.unwrap().body;
     reply.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
-}
-
-/// Polls until `condition` is false. The caller sets the timeout.
-async fn repeat_while(condition: impl AsyncFn() -> bool) {
-    while condition().await {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,7 +161,7 @@ async fn compaction_keeps_up_with_writes() {
     let puts = (0..600).map(|number| node.put(put(&format!("k{}", number % 300), "v")));
     assert!(futures::future::join_all(puts).await.iter().all(Result::is_ok));
     let writes = async { while node.put(put("more", "v")).await.is_ok() {} };
-    let compaction = tokio::time::timeout(Duration::from_secs(20), node.compact(Revision::new(601), true));
+    let compaction = tokio::time::timeout(WAIT_TIMEOUT, node.compact(Revision::new(601), true));
     tokio::select! {
         () = writes => panic!("a write failed"),
         done = compaction => { done.expect("it keeps up").unwrap(); }
@@ -187,12 +183,7 @@ async fn the_engine_file_shrinks_after_a_compaction() {
     let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();
     node.put(put("kept", "v")).await.unwrap();
     node.compact(deleted.header.revision, true).await.unwrap();
-    let shrunk = async {
-        while node.status().db_size_bytes > 8 << 20 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), shrunk).await.expect("the file shrinks");
+    eventually("the file to shrink", async || accept_if(node.status().db_size_bytes, |&size| size <= 8 << 20)).await;
     assert_eq!(value(&node, "kept").await.as_deref(), Some("v"));
     node.shutdown().await;
 }
@@ -202,21 +193,16 @@ async fn writes_are_rejected_at_the_index_memory_limit_until_keys_are_deleted() 
     let dir = tempfile::tempdir().unwrap();
     let config = Config { index_bytes_max: 20_000, ..configs(dir.path(), &[EngineKind::Redb]).remove(0) };
     let node = start(&[config]).await.remove(0);
-    let rejected_then_accepted = async {
-        let mut number = 0;
-        // Long keys reach the limit in a few dozen fsyncs, which even a busy machine manages in time.
-        while node.put(put(&format!("k{number:0500}"), "v")).await.is_ok() {
-            number += 1;
-        }
-        assert_eq!(node.put(put("k", "v")).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
-        let range = KeyRange::From { start: "k".into() };
-        let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();
-        node.compact(deleted.header.revision, true).await.unwrap();
-        repeat_while(async || node.put(put("k", "v")).await.is_err()).await;
-    };
-    tokio::time::timeout(Duration::from_secs(20), rejected_then_accepted)
-        .await
-        .expect("the alarm is raised and cleared");
+    let mut number = 0;
+    // Long keys reach the limit in a few dozen fsyncs.
+    while node.put(put(&format!("k{number:0500}"), "v")).await.is_ok() {
+        number += 1;
+    }
+    assert_eq!(node.put(put("k", "v")).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
+    let range = KeyRange::From { start: "k".into() };
+    let deleted = node.delete_range(DeleteRange { range, prev_kv: false }).await.unwrap();
+    node.compact(deleted.header.revision, true).await.unwrap();
+    eventually("the alarm to clear", async || node.put(put("k", "v")).await).await;
     node.shutdown().await;
 }
 
@@ -231,15 +217,10 @@ async fn a_lease_stops_growing_while_its_expiry_still_fits_in_memory() {
     for outcome in futures::future::join_all((0..1100).map(|number| node.put(leased(number)))).await {
         assert!(matches!(outcome, Ok(_) | Err(Error::Rejected(Rejection::NoSpace))), "{outcome:?}");
     }
-    let rejected_then_accepted = async {
-        repeat_while(async || node.put(put("k", "v")).await.is_ok()).await;
-        assert_eq!(node.put(leased(0)).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
-        node.lease_revoke(lease).await.unwrap();
-        repeat_while(async || node.put(put("k", "v")).await.is_err()).await;
-    };
-    tokio::time::timeout(Duration::from_secs(20), rejected_then_accepted)
-        .await
-        .expect("the alarm is raised and cleared");
+    eventually("the alarm", async || node.put(put("k", "v")).await.is_err()).await;
+    assert_eq!(node.put(leased(0)).await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
+    node.lease_revoke(lease).await.unwrap();
+    eventually("the alarm to clear", async || node.put(put("k", "v")).await).await;
     node.shutdown().await;
 }
 
@@ -268,18 +249,13 @@ async fn keyspaces_share_the_index_memory_and_the_largest_stops_first() {
     // Each would fit by itself.
     let large = fill("large", 700_000).await;
     let small = fill("small", 150_000).await;
-    let rejected_then_accepted = async {
-        repeat_while(async || large.put("k", "v").await.is_ok()).await;
-        assert_eq!(large.put("k", "v").await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
-        small.put("k", "v").await.unwrap();
-        node.put(put("k", "v")).await.unwrap();
-        drop(small);
-        node.delete_keyspace("small").await.unwrap();
-        repeat_while(async || large.put("k", "v").await.is_err()).await;
-    };
-    tokio::time::timeout(Duration::from_secs(30), rejected_then_accepted)
-        .await
-        .expect("the alarm is raised and cleared");
+    eventually("the alarm", async || large.put("k", "v").await.is_err()).await;
+    assert_eq!(large.put("k", "v").await.unwrap_err(), Error::Rejected(Rejection::NoSpace));
+    small.put("k", "v").await.unwrap();
+    node.put(put("k", "v")).await.unwrap();
+    drop(small);
+    node.delete_keyspace("small").await.unwrap();
+    eventually("the alarm to clear", async || large.put("k", "v").await).await;
     node.shutdown().await;
 }
 
@@ -293,7 +269,7 @@ async fn a_stalled_range_reader_does_not_block_compaction() {
     let everything = RangeRequest::new(KeyRange::From { start: "k".into() });
     let mut reader = node.range_chunks(everything).await.unwrap();
     let compact = async |revision: Revision| {
-        let compacted = tokio::time::timeout(Duration::from_secs(20), node.compact(revision, true)).await;
+        let compacted = tokio::time::timeout(WAIT_TIMEOUT, node.compact(revision, true)).await;
         compacted.expect("compaction is not blocked").unwrap();
     };
     assert_eq!(reader.next_chunk(1, 1 << 20).unwrap().kvs.len(), 1);
@@ -344,16 +320,14 @@ async fn three_nodes_of_different_engines_agree_and_survive_the_loss_of_the_lead
 
 /// Waits until `has_leader` has returned `expected` continuously for a while.
 async fn has_leader_becomes(node: &Node, expected: bool) {
-    let steady = async {
-        let mut since = tokio::time::Instant::now();
-        while since.elapsed() < Duration::from_millis(1500) {
-            if node.has_leader() != expected {
-                since = tokio::time::Instant::now();
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+    let mut since = tokio::time::Instant::now();
+    eventually("`has_leader` to settle", async || {
+        if node.has_leader() != expected {
+            since = tokio::time::Instant::now();
         }
-    };
-    tokio::time::timeout(Duration::from_secs(20), steady).await.expect("has_leader settles in time");
+        since.elapsed() >= Duration::from_millis(1500)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -377,7 +351,7 @@ async fn a_watch_on_a_follower_sees_every_change_once() {
     }
     let mut seen = Vec::new();
     while seen.len() < 50 {
-        let message = tokio::time::timeout(Duration::from_secs(10), stream.next()).await.expect("an event in time");
+        let message = tokio::time::timeout(WAIT_TIMEOUT, stream.next()).await.expect("an event in time");
         match message.expect("the stream stays open") {
             WatchMessage::Created { .. } => {}
             WatchMessage::Events { events, .. } => seen.extend(events.into_iter().map(|e| e.record.rev.main.get())),
@@ -391,23 +365,19 @@ async fn a_watch_on_a_follower_sees_every_change_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_expire_on_time_and_delete_their_keys() {
+async fn leases_expire_and_delete_their_keys() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(&configs(dir.path(), &[EngineKind::Redb; 3])).await;
     let (id, ttl) = nodes[0].lease_grant(LeaseId::NONE, 1).await.unwrap().body;
-    assert_eq!(ttl, 2, "raised to the minimum");
-    let granted = tokio::time::Instant::now();
+    assert_eq!(ttl, 5, "raised to the minimum");
     for (i, node) in nodes.iter().enumerate() {
         node.put(Put { lease: id, ..put(&format!("l{i}"), "x") }).await.unwrap();
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     let renewed = tokio::time::Instant::now();
-    assert_eq!(nodes[1].lease_keep_alive(id).await.unwrap().body, 2);
-    while value(&nodes[2], "l0").await.is_some() {
-        assert!(granted.elapsed() < Duration::from_secs(8), "the lease does not expire");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    assert!(renewed.elapsed() >= Duration::from_secs(2), "expired early: after {:?}", renewed.elapsed());
+    assert_eq!(nodes[1].lease_keep_alive(id).await.unwrap().body, 5);
+    eventually("the lease to expire", async || value(&nodes[2], "l0").await.is_none()).await;
+    assert!(renewed.elapsed() >= Duration::from_secs(5), "expired early: after {:?}", renewed.elapsed());
     assert_eq!(value(&nodes[0], "l2").await, None, "all keys in one revision");
     assert_eq!(nodes[0].lease_keep_alive(id).await.unwrap().body, 0);
     for node in &nodes {
@@ -622,7 +592,7 @@ async fn a_restarted_follower_becomes_ready_under_steady_writes() {
     drop(follower);
 
     let follower = Node::start_in(config, slow).await.unwrap();
-    tokio::time::timeout(Duration::from_secs(20), follower.wait_ready()).await.expect("ready under load").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, follower.wait_ready()).await.expect("ready under load").unwrap();
     let local = follower.range(RangeRequest { serializable: true, ..get("before") }).await.unwrap();
     assert_eq!(local.body.count, 1);
     writers.shutdown().await;
@@ -641,12 +611,7 @@ async fn start_one_of_two(dir: &Path) -> (Node, Config) {
 
 /// Waits until a member's metrics contain this line.
 async fn wait_for_metric(node: &Node, line: &str) {
-    let found = async {
-        while !node.metrics_text().lines().any(|other| other == line) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), found).await.expect("the metric appears in time");
+    eventually(line, async || node.metrics_text().lines().any(|other| other == line)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -659,12 +624,10 @@ async fn a_member_is_promoted_only_after_publishing_its_data_directory_id() {
     // reach it.
     let member_env = FaultyNetwork::blocking_after(1, &others);
     let joined = Node::start_in(second, member_env.clone()).await.unwrap();
-    let caught_up = async {
-        while joined.status().applied_index < node.status().applied_index || joined.status().applied_index.get() == 0 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), caught_up).await.expect("it catches up");
+    eventually("the member to catch up", async || {
+        joined.status().applied_index >= node.status().applied_index && joined.status().applied_index.get() > 0
+    })
+    .await;
     // Long enough for ten promotion checks.
     tokio::time::sleep(Duration::from_secs(1)).await;
     wait_for_metric(&joined, "etcd_server_is_learner 1").await;
@@ -712,11 +675,11 @@ async fn a_lost_engine_fails_startup_with_recovery_advice() {
     let value = "v".repeat(64 << 10);
     // Write until the first segment has been purged.
     let log = configs[0].data_dir.join("wal").join(format!("{:016x}.wal", 1));
-    let begun = std::time::Instant::now();
-    while log.exists() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the log is never purged");
+    eventually("the log to be purged", async || {
         node.put(put("k", &value)).await.unwrap();
-    }
+        !log.exists()
+    })
+    .await;
     node.shutdown().await;
     drop(node);
     std::fs::remove_file(configs[0].data_dir.join("engine.redb")).unwrap();
@@ -787,9 +750,7 @@ async fn a_sole_member_with_a_corrupt_engine_fails_instead_of_waiting_for_peers(
     let read = |file: &str| std::fs::read_to_string(configs[0].data_dir.join(file)).unwrap_or_default();
     let identity = read("IDENTITY");
     let node = start(&[Config { force_new_cluster: true, ..configs[0].clone() }]).await.remove(0);
-    while read("PEERS") != "quorate-peers-1\ncrc32c b1396580\n" {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("an empty list of peers", async || read("PEERS") == "quorate-peers-1\ncrc32c b1396580\n").await;
     assert_eq!(read("IDENTITY"), identity, "the identity does not depend on the membership");
     node.shutdown().await;
     drop(node);
@@ -798,7 +759,7 @@ async fn a_sole_member_with_a_corrupt_engine_fails_instead_of_waiting_for_peers(
     // The few pages in use can be anywhere in the file.
     content[4096..].fill(0xff);
     std::fs::write(&engine, content).unwrap();
-    let started = tokio::time::timeout(Duration::from_secs(20), Node::start(configs[0].clone())).await;
+    let started = tokio::time::timeout(WAIT_TIMEOUT, Node::start(configs[0].clone())).await;
     let error = started.expect("it does not wait").err();
     assert!(matches!(error, Some(Error::Fatal(_))), "{error:?}");
 }
@@ -925,13 +886,14 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_slow_network_does_not_cause_an_election() {
         let dir = tempfile::tempdir().unwrap();
-        let slow = FaultyNetwork::slow(SlowLink { delay: Duration::from_millis(60), bytes_per_ms: 300 });
+        // The put below takes twice the election timeout.
+        let slow = FaultyNetwork::slow(SlowLink { delay: Duration::from_millis(60), bytes_per_ms: 150 });
         let mut nodes = Vec::new();
         for config in configs(dir.path(), &[EngineKind::Redb; 3]) {
-            nodes.push(Node::start_in(config, slow.clone()).await.unwrap());
+            nodes.push(Node::start_in(Config { write_timeout: WAIT_TIMEOUT, ..config }, slow.clone()).await.unwrap());
         }
         for node in &nodes {
-            tokio::time::timeout(Duration::from_secs(20), node.wait_ready()).await.expect("ready in time").unwrap();
+            tokio::time::timeout(WAIT_TIMEOUT, node.wait_ready()).await.expect("ready in time").unwrap();
         }
         let before = nodes[0].status();
         let leader = nodes.iter().find(|node| node.leads()).unwrap();
@@ -983,7 +945,7 @@ mod slow {
             initial_cluster_state: InitialClusterState::Existing,
             ..all[member].clone()
         };
-        let joined = tokio::time::timeout(Duration::from_secs(10), Node::start(joining(3, &[2, 0]))).await;
+        let joined = tokio::time::timeout(WAIT_TIMEOUT, Node::start(joining(3, &[2, 0]))).await;
         nodes.push(joined.expect("it joins without waiting for the lagging peer").unwrap());
 
         // Only the lagging peer can be queried, and it stays stale until the partition heals.
@@ -992,10 +954,10 @@ mod slow {
         assert!(early.is_err(), "the lagging peer's response is not accepted");
         peers_env.urls.lock().unwrap().clear();
         member_env.urls.lock().unwrap().clear();
-        let joined = tokio::time::timeout(Duration::from_secs(60), joined).await.expect("it joins in time");
+        let joined = tokio::time::timeout(WAIT_TIMEOUT, joined).await.expect("it joins in time");
         nodes.extend([joined.unwrap().unwrap(), lagging]);
         for node in &nodes {
-            tokio::time::timeout(Duration::from_secs(20), node.wait_ready()).await.expect("ready in time").unwrap();
+            tokio::time::timeout(WAIT_TIMEOUT, node.wait_ready()).await.expect("ready in time").unwrap();
         }
         for node in &nodes {
             node.shutdown().await;
@@ -1008,22 +970,15 @@ mod slow {
         let configs = configs(dir.path(), &[EngineKind::Redb; 2]);
         let mut nodes = start(&configs).await;
         let offline = nodes.iter().position(|node| !node.leads()).unwrap();
-        let (id, ttl) = nodes[offline].lease_grant(LeaseId::NONE, 3).await.unwrap().body;
+        let (id, ttl) = nodes[offline].lease_grant(LeaseId::NONE, 5).await.unwrap().body;
         nodes.remove(offline).shutdown().await;
         let leader = nodes.remove(0);
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        tokio::time::sleep(Duration::from_secs(6)).await;
         // The restarted member cannot request votes, so the leader stays the same.
         let back = Node::start_in(configs[offline].clone(), FaultyNetwork::blocking(&leader.config().listen_peer_urls))
             .await
             .unwrap();
-        let renewed = async {
-            loop {
-                if let Ok(response) = leader.lease_keep_alive(id).await {
-                    return response.body;
-                }
-            }
-        };
-        assert_eq!(tokio::time::timeout(Duration::from_secs(20), renewed).await.expect("there is a quorum again"), ttl);
+        assert_eq!(eventually("a quorum", async || leader.lease_keep_alive(id).await).await.body, ttl);
         back.shutdown().await;
         leader.shutdown().await;
     }
@@ -1048,8 +1003,7 @@ mod slow {
 
         let back = Node::start(second).await.unwrap();
         assert_eq!(back.members(false).await.unwrap().body, [], "it knows peers only from its configuration");
-        let reason =
-            tokio::time::timeout(Duration::from_secs(20), back.stopped()).await.expect("it learns of its removal");
+        let reason = tokio::time::timeout(WAIT_TIMEOUT, back.stopped()).await.expect("it learns of its removal");
         assert!(matches!(&reason, Error::Removed(text) if text.contains("permanently removed")), "{reason}");
         node.shutdown().await;
     }

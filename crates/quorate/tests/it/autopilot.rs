@@ -4,13 +4,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::ops::{Deref, DerefMut};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually_blocking};
 use quorate_testkit::{Member, ProcessCluster, Signal};
 
 use crate::programs::QUORATE;
-
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Four members, of which the first `size` are listed in `--join`.
 struct Cluster {
@@ -73,7 +71,7 @@ impl Cluster {
     /// The status code, or `None` if the member does not respond.
     fn http(&self, member: usize, method: &str, path: &str) -> Option<u16> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.member(member).client.port())).ok()?;
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         write!(stream, "{method} {path} HTTP/1.0\r\n\r\n").ok()?;
         let mut response = String::new();
         stream.read_to_string(&mut response).ok()?;
@@ -81,16 +79,8 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn wait_for(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let start = Instant::now();
-        while !condition() {
-            assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-
     fn wait_ready(&self, member: usize) {
-        self.wait_for("readiness", || self.http(member, "GET", "/readyz") == Some(200));
+        eventually_blocking("readiness", || self.http(member, "GET", "/readyz") == Some(200));
     }
 
     /// The fields of `member list`, as member 0 sees them: ID, status, name, peer URL, client URL, is learner.
@@ -106,7 +96,7 @@ impl Cluster {
     /// Waits for these members, with learners in parentheses.
     #[track_caller]
     fn wait_members(&self, expected: &str) {
-        self.wait_for(expected, || {
+        eventually_blocking(expected, || {
             let mut members = self.member_list();
             members.sort_by(|a, b| a[2].cmp(&b[2]));
             let names = members.iter().map(|m| if m[5] == "true" { format!("({})", m[2]) } else { m[2].clone() });
@@ -125,7 +115,7 @@ fn status_explains_why_the_only_keyspace_is_degraded() {
     cluster.kill9(0);
     cluster.size = 3;
     cluster.start(0, &[]);
-    cluster.wait_for("the warning", || {
+    eventually_blocking("the warning", || {
         let status = String::from_utf8(cluster.cli(0, &["status"]).stdout).unwrap();
         status.contains("WARNING:  keyspace default is degraded: only 1 of the 3 voters")
     });
@@ -173,8 +163,8 @@ mod slow {
         let mut cluster = Cluster::form(3, &[]);
         let id = cluster.id(2);
         cluster.kill9(2);
-        cluster.wait_for("the removal", || cluster.cli(0, &["member", "remove", &id]).status.success());
-        cluster.wait_for("the warning", || {
+        eventually_blocking("the removal", || cluster.cli(0, &["member", "remove", &id]).status.success());
+        eventually_blocking("the warning", || {
             let output = cluster.cli(0, &["check", "health"]);
             String::from_utf8_lossy(&output.stdout).contains("only 2 of the 3 voters that --cluster-size asks for")
         });
@@ -190,7 +180,7 @@ mod slow {
         (0..3).for_each(|member| cluster.kill9(member));
         cluster.size = 3;
         cluster.start(0, &[]);
-        cluster.wait_for("the warning", || {
+        eventually_blocking("the warning", || {
             let status = String::from_utf8(cluster.cli(0, &["keyspace", "status", "default"]).stdout).unwrap();
             status.contains("only 1 of the 3 voters that --cluster-size asks for can vote")
         });
@@ -200,7 +190,7 @@ mod slow {
     fn joining_needs_the_token_and_an_operators_removal_is_final() {
         let mut cluster = Cluster::form(1, &["--join-token=right"]);
         cluster.start(1, &["--join-token=wrong"]);
-        cluster.wait_for("the rejection", || cluster.log(1).contains("the join token does not match"));
+        eventually_blocking("the rejection", || cluster.log(1).contains("the join token does not match"));
         cluster.wait_members("n0");
 
         cluster.kill9(1);
@@ -215,7 +205,7 @@ mod slow {
 
     #[test]
     fn a_draining_leader_fails_its_checks_steps_down_and_keeps_serving() {
-        let mut cluster = Cluster::form(3, &["--drain-delay=10m", "--election-timeout=3000"]);
+        let mut cluster = Cluster::form(3, &["--drain-delay=10m", quorate_testkit::STABLE_LEADER]);
         let statuses = |method| [0, 1, 2].map(|member| cluster.http(member, method, "/leader").unwrap());
         let leader = statuses("GET").iter().position(|status| *status == 200).unwrap();
         for method in ["GET", "HEAD", "OPTIONS"] {
@@ -223,11 +213,11 @@ mod slow {
         }
 
         cluster.terminate(leader);
-        cluster.wait_for("draining", || cluster.http(leader, "GET", "/readyz") == Some(503));
+        eventually_blocking("draining", || cluster.http(leader, "GET", "/readyz") == Some(503));
         for (path, status) in [("/health", 503), ("/leader", 503), ("/livez", 200)] {
             assert_eq!(cluster.http(leader, "GET", path), Some(status), "{path}");
         }
-        cluster.wait_for("another leader", || statuses("GET").contains(&200));
+        eventually_blocking("another leader", || statuses("GET").contains(&200));
         assert!(cluster.cli(leader, &["put", "during", "drain"]).status.success());
         cluster.terminate(leader);
         assert_eq!(cluster.exit_code(leader), Some(0));
@@ -246,7 +236,7 @@ mod slow {
         assert!(cluster.cli(0, &["keyspace", "create", "orders"]).status.success());
         let check = |cluster: &Cluster, args: &[&str]| cluster.cli(1, &[&["check", "restart"], args].concat());
         let assert_fails = |cluster: &Cluster, args: &[&str], expected: &str| {
-            cluster.wait_for(expected, || {
+            eventually_blocking(expected, || {
                 let output = check(cluster, args);
                 !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(expected)
             });

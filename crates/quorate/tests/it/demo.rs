@@ -5,12 +5,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::programs::{QUORATE, etcd_server};
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use rustix::process::{Pid, Signal, kill_process};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running demo and its output.
 struct Demo {
@@ -44,7 +43,7 @@ impl Demo {
 
     /// Returns the next line that contains `text`.
     fn expect(&self, text: &str) -> String {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let line = self.lines.recv_timeout(left).unwrap_or_else(|_| panic!("no line contained: {text}"));

@@ -3,6 +3,7 @@
 use quorate_client::{AlarmType, Client, ConnectOptions};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, StatusRequest};
+use quorate_testkit::wait::WAIT_TIMEOUT;
 
 use crate::site::Site;
 
@@ -18,7 +19,7 @@ async fn an_alarm_in_a_named_keyspace_is_critical() {
     let url = site.cluster.endpoint(0);
     for (keyspace, alarm) in [("full", AlarmType::Nospace), ("split", AlarmType::Corrupt)] {
         site.ok(&format!("keyspace create {keyspace}"));
-        let options = ConnectOptions::new().keyspace(keyspace).timeout(std::time::Duration::from_secs(60));
+        let options = ConnectOptions::new().keyspace(keyspace).timeout(WAIT_TIMEOUT);
         let client = Client::connect([&url], options).await.unwrap();
         let own = client.maintenance().status(StatusRequest {}).await.unwrap().leader;
         // No replica reports member 0's alarm as its own, as with the alarm of a member that is down.

@@ -4,8 +4,8 @@
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_testkit::{Member, Process, Signal, program};
 
 use crate::programs::QUORATE;
@@ -33,7 +33,7 @@ fn socket_activation_and_watchdog_notifications_work() {
     }
     let dir = tempfile::tempdir().unwrap();
     let notified = UnixDatagram::bind(dir.path().join("notify")).unwrap();
-    notified.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    notified.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let member = Member::new(dir.path(), "default").unwrap();
     let mut command = program("python3".as_ref());
     command

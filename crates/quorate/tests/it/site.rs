@@ -63,7 +63,7 @@ impl Site {
 
     fn server(dir: &Path) -> Command {
         let mut command = Command::new(QUORATE);
-        command.env_clear().current_dir(dir).arg("server");
+        command.env_clear().current_dir(dir).args(["server", quorate_testkit::STABLE_LEADER]);
         command
     }
 

@@ -11,6 +11,7 @@ use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest};
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -199,7 +200,7 @@ async fn watchers_are_rejected_individually_and_in_order() {
     let mut responses = server.watch().await.watch(with_token(Some(&ann), stream)).await.unwrap().into_inner();
     let mut seen = Vec::new();
     for _ in 0..4 {
-        let response = tokio::time::timeout(Duration::from_secs(20), responses.next()).await.unwrap().unwrap().unwrap();
+        let response = tokio::time::timeout(WAIT_TIMEOUT, responses.next()).await.unwrap().unwrap().unwrap();
         assert!(response.created);
         seen.push((response.watch_id, response.canceled, response.cancel_reason));
     }
@@ -260,10 +261,11 @@ impl Contention {
         let campaign = with_token(Some(ann), campaign("ann"));
         let campaign = tokio::spawn(async move { outcome(elections.campaign(campaign).await) });
         let all = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
-        while server.kv().await.range(with_token(Some(&root), all.clone())).await.unwrap().into_inner().count < 4 {
+        eventually("both waiters", async || {
             assert!(!lock.is_finished() && !campaign.is_finished());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            server.kv().await.range(with_token(Some(&root), all.clone())).await.unwrap().into_inner().count >= 4
+        })
+        .await;
         Self { lock, campaign, observed, held: vec![locked.key, leader.key.clone()], leader }
     }
 
@@ -304,7 +306,7 @@ async fn a_password_change_ends_waiters_and_observers() {
 }
 
 async fn next<T>(responses: &mut tonic::Streaming<T>) -> T {
-    let response = tokio::time::timeout(Duration::from_secs(20), responses.next()).await;
+    let response = tokio::time::timeout(WAIT_TIMEOUT, responses.next()).await;
     response.expect("a response in time").expect("the stream stays open").unwrap()
 }
 
@@ -479,7 +481,7 @@ mod slow {
     /// rejected.
     #[tokio::test]
     async fn a_stream_outlives_its_token_but_gets_no_more_watchers() {
-        let server = TestServer::with_users(&["--auth-token-ttl=1"]).await;
+        let server = TestServer::with_users(&["--auth-token-ttl=3"]).await;
         let grant = pb::LeaseGrantRequest { ttl: 60, id: 7 };
         let ann = server.token("ann").await;
         server.lease().await.lease_grant(with_token(Some(&ann), grant)).await.unwrap();
@@ -506,7 +508,7 @@ mod slow {
         lines.send(r#"{"create_request":{"key":"YS8x"}}"#).await;
         assert!(lines.next_line().await.contains(r#""created":true"#));
 
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(server.put(Some(&ann), "a/1").await, BAD_TOKEN);
         requests.send(create("a/2")).await.unwrap();
         let rejected = next(&mut responses).await;

@@ -6,6 +6,7 @@
 use crate::harness::{TestServer, start};
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -113,7 +114,7 @@ async fn assert_serving(server: &TestServer, seed: u64) {
         let request = pb::RangeRequest { key: "other".into(), ..Default::default() };
         server.kv().await.range(request).await.unwrap_or_else(|status| panic!("seed {seed}: {status}"));
     };
-    tokio::time::timeout(Duration::from_secs(30), read).await.unwrap_or_else(|_| panic!("seed {seed}: no response"));
+    tokio::time::timeout(WAIT_TIMEOUT, read).await.unwrap_or_else(|_| panic!("seed {seed}: no response"));
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {

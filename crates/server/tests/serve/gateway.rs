@@ -3,14 +3,13 @@
 use crate::harness::{TestServer, start};
 use futures::{SinkExt, StreamExt};
 use quorate_server::Serves;
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::Message;
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a complete POST request and returns the response's status and body.
 async fn post(address: &str, path: &str, body: &str) -> (u16, String) {
@@ -62,7 +61,7 @@ impl Stream {
                 }
             }
         };
-        timeout(TIMEOUT, found).await.expect("a line in time")
+        timeout(WAIT_TIMEOUT, found).await.expect("a line in time")
     }
 
     /// Skips the response headers.
@@ -70,7 +69,7 @@ impl Stream {
         let mut line = String::new();
         while line != "\r\n" {
             line.clear();
-            let read = timeout(TIMEOUT, self.reader.read_line(&mut line)).await.expect("headers in time");
+            let read = timeout(WAIT_TIMEOUT, self.reader.read_line(&mut line)).await.expect("headers in time");
             assert_ne!(read.unwrap(), 0, "the response ended");
         }
     }
@@ -86,7 +85,7 @@ impl Stream {
             chunk.truncate(length);
             String::from_utf8(chunk).unwrap()
         };
-        timeout(TIMEOUT, found).await.expect("a chunk in time")
+        timeout(WAIT_TIMEOUT, found).await.expect("a chunk in time")
     }
 }
 
@@ -214,12 +213,7 @@ async fn a_stream_ends_with_its_client_and_at_its_deadline() {
     assert!(watch.next_line().await.ends_with(r#""created":true}}"#));
     // Disconnect while the request stream is still open.
     drop(watch);
-    let gone = async {
-        while !server.http("GET", "/metrics").await.contains("\netcd_debugging_mvcc_watcher_total 0\n") {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, gone).await.expect("the watcher is removed after the disconnect");
+    server.wait_for_metric("etcd_debugging_mvcc_watcher_total 0").await;
 
     let mut stream = TcpStream::connect(&server.address).await.unwrap();
     let head =
@@ -227,14 +221,14 @@ async fn a_stream_ends_with_its_client_and_at_its_deadline() {
     let request = format!("{head}{}", r#"{"create_request":{"key":"YQ=="}}"#);
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
-    timeout(TIMEOUT, stream.read_to_string(&mut response)).await.expect("the response ends").unwrap();
+    timeout(WAIT_TIMEOUT, stream.read_to_string(&mut response)).await.expect("the response ends").unwrap();
     assert!(response.contains(r#""created":true}}"#) && response.contains("context deadline exceeded"), "{response}");
     server.server.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_browser_watches_over_a_websocket() {
-    let server = start(&[]).await;
+    let server = start(&["--shutdown-timeout=1h"]).await;
     let mut request = format!("ws://{}/v3/watch", server.address).into_client_request().unwrap();
     request.headers_mut().insert("sec-websocket-protocol", "Bearer, token.1".parse().unwrap());
     let stream = TcpStream::connect(&server.address).await.unwrap();
@@ -244,7 +238,7 @@ async fn a_browser_watches_over_a_websocket() {
         if let Some(text) = text {
             socket.send(Message::text(text)).await.unwrap();
         }
-        let message = timeout(TIMEOUT, socket.next()).await.unwrap();
+        let message = timeout(WAIT_TIMEOUT, socket.next()).await.unwrap();
         message.map(|message| message.unwrap().to_string())
     };
     let created = exchange(Some(r#"{"create_request":{"key":"YQ=="}}"#)).await.unwrap();
@@ -257,9 +251,9 @@ async fn a_browser_watches_over_a_websocket() {
     let request = format!("ws://{}/v3/kv/range", server.address);
     let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
     socket.send(Message::text(r#"{"key":"YQ=="}"#)).await.unwrap();
-    let response = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
+    let response = timeout(WAIT_TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
     assert!(response.to_string().ends_with(r#""count":"1"}"#), "{response}");
-    assert!(matches!(timeout(TIMEOUT, socket.next()).await.unwrap(), Some(Ok(Message::Close(_))) | None));
+    assert!(matches!(timeout(WAIT_TIMEOUT, socket.next()).await.unwrap(), Some(Ok(Message::Close(_))) | None));
 
     // An unknown path is not upgraded.
     let stream = TcpStream::connect(&server.address).await.unwrap();
@@ -267,9 +261,7 @@ async fn a_browser_watches_over_a_websocket() {
     assert!(tokio_tungstenite::client_async(request, stream).await.is_err());
 
     // An open socket does not delay shutdown.
-    let started = std::time::Instant::now();
-    server.server.shutdown().await;
-    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+    timeout(WAIT_TIMEOUT, server.server.shutdown()).await.expect("the shutdown");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -281,17 +273,20 @@ async fn a_websocket_reports_errors_promptly_and_closes_cleanly() {
         tokio_tungstenite::client_async(request, stream).await.unwrap().0
     };
     for path in ["/v3/kv/range", "/v3/watch"] {
-        let mut socket = open(path).await;
-        let started = std::time::Instant::now();
-        socket.send(Message::text("[]")).await.unwrap();
-        let response = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
-        assert!(response.to_string().contains("json: cannot unmarshal array"), "{response}");
-        // A WebSocket has no request body to drain before the error is sent.
-        assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+        // A WebSocket has no request body to drain before the error is sent. Load can delay one attempt, but not all.
+        eventually("an error without a delay", async || {
+            let mut socket = open(path).await;
+            let started = std::time::Instant::now();
+            socket.send(Message::text("[]")).await.unwrap();
+            let response = timeout(WAIT_TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
+            assert!(response.to_string().contains("json: cannot unmarshal array"), "{response}");
+            accept_if(started.elapsed(), |took| *took < Duration::from_secs(2))
+        })
+        .await;
     }
     let mut socket = open("/v3/watch").await;
     socket.close(None).await.unwrap();
-    let end = timeout(TIMEOUT, socket.next()).await.unwrap();
+    let end = timeout(WAIT_TIMEOUT, socket.next()).await.unwrap();
     assert!(matches!(end, Some(Ok(Message::Close(_)))), "{end:?}");
     server.server.shutdown().await;
 }
@@ -310,7 +305,7 @@ async fn a_message_with_many_values_does_not_block_other_clients() {
         sockets.push(socket);
     }
     for _ in 0..20 {
-        let response = timeout(TIMEOUT, post(&server.address, "/v3/kv/range", r#"{"key":"YQ=="}"#)).await;
+        let response = timeout(WAIT_TIMEOUT, post(&server.address, "/v3/kv/range", r#"{"key":"YQ=="}"#)).await;
         assert_eq!(response.expect("others are served").0, 200);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

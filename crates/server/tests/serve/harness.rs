@@ -4,6 +4,7 @@ use quorate_proto::etcdserverpb::{
     kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use quorate_server::{Server, ServerOptions};
+use quorate_testkit::wait::eventually;
 use std::ffi::OsString;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -63,6 +64,11 @@ impl TestServer {
     /// Sends one HTTP/1.1 request and returns the raw response.
     pub async fn http(&self, method: &str, path: &str) -> String {
         http(&self.address, method, path).await
+    }
+
+    /// Waits until the metrics have this line.
+    pub async fn wait_for_metric(&self, line: &str) {
+        eventually(line, async || self.http("GET", "/metrics").await.lines().any(|other| other == line)).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::harness::{TestServer, outcome, start};
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,7 +22,7 @@ async fn wait_closed(mut stream: TcpStream) {
         let mut buffer = [0; 4096];
         while stream.read(&mut buffer).await.is_ok_and(|length| length > 0) {}
     };
-    tokio::time::timeout(Duration::from_secs(10), read).await.expect("the connection is still open");
+    tokio::time::timeout(WAIT_TIMEOUT, read).await.expect("the connection is still open");
 }
 
 #[tokio::test]
@@ -69,7 +70,7 @@ async fn a_client_that_pings_too_often_gets_a_goaway() {
     stream.write_all(&[PREFACE, &ping.repeat(4)].concat()).await.unwrap();
     let mut received = Vec::new();
     // Input that the server has not read may cause a TCP reset.
-    let _ = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut received)).await.expect("still open");
+    let _ = tokio::time::timeout(WAIT_TIMEOUT, stream.read_to_end(&mut received)).await.expect("still open");
     let goaway = b"\x00\x00\x16\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x0btoo_many_pings";
     assert!(received.ends_with(goaway), "{received:?}");
     assert_serving(&server).await;
@@ -118,7 +119,7 @@ async fn random_messages_are_errors() {
         let (response, mut body) = client.send_request(request.body(()).unwrap(), false).unwrap();
         body.send_data(framed.into(), true).unwrap();
         // A watch that happens to be valid stays open, but every request must get response headers.
-        let result = tokio::time::timeout(Duration::from_secs(5), response).await;
+        let result = tokio::time::timeout(WAIT_TIMEOUT, response).await;
         assert_eq!(result.expect("no response").unwrap().status(), 200);
     }
     assert_serving(&server).await;
@@ -142,12 +143,11 @@ async fn a_request_over_the_limit_is_rejected() {
             http::Request::post("http://x/etcdserverpb.KV/Put").header("content-type", "application/grpc").body(());
         open.push((client.send_request(request.unwrap(), false).unwrap(), client));
     }
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let request = pb::RangeRequest { key: "a".into(), ..Default::default() };
-    let rejected = server.kv().await.range(request).await;
-    assert_eq!(outcome(rejected), "8 etcdserver: too many requests");
+    let read =
+        async || outcome(server.kv().await.range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await);
+    eventually("a rejection", async || accept_if(read().await, |seen| seen == "8 etcdserver: too many requests")).await;
     drop(open);
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    eventually("a free permit", async || accept_if(read().await, |seen| seen == "ok")).await;
     assert_serving(&server).await;
     server.server.shutdown().await;
 }
@@ -167,12 +167,12 @@ async fn a_request_times_out_at_the_clients_deadline() {
             .body(());
         // The message is never sent.
         let (response, _stream) = client.send_request(request.unwrap(), false).unwrap();
-        let response = tokio::time::timeout(Duration::from_secs(10), response).await.expect("a response").unwrap();
+        let response = tokio::time::timeout(WAIT_TIMEOUT, response).await.expect("a response").unwrap();
         assert_eq!(response.headers()["grpc-status"], code);
         assert_eq!(response.headers()["grpc-message"], text);
     }
     let mut request = tonic::Request::new(pb::RangeRequest { key: "a".into(), ..Default::default() });
-    request.set_timeout(Duration::from_secs(30));
+    request.set_timeout(WAIT_TIMEOUT);
     server.kv().await.range(request).await.unwrap();
     server.server.shutdown().await;
 }
@@ -236,6 +236,8 @@ mod slow {
                 (stream.0.await, stream.1)
             }));
         }
+        server.wait_for_metric("quorate_requests_open 10").await;
+        // Time for more of them to be admitted.
         tokio::time::sleep(Duration::from_millis(300)).await;
         let metrics = server.http("GET", "/metrics").await;
         assert!(metrics.lines().any(|line| line == "quorate_requests_open 10"), "a quarter of 40 is 10");

@@ -2,8 +2,8 @@
 
 use crate::harness::start;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::wait::eventually;
 use std::collections::BTreeSet;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -109,18 +109,12 @@ async fn engine_flushes_are_timed() {
     let server = start(&[]).await;
     let put = pb::PutRequest { key: "a".into(), value: "1".into(), ..Default::default() };
     server.kv().await.put(put).await.unwrap();
-    let counted = async {
-        loop {
-            let response = server.http("GET", "/metrics").await;
-            let name = "etcd_disk_backend_commit_duration_seconds_count ";
-            let count = response.lines().find_map(|line| line.strip_prefix(name)).expect("the metric");
-            if count.trim() != "0" {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), counted).await.expect("a flush");
+    eventually("a flush", async || {
+        let response = server.http("GET", "/metrics").await;
+        let name = "etcd_disk_backend_commit_duration_seconds_count ";
+        response.lines().find_map(|line| line.strip_prefix(name)).expect("the metric").trim() != "0"
+    })
+    .await;
     server.server.shutdown().await;
 }
 

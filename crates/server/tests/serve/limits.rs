@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -16,7 +17,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
 const TOO_MANY: &str = "etcdserver: too many requests";
 
 fn put(bytes: usize) -> pb::PutRequest {
@@ -84,7 +84,7 @@ async fn slow_reader(server: &TestServer) -> (h2::RecvStream, h2::client::SendRe
     let message = pb::RangeRequest { key: "a".into(), ..Default::default() }.encode_to_vec();
     let framed = [&[0, 0, 0, 0, message.len() as u8][..], &message].concat();
     body.send_data(framed.into(), true).unwrap();
-    (timeout(TIMEOUT, response).await.expect("a response").unwrap().into_body(), client)
+    (timeout(WAIT_TIMEOUT, response).await.expect("a response").unwrap().into_body(), client)
 }
 
 #[tokio::test]
@@ -160,12 +160,7 @@ async fn unread_responses_reject_only_transactions_without_effects() {
 
 /// Retries a read until it succeeds.
 async fn wait_readable(kv: &mut KvClient<Channel>, read: impl Fn() -> pb::RangeRequest) {
-    let retries = async {
-        while kv.range(read()).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, retries).await.expect("closing the connection releases its unread response");
+    eventually("the release of the unread response", async || kv.range(read()).await).await;
 }
 
 /// The JSON text counts toward the limit until it is sent. Base64 makes it a third larger than the data.
@@ -188,18 +183,13 @@ async fn unread_json_responses_are_limited() {
         let length = body.len();
         let request = format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
         slow.write_all(request.as_bytes()).await.unwrap();
-        let counted = async {
-            loop {
-                let metrics = server.http("GET", "/metrics").await;
-                let value =
-                    metrics.lines().find_map(|line| line.strip_prefix("quorate_answers_bytes ")).expect("the metric");
-                if value.parse::<f64>().unwrap() > bytes {
-                    break;
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(TIMEOUT, counted).await.expect("the unread response is counted");
+        eventually("the unread response to be counted", async || {
+            let metrics = server.http("GET", "/metrics").await;
+            let value =
+                metrics.lines().find_map(|line| line.strip_prefix("quorate_answers_bytes ")).expect("the metric");
+            value.parse::<f64>().unwrap() > bytes
+        })
+        .await;
         assert_rejected(&server, kv.range(read()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
         drop(slow);
         wait_readable(&mut kv, read).await;
@@ -360,12 +350,7 @@ async fn concurrent_requests_are_limited() {
 }
 
 async fn wait_writable(kv: &mut KvClient<Channel>) {
-    let retries = async {
-        while kv.put(put(1)).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, retries).await.expect("a permit is available again");
+    eventually("a free permit", async || kv.put(put(1)).await).await;
 }
 
 /// Streams and connections over their limits wait instead of being rejected.
@@ -381,7 +366,7 @@ async fn a_stream_over_the_limit_waits() {
     assert!(early.is_err(), "{early:?}: the connection is at its stream limit");
     assert_eq!(outcome(server.kv().await.put(put(1)).await), "ok", "another connection");
     drop(stream);
-    assert_eq!(outcome(timeout(TIMEOUT, waiting).await.expect("the request proceeds").unwrap()), "ok");
+    assert_eq!(outcome(timeout(WAIT_TIMEOUT, waiting).await.expect("the request proceeds").unwrap()), "ok");
     server.server.shutdown().await;
 }
 
@@ -390,11 +375,11 @@ async fn a_connection_over_the_limit_waits() {
     let server = start(&["--max-connections=2", "--listen-metrics-urls=http://127.0.0.1:0"]).await;
     let two = [server.kv().await, server.kv().await];
     for kv in &two {
-        timeout(TIMEOUT, kv.clone().put(put(1))).await.expect("a permit").unwrap();
+        timeout(WAIT_TIMEOUT, kv.clone().put(put(1))).await.expect("a permit").unwrap();
     }
     // The metrics listener has its own connection limit.
     let (_, metrics_address) = &server.server.addresses()[1];
-    let alive = timeout(TIMEOUT, http(metrics_address, "GET", "/livez")).await.expect("a permit");
+    let alive = timeout(WAIT_TIMEOUT, http(metrics_address, "GET", "/livez")).await.expect("a permit");
     assert!(alive.starts_with("HTTP/1.1 200 OK"), "{alive}");
     let address = format!("http://{}", server.address);
     let mut third = tokio::spawn(async move {
@@ -404,7 +389,7 @@ async fn a_connection_over_the_limit_waits() {
     let early = timeout(Duration::from_millis(300), &mut third).await;
     assert!(early.is_err(), "{early:?}: the server is at its connection limit");
     drop(two);
-    assert_eq!(outcome(timeout(TIMEOUT, third).await.expect("the request proceeds").unwrap()), "ok");
+    assert_eq!(outcome(timeout(WAIT_TIMEOUT, third).await.expect("the request proceeds").unwrap()), "ok");
     let metrics = server.http("GET", "/metrics").await;
     assert!(metrics.lines().any(|line| line.starts_with("quorate_connections_open ")), "{metrics}");
     server.server.shutdown().await;
@@ -422,7 +407,7 @@ async fn a_websocket_counts_as_a_connection() {
     let early = timeout(Duration::from_millis(300), &mut second).await;
     assert!(early.is_err(), "{early:?}: the WebSocket holds the only permit");
     drop(socket);
-    timeout(TIMEOUT, second).await.expect("the request proceeds").unwrap();
+    timeout(WAIT_TIMEOUT, second).await.expect("the request proceeds").unwrap();
     server.server.shutdown().await;
 }
 
@@ -480,8 +465,7 @@ mod slow {
         let slow = slow_reader(&server).await;
         assert_rejected(&server, watch().await, Code::Unavailable, TOO_MANY, "max-answer-bytes").await;
         drop(slow);
-        let again = async { while watch().await.is_err() {} };
-        timeout(TIMEOUT, again).await.expect("capacity is available again");
+        eventually("free capacity", async || watch().await).await;
 
         // An event larger than the whole limit is sent alongside other responses, because a retry would not make it
         // fit.

@@ -7,14 +7,12 @@ use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use quorate_testkit::wait::{WAIT_TIMEOUT, accept_if, eventually};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
-
-/// A generous limit for anything that is expected to complete.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl TestServer {
     async fn lock(&self) -> LockClient<Channel> {
@@ -52,14 +50,8 @@ impl TestServer {
 
     /// Waits until there are `count` keys under `prefix`.
     async fn wait_keys(&self, prefix: &'static str, count: usize) {
-        let reached = async {
-            while self.keys(prefix).await.len() != count {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        if timeout(TIMEOUT, reached).await.is_err() {
-            panic!("expected {count} keys: {:?}", self.keys(prefix).await);
-        }
+        eventually(&format!("{count} keys"), async || accept_if(self.keys(prefix).await, |keys| keys.len() == count))
+            .await;
     }
 
     async fn is_rewritten(&self, key: String) -> bool {
@@ -78,7 +70,7 @@ impl TestServer {
 }
 
 async fn join<T>(task: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
-    timeout(TIMEOUT, task).await.expect("a response in time").expect("no panic")
+    timeout(WAIT_TIMEOUT, task).await.expect("a response in time").expect("no panic")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,12 +148,7 @@ async fn a_retry_keeps_the_queue_position_of_the_first_attempt() {
     let first = server.spawn_lock("l", lease).await;
     server.wait_keys("l/", 2).await;
     let second = server.spawn_lock("l", lease).await;
-    let joined = async {
-        while !server.is_rewritten(format!("l/{lease:x}")).await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, joined).await.expect("the retry joins the first attempt");
+    eventually("the retry to join the first attempt", async || server.is_rewritten(format!("l/{lease:x}")).await).await;
     // The first attempt is cancelled only after the retry has taken over the key.
     first.abort();
     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -210,14 +197,12 @@ async fn without_a_lease_the_server_grants_one_for_a_minute() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_fail_when_the_server_stops() {
-    let server = start(&[]).await;
+    let server = start(&["--shutdown-timeout=1h"]).await;
     join(server.spawn_lock("l", server.grant_lease().await).await).await.unwrap();
     let waiter = server.spawn_lock("l", server.grant_lease().await).await;
     server.wait_keys("l/", 2).await;
-    let started = std::time::Instant::now();
-    server.server.shutdown().await;
+    timeout(WAIT_TIMEOUT, server.server.shutdown()).await.expect("the shutdown");
     assert!(join(waiter).await.is_err());
-    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -280,7 +265,7 @@ async fn an_election_has_one_leader_that_can_proclaim_values() {
 
     let mut values = Vec::new();
     while values.last().is_none_or(|last| last != "two") {
-        let leader = timeout(TIMEOUT, observed.message()).await.unwrap().unwrap().unwrap();
+        let leader = timeout(WAIT_TIMEOUT, observed.message()).await.unwrap().unwrap().unwrap();
         let kv = leader.kv.unwrap();
         assert!(leader.header.unwrap().revision >= kv.mod_revision);
         values.push(String::from_utf8(kv.value.to_vec()).unwrap());

@@ -3,6 +3,7 @@
 use crate::harness::{TestServer, outcome, start};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use sha2::{Digest, Sha256};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -192,7 +193,7 @@ async fn a_snapshot_ends_with_its_client() {
     let early = tokio::time::timeout(Duration::from_millis(500), &mut compacting).await;
     assert!(early.is_err(), "{early:?}: the snapshot must block the compaction");
     drop((parts, maintenance));
-    let done = tokio::time::timeout(Duration::from_secs(20), compacting).await;
+    let done = tokio::time::timeout(WAIT_TIMEOUT, compacting).await;
     done.expect("the disconnect unblocks the compaction").unwrap().unwrap();
     server.server.shutdown().await;
 }
@@ -218,10 +219,7 @@ async fn a_stalled_snapshot_is_ended_only_once_it_blocks_a_compaction() {
     }
     let revision = put(&server, "b", vec![]).await;
     server.kv().await.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
-    let deadline = std::time::Instant::now() + Duration::from_secs(60);
-    while !is_ended_after_check().await {
-        assert!(std::time::Instant::now() < deadline, "the download was not ended");
-    }
+    eventually("the end of the download", is_ended_after_check).await;
     let revision = put(&server, "c", vec![]).await;
     server.kv().await.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
     let failure = loop {

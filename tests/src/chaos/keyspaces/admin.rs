@@ -47,7 +47,7 @@ impl Admin {
                 {
                     Ok(Err(status))
                 }
-                outcome => Ok(Ok(outcome?)),
+                outcome => outcome.map(Ok),
             }
         });
         outcome.await?.with_context(|| goal.to_owned())

@@ -22,18 +22,17 @@ fn clients(admin: &Admin) -> Vec<Client> {
 pub(super) async fn fill(admin: &Admin) -> Result<()> {
     let clients = clients(admin);
     for (member, client) in clients.iter().enumerate() {
-        let found =
-            try_eventually("a read of the scratch keyspace", async || Ok(client.get(KEY, false).await?)).await?;
+        let found = try_eventually("a read of the scratch keyspace", async || client.get(KEY, false).await).await?;
         ensure!(found == (1, None), "the new scratch keyspace is not empty on m{member}: {found:?}");
     }
-    try_eventually("a write to the scratch keyspace", async || Ok(clients[0].put(KEY, VALUE).await?)).await.map(drop)
+    try_eventually("a write to the scratch keyspace", async || clients[0].put(KEY, VALUE).await).await.map(drop)
 }
 
 /// Checks that the write has survived the faults since [`fill`].
 pub(super) async fn check_filled(admin: &Admin) -> Result<()> {
     for (member, client) in clients(admin).iter().enumerate() {
         let (_, found) =
-            try_eventually("a read of the scratch keyspace", async || Ok(client.get(KEY, false).await?)).await?;
+            try_eventually("a read of the scratch keyspace", async || client.get(KEY, false).await).await?;
         ensure!(found.as_ref().is_some_and(|kv| kv.value == VALUE), "the scratch keyspace on m{member} has {found:?}");
     }
     Ok(())

@@ -1,5 +1,7 @@
 //! The backup of a whole cluster, with its named keyspaces.
 
+use std::time::{Duration, Instant};
+
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 

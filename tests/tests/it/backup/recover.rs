@@ -43,7 +43,7 @@ impl Archive {
         eventually("a plan", async || {
             let (has_succeeded, text) = self.attempt(cluster, &["recover", "--dry-run"]);
             println!("{text}");
-            (has_succeeded && text.contains("Keyspace default"))
+            has_succeeded && text.contains("Keyspace default")
         })
         .await;
     }
@@ -217,7 +217,7 @@ mod slow {
         assert!(cli.json("keyspace status a").to_string().contains("67108864"));
         eventually("the end of the warning", async || {
             let (_, health) = archive.attempt(&cluster, &["check", "health"]);
-            (health.contains("backup_lag") && !health.contains(WARNING))
+            health.contains("backup_lag") && !health.contains(WARNING)
         })
         .await;
         assert_eq!(cli.run("trash list"), "The trash is empty\n");

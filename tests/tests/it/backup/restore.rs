@@ -78,7 +78,7 @@ async fn a_new_base_does_not_split_the_window() {
         put(&cluster, "key", "value").await;
         let windows = archive.windows();
         assert_eq!(windows.len(), 1, "{windows:?}");
-        (archive.objects("base").len() > 3)
+        archive.objects("base").len() > 3
     })
     .await;
 }

@@ -24,7 +24,7 @@ impl Archive {
         let endpoint = format!("--endpoints={}", cluster.endpoint(0));
         eventually("the end of the warning", async || {
             let health = String::from_utf8(self.quorate.output(&["check", "health", &endpoint]).stdout).unwrap();
-            (health.contains("backup_lag") && !health.contains(warning))
+            health.contains("backup_lag") && !health.contains(warning)
         })
         .await;
     }

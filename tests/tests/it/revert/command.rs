@@ -3,7 +3,8 @@
 use quorate_admin::revert::{Error, Point, Revert};
 use quorate_client::store::Store as _;
 use quorate_client::{Client, ConnectOptions, PutOptions, WatchOptions};
-use quorate_tests::cluster::{ClusterSpec, WAIT_TIMEOUT};
+use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_tests::cluster::ClusterSpec;
 
 use super::{fill, now_text, start};
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_tests::client::Client;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engine_tests;
 use quorate_tests::engines::Engines;

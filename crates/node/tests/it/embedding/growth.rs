@@ -1,8 +1,11 @@
 //! Growing a database from one instance to three, and replacing a lost disk, without the server or the CLI.
 
+use std::time::Duration;
+
 use super::*;
 use futures::future::join_all;
 use quorate_node::{Autopilot, NodeBuilder, NodeOptions};
+use quorate_testkit::wait::eventually;
 
 /// Three instances. The first has a database from `Node::open`, with one key.
 struct Service {
@@ -37,7 +40,7 @@ impl Service {
 
 async fn assert_one_database(nodes: &[Node]) {
     for node in nodes {
-        wait_until("exactly these three vote", async || {
+        eventually("exactly these three to vote", async || {
             let members = node.members(false).await.unwrap().body;
             let is_running = |id| nodes.iter().any(|node| node.member_id() == id);
             members.len() == 3 && members.iter().all(|member| !member.is_learner && is_running(member.id))

@@ -1,9 +1,12 @@
 //! What a node does without a server, and what it leaves behind when a start or a shutdown does not complete.
 
+use std::time::Duration;
+
 use super::*;
 use futures::FutureExt;
 use quorate_node::store::Store;
 use quorate_node::{KeyspaceSettings, Retention};
+use quorate_testkit::wait::eventually;
 use std::net::TcpListener;
 use std::sync::Arc;
 
@@ -32,11 +35,11 @@ async fn a_keyspaces_retention_overrides_the_builders() {
     node.create_keyspace("long", retaining(3600), None).await.unwrap();
     node.create_keyspace("plain", KeyspaceSettings::default(), None).await.unwrap();
     let long = overwrite(node.open_keyspace("long").await.unwrap()).await;
-    wait_until("default is compacted", overwrite(node.keyspace()).await).await;
-    wait_until("plain is compacted", overwrite(node.open_keyspace("plain").await.unwrap()).await).await;
+    eventually("default to be compacted", overwrite(node.keyspace()).await).await;
+    eventually("plain to be compacted", overwrite(node.open_keyspace("plain").await.unwrap()).await).await;
     assert!(!long().await);
     node.update_keyspace("long", retaining(1)).await.unwrap();
-    wait_until("the new retention applies", long).await;
+    eventually("the new retention", long).await;
     node.shutdown().await;
 }
 
@@ -45,7 +48,7 @@ async fn history_stays_unless_a_retention_was_asked_for() {
     let (_dir, node, db) = open().await;
     let default = overwrite(db).await;
     node.create_keyspace("short", retaining(1), None).await.unwrap();
-    wait_until("short is compacted", overwrite(node.open_keyspace("short").await.unwrap()).await).await;
+    eventually("short to be compacted", overwrite(node.open_keyspace("short").await.unwrap()).await).await;
     assert!(!default().await);
     assert!(node.config().index_bytes_max < u64::MAX);
     node.shutdown().await;
@@ -58,7 +61,7 @@ async fn the_directory_opens_after_a_canceled_shutdown_and_after_a_failed_start(
     node.shutdown().now_or_never();
     drop((node, db));
     let lock = std::fs::File::open(dir.path().join("LOCK")).unwrap();
-    wait_until("the shutdown has ended", async || lock.try_lock().is_ok()).await;
+    eventually("the shutdown", async || lock.try_lock().is_ok()).await;
     drop(lock);
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -107,7 +110,7 @@ mod slow {
             let outcome = tokio::time::timeout(Duration::from_millis(millis), open(&members[0])).await;
             assert!(outcome.is_err(), "after {millis} ms: {:?}", outcome.unwrap().err());
         }
-        wait_until("the port is free", async || TcpListener::bind(&members[0].1["http://".len()..]).is_ok()).await;
+        eventually("the port to be free", async || TcpListener::bind(&members[0].1["http://".len()..]).is_ok()).await;
         let (a, b) = tokio::try_join!(open(&members[0]), open(&members[1])).unwrap();
         a.keyspace().put("k", "v").await.unwrap();
         tokio::join!(a.shutdown(), b.shutdown());

@@ -12,19 +12,10 @@ use quorate_node::kv::{
     WatchOptions,
 };
 use quorate_node::{Error, Keyspace, Node};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 fn free_url() -> String {
     format!("http://{}", quorate_testkit::free_address())
-}
-
-async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let started = Instant::now();
-    while !condition().await {
-        assert!(started.elapsed() < Duration::from_secs(90), "timed out waiting until {description}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 async fn open() -> (TempDir, Node, Keyspace) {

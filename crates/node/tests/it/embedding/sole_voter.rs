@@ -2,6 +2,7 @@
 
 use super::*;
 use futures::FutureExt;
+use quorate_testkit::wait::eventually;
 
 #[tokio::test]
 async fn a_read_completes_on_the_callers_thread_but_does_not_keep_it() {
@@ -41,7 +42,7 @@ mod slow {
                 assert_eq!(first.db().get("k").await.unwrap().unwrap().mod_revision, put.revision);
             }
         };
-        let promote = wait_until("it is promoted", async || {
+        let promote = eventually("the promotion", async || {
             first.header().revision.get() > 40 && first.member_promote(second.member_id()).await.is_ok()
         });
         tokio::join!(check, promote);

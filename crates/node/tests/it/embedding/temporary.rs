@@ -1,7 +1,10 @@
 //! `Node::temporary`, and tokio's paused clock.
 
+use std::time::Duration;
+
 use super::*;
 use quorate_node::KeyspaceSettings;
+use quorate_testkit::wait::eventually;
 
 #[tokio::test]
 async fn a_temporary_node_lasts_as_long_as_its_handles() {
@@ -40,7 +43,7 @@ mod slow {
         }
         let db = node.db();
         db.put_with_ttl("brief", "", Duration::ZERO).await.unwrap();
-        wait_until("a lease expires in real time", async || db.get("brief").await.unwrap().is_none()).await;
+        eventually("a lease to expire in real time", async || db.get("brief").await.unwrap().is_none()).await;
         node.delete_keyspace("named").await.unwrap();
     }
 }

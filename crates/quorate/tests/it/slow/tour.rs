@@ -12,13 +12,13 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quorate_testkit::wait::WAIT_TIMEOUT;
+
 use crate::programs::{Etcd, QUORATE, Release, bundled, etcd_server, installed, quorate_server, skip};
 use crate::steps::{AUTH, CLUSTER, KEYS, LEASES, LOCKS, OTHERS, STRICTER, Step};
 
 /// A command that does not exit by itself is killed once it has had an effect and then been idle for this long.
 const IDLE_TIME: Duration = Duration::from_secs(1);
-/// How long such a command may take to have its first effect.
-const EFFECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A CLI program, its server, and the placeholder values seen so far.
 struct Runner {
@@ -61,7 +61,7 @@ impl Runner {
         // The write fails if the command exits without reading.
         let _ = child.stdin.take().unwrap().write_all(step.stdin.as_bytes());
         if is_mirror || step.args.starts_with("watch") {
-            let mut deadline = Instant::now() + EFFECT_TIMEOUT;
+            let mut deadline = Instant::now() + WAIT_TIMEOUT;
             while child.try_wait().unwrap().is_none() {
                 let current = effects();
                 if current != seen {

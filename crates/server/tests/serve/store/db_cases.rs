@@ -3,6 +3,7 @@
 use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use quorate_client::store::*;
+use quorate_testkit::wait::WAIT_TIMEOUT;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -166,6 +167,6 @@ pub async fn dropped_calls(store: AnyStore) {
         }
     }
     let other = db.session(600).await.unwrap();
-    drop(tokio::time::timeout(Duration::from_secs(60), other.lock("lock")).await.unwrap().unwrap());
+    drop(tokio::time::timeout(WAIT_TIMEOUT, other.lock("lock")).await.unwrap().unwrap());
     assert!((1..=7).contains(&db.update_json("n", |old| old.unwrap_or(0) + 1).await.unwrap()));
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use quorate_client::Db;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,9 +24,7 @@ impl Intercepted {
         let applied = async || direct.status(&direct.endpoints()[0]).await.unwrap().raft_applied_index;
         let before = applied().await;
         self.server.write_all(&self.bytes).await.unwrap();
-        while applied().await == before {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        eventually("the request to be applied", async || applied().await != before).await;
     }
 }
 
@@ -56,7 +55,7 @@ async fn connect_through_relay(target: String) -> (Db, mpsc::Receiver<Intercepte
 }
 
 async fn connect(address: &str) -> Client {
-    Client::connect([address], ConnectOptions::new().timeout(Duration::from_secs(60))).await.unwrap()
+    Client::connect([address], ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +103,7 @@ async fn a_slow_caller_is_not_starved_by_a_fast_one() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 tx.put_json("n", &(old + 1))
             });
-            tokio::time::timeout(Duration::from_secs(60), increment).await.unwrap().unwrap();
+            tokio::time::timeout(WAIT_TIMEOUT, increment).await.unwrap().unwrap();
         }
         is_done.store(true, SeqCst);
     };

@@ -1,5 +1,7 @@
 //! When bases are taken, and which of them are kept. The clusters have all other features on.
 
+use std::time::Instant;
+
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::chaos::production;
