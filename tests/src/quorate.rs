@@ -51,8 +51,7 @@ impl Quorate {
     /// When the command fails. The error includes its output.
     pub fn run(&self, args: &[&str]) -> Result<String> {
         let timeout = format!("{}s", WAIT_TIMEOUT.as_secs());
-        let timeouts = [("QUORATE_COMMAND_TIMEOUT", &timeout), ("QUORATE_DIAL_TIMEOUT", &timeout)];
-        let output = self.command().envs(timeouts).args(args).output()?;
+        let output = self.command().env("QUORATE_COMMAND_TIMEOUT", timeout).args(args).output()?;
         let stdout = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {

@@ -169,7 +169,7 @@ mod slow {
         let mut keys = (0..).map(|number| format!("key-{number}"));
         let mut writes = JoinSet::new();
         let (rejected_key, rejection) = eventually("a rejection", async || {
-            for key in keys.by_ref().take(50) {
+            for key in keys.by_ref().take(100) {
                 let client = busy.clone();
                 writes.spawn(async move { client.put(&key, "v").await.map_err(|status| (key, status)) });
             }
