@@ -418,6 +418,7 @@ mod tests {
     use crate::reconcile::completion::INTERVAL as PROMOTE_INTERVAL;
     use futures::FutureExt;
     use quorate_core::{Alarm, AlarmKind};
+    use quorate_testkit::wait::eventually;
 
     async fn start_alone(dir: &tempfile::TempDir) -> Node {
         let config = Config { data_dir: dir.path().to_owned(), listen_peer_urls: Vec::new(), ..Config::default() };
@@ -469,12 +470,8 @@ mod tests {
         }
         // Simulate a leader that fails before it forgets the member.
         remove_from_raft(group, &member).await.unwrap();
-        let forgotten = async {
-            while !store.is_member_removed(added) || store.alarms().contains(&alarm(added)) {
-                tokio::time::sleep(PROMOTE_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(10), forgotten).await.expect("the leader forgets the member");
+        let is_forgotten = async || store.is_member_removed(added) && !store.alarms().contains(&alarm(added));
+        eventually("the leader to forget the member", is_forgotten).await;
         assert_eq!(store.alarms(), [alarm(node.member_id())], "other members' alarms remain");
         node.shutdown().await;
     }
@@ -487,12 +484,7 @@ mod tests {
         let peers = node.group().peers();
         // Raft does this when it starts adding a member.
         peers.set_urls(MemberId::new(7), vec!["http://127.0.0.1:1".into()]);
-        let ended = async {
-            while peers.linked() != BTreeSet::from([added]) {
-                tokio::time::sleep(PROMOTE_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), ended).await.expect("only members are dialled");
+        eventually("links to members only", async || peers.linked() == BTreeSet::from([added])).await;
         node.shutdown().await;
     }
 
@@ -535,12 +527,8 @@ mod tests {
             // Simulate a leader that fails between the two steps.
             let mut removal = std::pin::pin!(group.raft.remove(other, true));
             assert!(removal.as_mut().now_or_never().is_none());
-            let first_step = async {
-                while !crate::raft::is_joint(&group.state.store.membership()).unwrap() {
-                    tokio::time::sleep(Backoff::URGENT.longest()).await;
-                }
-            };
-            tokio::time::timeout(Duration::from_secs(10), first_step).await.expect("joint consensus is reached");
+            eventually("joint consensus", async || crate::raft::is_joint(&group.state.store.membership()).unwrap())
+                .await;
         }
         // The next change is the first in the queue.
         let later = async {
@@ -567,21 +555,11 @@ mod tests {
         let second =
             Config { initial_cluster_state: InitialClusterState::Existing, ..config(&dirs[1], &urls[1], &urls) };
         let second = Node::start(second).await.unwrap();
-        let is_ready = async {
-            while !may_vote(group, &Config::default(), added).await {
-                tokio::time::sleep(Backoff::URGENT.longest()).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), is_ready).await.expect("it catches up");
+        eventually("the member to catch up", async || may_vote(group, &Config::default(), added).await).await;
         tokio::time::sleep(PROMOTE_INTERVAL * 5).await;
         assert!(!find(group, added).unwrap().voter, "the change may be between its two steps");
         drop(queued);
-        let promoted = async {
-            while !find(group, added).unwrap().voter {
-                tokio::time::sleep(Backoff::URGENT.longest()).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), promoted).await.expect("the member is promoted");
+        eventually("the promotion", async || find(group, added).unwrap().voter).await;
         for node in [second, first] {
             node.shutdown().await;
         }
@@ -597,12 +575,7 @@ mod tests {
         let attributes = MemberAttributes::default();
         group.write(Command::MemberPublish { member: me, attributes }).await.unwrap();
         assert_eq!(super::members(group).unwrap()[0].name, "", "a tombstone has no name");
-        let again = async {
-            while super::members(group).unwrap()[0].name != "default" {
-                tokio::time::sleep(PROMOTE_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), again).await.expect("the name is published again");
+        eventually("the name", async || super::members(group).unwrap()[0].name == "default").await;
         node.shutdown().await;
     }
 

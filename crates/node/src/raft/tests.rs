@@ -19,6 +19,7 @@ use quorate_core::{Caller, Command, DeleteRange, GroupId, KeyRange, MemberId, Op
 use quorate_proto::peer as pb;
 use quorate_storage::engine::MemoryEngine;
 use quorate_storage::{Store, StoreConfig};
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_wal::{Completion, LogEntry, OsDisk, Wal, WalOptions};
 use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
@@ -46,7 +47,7 @@ impl ApplyHooks for TestHooks {
         _: ApplyTimes,
     ) {
         if let Some(other_task) = &self.other_task {
-            other_task.lock().unwrap().recv_timeout(Duration::from_secs(10)).expect("the other task should run");
+            other_task.lock().unwrap().recv_timeout(WAIT_TIMEOUT).expect("the other task should run");
         }
     }
 
@@ -145,13 +146,11 @@ async fn leader_contact_is_recorded_while_the_disk_stalls() {
 
     stall.send(()).unwrap();
     tokio::time::sleep(election / 5).await;
+    let sent = tokio::time::Instant::now();
     appends.send((2, second)).await.unwrap();
-    let contacted = async {
-        while group.since_contact().is_none_or(|elapsed| elapsed > election / 10) {
-            tokio::time::sleep(election / 100).await;
-        }
-    };
-    tokio::time::timeout(election * 10, contacted).await.expect("leader contact should be recorded");
+    // Read the clock last, so that a delay between the two cannot hide the new contact.
+    let is_recorded = async || group.since_contact().is_some_and(|elapsed| elapsed <= sent.elapsed());
+    eventually("the leader's contact to be recorded", is_recorded).await;
     assert!(replied.try_recv().is_err(), "nothing is durable yet");
 }
 
@@ -201,7 +200,7 @@ async fn a_restarted_replica_campaigns_while_its_removal_is_uncommitted() {
     let group = start_replica(dir.path(), &[&[1, 2], &[2]]).await;
     enable_elections(&group);
     let campaigned = async { group.role().wait_for(|role| role.term.get() > 1).await.map(drop) };
-    tokio::time::timeout(Duration::from_secs(20), campaigned).await.expect("it should campaign").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, campaigned).await.expect("it should campaign").unwrap();
 }
 
 #[tokio::test]
@@ -267,9 +266,7 @@ async fn a_snapshot_that_the_log_covers_is_acknowledged_only_once_the_log_is_dur
     }
     let entries = (0..2).map(|index| pb::LogEntry { term: 1, index, body: vec![0].into() }).collect();
     appends.send((2, pb::Append { vote, entries, leader_commit: last, ..pb::Append::default() })).await.unwrap();
-    while group.commit_index() < 1 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually("the commit", async || group.commit_index() >= 1).await;
 
     let install = || {
         let begin = pb::SnapshotBegin { vote, last_log_id: last, ..Default::default() };
@@ -284,6 +281,6 @@ async fn a_snapshot_that_the_log_covers_is_acknowledged_only_once_the_log_is_dur
     };
     tokio::select! {
         () = &mut writing => panic!("the WAL stopped"),
-        result = tokio::time::timeout(election * 30, installed) => result.unwrap(),
+        result = tokio::time::timeout(WAIT_TIMEOUT, installed) => result.unwrap(),
     }
 }

@@ -4,6 +4,7 @@
 
 mod autopilot;
 mod backup;
+mod deadlines;
 mod distance;
 mod encryption;
 mod fleet;

@@ -159,8 +159,8 @@ fn a_hundred_thousand_leases_are_cheap() {
         }
     }
     assert_eq!(count, 100_000);
-    // The limit allows for a debug build on a busy machine. A quadratic algorithm would take minutes.
-    assert!(start.elapsed() < s(20), "{:?}", start.elapsed());
+    // A quadratic algorithm would take minutes.
+    assert!(start.elapsed() < quorate_testkit::wait::WAIT_TIMEOUT, "{:?}", start.elapsed());
 }
 
 /// A reference model of the clock that uses an unordered list.

@@ -8,6 +8,7 @@ use quorate_core::GroupId;
 use quorate_proto::autopilot_v1::Envelope;
 use quorate_storage::StoreConfig;
 use quorate_storage::engine::MemoryEngine;
+use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use std::io;
 use tokio::sync::mpsc;
 
@@ -119,19 +120,12 @@ async fn hash_request_is_canceled_when_its_connection_closes() {
     let peer = Arc::new(SlowPeer);
     tokio::spawn(serve(env.listen(url.clone()).await.unwrap(), peer.clone()));
     let identity = Identity { cluster_id: 1, member_id: MemberId::new(1), data_dir_id: 1, ..Identity::default() };
-    let timeout = Duration::from_secs(10);
-    let connection = Peers::connect_once(&env, &identity, &[url], timeout, timeout).await.unwrap();
+    let connection = Peers::connect_once(&env, &identity, &[url], WAIT_TIMEOUT, WAIT_TIMEOUT).await.unwrap();
     let _answer = connection.send(Recipient::DEFAULT, PeerRequest::Hash(pb::HashRequest::default()));
-    let wait_for_ref_count = async |count: usize| {
-        while Arc::strong_count(&peer) != count {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(timeout, wait_for_ref_count(4))
-        .await
-        .expect("held by the test, listener, connection and hash request");
+    eventually("the test, listener, connection and hash request to hold it", async || Arc::strong_count(&peer) == 4)
+        .await;
     drop(connection);
-    tokio::time::timeout(timeout, wait_for_ref_count(2)).await.expect("held by the test and the listener");
+    eventually("only the test and the listener to hold it", async || Arc::strong_count(&peer) == 2).await;
 }
 
 async fn unconnected_network() -> Network {
