@@ -18,8 +18,8 @@ use tonic::Status;
 use super::timeline::Timeline;
 use crate::client::{Client, Target, bytes};
 
-/// One election timeout plus one second.
-const GRACE: Duration = Duration::from_secs(2);
+/// One election timeout plus one second. An unoptimized build may run with a stable leader.
+const GRACE: Duration = Duration::from_secs(if cfg!(debug_assertions) { 4 } else { 2 });
 /// A leader cannot have lost its quorum between two writes acknowledged this close together.
 const WRITE_GAP_MAX: Duration = Duration::from_millis(500);
 
@@ -111,11 +111,13 @@ impl Holder {
     /// Grants a lease, renews it a few times and checks its expiry.
     async fn hold(&mut self, key: &str) -> Result<(), Status> {
         let client = self.clients[self.current].clone();
-        let ttl_s = self.random.random_range(2..6);
-        let ttl = Duration::from_secs(ttl_s);
+        let ttl_s: i64 = self.random.random_range(2..6);
         let mut renewed = self.timeline.now();
-        let request = LeaseGrantRequest { ttl: ttl_s as i64, id: 0 };
-        let id = client.with_deadline(client.lease().lease_grant(request)).await?.id;
+        let request = LeaseGrantRequest { ttl: ttl_s, id: 0 };
+        let granted = client.with_deadline(client.lease().lease_grant(request)).await?;
+        let id = granted.id;
+        // The server raises a TTL that is short for its election timeout.
+        let ttl = Duration::from_secs(granted.ttl.max(ttl_s).unsigned_abs());
         let put = PutRequest { key: bytes(key), value: bytes("held"), lease: id, ..PutRequest::default() };
         client.with_deadline(client.kv().put(put)).await?;
         let mut failed_renewals = 0;

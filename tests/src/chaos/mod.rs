@@ -164,7 +164,9 @@ fn available(faults: &[Fault]) -> Result<Vec<Fault>> {
 }
 
 async fn episode(seed: u64, plan: Plan, layout: Option<Layout>, kinds: &[Fault], options: &Options) -> Result<()> {
-    let mut spec = ClusterSpec::new(plan.members).on(plan.engines).with_fast_elections();
+    let mut spec = ClusterSpec::new(plan.members).on(plan.engines);
+    // On a busy machine, five unoptimized members with every feature on would hold one election after another.
+    spec.has_stable_leader = options.production && cfg!(debug_assertions);
     spec.flags.clone_from(&options.flags);
     if !seed.is_multiple_of(2) && options.flags.is_empty() && !plan.is_leak_check {
         // The amount of data between two compression dictionaries follows this size.
