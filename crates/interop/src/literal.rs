@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// The longest duration Go can represent, about 292 years. Adding it to an `Instant` cannot overflow.
-pub(crate) const DURATION_MAX: Duration = Duration::from_nanos(i64::MAX as u64);
+pub const DURATION_MAX: Duration = Duration::from_nanos(i64::MAX as u64);
 
 /// Parses `true`, `T`, `1`, `False` and the other spellings of `strconv.ParseBool`.
 pub fn parse_boolean(text: &str) -> Option<bool> {

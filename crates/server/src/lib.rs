@@ -13,8 +13,6 @@ mod config;
 mod error;
 mod grpc;
 mod http;
-#[doc(hidden)]
-pub mod kubernetes;
 mod os;
 mod process;
 pub mod proxy;
@@ -32,6 +30,8 @@ pub use config::{
 };
 pub use error::StartError;
 pub use process::{Server, check, offline, panics, run, run_with_args};
+#[doc(hidden)]
+pub use quorate_interop::kubernetes;
 pub use quorate_node::env::make_new_files_private;
 pub use quorate_node::metrics::MetricsCollector;
 pub use quorate_node::{REQUEST_BYTES_MAX, prometheus};

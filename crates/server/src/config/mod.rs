@@ -32,6 +32,7 @@ use flags::Gate;
 pub(crate) use keyspace_urls::KeyspaceUrls;
 pub(crate) use keyspaces::LISTEN_FLAG as KEYSPACE_LISTEN_FLAG;
 pub use options::ServerOptions;
+use quorate_interop::literal::DURATION_MAX;
 use quorate_node::env::OsEnv;
 use quorate_node::{Config, EngineKind, InitialClusterState, Retention};
 pub use settings::{Settings, duration_option};
@@ -649,9 +650,7 @@ fn read_auto_compaction(settings: &mut Settings) -> Result<Option<AutoCompaction
         (Ok(0), _) | (_, Some(Duration::ZERO)) => return Ok(None),
         (Ok(count), _) if by_revision => revisions(count.into()),
         // A bare number is hours, as in etcd.
-        (Ok(hours), _) => {
-            AutoCompaction::Periodic(Duration::from_secs(hours.saturating_mul(3600)).min(literal::DURATION_MAX))
-        }
+        (Ok(hours), _) => AutoCompaction::Periodic(Duration::from_secs(hours.saturating_mul(3600)).min(DURATION_MAX)),
         (_, Some(retention)) if by_revision => {
             let count = retention.as_nanos();
             settings.warnings.push(format!(

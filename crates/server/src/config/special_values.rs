@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(config.auto_compaction, Some(AutoCompaction::Revision(300_000_000_000)));
         assert!(config.warnings[0].contains("--auto-compaction-mode=periodic"), "{:?}", config.warnings);
         let config = parse("--auto-compaction-retention=9223372036854775807").unwrap();
-        assert_eq!(config.auto_compaction, Some(AutoCompaction::Periodic(crate::literal::DURATION_MAX)));
+        assert_eq!(config.auto_compaction, Some(AutoCompaction::Periodic(quorate_interop::literal::DURATION_MAX)));
     }
 
     #[test]

@@ -4,12 +4,12 @@
 //! Slow clients cannot keep others out: a new request takes the place of the oldest one that is still being received.
 
 use super::response::{self, Failure};
-use crate::kubernetes::{self, VALUE_BYTES_MAX};
 use axum::body::{Body, to_bytes};
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
 use parking_lot::Mutex;
+use quorate_interop::kubernetes::{self, VALUE_BYTES_MAX};
 use serde_json::json;
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! Finds the initial members of a new cluster, through DNS SRV records or a registry in another cluster.
 
-mod dns;
 mod registry;
 mod srv;
 

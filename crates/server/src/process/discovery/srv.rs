@@ -1,8 +1,7 @@
-//! Finds members through DNS SRV records, as etcd does: `_etcd-server-ssl._tcp` and `_etcd-server._tcp` for peers,
-//! `_etcd-client-ssl._tcp` and `_etcd-client._tcp` for clients. A configured service name is appended as `-<name>`.
+//! Finds members through DNS SRV records, as etcd does.
 
-use super::dns;
 use crate::config::Discovery;
+use quorate_interop::srv::Records;
 use std::io;
 use std::net::SocketAddr;
 
@@ -20,17 +19,18 @@ impl Discovery {
                 local.push((address, url.as_str()));
             }
         }
+        let records = self.records();
         let mut members = Vec::new();
         let mut errors = Vec::new();
         for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
-            let records = match self.lookup(service).await {
-                Ok(records) => records,
+            let hosts = match records.lookup(service).await {
+                Ok(hosts) => hosts,
                 Err(error) => {
-                    errors.push(format!("error querying DNS SRV records for _{} {error}", self.service(service)));
+                    errors.push(format!("error querying DNS SRV records for _{} {error}", records.service(service)));
                     continue;
                 }
             };
-            for host in records {
+            for host in hosts {
                 let url = format!("{scheme}://{host}");
                 // On container platforms, a member that has not started may not resolve yet.
                 let addresses = resolve(&url).await.unwrap_or_default();
@@ -61,26 +61,11 @@ impl Discovery {
     /// # Errors
     /// etcd's message if there are no records.
     pub async fn clients(&self) -> Result<Vec<String>, String> {
-        let mut urls = Vec::new();
-        let mut errors = Vec::new();
-        for (scheme, service) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
-            match self.lookup(service).await {
-                Ok(records) => urls.extend(records.iter().map(|host| format!("{scheme}://{host}"))),
-                Err(error) => errors.push(error.to_string()),
-            }
-        }
-        if urls.is_empty() { Err(format!("dns lookup errors: {}", errors.join(" and "))) } else { Ok(urls) }
+        self.records().clients().await
     }
 
-    fn service(&self, service: &str) -> String {
-        if self.service_name.is_empty() { service.to_owned() } else { format!("{service}-{}", self.service_name) }
-    }
-
-    async fn lookup(&self, service: &str) -> io::Result<Vec<String>> {
-        let invalid =
-            |_| io::Error::other(format!("{:?} is not a valid DNS server address; expected address:port", self.server));
-        let server = if self.server.is_empty() { None } else { Some(self.server.parse().map_err(invalid)?) };
-        dns::lookup_srv(server, &format!("_{}._tcp.{}", self.service(service), self.domain)).await
+    fn records(&self) -> Records<'_> {
+        Records { domain: &self.domain, service_name: &self.service_name, server: &self.server }
     }
 }
 
