@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use quorate_client::{Client, ConnectOptions, Endpoint, TlsOptions};
+use quorate_interop::srv::Records;
 use quorate_proto::etcdserverpb::StatusRequest;
-use quorate_server::Discovery;
 
 use crate::error::{CliError, Exit};
 use crate::go_compat;
@@ -85,14 +85,14 @@ impl Context {
     }
 
     /// Whether the global option `--LONG` is on the command line or in the environment.
-    pub fn is_given(&self, long: &str) -> bool {
+    pub(crate) fn is_given(&self, long: &str) -> bool {
         self.has_flag(long)
             || !self.ignores_variables && from_environment(long, |name| std::env::var_os(name)).is_some()
     }
 
     /// Forgets the variables that describe a cluster other than the one on the command line, so that its credentials
     /// and its keyspace are not used with this one.
-    pub fn ignore_inherited_cluster(&mut self) {
+    pub(crate) fn ignore_inherited_cluster(&mut self) {
         self.ignores_variables = true;
         let is_typed = |long: &str| self.flags.iter().any(|flag| flag == long);
         let options = &mut self.options;
@@ -125,7 +125,7 @@ impl Context {
     }
 
     /// Whether to print JSON, for a command whose only other output is text with tables.
-    pub fn wants_json(&self) -> Result<bool, CliError> {
+    pub(crate) fn wants_json(&self) -> Result<bool, CliError> {
         match self.options.write_out {
             Format::Json => Ok(true),
             Format::Simple | Format::Table => Ok(false),
@@ -146,7 +146,7 @@ impl Context {
     }
 
     /// The same context, for commands that must work without a quorum. See [`ConnectOptions::for_outages`].
-    pub fn for_outages(&self) -> Self {
+    pub(crate) fn for_outages(&self) -> Self {
         Context { is_for_outages: true, ..self.clone() }
     }
 
@@ -170,15 +170,15 @@ impl Context {
     /// The members' client addresses: from SRV records if `--discovery-srv` is set, otherwise from `--endpoints`.
     pub async fn endpoints(&self) -> Result<Vec<String>, CliError> {
         let options = &self.options;
-        let Some(domain) = options.discovery_srv.clone().filter(|domain| !domain.is_empty()) else {
+        let Some(domain) = options.discovery_srv.as_deref().filter(|domain| !domain.is_empty()) else {
             return Ok(self.configured_endpoints());
         };
-        let discovery = Discovery {
+        let records = Records {
             domain,
-            service_name: options.discovery_srv_name.clone().unwrap_or_default(),
-            server: options.discovery_srv_server.clone().unwrap_or_default(),
+            service_name: options.discovery_srv_name.as_deref().unwrap_or_default(),
+            server: options.discovery_srv_server.as_deref().unwrap_or_default(),
         };
-        let mut found = discovery.clients().await.map_err(CliError::usage)?;
+        let mut found = records.clients().await.map_err(CliError::usage)?;
         if !options.insecure_discovery {
             found.retain(|url| {
                 let secure = needs_tls(url);
@@ -242,7 +242,7 @@ impl Context {
 
     /// TLS options, if a flag or an endpoint's scheme requires TLS. As in etcdctl, `--insecure-skip-tls-verify` alone
     /// does not enable it.
-    pub fn tls(&self, endpoints: &[String]) -> Result<Option<TlsOptions>, CliError> {
+    pub(crate) fn tls(&self, endpoints: &[String]) -> Result<Option<TlsOptions>, CliError> {
         let options = &self.options;
         let mut tls = TlsOptions::new();
         match (&options.cert, &options.key) {
@@ -270,7 +270,7 @@ impl Context {
     }
 
     /// The `--user` value. As in etcdctl, an empty value means no authentication.
-    pub fn user(&self) -> Option<&str> {
+    pub(crate) fn user(&self) -> Option<&str> {
         self.options.user.as_deref().filter(|user| !user.is_empty())
     }
 

@@ -5,9 +5,11 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
+use quorate_admin::migrate;
 use quorate_client::Error;
 
 use crate::go_compat::ParseError;
+use crate::output::write_error;
 
 /// A non-zero exit code. The numbers are a stable interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +87,7 @@ impl CliError {
     }
 
     /// Failure to create a client. Like etcdctl, treats failed authentication as a connection error.
-    pub fn connection(error: &Error) -> Self {
+    pub(crate) fn connection(error: &Error) -> Self {
         match error {
             Error::InvalidArgument(_) => CliError::usage(error),
             _ => CliError::new(Exit::BadConnection, describe(error)),
@@ -97,6 +99,19 @@ impl CliError {
 impl From<Error> for CliError {
     fn from(error: Error) -> Self {
         CliError::failed(describe(&error))
+    }
+}
+
+impl From<migrate::Error> for CliError {
+    fn from(error: migrate::Error) -> Self {
+        match error {
+            migrate::Error::Request { side, source: Error::InvalidArgument(message) } => {
+                CliError::usage(format!("{side}: {message}"))
+            }
+            migrate::Error::Report(error) => write_error(error),
+            migrate::Error::Interrupted => CliError::new(Exit::Interrupted, error),
+            other => CliError::failed(other),
+        }
     }
 }
 

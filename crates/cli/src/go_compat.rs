@@ -8,7 +8,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use quorate_server::literal;
+use quorate_interop::literal;
 
 /// A parse error with Go's wording.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -59,7 +59,7 @@ fn push(text: &mut String, arguments: std::fmt::Arguments<'_>) {
 
 /// Reads a quoted Go string, `"..."` or `` `...` ``, from the start of `text`; returns its bytes and the rest of the
 /// text. `None` if there is no complete quoted string.
-pub fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+pub(crate) fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     if let Some(raw) = text.strip_prefix(b"`") {
         let end = raw.iter().position(|byte| *byte == b'`')?;
         return Some((raw[..end].to_vec(), &raw[end + 1..]));
@@ -117,12 +117,12 @@ fn scalar(number: u32, value: &mut Vec<u8>) -> Option<()> {
 }
 
 /// `strconv.ParseInt(text, radix, 64)`.
-pub fn parse_int(text: &str, radix: u32) -> Result<i64, ParseError> {
+pub(crate) fn parse_int(text: &str, radix: u32) -> Result<i64, ParseError> {
     i64::from_str_radix(text, radix).map_err(|error| unparsable("ParseInt", text, &error))
 }
 
 /// `strconv.ParseUint(text, radix, 64)`.
-pub fn parse_uint(text: &str, radix: u32) -> Result<u64, ParseError> {
+pub(crate) fn parse_uint(text: &str, radix: u32) -> Result<u64, ParseError> {
     // Rust's parser accepts a leading plus; Go's does not.
     let text_without_sign = if text.starts_with('+') { "" } else { text };
     u64::from_str_radix(text_without_sign, radix).map_err(|error| unparsable("ParseUint", text, &error))
@@ -144,7 +144,7 @@ pub fn parse_bool(text: &str) -> Result<bool, ParseError> {
 }
 
 /// The value of an integer flag: `1000`, `1_000`, `0x3e8`.
-pub fn parse_flag_integer<T: TryFrom<i128>>(text: &str) -> Result<T, ParseError> {
+pub(crate) fn parse_flag_integer<T: TryFrom<i128>>(text: &str) -> Result<T, ParseError> {
     let malformed = |reason| ParseError(format!("strconv.ParseInt: parsing {}: {reason}", quote(text.as_bytes())));
     let number = literal::parse_integer(text).ok_or_else(|| malformed("invalid syntax"))?;
     T::try_from(number).map_err(|_| malformed("value out of range"))
@@ -157,7 +157,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
 }
 
 /// `time.Duration.String`: `1.5s`, `2m30s`, `512.3µs`.
-pub fn duration(duration: Duration) -> String {
+pub(crate) fn duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     match nanos {
         0 => "0s".to_owned(),
@@ -216,7 +216,7 @@ pub fn os_error(error: &std::io::Error) -> String {
 }
 
 /// `os.ProcessState.String`: `exit status 1`, `signal: killed`.
-pub fn exit_status(status: ExitStatus) -> String {
+pub(crate) fn exit_status(status: ExitStatus) -> String {
     let Some(signal) = status.signal() else { return format!("exit status {}", status.code().unwrap_or_default()) };
     // Linux numbers of the signals that commonly terminate a process.
     let name = match signal {

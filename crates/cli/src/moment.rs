@@ -3,7 +3,6 @@
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use quorate_backup::Target;
 use quorate_client::Client;
 
 use crate::commands::browse::failure;
@@ -51,7 +50,7 @@ impl Moment {
         match self {
             Self::Revision(revision) => Ok(revision),
             Self::Time(time) => client.db().revision_at(time).await.map_err(failure)?.ok_or_else(|| {
-                let time = Target::Time(time);
+                let time = time_input::rfc3339(time);
                 CliError::failed(format!(
                     "the keyspace has no record of its revision at {time}; give a revision instead"
                 ))

@@ -135,7 +135,7 @@ pub fn with_environment(command: Command, variable: impl Fn(&str) -> Option<OsSt
 }
 
 /// The name and the value of the variable that sets the option `--LONG`, if one does.
-pub fn from_environment(long: &str, variable: impl Fn(&str) -> Option<OsString>) -> Option<(String, OsString)> {
+pub(crate) fn from_environment(long: &str, variable: impl Fn(&str) -> Option<OsString>) -> Option<(String, OsString)> {
     let suffix = long.to_uppercase().replace('-', "_");
     let names = [format!("QUORATE_{suffix}"), format!("ETCDCTL_{suffix}")];
     names.into_iter().find_map(|name| variable(&name).filter(|value| !value.is_empty()).map(|value| (name, value)))

@@ -33,7 +33,7 @@ impl Signals {
 /// Releases a lock or leadership within the command timeout. Without the timeout, the client would retry against an
 /// unreachable cluster for the session's whole lifetime, while signals are ignored. Anything left unreleased expires
 /// with the session.
-pub async fn release(context: &Context, work: impl Future<Output = Result<(), Error>>) -> Result<(), CliError> {
+pub(crate) async fn release(context: &Context, work: impl Future<Output = Result<(), Error>>) -> Result<(), CliError> {
     match timeout(context.options.command_timeout, work).await {
         Ok(outcome) => outcome.map_err(CliError::from),
         Err(_) => Err(CliError::failed("context deadline exceeded")),

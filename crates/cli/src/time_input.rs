@@ -8,8 +8,9 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_backup::Target;
-use quorate_server::literal;
+use quorate_interop::literal;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -23,7 +24,7 @@ pub fn seconds(text: &str) -> Result<i64, &'static str> {
 }
 
 /// A number of days, or a duration of whole days.
-pub fn days<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
+pub(crate) fn days<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     let number = match literal::parse_duration(text).filter(|_| !text.starts_with('-')) {
         Some(duration) if duration.subsec_nanos() == 0 && duration.as_secs().is_multiple_of(DAY_SECONDS) => {
             (duration.as_secs() / DAY_SECONDS).to_string()
@@ -35,40 +36,47 @@ pub fn days<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
 }
 
 /// A point to restore. Prints what a relative time stands for, because it differs at each run.
-pub fn point(text: &str) -> Result<Target, &'static str> {
-    let target = Target::Time(time(text)?);
+pub fn point(text: &str) -> Result<SystemTime, &'static str> {
+    let point = time(text)?;
     if absolute(text).is_none() {
         eprintln!(
-            "{} is {target}; use that time wherever you need the same point, such as on other members",
-            text.trim()
+            "{} is {}; use that time wherever you need the same point, such as on other members",
+            text.trim(),
+            rfc3339(point)
         );
     }
-    Ok(target)
+    Ok(point)
+}
+
+/// Formats a time as `backup list` does: in UTC, with milliseconds.
+pub fn rfc3339(time: SystemTime) -> String {
+    let time = OffsetDateTime::from(time);
+    let (hour, minute, second, millisecond) = time.to_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z", time.date())
 }
 
 /// A time with a zone, or one such as `5m ago`.
 pub fn time(text: &str) -> Result<SystemTime, &'static str> {
-    match relative(text, SystemTime::now()).or_else(|| absolute(text)) {
-        Some(Target::Time(time)) => Ok(time),
-        _ => Err("expected a time with a zone, such as 2026-03-01T14:30:00Z, \"2026-03-01 15:30 +0100\" or \
-             \"2026-03-01 14:30:00 UTC\"; or \"5m ago\"; or @ and seconds since 1970"),
-    }
+    relative(text, SystemTime::now()).or_else(|| absolute(text)).ok_or(
+        "expected a time with a zone, such as 2026-03-01T14:30:00Z, \"2026-03-01 15:30 +0100\" or \
+         \"2026-03-01 14:30:00 UTC\"; or \"5m ago\"; or @ and seconds since 1970",
+    )
 }
 
-fn relative(text: &str, now: SystemTime) -> Option<Target> {
+fn relative(text: &str, now: SystemTime) -> Option<SystemTime> {
     let age = text.trim().strip_suffix(" ago").filter(|age| !age.starts_with('-'))?;
     let since_epoch = now.duration_since(UNIX_EPOCH).ok()?.checked_sub(literal::parse_duration(age)?)?;
     // Times are printed in milliseconds, and the printed time must select the same point.
-    Some(Target::Time(UNIX_EPOCH + Duration::from_millis(since_epoch.as_millis().try_into().ok()?)))
+    Some(UNIX_EPOCH + Duration::from_millis(since_epoch.as_millis().try_into().ok()?))
 }
 
-fn absolute(text: &str) -> Option<Target> {
+fn absolute(text: &str) -> Option<SystemTime> {
     let text = text.trim().to_ascii_uppercase();
     if let Some(number) = text.strip_prefix('@') {
         let is_number = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         // A time in milliseconds exceeds the longest duration, so it is rejected.
         let since_epoch = literal::parse_duration(&format!("{number}s")).filter(|_| is_number)?;
-        return Some(Target::Time(UNIX_EPOCH + since_epoch));
+        return Some(UNIX_EPOCH + since_epoch);
     }
     let text = with_numeric_date(&text).unwrap_or(text);
     let (date, rest) = text.split_at_checked("2026-03-01".len())?;
@@ -83,7 +91,9 @@ fn absolute(text: &str) -> Option<Target> {
     };
     let date = date.replace('/', "-");
     let after_hour = after_hour.replace(',', ".");
-    Target::parse_time(&format!("{date}T{hour:02}:{after_hour}{seconds}{}", offset(zone)?)).ok()
+    let text = format!("{date}T{hour:02}:{after_hour}{seconds}{}", offset(zone)?);
+    let time = OffsetDateTime::parse(text.trim(), &Rfc3339).ok()?;
+    (1970..9999).contains(&time.year()).then(|| time.into())
 }
 
 /// Rewrites a time that names its month, such as `SUN MAR 1 14:30:00 UTC 2026`, to start with `2026-03-01`.
@@ -123,7 +133,8 @@ mod tests {
 
     #[test]
     fn spellings_of_a_time_give_the_same_point() {
-        let expected = Target::parse_time("2026-03-01T14:30:00Z").unwrap();
+        let expected = UNIX_EPOCH + Duration::from_secs(1_772_375_400);
+        assert_eq!(rfc3339(expected), "2026-03-01T14:30:00.000Z");
         for text in [
             "2026-03-01t14:30:00z",
             "2026-03-01T14:30:00+0000",

@@ -7,55 +7,29 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
+use quorate_cli::command::ClientCommand;
+use quorate_cli::commands::check::{ClientCheckCommand, health_cannot_run, health_usage_error};
+use quorate_cli::commands::init::InitArgs;
+use quorate_cli::context::Context;
+use quorate_cli::error::{CliError, Exit};
+use quorate_cli::options::{GlobalOptions, with_environment, with_go_flag_syntax};
+use quorate_cli::output::{print_line, write};
+use quorate_cli::{hints, saved_contexts};
 use tokio::runtime::Builder;
 
-use crate::commands::alarm::AlarmCommand;
-use crate::commands::apply::ApplyArgs;
-use crate::commands::auth::AuthCommand;
 use crate::commands::backup::BackupCommand;
-use crate::commands::browse::{DiffArgs, DuArgs, HistoryArgs, LsArgs};
-use crate::commands::cert::CertArgs;
-use crate::commands::check::CheckCommand;
-use crate::commands::compaction::CompactionArgs;
+use crate::commands::check::{self, CheckCommand};
 use crate::commands::config::ConfigCommand;
-use crate::commands::contexts::ContextCommand;
 use crate::commands::debug::DebugCommand;
 use crate::commands::defrag::DefragArgs;
-use crate::commands::del::DelArgs;
-use crate::commands::downgrade::DowngradeCommand;
-use crate::commands::elect::ElectArgs;
-use crate::commands::endpoint::EndpointArgs;
-use crate::commands::export::ExportArgs;
-use crate::commands::get::GetArgs;
 use crate::commands::hashkv::HashKvArgs;
-use crate::commands::import::ImportArgs;
-use crate::commands::init::InitArgs;
-use crate::commands::keyspace::KeyspaceCommand;
-use crate::commands::lease::LeaseCommand;
-use crate::commands::lock::LockArgs;
-use crate::commands::make_mirror::MirrorArgs;
-use crate::commands::member::MemberCommand;
+use crate::commands::keyspace::{self, KeyspaceCommand};
 use crate::commands::migrate::MigrateArgs;
-use crate::commands::move_leader::MoveLeaderArgs;
 use crate::commands::proxy::{GatewayCommand, GrpcProxyCommand};
-use crate::commands::put::PutArgs;
-use crate::commands::recover::RecoverArgs;
-use crate::commands::revert::RevertArgs;
-use crate::commands::role::RoleCommand;
 use crate::commands::snapshot::SnapshotCommand;
-use crate::commands::status::StatusArgs;
-use crate::commands::top::TopArgs;
-use crate::commands::trash::TrashCommand;
-use crate::commands::txn::TxnArgs;
 use crate::commands::ui::UiArgs;
-use crate::commands::user::UserCommand;
-use crate::commands::watch::WatchArgs;
-use crate::context::Context;
 use crate::demo::DemoArgs;
-use crate::error::{CliError, Exit};
-use crate::options::{GlobalOptions, with_environment, with_go_flag_syntax};
-use crate::output::{print_line, write};
-use crate::{help, hints, saved_contexts};
+use crate::help;
 
 const AFTER_HELP: &str = "\
 Global options can also be set with QUORATE_<NAME> or ETCDCTL_<NAME> environment variables, such as \
@@ -72,6 +46,13 @@ Exit codes:
   6    `apply --check` found a difference
   128  missing, extra or malformed arguments";
 
+/// The commands in the order of the help, the manual and the completions.
+const ORDER: &str = "
+    server config init context status top ui cert demo put get del ls history diff revert du txn watch export import
+    compaction lease apply auth user role lock elect keyspace recover trash member endpoint alarm defrag snapshot
+    backup hashkv debug move-leader downgrade check make-mirror migrate gateway grpc-proxy options man version
+    completion";
+
 /// A replicated key-value database compatible with etcd's API.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version = crate::commands::version::WITH_COMMIT, after_help = AFTER_HELP,
@@ -84,8 +65,12 @@ struct Cli {
     command: Commands,
 }
 
+// A command that needs only a client belongs in `ClientCommand`, which is not rebuilt when the node changes.
 #[derive(Debug, Subcommand)]
 enum Commands {
+    #[command(flatten)]
+    Client(ClientCommand),
+
     /// Run a cluster member
     #[command(disable_help_flag = true)]
     Server {
@@ -95,7 +80,7 @@ enum Commands {
     },
 
     /// Validate or print a server configuration
-    // This alias, and those of `import`, `role`, `txn` and `user`, keep abbreviations that became ambiguous.
+    // The alias keeps an abbreviation that became ambiguous.
     #[command(subcommand, alias = "con")]
     Config(ConfigCommand),
 
@@ -108,29 +93,11 @@ enum Commands {
     )]
     Init(InitArgs),
 
-    /// Save and select clusters, so that endpoints and certificates are typed once
-    #[command(subcommand)]
-    Context(ContextCommand),
-
-    /// Show the members, keyspaces, backup and problems of the cluster
-    #[command(after_help = "Exits with 1 if a problem is critical. For monitoring, use `quorate check \
-                      health`.\n\nExamples:\n  quorate status --wait 1m\n  quorate status -w json")]
-    Status(StatusArgs),
-
-    /// Show which keyspaces, users, clients and key prefixes cause the load
-    #[command(after_help = "Adds up what all members served in the last 5 to 10 seconds, until interrupted. Time is \
-                            the total latency of the calls.\n\nExamples:\n  quorate top\n  quorate top --once \
-                            --sort-by bytes --keyspace team-a")]
-    Top(TopArgs),
-
     /// Open the web console with this command line's endpoints and credentials
     #[command(after_help = "Serves the console on 127.0.0.1 until interrupted, and prints a link that signs one \
                             browser in. The members need no options for this.\n\nExample:\n  quorate ui --endpoints \
                             db1:2379,db2:2379 --cacert ca.crt --cert root.crt --key root.key")]
     Ui(UiArgs),
-
-    /// Create, renew and list TLS certificates
-    Cert(CertArgs),
 
     /// Run a local demo cluster and report its events
     #[command(
@@ -140,154 +107,9 @@ enum Commands {
     )]
     Demo(DemoArgs),
 
-    /// Write a key
-    #[command(
-        override_usage = "quorate put [OPTIONS] <KEY> [VALUE]",
-        after_help = "Put '--' before a value that begins with '-'.\n\nExamples:\n  quorate put greeting hello\n  \
-                      quorate put greeting -- -hello-\n  quorate put picture < picture.png\n  quorate put session 1 \
-                      --lease 32695410dcc0ca06\n  quorate put session 1 --ttl 30s"
-    )]
-    Put(PutArgs),
-
-    /// Read a key or a range of keys
-    #[command(
-        override_usage = "quorate get [OPTIONS] <KEY> [RANGE_END]",
-        after_help = "Examples:\n  quorate get greeting\n  quorate get --prefix users/ --keys-only\n  quorate get a m \
-                      --limit 10 --sort-by MODIFY --order DESCEND\n  quorate get picture --raw > \
-                      picture.png\n  quorate get greeting --rev 7\n  quorate get /registry/pods/default/web --decode"
-    )]
-    Get(GetArgs),
-
-    /// Delete a key or a range of keys
-    #[command(
-        override_usage = "quorate del [OPTIONS] <KEY> [RANGE_END]",
-        after_help = "Examples:\n  quorate del greeting\n  quorate del --prefix users/ --prev-kv\n  quorate del a m \
-                      --range"
-    )]
-    Del(DelArgs),
-
-    /// List one level of the key hierarchy
-    #[command(after_help = "Entries that end with the separator have keys below them.\n\nExamples:\n  quorate ls\n  \
-                            quorate ls /registry/pods/\n  quorate ls user: --separator :")]
-    Ls(LsArgs),
-
-    /// Print the versions of a key, newest first
-    #[command(after_help = "Compaction discards old versions.\n\nExample:\n  quorate history greeting --limit 10")]
-    History(HistoryArgs),
-
-    /// Print the keys that differ between two revisions
-    #[command(after_help = "Marks added keys with +, deleted keys with - and modified keys with ~.\n\nExample:\n  \
-                            quorate diff config/ --from-rev 100 --to-rev 120")]
-    Diff(DiffArgs),
-    /// Take keys back to an earlier time or revision
-    Revert(RevertArgs),
-
-    /// Show which prefixes hold the most keys and bytes
-    #[command(after_help = "Counts live keys and their values, which it has to read.\n\nExample:\n  quorate du \
-                            /registry/ --limit 10")]
-    Du(DuArgs),
-
-    /// Execute requests atomically in a conditional transaction
-    #[command(
-        alias = "t",
-        override_usage = "quorate txn [OPTIONS]",
-        after_help = "Reads three sections from standard input, each ended by an empty line: the conditions, the \
-                      requests to execute if all of them hold, and the requests to execute otherwise.\n\n  condition  \
-                      TARGET(\"KEY\") OPERATOR \"OPERAND\", with a space on each side of the operator\n  TARGET     \
-                      version (ver), create (c), mod (m), value (val), lease\n  OPERATOR   = != < >\n  request    a \
-                      put, get or del command with its options\n\nExample:\n  quorate txn <<'END'\n  \
-                      mod(\"greeting\") > \"0\"\n\n  put greeting \"hello again\"\n\n  put greeting hello\n\n  END"
-    )]
-    Txn(TxnArgs),
-
-    /// Watch a key or a range of keys for changes
-    #[command(
-        override_usage = "quorate watch [OPTIONS] <KEY> [RANGE_END] [-- COMMAND...]",
-        after_help = "COMMAND runs once per event, with ETCD_WATCH_REVISION set and with ETCD_WATCH_EVENT_TYPE, \
-                      ETCD_WATCH_KEY and ETCD_WATCH_VALUE as quoted strings. KEY and RANGE_END can also be set with \
-                      QUORATE_WATCH_KEY and QUORATE_WATCH_RANGE_END.\n\nExamples:\n  quorate watch greeting\n  \
-                      quorate watch --prefix users/ --rev 100 --prev-kv\n  quorate watch greeting -- sh -c 'echo \
-                      $ETCD_WATCH_VALUE'"
-    )]
-    Watch(WatchArgs),
-
-    /// Write the keys of one revision as JSON Lines or CSV
-    Export(ExportArgs),
-
-    /// Load an export of Quorate, MongoDB, DynamoDB or Cassandra, or any CSV or JSON Lines file
-    #[command(alias = "i")]
-    Import(ImportArgs),
-
-    /// Discard the history before a revision
-    #[command(
-        override_usage = "quorate compaction [OPTIONS] <REVISION>",
-        after_help = "Example:\n  quorate compaction 1000"
-    )]
-    Compaction(CompactionArgs),
-
-    /// Grant, renew, inspect and revoke leases
-    #[command(subcommand)]
-    Lease(LeaseCommand),
-
-    /// Bring keyspaces, users and roles to the state in a file
-    Apply(ApplyArgs),
-
-    /// Enable or disable authentication
-    #[command(subcommand)]
-    Auth(AuthCommand),
-
-    /// Manage users
-    #[command(subcommand, alias = "u")]
-    User(UserCommand),
-
-    /// Manage roles and their permissions
-    #[command(subcommand, alias = "r")]
-    Role(RoleCommand),
-
-    /// Hold a lock while a command runs, or until interrupted
-    #[command(
-        override_usage = "quorate lock [OPTIONS] <NAME> [COMMAND]...",
-        after_help = "Waits until the lock is free. COMMAND runs with the lock's key in ETCD_LOCK_KEY and a fencing \
-                      token, which increases with each holder, in ETCD_LOCK_REV. Exits with COMMAND's exit \
-                      code.\n\nExamples:\n  quorate lock jobs/cleanup\n  quorate lock jobs/cleanup --ttl 5 -- sh -c \
-                      'echo $ETCD_LOCK_REV'"
-    )]
-    Lock(LockArgs),
-
-    /// Campaign in a leader election, or observe one
-    #[command(
-        override_usage = "quorate elect [OPTIONS] <NAME> [PROPOSAL]",
-        after_help = "Examples:\n  quorate elect leader host-1\n  quorate elect leader --listen"
-    )]
-    Elect(ElectArgs),
-
     /// Create, restore, inspect, change and delete keyspaces
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
-
-    /// Bring back keyspaces that have lost their quorum or have a split brain
-    #[command(
-        after_help = "Shows what each keyspace keeps and may lose, and asks for confirmation. Changes nothing in a \
-                            healthy cluster, and can be repeated. Exits with 1 if a keyspace cannot be \
-                            recovered.\n\nExamples:\n  quorate recover --dry-run\n  quorate recover\n  quorate recover \
-                            --keep 5f3a9c0e12b7d846"
-    )]
-    Recover(RecoverArgs),
-
-    /// Manage deleted keyspaces and the data that a recovery has set aside
-    #[command(subcommand)]
-    Trash(TrashCommand),
-
-    /// Manage cluster membership
-    #[command(subcommand)]
-    Member(MemberCommand),
-
-    /// Show the health, status or hash of endpoints
-    Endpoint(EndpointArgs),
-
-    /// List and disarm alarms
-    #[command(subcommand)]
-    Alarm(AlarmCommand),
 
     /// Defragment members' storage to release unused disk space
     #[command(after_help = "Examples:\n  quorate defrag --cluster\n  quorate defrag --data-dir /var/lib/quorate")]
@@ -314,28 +136,9 @@ enum Commands {
     #[command(subcommand)]
     Debug(DebugCommand),
 
-    /// Transfer leadership to another member
-    #[command(
-        override_usage = "quorate move-leader [OPTIONS] <MEMBER_ID>",
-        after_help = "--endpoints must include the current leader.\n\nExample:\n  quorate move-leader 8e9e05c52164694d"
-    )]
-    MoveLeader(MoveLeaderArgs),
-
-    /// Downgrade the cluster to the previous minor version
-    #[command(subcommand)]
-    Downgrade(DowngradeCommand),
-
     /// Check the cluster's health, or run a load test against it
     #[command(subcommand)]
     Check(CheckCommand),
-
-    /// Continuously mirror keys to another cluster
-    #[command(
-        override_usage = "quorate make-mirror [OPTIONS] <DESTINATION>",
-        after_help = "Runs until interrupted, and prints the number of keys copied every 30 s.\n\nExample:\n  quorate \
-                      make-mirror --prefix users/ 10.0.1.1:2379"
-    )]
-    MakeMirror(MirrorArgs),
 
     /// Move a running etcd cluster to Quorate, keeping revisions, leases and users
     #[command(
@@ -381,7 +184,7 @@ impl Commands {
             command => matches!(
                 command,
                 Self::Config(_)
-                    | Self::Cert(_)
+                    | Self::Client(ClientCommand::Cert(_))
                     | Self::Init(_)
                     | Self::Demo(_)
                     | Self::Backup(_)
@@ -396,9 +199,11 @@ impl Commands {
     fn saved_context_use(&self) -> saved_contexts::Use {
         match self {
             Self::Gateway(_) | Self::GrpcProxy(_) => saved_contexts::Use::Named,
-            Self::Context(_) | Self::Options | Self::Man(_) | Self::Version | Self::Completion(_) => {
-                saved_contexts::Use::Never
-            }
+            Self::Client(ClientCommand::Context(_))
+            | Self::Options
+            | Self::Man(_)
+            | Self::Version
+            | Self::Completion(_) => saved_contexts::Use::Never,
             command if command.is_offline() => saved_contexts::Use::Never,
             _ => saved_contexts::Use::NamedOrCurrent,
         }
@@ -482,7 +287,7 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
             // A failure to print the error cannot be reported.
             let _ = error.print();
             if error.use_stderr() && is_health_check(&command, arguments) {
-                return Err(crate::commands::check::health_usage_error(&error));
+                return Err(health_usage_error(&error));
             }
             Err(exit_code(&error))
         }
@@ -543,8 +348,23 @@ fn separate_server_options(arguments: &[OsString]) -> Vec<OsString> {
     all
 }
 
+/// The commands and options as the manual describes them, without defaults from the environment.
+fn definition() -> Command {
+    let command = Cli::command()
+        .mut_subcommand("keyspace", |command| in_order(command, keyspace::ORDER))
+        .mut_subcommand("check", |command| in_order(command, check::ORDER));
+    in_order(command, ORDER)
+}
+
+/// Sorts the subcommands, which two crates declare. The help follows `display_order`. Completions follow clap's own
+/// list, in which `mut_subcommand` moves a command to the end.
+fn in_order(command: Command, names: &str) -> Command {
+    let names = names.split_whitespace().enumerate();
+    names.fold(command, |command, (position, name)| command.mut_subcommand(name, |named| named.display_order(position)))
+}
+
 pub(crate) fn command() -> Command {
-    with_environment(with_go_flag_syntax(Cli::command()), |name| std::env::var_os(name))
+    with_environment(with_go_flag_syntax(definition()), |name| std::env::var_os(name))
 }
 
 /// Whether the option was given on the command line, before or after the subcommand.
@@ -588,7 +408,7 @@ pub fn run(invocation: Invocation) -> Result<(), CliError> {
     }
     let context_use = command.saved_context_use();
     saved_contexts::apply(&mut context, context_use).map_err(|error| match command {
-        Commands::Check(CheckCommand::Health(_)) => crate::commands::check::health_cannot_run(error, &context),
+        Commands::Check(CheckCommand::Client(ClientCheckCommand::Health(_))) => health_cannot_run(error, &context),
         _ => error,
     })?;
     if context.options.debug {
@@ -614,49 +434,18 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
         Commands::Server { .. } => {
             Err(CliError::usage("`server` must be the first argument, unabbreviated: quorate server --name ..."))
         }
+        Commands::Client(command) => command.run(context).await,
         Commands::Config(command) => command.run(),
-        Commands::Init(args) => args.run(),
-        Commands::Context(command) => command.run(context).await,
-        Commands::Status(args) => args.run(context).await,
+        Commands::Init(args) => crate::commands::init::run(args),
         Commands::Ui(args) => args.run(context).await,
-        Commands::Cert(args) => args.run(context),
         Commands::Demo(args) => args.run().await,
-        Commands::Put(args) => args.run(context).await,
-        Commands::Get(args) => args.run(context).await,
-        Commands::Del(args) => args.run(context).await,
-        Commands::Ls(args) => args.run(context).await,
-        Commands::History(args) => args.run(context).await,
-        Commands::Diff(args) => args.run(context).await,
-        Commands::Revert(args) => args.run(context).await,
-        Commands::Top(args) => args.run(context).await,
-        Commands::Du(args) => args.run(context).await,
-        Commands::Txn(args) => args.run(context).await,
-        Commands::Watch(args) => args.run(context).await,
-        Commands::Export(args) => args.run(context).await,
-        Commands::Import(args) => args.run(context).await,
-        Commands::Compaction(args) => args.run(context).await,
-        Commands::Lease(command) => command.run(context).await,
-        Commands::Apply(args) => args.run(context).await,
-        Commands::Auth(command) => command.run(context).await,
-        Commands::User(command) => command.run(context).await,
-        Commands::Role(command) => command.run(context).await,
-        Commands::Lock(args) => args.run(context).await,
-        Commands::Elect(args) => args.run(context).await,
         Commands::Keyspace(command) => command.run(context).await,
-        Commands::Recover(args) => args.run(context).await,
-        Commands::Trash(command) => command.run(context).await,
-        Commands::Member(command) => command.run(context).await,
-        Commands::Endpoint(args) => args.run(context).await,
-        Commands::Alarm(command) => command.run(context).await,
         Commands::Defrag(args) => args.run(context).await,
         Commands::Snapshot(command) => command.run(context).await,
         Commands::Backup(command) => command.run(context).await,
         Commands::HashKv(args) => args.run(context).await,
         Commands::Debug(command) => command.run(context),
-        Commands::MoveLeader(args) => args.run(context).await,
-        Commands::Downgrade(command) => command.run(context).await,
         Commands::Check(command) => command.run(context).await,
-        Commands::MakeMirror(args) => args.run(context).await,
         Commands::Migrate(args) => args.run(context).await,
         Commands::Gateway(command) => command.run(context).await,
         Commands::GrpcProxy(command) => command.run(context).await,
@@ -665,7 +454,7 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
         Commands::Version => crate::commands::version::print(),
         Commands::Completion(args) => {
             let mut script = Vec::new();
-            clap_complete::generate(args.shell, &mut Cli::command(), "quorate", &mut script);
+            clap_complete::generate(args.shell, &mut definition(), "quorate", &mut script);
             write(&script, std::io::stdout().lock())
         }
     }
@@ -673,7 +462,7 @@ async fn dispatch(command: Commands, context: &Context) -> Result<(), CliError> 
 
 /// Prints the global options.
 fn print_options() -> Result<(), CliError> {
-    let mut command = Cli::command();
+    let mut command = definition();
     command.build();
     print_line("The following options can be passed to any command:\n")?;
     for option in command.get_arguments().filter(|option| option.get_long().is_some_and(|name| name != "help")) {
@@ -693,7 +482,7 @@ fn write_manual(directory: &std::path::Path) -> Result<(), CliError> {
         CliError::failed(format!("cannot write manual pages to {}: {error}", directory.display()))
     };
     std::fs::create_dir_all(directory).map_err(failed)?;
-    clap_mangen::generate_to(Cli::command(), directory).map_err(failed)?;
+    clap_mangen::generate_to(definition(), directory).map_err(failed)?;
     // The server parses its own options and takes no global ones, so overwrite the page generated above.
     let server = quorate_server::command().name("quorate-server").display_name("quorate-server");
     let mut page = Vec::new();
@@ -709,6 +498,16 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_has_its_place_in_the_order() {
+        let root = definition();
+        let group = |name| root.find_subcommand(name).unwrap();
+        for (command, order) in [(&root, ORDER), (group("keyspace"), keyspace::ORDER), (group("check"), check::ORDER)] {
+            let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
+            assert_eq!(names, order.split_whitespace().collect::<Vec<_>>());
+        }
     }
 
     #[test]
@@ -780,7 +579,7 @@ mod tests {
             ("gateway start", false),
             ("grpc-proxy start --insecure-discovery", true),
         ] {
-            let matches = with_go_flag_syntax(Cli::command()).get_matches_from(format!("quorate {line}").split(' '));
+            let matches = with_go_flag_syntax(definition()).get_matches_from(format!("quorate {line}").split(' '));
             assert_eq!(Cli::from_arg_matches(&matches).unwrap().options.insecure_discovery, expected, "{line}");
         }
     }
@@ -825,31 +624,6 @@ mod tests {
         assert_eq!(ours, etcdctl);
     }
 
-    /// Parses a `get` command line.
-    fn get(line: &str) -> (GetArgs, GlobalOptions) {
-        let matches = with_go_flag_syntax(Cli::command()).try_get_matches_from(line.split(' ')).unwrap();
-        match Cli::from_arg_matches(&matches).unwrap() {
-            Cli { command: Commands::Get(args), options } => (args, options),
-            Cli { command, .. } => panic!("{command:?}"),
-        }
-    }
-
-    #[test]
-    fn the_last_occurrence_of_an_option_wins() {
-        let (args, options) = get("quorate -w json -w table get a --limit 1 --prefix --limit 2 --prefix");
-        assert_eq!((args.request().unwrap().limit, options.write_out), (2, crate::output::Format::Table));
-        let (_, options) = get("quorate --endpoints a:1 --endpoints b:2,c:3 get a");
-        assert_eq!(options.endpoints, ["a:1", "b:2", "c:3"]);
-    }
-
-    #[test]
-    fn values_of_options_may_begin_with_a_dash() {
-        let (args, options) = get("quorate --user ann --password -pw get a --limit 3");
-        assert_eq!((args.request().unwrap().limit, options.password.as_deref()), (3, Some("-pw")));
-        let (_, options) = get("quorate get a --password --hex --user ann");
-        assert_eq!((options.password.as_deref(), options.hex), (Some("--hex"), false));
-    }
-
     #[test]
     fn precedence_is_command_line_then_quorate_then_etcdctl_variables() {
         let endpoints = |variables: &[(&str, &str)], arguments: &[&str]| {
@@ -857,7 +631,7 @@ mod tests {
                 let found = variables.iter().find(|(variable, _)| *variable == name);
                 found.map(|(_, value)| OsString::from(value))
             };
-            let command = with_environment(with_go_flag_syntax(Cli::command()), variable);
+            let command = with_environment(with_go_flag_syntax(definition()), variable);
             let matches = command.try_get_matches_from([&["quorate"], arguments].concat()).unwrap();
             Cli::from_arg_matches(&matches).unwrap().options.endpoints
         };

@@ -211,11 +211,13 @@ fn every_documented_source_path_exists() {
     let mut seen = 0;
     let mut missing = Vec::new();
     for (path, text) in documents() {
-        for rest in text.split("`crates/").skip(1) {
-            let name = rest.split('`').next().unwrap_or_default();
-            seen += 1;
-            if !root().join("crates").join(name).exists() {
-                missing.push(format!("{} mentions crates/{name}", path.display()));
+        for directory in ["crates", "tests"] {
+            for rest in text.split(&format!("`{directory}/")).skip(1) {
+                let name = rest.split('`').next().unwrap_or_default();
+                seen += 1;
+                if !root().join(directory).join(name).exists() {
+                    missing.push(format!("{} mentions {directory}/{name}", path.display()));
+                }
             }
         }
     }

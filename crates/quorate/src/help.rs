@@ -1,8 +1,7 @@
 //! The output of `-h`, which fits a terminal of 80 by 24. clap renders the complete help for `--help`.
 
 use clap::{Arg, Command};
-
-use crate::output::columns::paragraph;
+use quorate_cli::output::columns::paragraph;
 
 const COLUMNS: usize = 80;
 
@@ -193,7 +192,7 @@ fn first_example(command: &Command) -> Option<String> {
 mod tests {
     use super::*;
     use crate::cli;
-    use crate::output::columns::width;
+    use quorate_cli::output::columns::width;
 
     #[test]
     fn every_short_help_fits_the_screen_and_names_everything() {

@@ -4,12 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_cli::error::CliError;
+use quorate_cli::go_compat;
+use quorate_cli::input::file_or_stdin;
 use quorate_crypto::{KeyId, Keyring};
 use quorate_server::KeySources;
-
-use crate::error::CliError;
-use crate::go_compat;
-use crate::input::file_or_stdin;
 
 /// The master keys, with the same options and `QUORATE_` variables as the server.
 #[derive(Clone, Default, Args)]

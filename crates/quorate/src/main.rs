@@ -1,43 +1,29 @@
 //! `quorate`: the server, the client and the demo cluster in one binary.
 //!
-//! `quorate server` passes its arguments unchanged to `quorate-server`. All other commands are parsed in [`cli`] and
-//! implemented in [`commands`] and [`demo`], which print through [`output`].
+//! `quorate server` passes its arguments unchanged to `quorate-server`. All other commands are parsed in [`cli`]. Those
+//! that need only a client are implemented in `quorate-cli`, and the rest in [`commands`] and [`demo`].
 
-/// Like std's `eprintln!`, but does not panic if standard error is closed, so a long-running watch keeps going.
-macro_rules! eprintln {
-    ($($words:tt)*) => {{
-        use std::io::{Write as _, stderr};
-        let _ = writeln!(stderr(), $($words)*);
-    }};
-}
+// Replaces std's `eprintln!` in every module.
+#[macro_use(eprintln)]
+extern crate quorate_cli;
 
 mod allocator;
 mod cli;
 mod commands;
-mod connection_flags;
-mod context;
 mod demo;
 #[cfg(test)]
 mod documents;
-mod error;
-mod go_compat;
 mod help;
-mod hints;
-mod input;
-mod key_range;
 mod keys;
-mod member_choice;
-mod moment;
-mod options;
-mod output;
-mod saved_contexts;
-mod signals;
-mod time_input;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use error::CliError;
+use quorate_cli::error::{CliError, Exit};
+use quorate_cli::input::REQUEST_BYTES_MAX;
+use quorate_cli::output::printable_lines;
+
+const _: () = assert!(REQUEST_BYTES_MAX == quorate_server::REQUEST_BYTES_MAX);
 
 fn main() -> ExitCode {
     quorate_server::panics::install();
@@ -53,7 +39,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(CliError { exit, message }) => {
             if let Some(message) = message {
-                eprintln!("Error: {}", output::printable_lines(&message));
+                eprintln!("Error: {}", printable_lines(&message));
             }
             exit.into()
         }
@@ -75,7 +61,7 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         Ok(arguments) => commands::server::run(arguments),
         Err(argument) => {
             eprintln!("Error: the argument {argument:?} is not UTF-8");
-            error::Exit::BadArguments.into()
+            Exit::BadArguments.into()
         }
     }
 }

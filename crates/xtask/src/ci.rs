@@ -48,7 +48,7 @@ fn shellcheck() -> Result<()> {
     tools::fetch_debian(&[("shellcheck", "shellcheck")])?;
     let mut command = Command::new("shellcheck");
     command.current_dir(workspace_root()).env("PATH", tools::search_path()).args([".ci/run", "tests/integration/run"]);
-    command.arg("crates/quorate/src/commands/init/install.sh");
+    command.arg("crates/cli/src/commands/init/install.sh");
     exec(command.args(dist::MAINTAINER_SCRIPTS.map(|name| format!("deploy/debian/{name}"))))
 }
 

@@ -72,20 +72,31 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("quorate-operator", &["quorate-admin", "quorate-client", "quorate-proto", "quorate-tls"]),
+    // Without the node, the server and the backup crate, so that a change to those does not rebuild it.
+    (
+        "quorate-cli",
+        &[
+            "quorate-admin",
+            "quorate-client",
+            "quorate-endpoint",
+            "quorate-interop",
+            "quorate-os",
+            "quorate-proto",
+            "quorate-tls",
+            "quorate-transfer",
+        ],
+    ),
     (
         "quorate",
         &[
             "quorate-admin",
+            "quorate-cli",
             "quorate-server",
             "quorate-backup",
             "quorate-crypto",
             "quorate-os",
-            "quorate-transfer",
             "quorate-client",
-            "quorate-endpoint",
             "quorate-proto",
-            "quorate-core",
-            "quorate-tls",
         ],
     ),
     (

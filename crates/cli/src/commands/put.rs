@@ -5,9 +5,9 @@ use std::io;
 
 use bytes::Bytes;
 use clap::Args;
+use quorate_interop::literal;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
 use quorate_proto::quorate_v1::PutWithTtlRequest;
-use quorate_server::literal;
 
 use super::browse::failure;
 use crate::context::Context;

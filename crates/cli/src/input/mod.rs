@@ -1,9 +1,9 @@
 //! Reads standard input and small files up to a limit, so that a wrong file fails early instead of exhausting memory.
 
 mod confirmation;
-pub mod tokenizer;
+pub(crate) mod tokenizer;
 
-pub use confirmation::{confirm, require_confirmation};
+pub(crate) use confirmation::{confirm, require_confirmation};
 
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal as _, Read as _, Write as _};
@@ -11,17 +11,20 @@ use std::path::Path;
 
 use crate::error::CliError;
 
+/// The largest request that any server accepts. The binary asserts that the server agrees.
+pub const REQUEST_BYTES_MAX: usize = 128 << 20;
+
 /// Maximum length of a password line.
 const PASSWORD_BYTES_MAX: usize = 64 << 10;
 
 /// The problem with a file that does not hold text.
-pub const NOT_TEXT: &str = "it is not text; save it as UTF-8";
+pub(crate) const NOT_TEXT: &str = "it is not text; save it as UTF-8";
 
 /// How much of a line an error message repeats.
 const EXCERPT_BYTES_MAX: usize = 256;
 
 /// A reader that fails with [`io::ErrorKind::FileTooLarge`] once it has read more than its limit in total.
-pub struct Input<R> {
+pub(crate) struct Input<R> {
     reader: io::Take<R>,
     bytes_max: usize,
 }
@@ -29,9 +32,9 @@ pub struct Input<R> {
 impl Input<io::StdinLock<'static>> {
     /// Standard input, limited to `--max-request-bytes` if that is positive, or else to the most that any server
     /// accepts.
-    pub fn for_request(max_request_bytes: Option<i64>) -> Self {
+    pub(crate) fn for_request(max_request_bytes: Option<i64>) -> Self {
         let chosen = max_request_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
-        Self::new(io::stdin().lock(), chosen.unwrap_or(quorate_server::REQUEST_BYTES_MAX))
+        Self::new(io::stdin().lock(), chosen.unwrap_or(REQUEST_BYTES_MAX))
     }
 }
 
@@ -50,7 +53,7 @@ impl<R: BufRead> Input<R> {
     }
 
     /// The next line with its terminator; empty at the end of the input.
-    pub fn line(&mut self) -> io::Result<Vec<u8>> {
+    pub(crate) fn line(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         self.reader.read_until(b'\n', &mut bytes)?;
         self.check_limit().map(|()| bytes)
@@ -71,7 +74,7 @@ pub fn file_or_stdin(path: &Path) -> &Path {
 }
 
 /// Reads a file in UTF-8, or in UTF-16 with a byte order mark. The error does not name the file.
-pub fn text_file(path: &Path, bytes_max: usize) -> Result<String, String> {
+pub(crate) fn text_file(path: &Path, bytes_max: usize) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(file_or_stdin(path)).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
     if read.map_err(|error| error.to_string())? > bytes_max {
@@ -82,19 +85,19 @@ pub fn text_file(path: &Path, bytes_max: usize) -> Result<String, String> {
 }
 
 /// Reads one line of standard input, without its terminator. Passwords are strings in the API, so it must be UTF-8.
-pub fn password() -> io::Result<String> {
+pub(crate) fn password() -> io::Result<String> {
     password_from(io::stdin().lock())
 }
 
 /// Like [`password`], from any reader.
-pub fn password_from(reader: impl BufRead) -> io::Result<String> {
+pub(crate) fn password_from(reader: impl BufRead) -> io::Result<String> {
     let line = Input::new(reader, PASSWORD_BYTES_MAX).line()?;
     let line = str::from_utf8(&line).map_err(|_| io::Error::other("it is not valid UTF-8"))?;
     Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Prompts for a password with echo disabled. Without a terminal, reads a line of standard input.
-pub fn prompt_password(prompt: &str) -> Result<String, CliError> {
+pub(crate) fn prompt_password(prompt: &str) -> Result<String, CliError> {
     use rustix::process::{Signal, kill_current_process_group};
     use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
     let stdin = io::stdin();
@@ -125,7 +128,7 @@ pub fn prompt_password(prompt: &str) -> Result<String, CliError> {
 }
 
 /// Strips Unicode white space from both ends, and a byte order mark from the start.
-pub fn trim(line: &[u8]) -> &[u8] {
+pub(crate) fn trim(line: &[u8]) -> &[u8] {
     let head = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let line = &line[head.len() - head.trim_start_matches('\u{feff}').trim_start().len()..];
     let tail = line.utf8_chunks().last().filter(|chunk| chunk.invalid().is_empty()).map_or("", |chunk| chunk.valid());
@@ -133,7 +136,7 @@ pub fn trim(line: &[u8]) -> &[u8] {
 }
 
 /// The start of some input, safe to print on a terminal.
-pub fn excerpt(bytes: &[u8]) -> String {
+pub(crate) fn excerpt(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(EXCERPT_BYTES_MAX)]);
     let text = text.replace(|c: char| c.is_control() && c != '\t', "\u{fffd}");
     if bytes.len() > EXCERPT_BYTES_MAX { text + "..." } else { text }

@@ -5,7 +5,7 @@ use unicode_width::UnicodeWidthChar as _;
 use super::printable;
 
 /// The width of reports such as `quorate status`.
-pub const REPORT_WIDTH: usize = 100;
+pub(crate) const REPORT_WIDTH: usize = 100;
 
 const GAP: &str = "  ";
 
@@ -40,7 +40,7 @@ fn shorten(text: &str, columns: usize) -> String {
 }
 
 /// Aligns rows under their titles, and narrows the widest columns until the table fits.
-pub fn table<const N: usize>(
+pub(crate) fn table<const N: usize>(
     titles: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
     columns: usize,

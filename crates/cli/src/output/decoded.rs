@@ -1,7 +1,7 @@
 //! What `get`, `history` and `diff` share for `--decode`.
 
+use quorate_interop::kubernetes::{self, Object};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_server::kubernetes::{self, Object};
 
 use super::{Format, plain_or_quoted};
 use crate::error::CliError;

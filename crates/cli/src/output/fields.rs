@@ -6,7 +6,6 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::*;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::table::compact_revision;
 use super::{Reply, alarm_name, event_type_name, put};
 use crate::go_compat::{self, quote};
 
@@ -65,26 +64,10 @@ impl Fields<'_> {
                     put!(self.out, "\"HashRevision\" : {}\n", response.hash_revision);
                 }
             }
-            Reply::DirectoryCheck(check) => {
-                put!(self.out, "\"Faults\" : {}", check.verified.faults);
-                for replica in &check.replicas {
-                    put!(self.out, "\"Keyspace\" : {}", quote(replica.keyspace.as_bytes()));
-                    put!(self.out, "\"EngineFaults\" : {}", replica.faults);
-                }
-                for fault in &check.faults {
-                    put!(self.out, "\"File\" : {}", quote(fault.file.display().to_string().as_bytes()));
-                    if let Some(offset) = fault.offset {
-                        put!(self.out, "\"Offset\" : {offset}");
-                    }
-                    put!(self.out, "\"Row\" : {}", quote(fault.row.as_deref().unwrap_or_default().as_bytes()));
-                    put!(self.out, "\"Revision\" : {}", fault.revision.map_or(0, |revision| revision.get()));
-                    put!(self.out, "\"Problem\" : {}\n", quote(fault.problem.as_bytes()));
-                }
-            }
             Reply::FileHash(hash) => {
                 put!(self.out, "\"Hash\" : {}", hash.hash);
                 put!(self.out, "\"Hash revision\" : {}", hash.hash_revision);
-                put!(self.out, "\"Compact revision\" : {}", compact_revision(hash));
+                put!(self.out, "\"Compact revision\" : {}", hash.compact_revision);
             }
             Reply::SnapshotStatus(status) => {
                 put!(self.out, "\"Hash\" : {}", status.hash);

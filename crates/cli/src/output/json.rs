@@ -14,13 +14,17 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use serde::{Serialize, Serializer};
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter};
 
-use super::table::compact_revision;
-use super::{DirectoryCheck, EndpointHealth, Reply};
+use super::{EndpointHealth, Reply};
 use crate::go_compat;
 
 pub(super) fn render(reply: Reply<'_>, hex: bool, out: &mut Vec<u8>) {
+    write_line(&document(reply, hex), out);
+}
+
+/// Appends a document and a line end.
+pub fn write_line(document: &Json<'_>, out: &mut Vec<u8>) {
     let mut serializer = serde_json::Serializer::with_formatter(&mut *out, GoFormatter);
-    document(reply, hex).serialize(&mut serializer).expect("writing to a Vec cannot fail");
+    document.serialize(&mut serializer).expect("writing to a Vec cannot fail");
     out.push(b'\n');
 }
 
@@ -67,15 +71,14 @@ fn document(reply: Reply<'_>, hex: bool) -> Json<'_> {
         Reply::Downgrade { response: r, .. } => with_header(r.header).optional("version", &r.version),
         Reply::FileHash(hash) => object()
             .field("hash", hash.hash)
-            .field("hashRevision", hash.hash_revision.get())
-            .field("compactRevision", compact_revision(hash)),
+            .field("hashRevision", hash.hash_revision)
+            .field("compactRevision", hash.compact_revision),
         Reply::SnapshotStatus(status) => object()
             .field("hash", status.hash)
             .field("revision", status.revision)
             .field("totalKey", status.total_keys)
             .field("totalSize", status.total_bytes)
             .field("version", &status.version),
-        Reply::DirectoryCheck(check) => directory_check(check),
         Reply::AuthChange { header, .. } => with_header(*header),
         Reply::AuthStatus(r) => {
             with_header(r.header).optional("enabled", r.enabled).optional("authRevision", r.auth_revision)
@@ -93,52 +96,6 @@ fn document(reply: Reply<'_>, hex: bool) -> Json<'_> {
         }
         Reply::RoleList(r) => with_header(r.header).optional("roles", array(&r.roles)),
     })
-}
-
-fn directory_check(check: &DirectoryCheck) -> Object<'_> {
-    let verified = &check.verified;
-    let log = &check.verified.log;
-    let rows = &check.verified.rows;
-    let log = object()
-        .field("segments", log.segments)
-        .field("records", log.records)
-        .field("bytes", log.bytes)
-        .optional("tornAt", log.torn_at);
-    let rows = object()
-        .field("rows", rows.rows)
-        .field("bytes", rows.bytes)
-        .field("records", rows.records)
-        .field("keys", rows.index_rows)
-        .field("otherRows", rows.other_rows)
-        .field("revision", rows.revisions.values().map(|revision| revision.get()).max().unwrap_or_default());
-    let keyspaces = check.replicas.iter().map(|replica| {
-        object()
-            .field("name", &replica.keyspace)
-            .field("group", u64::from(replica.group.get()))
-            .field("rows", replica.rows.rows)
-            .field("bytes", replica.rows.bytes)
-            .field("revision", replica.rows.revisions.values().map(|revision| revision.get()).max().unwrap_or_default())
-            .field("engineFaults", replica.faults)
-    });
-    let faults = check.faults.iter().map(|fault| {
-        let file = object().field("file", fault.file.display().to_string());
-        // Zero is a valid offset, so it is not omitted.
-        let location = if let Some(offset) = fault.offset { file.field("offset", offset) } else { file };
-        location
-            .optional("row", fault.row.as_deref())
-            .optional("key", fault.key.as_deref())
-            .optional("revision", fault.revision.map(|revision| revision.get()))
-            .field("problem", &fault.problem)
-    });
-    object()
-        .optional("clusterID", verified.cluster_id.map(|value| id(value, true)))
-        .optional("memberID", verified.member_id.map(|value| id(value, true)))
-        .optional("engine", verified.engine.map(|engine| engine.name()))
-        .field("log", log)
-        .field("rows", rows)
-        .field("keyspaces", array(keyspaces))
-        .field("faultCount", verified.faults)
-        .field("faults", array(faults))
 }
 
 fn put(r: &PutResponse) -> Object<'_> {
@@ -264,7 +221,7 @@ fn hash_kv(r: &HashKvResponse) -> Object<'_> {
 }
 
 /// Like `serde_json::Value`, but it keeps field order and borrows from the response.
-enum Json<'a> {
+pub enum Json<'a> {
     Null,
     Bool(bool),
     Number(i128),
@@ -277,24 +234,24 @@ enum Json<'a> {
     KeyValue(&'a KeyValue),
 }
 
-struct Object<'a>(Vec<(&'static str, Json<'a>)>);
+pub struct Object<'a>(Vec<(&'static str, Json<'a>)>);
 
-fn object<'a>() -> Object<'a> {
+pub fn object<'a>() -> Object<'a> {
     Object(Vec::new())
 }
 
-fn array<'a>(items: impl IntoIterator<Item: Into<Json<'a>>>) -> Json<'a> {
+pub fn array<'a>(items: impl IntoIterator<Item: Into<Json<'a>>>) -> Json<'a> {
     Json::Array(items.into_iter().map(Into::into).collect())
 }
 
 impl<'a> Object<'a> {
-    fn field(mut self, name: &'static str, value: impl Into<Json<'a>>) -> Self {
+    pub fn field(mut self, name: &'static str, value: impl Into<Json<'a>>) -> Self {
         self.0.push((name, value.into()));
         self
     }
 
     /// Adds a field unless it is null, zero or empty, like Go's `omitempty`.
-    fn optional(self, name: &'static str, value: impl Into<Json<'a>>) -> Self {
+    pub fn optional(self, name: &'static str, value: impl Into<Json<'a>>) -> Self {
         match value.into() {
             Json::Null | Json::Bool(false) | Json::Number(0) | Json::Bytes([]) => self,
             Json::String(text) if text.is_empty() => self,

@@ -4,9 +4,9 @@
 //! keys and values as raw bytes.
 
 pub mod columns;
-pub mod decoded;
+pub(crate) mod decoded;
 mod fields;
-mod json;
+pub mod json;
 pub mod progress;
 mod protobuf;
 mod simple;
@@ -64,8 +64,7 @@ pub enum Reply<'a> {
     MoveLeader { from: u64, to: u64, response: &'a MoveLeaderResponse },
     Downgrade { action: &'static str, response: &'a DowngradeResponse },
     SnapshotStatus(&'a SnapshotStatus),
-    FileHash(&'a quorate_server::offline::HashKv),
-    DirectoryCheck(&'a DirectoryCheck),
+    FileHash(&'a FileHash),
     AuthChange { header: &'a Option<ResponseHeader>, done: &'a str },
     AuthStatus(&'a AuthStatusResponse),
     UserGet { name: &'a str, response: &'a AuthUserGetResponse },
@@ -74,15 +73,15 @@ pub enum Reply<'a> {
     RoleList(&'a AuthRoleListResponse),
 }
 
-/// The result of `debug verify`.
+/// The result of `hashkv`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DirectoryCheck {
-    /// Totals for the data that was read.
-    pub verified: quorate_server::offline::Verified,
-    /// The results for each keyspace.
-    pub replicas: Vec<quorate_server::offline::VerifiedReplica>,
-    /// The faults found, truncated to a limit.
-    pub faults: Vec<quorate_server::offline::DiskFault>,
+pub struct FileHash {
+    /// CRC-32C of the history.
+    pub hash: u32,
+    /// The newest revision included.
+    pub hash_revision: i64,
+    /// As in etcd, -1 if the history has never been compacted.
+    pub compact_revision: i64,
 }
 
 /// The result of `snapshot status`.
@@ -113,7 +112,7 @@ pub struct EndpointHealth {
 
 /// Rendered output.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Streams {
+pub(crate) struct Streams {
     /// For standard output.
     pub out: Vec<u8>,
     /// For standard error.
@@ -146,7 +145,7 @@ impl Printer {
     }
 
     /// Renders a response, or fails if the format does not support it.
-    pub fn render(&self, reply: Reply<'_>) -> Result<Streams, CliError> {
+    pub(crate) fn render(&self, reply: Reply<'_>) -> Result<Streams, CliError> {
         let mut streams = Streams::default();
         let supported = match self.format {
             Format::Simple => {
@@ -164,7 +163,8 @@ impl Printer {
         if supported { Ok(streams) } else { Err(self.unsupported()) }
     }
 
-    fn unsupported(&self) -> CliError {
+    /// The error for a response that has no rendering in this format.
+    pub fn unsupported(&self) -> CliError {
         let name = self.format.to_possible_value().expect("no format is hidden");
         CliError::new(Exit::BadFeature, format!("{} not supported as output format", name.get_name()))
     }
@@ -181,7 +181,7 @@ pub fn printable_lines(text: &str) -> String {
 }
 
 /// Printable text appears as it is. Anything else is quoted, so that it cannot add a line or control the terminal.
-pub fn plain_or_quoted(bytes: &[u8]) -> String {
+pub(crate) fn plain_or_quoted(bytes: &[u8]) -> String {
     // Quotes and backslashes need escaping only inside quotes.
     let others: Vec<u8> = bytes.iter().map(|byte| if b"\"\\".contains(byte) { b'_' } else { *byte }).collect();
     let is_plain = quote(&others).len() == others.len() + 2 && bytes.first().is_some_and(|first| *first != b'"');
@@ -217,7 +217,7 @@ pub fn write_error(error: io::Error) -> CliError {
 }
 
 /// The name that etcdctl prints for an event type.
-pub fn event_type_name(event: &quorate_proto::mvccpb::Event) -> String {
+pub(crate) fn event_type_name(event: &quorate_proto::mvccpb::Event) -> String {
     use quorate_proto::mvccpb::event::EventType;
     match EventType::try_from(event.r#type) {
         Ok(kind) => kind.as_str_name().to_owned(),
@@ -226,7 +226,7 @@ pub fn event_type_name(event: &quorate_proto::mvccpb::Event) -> String {
 }
 
 /// The name that etcdctl prints for an alarm.
-pub fn alarm_name(alarm: i32) -> String {
+pub(crate) fn alarm_name(alarm: i32) -> String {
     match AlarmType::try_from(alarm) {
         Ok(kind) => kind.as_str_name().to_owned(),
         Err(_) => alarm.to_string(),

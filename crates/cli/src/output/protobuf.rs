@@ -41,8 +41,7 @@ pub(super) fn render(reply: Reply<'_>, out: &mut Vec<u8>) -> bool {
         | Reply::EndpointStatus(_)
         | Reply::EndpointHashKv(_)
         | Reply::SnapshotStatus(_)
-        | Reply::FileHash(_)
-        | Reply::DirectoryCheck(_) => return false,
+        | Reply::FileHash(_) => return false,
     };
     out.extend_from_slice(&encoded);
     true

@@ -8,8 +8,8 @@ use quorate_proto::etcdserverpb::*;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::table::{file_hash_rows, hash_rows, member_rows, snapshot_rows, status_rows};
-use super::{DirectoryCheck, Printer, Reply, Streams, alarm_name, event_type_name, put};
-use crate::go_compat::{self, human_bytes};
+use super::{Printer, Reply, Streams, alarm_name, event_type_name, put};
+use crate::go_compat;
 use crate::key_range::prefix_range;
 
 pub(super) fn render(reply: Reply<'_>, printer: Printer, streams: &mut Streams) {
@@ -76,7 +76,6 @@ pub(super) fn render(reply: Reply<'_>, printer: Printer, streams: &mut Streams) 
         }
         Reply::SnapshotStatus(status) => render_rows(&snapshot_rows(status), out),
         Reply::FileHash(hash) => render_rows(&file_hash_rows(hash), out),
-        Reply::DirectoryCheck(check) => directory_check(check, out),
         Reply::AuthChange { done, .. } => put!(out, "{done}"),
         Reply::AuthStatus(response) => {
             put!(out, "Authentication Status: {}", response.enabled);
@@ -94,60 +93,6 @@ pub(super) fn render(reply: Reply<'_>, printer: Printer, streams: &mut Streams) 
         Reply::Downgrade { action, response } => {
             put!(out, "Downgrade {action} success, cluster version {}", response.version);
         }
-    }
-}
-
-fn directory_check(check: &DirectoryCheck, out: &mut Vec<u8>) {
-    for fault in &check.faults {
-        let mut location = fault.file.display().to_string();
-        if let Some(offset) = fault.offset {
-            location.push_str(&format!(" at {offset}"));
-        }
-        if let Some(row) = &fault.row {
-            location.push_str(&format!(", {row}"));
-        }
-        if let Some(key) = &fault.key {
-            location.push_str(&format!(", key \"{}\"", key.escape_ascii()));
-        }
-        if let Some(revision) = fault.revision {
-            location.push_str(&format!(", revision {revision}"));
-        }
-        put!(out, "{location}: {}", fault.problem);
-    }
-    let verified = &check.verified;
-    if verified.faults > check.faults.len() as u64 {
-        put!(out, "and {} more", verified.faults - check.faults.len() as u64);
-    }
-    let log = &verified.log;
-    let rows = &verified.rows;
-    put!(out, "log: {} segments, {} records, {}", log.segments, log.records, human_bytes(log.bytes));
-    if let Some(at) = log.torn_at {
-        put!(out, "log: torn write at {at} from a crash; it was never acknowledged and is truncated at the next start");
-    }
-    put!(
-        out,
-        "engine: {} rows, {}: {} records, {} keys in the index, {} inactive rows",
-        rows.rows,
-        human_bytes(rows.bytes),
-        rows.records,
-        rows.index_rows,
-        rows.other_rows
-    );
-    for replica in &check.replicas {
-        let outcome = if replica.faults == 0 { "ok" } else { "DAMAGED" };
-        let revision = replica.rows.revisions.values().map(|revision| revision.get()).max().unwrap_or_default();
-        let size = human_bytes(replica.rows.bytes);
-        put!(
-            out,
-            "keyspace {}: engine {outcome}, {} rows, {size}, revision {revision}",
-            replica.keyspace,
-            replica.rows.rows
-        );
-    }
-    match verified.faults {
-        0 => put!(out, "no fault was found"),
-        1 => put!(out, "1 fault was found"),
-        many => put!(out, "{many} faults were found"),
     }
 }
 

@@ -3,9 +3,8 @@
 use std::io::Write as _;
 
 use quorate_proto::etcdserverpb::{HashKvResponse, MemberListResponse, StatusResponse};
-use quorate_server::offline::HashKv;
 
-use super::{EndpointHealth, Reply, SnapshotStatus, put};
+use super::{EndpointHealth, FileHash, Reply, SnapshotStatus, put};
 use crate::go_compat;
 
 /// Cells that contain spaces are wrapped to this width.
@@ -61,7 +60,6 @@ pub(super) fn render(reply: Reply<'_>, out: &mut Vec<u8>) -> bool {
         | Reply::Alarm(_)
         | Reply::MoveLeader { .. }
         | Reply::Downgrade { .. }
-        | Reply::DirectoryCheck(_)
         | Reply::AuthChange { .. }
         | Reply::AuthStatus(_)
         | Reply::UserGet { .. }
@@ -105,13 +103,8 @@ pub(super) fn hash_rows(endpoints: &[(String, HashKvResponse)]) -> Vec<[String; 
     endpoints.iter().map(row).collect()
 }
 
-pub(super) fn file_hash_rows(hash: &HashKv) -> Vec<[String; 3]> {
-    vec![[hash.hash.to_string(), hash.hash_revision.to_string(), compact_revision(hash).to_string()]]
-}
-
-/// etcd reports -1 if the history has never been compacted.
-pub(super) fn compact_revision(hash: &HashKv) -> i64 {
-    if hash.compact_revision.get() == 0 { -1 } else { hash.compact_revision.get() }
+pub(super) fn file_hash_rows(hash: &FileHash) -> Vec<[String; 3]> {
+    vec![[hash.hash.to_string(), hash.hash_revision.to_string(), hash.compact_revision.to_string()]]
 }
 
 pub(super) fn snapshot_rows(status: &SnapshotStatus) -> Vec<[String; 5]> {

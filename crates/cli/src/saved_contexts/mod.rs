@@ -3,8 +3,8 @@
 //! A saved context's credentials go only to that context's endpoints. What the user types outranks what the shell
 //! has inherited: a command with `--context NAME` never goes to the endpoints in a variable.
 
-pub mod json_file;
-pub mod store;
+pub(crate) mod json_file;
+pub(crate) mod store;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,16 +17,16 @@ use crate::error::CliError;
 use crate::options::GlobalOptions;
 
 /// The name that selects no context.
-pub const NONE: &str = "none";
+pub(crate) const NONE: &str = "none";
 
 /// The name of the file in a directory that holds one context, such as the `admin` directory of `quorate init`.
-pub const FILE_NAME: &str = "context.json";
+pub(crate) const FILE_NAME: &str = "context.json";
 
 /// How to reach one cluster. The fields are the global options of the same names. It has no `Debug`, because it may
 /// hold a password.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub struct SavedContext {
+pub(crate) struct SavedContext {
     pub endpoints: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<String>,
@@ -47,7 +47,7 @@ pub struct SavedContext {
 /// The contents of the user's contexts file.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct SavedContexts {
+pub(crate) struct SavedContexts {
     /// The context that applies when a command names neither endpoints nor a context.
     pub current: Option<String>,
     pub contexts: BTreeMap<String, SavedContext>,
@@ -77,7 +77,7 @@ impl SavedContext {
     }
 
     /// Resolves relative certificate and key paths against `base`.
-    pub fn make_paths_absolute(&mut self, base: &Path) -> Result<(), CliError> {
+    pub(crate) fn make_paths_absolute(&mut self, base: &Path) -> Result<(), CliError> {
         for file in [&mut self.cacert, &mut self.cert, &mut self.key].into_iter().flatten() {
             let absolute = std::path::absolute(base.join(&*file)).ok();
             let absolute = absolute.and_then(|path| path.into_os_string().into_string().ok());
@@ -87,7 +87,7 @@ impl SavedContext {
     }
 
     /// Sets the endpoints, and the other options where `options` lacks them.
-    pub fn fill_in(&self, options: &mut GlobalOptions) {
+    pub(crate) fn fill_in(&self, options: &mut GlobalOptions) {
         options.endpoints.clone_from(&self.endpoints);
         options.keyspace = options.keyspace.take().or_else(|| self.keyspace.clone());
         options.cacert = options.cacert.take().or_else(|| self.cacert.clone());

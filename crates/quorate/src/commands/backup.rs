@@ -1,21 +1,21 @@
 //! `backup list`, `verify`, `restore` and `retire`. They work on the archive alone and contact no member.
 
-use clap::{Args, Subcommand};
-use indicatif::DecimalBytes;
-use quorate_backup::{
-    Archive, BackupError, BackupUrl, KeyspaceBackup, KeyspaceOutcome, Plan, Point, Target, Timeline, Window,
-};
-use quorate_server::offline;
-use serde_json::json;
 use std::time::Duration;
 
+use clap::{Args, Subcommand};
+use indicatif::DecimalBytes;
+use quorate_backup::{Archive, BackupUrl, KeyspaceBackup, KeyspaceOutcome, Plan, Point, Target, Timeline, Window};
+use quorate_cli::context::Context;
+use quorate_cli::error::{CliError, Exit};
+use quorate_cli::output::progress::{Progress, Unit};
+use quorate_cli::output::{Format, print_line, printable, table, write};
+use quorate_cli::signals::Signals;
+use quorate_cli::time_input;
+use quorate_server::offline;
+use serde_json::json;
+
 use super::snapshot::{RestoreOptions, print_restored};
-use crate::context::Context;
-use crate::error::{CliError, Exit};
 use crate::keys::KeyArgs;
-use crate::output::progress::{Progress, Unit};
-use crate::output::{Format, print_line, printable, table, write};
-use crate::signals::Signals;
 
 /// How often a command starts again because retention has deleted an object that it had listed.
 const RESTARTS_MAX: usize = 3;
@@ -104,7 +104,7 @@ pub struct RestoreArgs {
 #[derive(Debug, Clone, Args)]
 pub struct PointArgs {
     /// Restore the state at this time, such as 2026-03-01T14:29:59Z, "2026-03-01 15:29 +0100" or "5m ago"
-    #[arg(long, value_name = "TIME", value_parser = crate::time_input::point)]
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| time_input::point(text).map(Target::Time))]
     to_time: Option<Target>,
 
     /// Restore the state at the end of this revision
@@ -129,7 +129,7 @@ impl BackupCommand {
                 Self::Verify { archive, keys } => verify(archive, &keys, context).await,
                 Self::Restore(args) => args.run().await,
                 Self::Retire { archive, keys: _ } => {
-                    let timeline = archive.open().await?.retire().await?;
+                    let timeline = archive.open().await?.retire().await.map_err(CliError::failed)?;
                     print_line(format_args!("Retired timeline {timeline}; --timeline still restores it"))
                 }
             }
@@ -142,17 +142,11 @@ impl BackupCommand {
     }
 }
 
-impl From<BackupError> for CliError {
-    fn from(error: BackupError) -> Self {
-        Self::failed(error)
-    }
-}
-
 impl ArchiveArgs {
     async fn open(&self) -> Result<Archive, CliError> {
         // Not parsed by clap, whose errors would repeat a URL that holds credentials.
         let url: BackupUrl = self.url.parse().map_err(CliError::usage)?;
-        Ok(Archive::open(&url, self.timeline.as_deref()).await?)
+        Archive::open(&url, self.timeline.as_deref()).await.map_err(CliError::failed)
     }
 }
 
@@ -169,7 +163,7 @@ pub(super) async fn despite_retention<T>(
             }
             outcome => return outcome,
         }
-        archive = Archive::open(archive.url(), timeline).await?;
+        archive = Archive::open(archive.url(), timeline).await.map_err(CliError::failed)?;
     }
     command(&archive).await
 }
@@ -185,7 +179,7 @@ async fn verify(archive: ArchiveArgs, keys: &KeyArgs, context: &Context) -> Resu
                 "{error}; to verify only the newest timeline, add --timeline {}",
                 newest.id
             ))),
-            (Err(error), _) => Err(error.into()),
+            (Err(error), _) => Err(CliError::failed(error)),
             (Ok(()), _) => Ok(timelines),
         }
     };
@@ -203,8 +197,8 @@ impl RestoreArgs {
         let revision_bump = options.revision_bump()?;
         let keyring = options.keys.keyring()?;
         let restore = async |archive: &Archive| {
-            let mut plan = archive.plan(point.target().unwrap_or(Target::Latest))?;
-            skip_keyspace.iter().try_for_each(|name| plan.skip_keyspace(name))?;
+            let mut plan = archive.plan(point.target().unwrap_or(Target::Latest)).map_err(CliError::failed)?;
+            skip_keyspace.iter().try_for_each(|name| plan.skip_keyspace(name)).map_err(CliError::failed)?;
             note_origin(archive, &plan)?;
             let progress = Progress::new("restoring", Unit::Bytes);
             let report = |done, total| progress.update(done, total);

@@ -3,11 +3,10 @@
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand, ValueEnum};
+use quorate_cli::error::{CliError, Exit};
+use quorate_cli::input::file_or_stdin;
+use quorate_cli::output::{print_line, write};
 use quorate_server::{DumpFormat, StartError};
-
-use crate::error::{CliError, Exit};
-use crate::input::file_or_stdin;
-use crate::output::{print_line, write};
 
 /// Subcommands of `config`.
 #[derive(Debug, Clone, Subcommand)]

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use clap::{Args, Subcommand};
+use quorate_cli::context::Context;
+use quorate_cli::error::{CliError, Exit};
+use quorate_cli::output::progress::{Progress, Unit};
 use quorate_server::offline::{self, DiskFault, Verified, VerifiedReplica};
 
-use crate::context::Context;
-use crate::error::{CliError, Exit};
+use super::debug_report::DirectoryCheck;
 use crate::keys::KeyArgs;
-use crate::output::progress::{Progress, Unit};
-use crate::output::{DirectoryCheck, Reply};
 
 /// Maximum number of faults listed. The reported count includes all of them.
 const FAULTS_MAX: usize = 1000;
@@ -91,7 +91,7 @@ fn print_report(
     faults: &Faults,
 ) -> Result<(), CliError> {
     let faults = faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    context.print(Reply::DirectoryCheck(&DirectoryCheck { verified, replicas, faults }))
+    DirectoryCheck { verified, replicas, faults }.print(context.printer())
 }
 
 /// A storage engine may panic on a corrupt file. Installs a hook that prints the faults found so far, with the panic as

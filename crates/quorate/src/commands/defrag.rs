@@ -3,16 +3,16 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_cli::commands::endpoint::ScopeArgs;
+use quorate_cli::context::Context;
+use quorate_cli::error::{CliError, Exit, describe};
+use quorate_cli::go_compat::human_bytes;
+use quorate_cli::output::print_line;
+use quorate_cli::output::progress::{Progress, Task, Unit, with_progress};
 use quorate_proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
 use quorate_server::offline::Defragmented;
 
-use super::endpoint::ScopeArgs;
-use crate::context::Context;
-use crate::error::{CliError, Exit, describe};
-use crate::go_compat::human_bytes;
 use crate::keys::KeyArgs;
-use crate::output::print_line;
-use crate::output::progress::{Progress, Task, Unit, with_progress};
 
 /// Arguments of `defrag`.
 #[derive(Debug, Clone, Args)]

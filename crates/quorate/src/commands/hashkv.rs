@@ -1,16 +1,16 @@
 //! `hashkv`: hashes the key-value history in a snapshot file, as etcdutl does.
 
 use clap::Args;
+use quorate_cli::context::Context;
+use quorate_cli::error::{CliError, Exit};
+use quorate_cli::output::progress::{Progress, Unit};
+use quorate_cli::output::{FileHash, Reply};
+use quorate_cli::signals::Signals;
 use quorate_server::offline;
 
 use super::snapshot::FileArgs;
 use super::snapshot_url::LocalSnapshot;
-use crate::context::Context;
-use crate::error::{CliError, Exit};
 use crate::keys::KeyArgs;
-use crate::output::Reply;
-use crate::output::progress::{Progress, Unit};
-use crate::signals::Signals;
 
 /// Arguments of `hashkv`.
 #[derive(Debug, Clone, Default, Args)]
@@ -43,6 +43,11 @@ impl HashKvArgs {
         };
         drop(progress);
         let hash = hash?;
-        context.print(Reply::FileHash(&hash))
+        let compacted = hash.compact_revision.get();
+        context.print(Reply::FileHash(&FileHash {
+            hash: hash.hash,
+            hash_revision: hash.hash_revision.get(),
+            compact_revision: if compacted == 0 { -1 } else { compacted },
+        }))
     }
 }

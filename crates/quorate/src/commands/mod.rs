@@ -1,39 +1,18 @@
-//! One module per top-level command, holding its arguments and a `run` function. `cli` dispatches to them.
+//! The commands that need the server, the node or the backup crate. Each module holds the arguments and a `run` function
+//! of one top-level command, and `cli` dispatches to them.
 
-pub mod alarm;
-pub mod apply;
-pub mod auth;
 pub mod backup;
-pub mod browse;
-pub mod cert;
 pub mod check;
-pub mod compaction;
 pub mod config;
-pub mod contexts;
 pub mod debug;
+mod debug_report;
 pub mod defrag;
-pub mod del;
-pub mod downgrade;
-pub mod elect;
-pub mod endpoint;
-pub mod export;
-pub mod get;
 pub mod hashkv;
-pub mod import;
 pub mod init;
 pub mod keyspace;
-pub mod lease;
-pub mod lock;
-pub mod make_mirror;
-pub mod member;
 pub mod migrate;
-pub mod move_leader;
 pub mod proxy;
-pub mod put;
-pub mod recover;
-pub mod revert;
 mod revision_bump;
-pub mod role;
 pub mod server;
 pub mod snapshot;
 mod snapshot_compression;
@@ -41,11 +20,5 @@ mod snapshot_encoding;
 mod snapshot_offline;
 mod snapshot_sync;
 mod snapshot_url;
-pub mod status;
-pub mod top;
-pub mod trash;
-pub mod txn;
 pub mod ui;
-pub mod user;
 pub mod version;
-pub mod watch;

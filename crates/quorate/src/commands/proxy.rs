@@ -2,11 +2,10 @@
 //! implemented in `quorate-server`.
 
 use clap::{Args, Subcommand};
+use quorate_cli::context::Context;
+use quorate_cli::error::CliError;
+use quorate_cli::signals::Signals;
 use quorate_server::proxy::{Gateway, GrpcProxy};
-
-use crate::context::Context;
-use crate::error::CliError;
-use crate::signals::Signals;
 
 /// Subcommands of `gateway`.
 #[derive(Debug, Subcommand)]

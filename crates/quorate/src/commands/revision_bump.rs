@@ -8,10 +8,9 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use quorate_cli::error::CliError;
+use quorate_cli::go_compat;
 use quorate_server::offline::{REVISION_BUMP, bump_to, revision_at};
-
-use crate::error::CliError;
-use crate::go_compat;
 
 /// The start of 2026. An earlier time comes from a clock that was never set.
 const TIME_MIN: Duration = Duration::from_secs(1_767_225_600);

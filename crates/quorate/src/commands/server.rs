@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use quorate_cli::output::print_line;
 use quorate_server::{StartError, print_exit_reason, run_with_args};
 
 use super::config::environment;
 use crate::help;
-use crate::output::print_line;
 
 /// Runs a member until it shuts down.
 pub fn run(arguments: Vec<String>) -> ExitCode {

@@ -16,6 +16,13 @@ use clap::{Args, Subcommand};
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use quorate_backup::Upload;
+use quorate_cli::context::Context;
+use quorate_cli::error::{CliError, Exit, describe};
+use quorate_cli::go_compat;
+use quorate_cli::member_choice;
+use quorate_cli::output::progress::{Progress, Unit};
+use quorate_cli::output::{Reply, SnapshotStatus, print_line};
+use quorate_cli::signals::Signals;
 use quorate_client::{Client, Code};
 use quorate_crypto::Keyring;
 use quorate_os::files::{copy_owner, open_stream};
@@ -28,14 +35,7 @@ use super::snapshot_encoding::Encoder;
 use super::snapshot_offline::{self, DirectoryArgs};
 use super::snapshot_sync::SyncingWriter;
 use super::snapshot_url::{LocalSnapshot, Storage, create_parents};
-use crate::context::Context;
-use crate::error::{CliError, Exit, describe};
-use crate::go_compat;
 use crate::keys::KeyArgs;
-use crate::member_choice;
-use crate::output::progress::{Progress, Unit};
-use crate::output::{Reply, SnapshotStatus, print_line};
-use crate::signals::Signals;
 
 /// How long a save that has succeeded waits for the facts behind its warnings.
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,9 +7,8 @@ use std::io::{self, Read, Seek as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 
 use flate2::read::MultiGzDecoder;
+use quorate_cli::output::progress::{Progress, Unit};
 use zip::ZipArchive;
-
-use crate::output::progress::{Progress, Unit};
 
 const CHUNK_BYTES: usize = 256 << 10;
 

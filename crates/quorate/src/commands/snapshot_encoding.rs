@@ -2,10 +2,9 @@
 
 use std::io::Write as _;
 
+use quorate_cli::error::CliError;
 use quorate_crypto::{Encryptor, Keyring};
 use quorate_server::offline::SNAPSHOT_CONTEXT;
-
-use crate::error::CliError;
 
 pub(super) enum Encoder {
     Plain,

@@ -4,6 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use futures::StreamExt as _;
+use quorate_cli::context::Context;
+use quorate_cli::error::CliError;
+use quorate_cli::output::print_line;
 use quorate_crypto::Keyring;
 use quorate_proto::etcdserverpb::SnapshotResponse;
 use quorate_server::offline::{self, ReplicaSnapshot};
@@ -11,9 +14,6 @@ use quorate_server::offline::{self, ReplicaSnapshot};
 use super::snapshot::{Chunks, write_snapshot};
 use super::snapshot_encoding::Encoder;
 use super::snapshot_url::Storage;
-use crate::context::Context;
-use crate::error::CliError;
-use crate::output::print_line;
 
 /// The options of `snapshot save` that select files instead of a running member.
 #[derive(Debug, Clone, Default, Args)]

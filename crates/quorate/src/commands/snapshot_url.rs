@@ -7,11 +7,11 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use quorate_backup::{BackupUrl, Location};
+use quorate_cli::error::CliError;
+use quorate_cli::go_compat;
+use quorate_cli::output::progress::{Progress, Unit};
 
 use super::snapshot_compression::decompress;
-use crate::error::CliError;
-use crate::go_compat;
-use crate::output::progress::{Progress, Unit};
 
 /// Where a snapshot is stored.
 pub(super) enum Storage {
@@ -30,7 +30,7 @@ impl Storage {
         }
         Ok(match url.local_path() {
             Some(path) => Self::File(path.to_owned()),
-            None => Self::Object(Location::open(&url)?),
+            None => Self::Object(Location::open(&url).map_err(CliError::failed)?),
         })
     }
 }
@@ -76,7 +76,7 @@ impl LocalSnapshot {
         let mut file = tempfile::tempfile()
             .map_err(|error| CliError::failed(format!("cannot create a temporary file: {error}; set TMPDIR")))?;
         let progress = Progress::new("downloading", Unit::Bytes);
-        location.download(&mut file, |done, total| progress.update(done, total)).await?;
+        location.download(&mut file, |done, total| progress.update(done, total)).await.map_err(CliError::failed)?;
         drop(progress);
         let name = location.url().to_string();
         let plain = Self::decompress(&name, &file).await?;

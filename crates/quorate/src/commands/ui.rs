@@ -3,14 +3,14 @@
 use std::convert::Infallible;
 
 use clap::Args;
+use quorate_cli::commands::browse::failure;
+use quorate_cli::context::Context;
+use quorate_cli::error::CliError;
+use quorate_cli::output::print_line;
+use quorate_cli::signals::Signals;
 use quorate_client::{Code, Error};
 use quorate_proto::quorate_v1::MemberZoneRequest;
 use quorate_server::proxy::ConsoleProxy;
-
-use crate::context::Context;
-use crate::error::CliError;
-use crate::output::print_line;
-use crate::signals::Signals;
 
 /// Arguments of `ui`.
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ impl UiArgs {
 async fn check_cluster(context: &Context, endpoints: &[String]) -> Result<(), CliError> {
     match context.client_for(endpoints).await?.diagnostics().member_zone(MemberZoneRequest::default()).await {
         Ok(_) => Ok(()),
-        Err(error) if error.is_unimplemented() => Err(super::browse::failure(error)),
+        Err(error) if error.is_unimplemented() => Err(failure(error)),
         // Without credentials, the page asks for them.
         Err(Error::Rejected { code, .. }) if code != Code::NotFound => Ok(()),
         Err(error) => Err(error.into()),

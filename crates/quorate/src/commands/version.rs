@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
+use quorate_cli::error::CliError;
+use quorate_cli::output::print_line;
 use quorate_server::version::{BUILD, ETCD_SERVER};
-
-use crate::error::CliError;
-use crate::output::print_line;
 
 /// The etcd API version that the commands use.
 const API_VERSION: &str = "3.6";

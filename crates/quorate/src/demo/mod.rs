@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quorate_cli::error::CliError;
+use quorate_cli::output::print_line;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::error::CliError;
-use crate::output::print_line;
 use layout::Layout;
 use member::Supervisor;
 pub use member::exit_with_parent;

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
 use quorate_client::{KeyChange, KeyValue};
-use quorate_server::kubernetes::Object;
+use quorate_interop::kubernetes::Object;
 use serde_json::{Value, json};
 
 use super::ReadArgs;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use quorate_client::KeyValue;
-use quorate_server::kubernetes::Object;
+use quorate_interop::kubernetes::Object;
 use serde_json::{Value, json};
 
 use crate::context::Context;

@@ -6,10 +6,10 @@ mod history;
 mod listing;
 mod ls;
 
-pub use diff::DiffArgs;
-pub use du::DuArgs;
-pub use history::HistoryArgs;
-pub use ls::LsArgs;
+pub(crate) use diff::DiffArgs;
+pub(crate) use du::DuArgs;
+pub(crate) use history::HistoryArgs;
+pub(crate) use ls::LsArgs;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;

@@ -1,23 +1,22 @@
-//! `check health`, `check restart`, `check perf` and `check datascale`.
+//! `check health`, `check perf` and `check datascale`.
 
 mod health;
 mod health_output;
 mod load;
-mod restart;
 
 use clap::Subcommand;
+use futures::future::LocalBoxFuture;
 use health::HealthArgs;
 pub use health::{cannot_run as health_cannot_run, usage_error as health_usage_error};
-pub use health_output::json_value as health_document;
+pub(crate) use health_output::json_value as health_document;
 use load::{DatascaleArgs, PerfArgs};
-use restart::RestartArgs;
 
 use crate::context::Context;
 use crate::error::CliError;
 
 /// Subcommands of `check`.
 #[derive(Debug, Clone, Subcommand)]
-pub enum CheckCommand {
+pub enum ClientCheckCommand {
     /// Check quorum, lag, alarms, disks, fsync latency and certificates, as a Nagios plugin
     #[command(
         after_help = "Exit codes: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN (the check could not run).\n\nExamples:\n  \
@@ -25,10 +24,6 @@ pub enum CheckCommand {
                       -w json"
     )]
     Health(HealthArgs),
-    /// Check that members can be restarted one at a time without costing any keyspace its quorum
-    #[command(after_help = "A keyspace with one or two replicas gets only a warning, because waiting cannot \
-                      help.\n\nExamples:\n  quorate check restart n3 n2 n1\n  quorate check restart --wait 10m")]
-    Restart(RestartArgs),
     /// Run a one-minute write load test at a fixed rate
     #[command(
         after_help = "Workloads:\n  s   150 writes/s from 50 clients\n  m   1,000 writes/s from 200 clients\n  l   \
@@ -47,14 +42,18 @@ pub enum CheckCommand {
     Datascale(DatascaleArgs),
 }
 
-impl CheckCommand {
+impl ClientCheckCommand {
     /// Runs the command.
-    pub async fn run(self, context: &Context) -> Result<(), CliError> {
+    pub fn run(self, context: &Context) -> LocalBoxFuture<'_, Result<(), CliError>> {
+        // Unboxed, every subcommand would be compiled in the binary, which awaits it.
+        Box::pin(self.dispatch(context))
+    }
+
+    async fn dispatch(self, context: &Context) -> Result<(), CliError> {
         match self {
-            CheckCommand::Health(args) => args.run(context).await,
-            CheckCommand::Restart(args) => args.run(context).await,
-            CheckCommand::Perf(args) => load::perf(args, context).await,
-            CheckCommand::Datascale(args) => load::datascale(args, context).await,
+            Self::Health(args) => args.run(context).await,
+            Self::Perf(args) => load::perf(args, context).await,
+            Self::Datascale(args) => load::datascale(args, context).await,
         }
     }
 }

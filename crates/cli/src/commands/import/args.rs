@@ -223,6 +223,7 @@ mod tests {
     use clap::FromArgMatches as _;
 
     use super::*;
+    use crate::command::tests::command;
     use crate::options::GlobalOptions;
 
     #[test]
@@ -233,7 +234,7 @@ mod tests {
             "quorate import f --cert c --tls-key PEM --key a --key b",
             "quorate import f --key a,b --cert c --key PEM",
         ] {
-            let matches = crate::cli::command().get_matches_from(line.split(' ').map(|word| word.replace("PEM", pem)));
+            let matches = command().get_matches_from(line.split(' ').map(|word| word.replace("PEM", pem)));
             let context = Context::new(GlobalOptions::from_arg_matches(&matches).unwrap(), false);
             let mut args = ImportArgs::from_arg_matches(matches.subcommand_matches("import").unwrap()).unwrap();
             assert_eq!(args.take_tls_key(&context).unwrap().options.key.as_deref(), Some(pem), "{line}");

@@ -15,7 +15,6 @@ use std::path::PathBuf;
 use clap::Args;
 use layout::{Layout, random_hex};
 use plan::{Address, Plan};
-use quorate_backup::BackupUrl;
 
 use super::contexts::check_name;
 use crate::error::CliError;
@@ -54,23 +53,33 @@ pub struct InitArgs {
     add: Vec<String>,
 }
 
+/// A valid `--backup-url`.
+pub struct BackupDestination {
+    /// The URL in its normal form.
+    pub url: String,
+    /// Whether it names a directory instead of an object store.
+    pub is_local: bool,
+}
+
+/// Parses `--backup-url`. The binary supplies it, because this crate does not depend on `quorate-backup`.
+type ParseBackupUrl = fn(&str) -> Result<BackupDestination, String>;
+
 impl InitArgs {
     /// Runs the command.
-    pub fn run(self) -> Result<(), CliError> {
-        if self.add.is_empty() { self.create() } else { self.extend() }
+    pub fn run(self, parse_backup_url: ParseBackupUrl) -> Result<(), CliError> {
+        if self.add.is_empty() { self.create(parse_backup_url) } else { self.extend() }
     }
 
-    fn create(&self) -> Result<(), CliError> {
+    fn create(&self, parse_backup_url: ParseBackupUrl) -> Result<(), CliError> {
         check_name(&self.name)?;
         let hosts = parse_hosts(&self.hosts)?;
-        let backup_url =
-            self.backup_url.as_deref().filter(|url| *url != "none").map(str::parse::<BackupUrl>).transpose();
-        let backup_url = backup_url.map_err(|error| CliError::usage(format!("--backup-url: {error}")))?;
+        let backup = self.backup_url.as_deref().filter(|url| *url != "none").map(parse_backup_url).transpose();
+        let backup = backup.map_err(|error| CliError::usage(format!("--backup-url: {error}")))?;
         let plan = Plan {
             name: self.name.clone(),
             token: format!("{}-{}", self.name, random_hex::<8>()?),
             cluster_size: self.cluster_size.map_or(Plan::default_size(hosts.len()), usize::from),
-            backup_url: backup_url.as_ref().map(BackupUrl::to_string).unwrap_or_default(),
+            backup_url: backup.as_ref().map(|backup| backup.url.clone()).unwrap_or_default(),
             hosts,
         };
         plan.check().map_err(CliError::usage)?;
@@ -83,13 +92,13 @@ impl InitArgs {
         if plan.cluster_size < 3 {
             eprintln!("Warning: with fewer than three voters, the cluster stops when one fails");
         }
-        if backup_url.is_none() {
+        if backup.is_none() {
             eprintln!("Warning: the cluster has no backup, so save snapshots or set backup-url later");
         }
-        if let Some(backup_url) = backup_url.filter(|url| url.local_path().is_some())
+        if let Some(BackupDestination { url, is_local: true }) = backup
             && !plan.hosts.iter().all(|member| plan.shares_machine(member))
         {
-            eprintln!("Warning: {backup_url} must be a file system that all hosts share, and writable for the service");
+            eprintln!("Warning: {url} must be a file system that all hosts share, and writable for the service");
         }
         let [dir, admin, key, ca_key] = ["", "admin", "encryption.key", "pki/ca.key"].map(|path| self.word(path));
         print_line(format_args!(

@@ -1,17 +1,16 @@
-//! The `keyspace` subcommands. They always connect to the default keyspace.
+//! The `keyspace` subcommands, except `restore`. They always connect to the default keyspace.
 
 mod delete;
 mod output;
 mod recover;
-mod restore;
 mod settings;
-mod source;
 mod undelete;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use futures::future::LocalBoxFuture;
 use quorate_client::{Error, KeyspaceOptions};
 use quorate_proto::etcdserverpb::StatusRequest;
 
@@ -21,15 +20,15 @@ use crate::error::{CliError, describe};
 use crate::go_compat::os_error;
 use crate::input;
 use delete::DeleteArgs;
-pub use output::{Output, if_reported, to_json};
+pub use output::Output;
+pub(crate) use output::{if_reported, to_json};
 use recover::RecoverArgs;
-use restore::RestoreArgs;
 use settings::SettingArgs;
 use undelete::UndeleteArgs;
 
 /// Subcommands of `keyspace`.
 #[derive(Debug, Clone, Subcommand)]
-pub enum KeyspaceCommand {
+pub enum ClientKeyspaceCommand {
     /// Create a keyspace
     #[command(
         after_help = "Waits until the keyspace serves requests, for up to 20 s more than --command-timeout. If the \
@@ -38,15 +37,6 @@ pub enum KeyspaceCommand {
                       --zones eu-1,eu-2,eu-3 --quota 2GiB --retention 1h"
     )]
     Create(CreateArgs),
-
-    /// Create a keyspace from a snapshot or a continuous backup
-    #[command(after_help = "Waits until a quorum of the replicas holds the data. The revision is bumped unless \
-                      --bump-revision=0, as by `quorate snapshot restore`. A backup with authentication enabled keeps \
-                      its users; otherwise root is set up as by `quorate keyspace create`. A continuous backup is \
-                      replayed in TMPDIR first.\n\nExamples:\n  quorate keyspace restore team-a team-a.db --quota \
-                      2GiB\n  quorate keyspace restore team-a-old s3://backups/prod --from-keyspace team-a \
-                      --to-time 2026-03-01T14:29:59Z")]
-    Restore(Box<RestoreArgs>),
 
     /// Rebuild a keyspace that has lost its quorum for good from a surviving replica
     #[command(after_help = "Shows what may be lost and asks for confirmation, unless --yes is given. Writes that the \
@@ -99,7 +89,7 @@ pub enum KeyspaceCommand {
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
     /// 1 to 63 lowercase letters, digits and inner hyphens
-    pub(super) name: String,
+    pub name: String,
 
     #[command(flatten)]
     settings: SettingArgs,
@@ -109,15 +99,19 @@ pub struct CreateArgs {
     root_password_file: Option<PathBuf>,
 }
 
-impl KeyspaceCommand {
+impl ClientKeyspaceCommand {
     /// Runs the command.
-    pub async fn run(self, context: &Context) -> Result<(), CliError> {
+    pub fn run(self, context: &Context) -> LocalBoxFuture<'_, Result<(), CliError>> {
+        // Unboxed, every subcommand would be compiled in the binary, which awaits it.
+        Box::pin(self.dispatch(context))
+    }
+
+    async fn dispatch(self, context: &Context) -> Result<(), CliError> {
         // Checked first, so that a bad format cannot lose a generated password.
         let output = Output::new(context.options.write_out)?;
         let context = context.without_keyspace();
         match self {
             Self::Create(args) => args.run(&context, output).await,
-            Self::Restore(args) => args.run(&context, output).await,
             Self::Recover(args) => args.run(&context, output).await,
             Self::List => output.list(&context.for_outages().client().await?.keyspace_list().await.map_err(failure)?),
             Self::Status { name } => {
@@ -137,11 +131,13 @@ impl KeyspaceCommand {
 }
 
 impl CreateArgs {
-    pub(super) fn options(&self) -> Result<KeyspaceOptions, CliError> {
+    /// The settings that the flags give.
+    pub fn options(&self) -> Result<KeyspaceOptions, CliError> {
         self.settings.clone().options()
     }
 
-    pub(super) fn root_password(&self) -> Result<Option<String>, CliError> {
+    /// Reads `--root-password-file`.
+    pub fn root_password(&self) -> Result<Option<String>, CliError> {
         let is_stdin = |file: &Option<PathBuf>| file.as_deref() == Some(Path::new("-"));
         if is_stdin(&self.root_password_file) && is_stdin(&self.settings.client_ca_file) {
             return Err(CliError::usage("only one of --root-password-file and --client-ca-file can be standard input"));

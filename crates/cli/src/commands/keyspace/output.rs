@@ -34,7 +34,7 @@ impl Output {
         }
     }
 
-    pub fn created(self, response: &KeyspaceCreateResponse) -> Result<(), CliError> {
+    pub(crate) fn created(self, response: &KeyspaceCreateResponse) -> Result<(), CliError> {
         self.new_keyspace(&response.keyspace.clone().unwrap_or_default(), "created", &response.root_password)
     }
 
@@ -45,7 +45,7 @@ impl Output {
         self.new_keyspace(&keyspace, &event, &response.root_password)
     }
 
-    pub fn new_keyspace(self, keyspace: &KeyspaceStatus, event: &str, password: &str) -> Result<(), CliError> {
+    pub(crate) fn new_keyspace(self, keyspace: &KeyspaceStatus, event: &str, password: &str) -> Result<(), CliError> {
         let password = Some(password).filter(|password| !password.is_empty());
         self.print_new_keyspace(keyspace, event, password).map_err(|error| {
             let name = &keyspace.name;
@@ -79,7 +79,7 @@ impl Output {
         Ok(())
     }
 
-    pub fn updated(self, keyspace: &KeyspaceStatus) -> Result<(), CliError> {
+    pub(crate) fn updated(self, keyspace: &KeyspaceStatus) -> Result<(), CliError> {
         if self == Self::Json {
             return print_line(to_json(keyspace));
         }
@@ -135,7 +135,7 @@ impl Output {
         self.rows(titles, keyspace.replicas.iter().map(row).collect())
     }
 
-    pub fn rows<const N: usize>(self, titles: [&str; N], rows: Vec<[String; N]>) -> Result<(), CliError> {
+    pub(crate) fn rows<const N: usize>(self, titles: [&str; N], rows: Vec<[String; N]>) -> Result<(), CliError> {
         let mut rows: Vec<[String; N]> = rows.into_iter().map(|row| row.map(|cell| printable(&cell))).collect();
         if self == Self::Table {
             let mut out = Vec::new();
@@ -153,7 +153,7 @@ impl Output {
 }
 
 /// A figure that a replica reports, or a dash if none has responded. A zero would make the keyspace look empty.
-pub fn if_reported(keyspace: &KeyspaceStatus, figure: impl Display) -> String {
+pub(crate) fn if_reported(keyspace: &KeyspaceStatus, figure: impl Display) -> String {
     if keyspace.revision == 0 { "-".to_owned() } else { figure.to_string() }
 }
 

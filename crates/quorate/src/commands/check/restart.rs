@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use dns_lookup::LookupErrorKind;
 use quorate_admin::restart::{Quorum, first_hazard, is_running};
+use quorate_cli::context::Context;
+use quorate_cli::error::{CliError, describe};
+use quorate_cli::go_compat;
+use quorate_cli::output::{print_line, printable};
 use quorate_client::{Client, Error, KeyspaceStatus, Member};
 use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_proto::quorate_v1::ClusterOverviewRequest;
 
-use crate::context::Context;
-use crate::error::{CliError, describe};
-use crate::go_compat;
 use crate::keys::KeyArgs;
-use crate::output::{print_line, printable};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many surveys in a row may fail during a wait. One timeout on a busy member must not end it.

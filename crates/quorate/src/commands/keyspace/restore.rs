@@ -3,19 +3,18 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_cli::commands::browse::failure;
+use quorate_cli::commands::keyspace::{CreateArgs, Output};
+use quorate_cli::context::Context;
+use quorate_cli::error::{CliError, Exit, describe};
+use quorate_cli::output::progress::{Progress, Unit};
+use quorate_cli::signals::Signals;
 use quorate_client::{Client, Code, Error, KeyspaceOptions, KeyspaceSettings, RestoreOptions};
 
-use super::CreateArgs;
-use super::output::Output;
 use super::source::{Selection, Source};
 use crate::commands::backup::PointArgs;
-use crate::commands::browse::failure;
 use crate::commands::snapshot::ContentArgs;
-use crate::context::Context;
-use crate::error::{CliError, Exit, describe};
 use crate::keys::KeyArgs;
-use crate::output::progress::{Progress, Unit};
-use crate::signals::Signals;
 
 /// Arguments of `keyspace restore`.
 #[derive(Debug, Clone, Args)]
@@ -46,18 +45,20 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    pub async fn run(self, context: &Context, output: Output) -> Result<(), CliError> {
+    pub async fn run(self, context: &Context) -> Result<(), CliError> {
+        // Checked first, so that a bad format cannot lose a generated password.
+        let output = Output::new(context.options.write_out)?;
         let Self { keyspace, source, point, timeline, from_keyspace, content, keys } = self;
         let password = keyspace.root_password()?;
         let keyring = keys.keyring()?;
-        let name = keyspace.name;
+        let name = keyspace.name.clone();
         let bump = content.bump.bump(1)?;
-        let mut settings = KeyspaceSettings::from(keyspace.settings.options()?);
+        let mut settings = KeyspaceSettings::from(keyspace.options()?);
         let mut options = RestoreOptions::new().skip_hash_check(content.skip_hash_check);
         if let Some(password) = &password {
             options = options.root_password(password);
         }
-        let client = context.client().await?;
+        let client = context.without_keyspace().client().await?;
         check_name_is_free(&client, &name).await?;
 
         let mut signals = Signals::new()?;

@@ -5,6 +5,9 @@ use std::io::Read as _;
 use std::path::PathBuf;
 
 use quorate_backup::{Archive, BackupError, BackupUrl, PointSnapshot, Target};
+use quorate_cli::error::CliError;
+use quorate_cli::go_compat::os_error;
+use quorate_cli::output::progress::{Progress, Unit};
 use quorate_client::KeyspaceSettings;
 use quorate_crypto::{Decryptor, Keyring, is_encrypted};
 use quorate_server::offline::{self, Revision, SNAPSHOT_CONTEXT};
@@ -14,9 +17,6 @@ use crate::commands::backup::{
 };
 use crate::commands::revision_bump::fixed_bump;
 use crate::commands::snapshot_url::LocalSnapshot;
-use crate::error::CliError;
-use crate::go_compat::os_error;
-use crate::output::progress::{Progress, Unit};
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
@@ -67,7 +67,7 @@ impl Source {
                 };
                 return SnapshotFile::open(LocalSnapshot::open(argument).await.map_err(neither)?, keyring);
             }
-            archive => archive?,
+            archive => archive.map_err(CliError::failed)?,
         };
         let implied = if archive.has_keyspace(name) { name } else { "default" };
         if keyspace.is_none() && archive.has_named_keyspaces() {
@@ -75,12 +75,13 @@ impl Source {
         }
         let keyspace = keyspace.as_deref().unwrap_or(implied);
         let replay = async |archive: &Archive| {
-            let plan = archive.plan_keyspace(keyspace, target.unwrap_or(Target::Latest))?;
+            let plan = archive.plan_keyspace(keyspace, target.unwrap_or(Target::Latest)).map_err(CliError::failed)?;
             plan.ends_early().iter().try_for_each(|end| warn_ends_early(keyspace, end))?;
             note_origin(archive, &plan)?;
             note_previous_timeline(&plan)?;
             let progress = Progress::new("replaying", Unit::Bytes);
-            let snapshot = plan.snapshot(keyring, |done, total| progress.update(done, total)).await?;
+            let snapshot =
+                plan.snapshot(keyring, |done, total| progress.update(done, total)).await.map_err(CliError::failed)?;
             // The data is worth having without them.
             let settings = archive.keyspace_settings(&plan, keyring).await.unwrap_or_else(|error| {
                 eprintln!("warning: cannot read the quota and the other settings of keyspace {keyspace}: {error}");
@@ -129,7 +130,7 @@ impl Source {
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, CliError> {
         match self {
             Self::File(file) => file.next(),
-            Self::Point(point) => Ok(point.snapshot.next().await?.map(Vec::from)),
+            Self::Point(point) => Ok(point.snapshot.next().await.map_err(CliError::failed)?.map(Vec::from)),
         }
     }
 }

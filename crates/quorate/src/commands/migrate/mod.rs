@@ -4,18 +4,17 @@ mod seed;
 
 use std::sync::Arc;
 
+use self::seed::SeedOptions;
 use clap::Args;
 use quorate_admin::migrate::{Error, Migrator};
-use quorate_client::{Client, Error as ClientError};
+use quorate_cli::context::Context;
+use quorate_cli::error::CliError;
+use quorate_cli::options::GlobalOptions;
+use quorate_cli::output::print_line;
+use quorate_cli::output::progress::TerminalReporter;
+use quorate_cli::signals::Signals;
+use quorate_client::Client;
 use tokio::time::Instant;
-
-use self::seed::SeedOptions;
-use crate::context::Context;
-use crate::error::{CliError, Exit};
-use crate::options::GlobalOptions;
-use crate::output::progress::TerminalReporter;
-use crate::output::{print_line, write_error};
-use crate::signals::Signals;
 
 /// Arguments of `migrate`.
 #[derive(Debug, Clone, Args)]
@@ -116,17 +115,4 @@ async fn connect(side: &'static str, context: &Context) -> Result<Client, CliErr
     let endpoints = context.endpoints().await?;
     let client = Client::connect(&endpoints, context.connect_options(&endpoints)?).await;
     client.map_err(|source| Error::Request { side, source }.into())
-}
-
-impl From<Error> for CliError {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::Request { side, source: ClientError::InvalidArgument(message) } => {
-                CliError::usage(format!("{side}: {message}"))
-            }
-            Error::Report(error) => write_error(error),
-            Error::Interrupted => CliError::new(Exit::Interrupted, error),
-            other => CliError::failed(other),
-        }
-    }
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_admin::migrate::{self, Error, Migrator};
+use quorate_cli::context::Context;
+use quorate_cli::error::CliError;
+use quorate_cli::options::GlobalOptions;
+use quorate_cli::output::print_line;
+use quorate_cli::output::progress::{Progress, Unit};
 use quorate_crypto::Keyring;
 use quorate_server::ServerConfig;
 use quorate_server::offline::{self, RestoreRequest};
 
-use crate::context::Context;
-use crate::error::CliError;
 use crate::keys::KeyArgs;
-use crate::options::GlobalOptions;
-use crate::output::print_line;
-use crate::output::progress::{Progress, Unit};
 
 /// How long to look for a cluster at the target's endpoints before seeding.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

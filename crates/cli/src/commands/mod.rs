@@ -1,0 +1,34 @@
+//! One module per top-level command, holding its arguments and a `run` function. `command` dispatches to them.
+
+pub(crate) mod alarm;
+pub(crate) mod apply;
+pub(crate) mod auth;
+pub mod browse;
+pub(crate) mod cert;
+pub mod check;
+pub(crate) mod compaction;
+pub(crate) mod contexts;
+pub(crate) mod del;
+pub(crate) mod downgrade;
+pub(crate) mod elect;
+pub mod endpoint;
+pub(crate) mod export;
+pub(crate) mod get;
+pub(crate) mod import;
+pub mod init;
+pub mod keyspace;
+pub(crate) mod lease;
+pub(crate) mod lock;
+pub(crate) mod make_mirror;
+pub(crate) mod member;
+pub(crate) mod move_leader;
+pub(crate) mod put;
+pub(crate) mod recover;
+pub(crate) mod revert;
+pub(crate) mod role;
+pub(crate) mod status;
+pub(crate) mod top;
+pub(crate) mod trash;
+pub(crate) mod txn;
+pub(crate) mod user;
+pub(crate) mod watch;
