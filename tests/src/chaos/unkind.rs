@@ -11,6 +11,8 @@ use crate::client::Target;
 use crate::cluster::Cluster;
 use crate::dns::Answers;
 
+/// Allows for a few slow attempts, and for elections after them. In an unoptimized build, only a hang is a violation.
+const SERVING_TIMEOUT: Duration = if cfg!(debug_assertions) { WAIT_TIMEOUT } else { Duration::from_secs(30) };
 /// Longer than the election timeout.
 const SLOWNESS: Duration = Duration::from_millis(1500);
 
@@ -62,9 +64,9 @@ impl Obstacle {
 
         let start = Instant::now();
         let serving = members.clone().filter(|member| !is_blocked(*member)).flat_map(|member| {
-            targets.iter().map(move |target| probes::wait_serving(target.clone(), member, start + WAIT_TIMEOUT))
+            targets.iter().map(move |target| probes::wait_serving(target.clone(), member, start + SERVING_TIMEOUT))
         });
-        try_join_all(serving).await.with_context(|| format!("no service within {WAIT_TIMEOUT:?} of {self:?}"))?;
+        try_join_all(serving).await.with_context(|| format!("no service within {SERVING_TIMEOUT:?} of {self:?}"))?;
         let took = start.elapsed();
         tokio::time::sleep(hold.saturating_sub(took)).await;
 
