@@ -51,7 +51,7 @@ impl Leadership {
         self.entry.revision()
     }
 
-    /// A [`Txn`](crate::Txn) condition that holds while this leadership lasts.
+    /// A [`Txn`] condition that holds while this leadership lasts.
     pub fn is_held(&self) -> Compare {
         self.entry.is_held()
     }

@@ -151,7 +151,7 @@ pub struct RangeRequest {
     pub sort_order: SortOrder,
     /// The field to sort by.
     pub sort_target: SortTarget,
-    /// Allow a possibly stale read of local state. Interpreted by the caller; [`range`](crate::range) ignores it.
+    /// Allow a possibly stale read of local state. Interpreted by the caller; [`range`](crate::range()) ignores it.
     pub serializable: bool,
     /// Omit values.
     pub keys_only: bool,
@@ -190,7 +190,7 @@ impl RangeRequest {
 /// Sort direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
-    /// Unspecified: key order. If the sort target is not the key, see the etcd quirk in [`range`](crate::range).
+    /// Unspecified: key order. If the sort target is not the key, see the etcd quirk in [`range`](crate::range()).
     #[default]
     None,
     /// Smallest first.

@@ -1,10 +1,10 @@
 //! The deterministic, replicated state machine.
 //!
-//! [`apply`] is the only way to change state. It takes a [`View`] of the current state and a [`Command`], checks the
+//! [`apply()`] is the only way to change state. It takes a [`View`] of the current state and a [`Command`], checks the
 //! caller's permissions (see [`auth`]), and returns [`Effects`]: the reply, and the [`Delta`] that storage writes and
 //! watchers observe.
 //!
-//! [`range`] serves reads. [`check_txn`] validates a request before it is proposed. [`codec`] defines the encoding used
+//! [`range()`] serves reads. [`check_txn`] validates a request before it is proposed. [`codec`] defines the encoding used
 //! in the log and in storage.
 //!
 //! The crate is `no_std`, so it has no access to clocks, randomness, I/O or hash map iteration order. Any input that

@@ -1,4 +1,4 @@
-//! The read interface behind [`apply`](crate::apply) and [`range`](crate::range), implemented by storage.
+//! The read interface behind [`apply`](crate::apply()) and [`range`](crate::range()), implemented by storage.
 
 use crate::{Alarm, AuthState, ClusterVersions, KeyMeta, KeyRange, Lease, LeaseId, Record, Rev, Revision};
 use alloc::sync::Arc;

@@ -1,6 +1,6 @@
 //! The file formats that the Quorate database imports and exports.
 //!
-//! [`Writer`] writes keys and values as JSON Lines or CSV. [`stage`] reads those files, or the exports of other
+//! [`Writer`] writes keys and values as JSON Lines or CSV. [`stage()`] reads those files, or the exports of other
 //! databases, and checks every record. It returns records only if the whole input is valid, so the caller never writes
 //! part of a bad file. This crate is synchronous and does not use the network.
 //!

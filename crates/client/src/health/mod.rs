@@ -1,5 +1,5 @@
 //! Cluster health in two steps: [`Client::observe_health`](crate::Client::observe_health) collects facts, and
-//! [`evaluate`], a pure function, compares them with thresholds.
+//! [`evaluate()`], a pure function, compares them with thresholds.
 //!
 //! ```no_run
 //! use quorate_client::health::{Scope, Thresholds, evaluate};

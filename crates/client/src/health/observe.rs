@@ -78,7 +78,7 @@ impl Probe {
 }
 
 impl Client {
-    /// Collects the facts that [`evaluate`](super::evaluate) needs. An unreachable cluster is an observation, not an
+    /// Collects the facts that [`evaluate`](super::evaluate()) needs. An unreachable cluster is an observation, not an
     /// error. Takes at most twice the client's timeout, or three times with [`Scope::Cluster`], and one more for the
     /// keyspaces.
     ///

@@ -1,6 +1,6 @@
 //! Permission checks.
 //!
-//! INVARIANT(auth-at-apply): [`apply`](crate::apply) calls [`authorize`] first, so every command is checked against the
+//! INVARIANT(auth-at-apply): [`apply`](crate::apply()) calls [`authorize`] first, so every command is checked against the
 //! state it is applied to, even if permissions changed after it was proposed.
 
 use super::{AuthCommand, AuthState, Caller, Grants};

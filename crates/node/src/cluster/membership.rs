@@ -263,7 +263,7 @@ pub(crate) fn dependent_keyspace(group: &Group, config: &Config, id: MemberId) -
 }
 
 /// The first half of a removal: the Raft membership change. If this leader does not finish the second half, the next
-/// one does ([`forget_removed`]).
+/// one does (`forget_removed` in `reconcile`).
 pub(crate) async fn remove_from_raft(group: &Group, member: &RaftMember) -> Result<Option<u64>, Error> {
     write_tombstone(group, member.id).await?;
     proposed(group.raft.remove(member.id, member.voter).await)

@@ -3,7 +3,7 @@
 //! Their segments and bases are encoded by the same code as the default keyspace's, but the number of requests must not
 //! grow with the number of keyspaces. Each member therefore puts the new segments of all keyspaces that it leads into
 //! one [pack](packs) a second, and records how far each has come in one head, from which the next leader continues. The
-//! leader of the default keyspace also archives the [catalog](catalog), and applies [retention](retention).
+//! leader of the default keyspace also archives the [catalog], and applies [retention].
 
 pub(super) mod catalog;
 mod fork;

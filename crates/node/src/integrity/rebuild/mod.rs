@@ -3,7 +3,7 @@
 //! - [`IntegrityMonitor`] detects the problem: a read or the [scrubber](crate::integrity::scrub) hits a corrupt row,
 //!   or CORRUPT is raised for this member and a hash comparison confirms it. The member quarantines itself, transfers
 //!   leadership, requests a permit from the leader, and stops with [`Error::Rebuild`].
-//! - At the next start, before the member joins Raft, [`pull`] replaces its storage engine with a peer's snapshot.
+//! - At the next start, before the member joins Raft, [`pull()`] replaces its storage engine with a peer's snapshot.
 //! - Back in service, the [`IntegrityMonitor`] compares hashes again and clears this member's CORRUPT alarm if a
 //!   majority has the same data.
 //!
