@@ -4,8 +4,8 @@
 //! caller's permissions (see [`auth`]), and returns [`Effects`]: the reply, and the [`Delta`] that storage writes and
 //! watchers observe.
 //!
-//! [`range()`] serves reads. [`check_txn`] validates a request before it is proposed. [`codec`] defines the encoding used
-//! in the log and in storage.
+//! [`range()`] serves reads. [`check_txn`] validates a request before it is proposed. [`codec`] defines the encoding
+//! used in the log and in storage.
 //!
 //! The crate is `no_std`, so it has no access to clocks, randomness, I/O or hash map iteration order. Any input that
 //! could differ between replicas arrives in the log entry.

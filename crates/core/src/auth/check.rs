@@ -1,7 +1,7 @@
 //! Permission checks.
 //!
-//! INVARIANT(auth-at-apply): [`apply`](crate::apply()) calls [`authorize`] first, so every command is checked against the
-//! state it is applied to, even if permissions changed after it was proposed.
+//! INVARIANT(auth-at-apply): [`apply`](crate::apply()) calls [`authorize`] first, so every command is checked against
+//! the state it is applied to, even if permissions changed after it was proposed.
 
 use super::{AuthCommand, AuthState, Caller, Grants};
 use crate::{Command, Compare, DeleteRange, KeyRange, LeaseId, Op, Put, Rejection, Txn, View};
