@@ -3,7 +3,7 @@
 //! This relies on rustfmt's layout. It may find a test that does not exist, which only costs a build, but must miss
 //! none. Every run of a suite therefore compares it with the tests that really ran.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -35,7 +35,9 @@ impl Names {
     /// Reads the module `prefix`, whose submodules have their files in `folder`.
     fn read_file(&mut self, file: &Path, folder: &Path, prefix: &str) -> Result<()> {
         let source = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let is_below_tests = file.iter().any(|part| part == "tests");
         let mut inline_modules: Vec<&str> = Vec::new();
+        let mut folders = vec![folder.to_owned()];
         let mut explicit_path = None;
         let mut is_test = false;
         let mut in_macro = false;
@@ -44,12 +46,14 @@ impl Names {
             let depth = (line.len() - code.len()) / 4;
             if code == "}" && depth + 1 == inline_modules.len() {
                 inline_modules.pop();
+                folders.pop();
                 continue;
             }
             let path_of = |name: &str| format!("{prefix}{}", [&inline_modules[..], &[name]].concat().join("::"));
             let is_item = depth == inline_modules.len();
             if is_item {
-                in_macro = is_macro_call(code);
+                let is_about_tests = code.contains("test") || path_of("").contains("test") || is_below_tests;
+                in_macro = is_macro_call(code) && is_about_tests;
             }
             if in_macro {
                 self.generated.extend(words(code).map(path_of));
@@ -63,15 +67,13 @@ impl Names {
                 self.written.push(path_of(name));
                 is_test = false;
             } else if let Some(name) = declared(code, "mod") {
+                let own_folder = folders[depth].join(name);
+                let explicit_path = explicit_path.take().map(|path| file.with_file_name(path));
                 if code.ends_with('{') {
                     inline_modules.push(name);
+                    folders.push(explicit_path.unwrap_or(own_folder));
                 } else if code.ends_with(';') {
-                    let own_folder = folder.join(inline_modules.join("/")).join(name);
-                    let own_file = match explicit_path.take() {
-                        Some(path) => file.with_file_name(path),
-                        None if own_folder.join("mod.rs").is_file() => own_folder.join("mod.rs"),
-                        None => own_folder.with_extension("rs"),
-                    };
+                    let own_file = explicit_path.unwrap_or_else(|| file_of(&own_folder));
                     let own_folder =
                         if own_file.ends_with("mod.rs") { own_file.with_file_name("") } else { own_folder };
                     self.read_file(&own_file, &own_folder, &format!("{}::", path_of(name)))?;
@@ -80,6 +82,11 @@ impl Names {
         }
         Ok(())
     }
+}
+
+/// The file of the module whose submodules would be in `folder`.
+fn file_of(folder: &Path) -> PathBuf {
+    Some(folder.join("mod.rs")).filter(|file| file.is_file()).unwrap_or_else(|| folder.with_extension("rs"))
 }
 
 fn words(code: &str) -> impl Iterator<Item = &str> {
