@@ -227,27 +227,25 @@ fn list(kind: &str) -> RangeRequest {
 
 #[cfg(test)]
 mod nightly {
-    mod alone {
-        use quorate_testkit::{Server, bundled, skip};
+    use quorate_testkit::{Server, bundled, skip};
 
-        use super::super::*;
-        use crate::cluster::{Cluster, Network, System};
-        use crate::connection::wait_until_serving;
-        use crate::pods::pod;
+    use super::*;
+    use crate::cluster::{Cluster, Network, System};
+    use crate::connection::wait_until_serving;
+    use crate::pods::pod;
 
-        #[tokio::test]
-        async fn the_load_of_a_control_plane_runs_on_both_systems() {
-            let Some(etcd) = bundled("etcd") else { return skip("etcd (cargo xtask install-tools)") };
-            let pods: Vec<_> = (0..100).map(|number| pod(number, 0)).collect();
-            for server in [Server::find().expect("a server").binary(), &etcd] {
-                let dir = tempfile::tempdir().expect("a temporary directory");
-                let cluster =
-                    Cluster::start_with(&System::new(server, &[]), dir.path(), 1, Network::Plain).expect("a member");
-                wait_until_serving(&cluster, Duration::from_secs(60)).await.expect("it serves");
-                let plane = ControlPlane::start(cluster.client_ports(), &pods).await.expect("the pods");
-                assert!(plane.run(500, Duration::from_secs(2)).await.expect("a period").write_p99 > Duration::ZERO);
-                assert!(plane.saturate(Duration::from_secs(1)).await.expect("writes") > 0.0);
-            }
+    #[tokio::test]
+    async fn the_load_of_a_control_plane_runs_on_both_systems() {
+        let Some(etcd) = bundled("etcd") else { return skip("etcd (cargo xtask install-tools)") };
+        let pods: Vec<_> = (0..100).map(|number| pod(number, 0)).collect();
+        for server in [Server::find().expect("a server").binary(), &etcd] {
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            let cluster =
+                Cluster::start_with(&System::new(server, &[]), dir.path(), 1, Network::Plain).expect("a member");
+            wait_until_serving(&cluster, Duration::from_secs(60)).await.expect("it serves");
+            let plane = ControlPlane::start(cluster.client_ports(), &pods).await.expect("the pods");
+            assert!(plane.run(500, Duration::from_secs(2)).await.expect("a period").write_p99 > Duration::ZERO);
+            assert!(plane.saturate(Duration::from_secs(1)).await.expect("writes") > 0.0);
         }
     }
 }

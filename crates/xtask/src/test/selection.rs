@@ -97,7 +97,7 @@ pub fn filters(args: &[String]) -> Option<Vec<&str>> {
     let mut args = args.iter().map(String::as_str);
     while let Some(arg) = args.next() {
         match arg {
-            "--no-capture" | "--nocapture" => {}
+            "--nocapture" | "--no-capture" => {}
             "--run-ignored" | "--stress-count" => drop(args.next()),
             _ if arg.starts_with('-') => return None,
             _ => filters.push(arg),
