@@ -22,6 +22,9 @@ const LATEST_RELEASE: &str = "dbd96eca";
 /// The commits of all releases.
 const RELEASES: [&str; 4] = [FIRST_RELEASE, "3ad9611", PREVIOUS_VERSION, LATEST_RELEASE];
 
+/// What `upgrade --quick` starts from. The latest release alone would not run the code for members that lack a feature.
+const QUICK_UPGRADES: [&str; 2] = [PREVIOUS_VERSION, LATEST_RELEASE];
+
 /// The model checker turns this on in the current build, whose dependencies a baseline reuses.
 const SHARED_FEATURES: [&str; 2] = ["--features", "serde/rc"];
 
@@ -29,7 +32,7 @@ const SHARED_FEATURES: [&str; 2] = ["--features", "serde/rc"];
 ///
 /// This never locks the workspace's build directory, so it can run beside the tests.
 pub fn prepare(args: &[String]) -> Result<()> {
-    for baseline in Baseline::select(args)? {
+    for baseline in Baseline::select(args, &QUICK_UPGRADES)? {
         baseline.build()?;
     }
     tools::fetch_api_checker().map(drop)
@@ -44,7 +47,7 @@ pub fn previous_release() -> Result<PathBuf> {
 
 /// Runs the tests that mix each baseline's binary with the current one.
 pub fn upgrade(args: &[String]) -> Result<()> {
-    let baselines = Baseline::select(args)?;
+    let baselines = Baseline::select(args, &QUICK_UPGRADES)?;
     tools::fetch_for_tests()?;
     // First, so that the baselines can reuse its dependencies.
     test::build()?;
@@ -66,7 +69,7 @@ fn upgrade_from(baseline: &Baseline) -> Result<()> {
 
 /// Checks that no product crate has broken the public Rust API of a baseline.
 pub fn api(args: &[String]) -> Result<()> {
-    let baselines = Baseline::select(args)?;
+    let baselines = Baseline::select(args, &[LATEST_RELEASE])?;
     let checker = tools::fetch_api_checker()?;
     // First, so that the baselines can reuse its dependencies.
     rustdoc::check()?;
@@ -101,12 +104,12 @@ struct Baseline {
 }
 
 impl Baseline {
-    /// The commit that the arguments name, the latest release for `--quick`, or else all releases.
-    fn select(args: &[String]) -> Result<Vec<Self>> {
+    /// The commit that the arguments name, `quick` for `--quick`, or else all releases.
+    fn select(args: &[String], quick: &[&str]) -> Result<Vec<Self>> {
         match args {
             [] => RELEASES.into_iter().map(Self::extract).collect(),
             [flag, revision] if flag == "--from" => Ok(vec![Self::extract(revision)?]),
-            [flag] if flag == "--quick" => Ok(vec![Self::extract(LATEST_RELEASE)?]),
+            [flag] if flag == "--quick" => quick.iter().copied().map(Self::extract).collect(),
             _ => bail!("expected no arguments, --quick or --from REVISION"),
         }
     }

@@ -85,7 +85,7 @@ usage: cargo xtask <command>
   fuzz [--rounds N] [--seed FIRST]
                         fuzz the on-disk formats for longer than CI does
   upgrade [--quick | --from REV]
-                        test a rolling upgrade and a rollback under load, from each release or the latest
+                        test a rolling upgrade and a rollback under load, from each release or the last two
   api [--quick | --from REV]
                         check the public Rust API against each release or the latest
   prepare [--quick]     build the releases and the checker that `upgrade` and `api` need
