@@ -113,7 +113,8 @@ impl Fleet {
         started_empty: bool,
     ) -> Arc<Self> {
         let cluster = default.group.clone();
-        let (env, member) = (cluster.state.env.clone(), cluster.state.member);
+        let env = cluster.state.env.clone();
+        let member = cluster.state.member;
         let is_contested = Arc::new(AtomicBool::new(false));
         let has_started_replicas = Arc::new(AtomicBool::new(cluster.state.store.catalog().is_empty()));
         let strangers = Arc::new(Mutex::default());
