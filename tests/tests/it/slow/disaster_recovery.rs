@@ -1,5 +1,5 @@
-//! Follows `DISASTER-RECOVERY.md` and `RECOVERY-TOOLS.md` of `docs/operations` on a cluster with TLS, authentication,
-//! autopilot, keyspaces, encryption and backup.
+//! Follows `docs/operations/DISASTER-RECOVERY.md` on a cluster with TLS, authentication, autopilot, keyspaces,
+//! encryption and backup.
 
 use quorate_testkit::Signal;
 use quorate_tests::manual::recipe;
