@@ -242,16 +242,19 @@ async fn an_encrypted_snapshot_stays_encrypted_on_an_encrypted_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_restore_of_one_file_reuses_no_revision() {
+async fn a_second_restore_of_one_file_reuses_no_revision_or_term() {
     let Some((cluster, cli)) = start(ClusterSpec::new(1)).await else { return };
     let file = cluster.dir().join("twice.db").display().to_string();
     cli.run(&format!("snapshot save {file}"));
-    let mut seen = 0;
+    let (mut seen, mut seen_term) = (0, 0);
     for name in ["first", "second"] {
         cli.run(&format!("keyspace restore {name} {file}"));
-        let written = cli.json(&format!("--keyspace {name} put key value"))["header"]["revision"].as_i64().unwrap();
+        let header = &cli.json(&format!("--keyspace {name} put key value"))["header"];
+        let [written, term] = ["revision", "raft_term"].map(|field| header[field].as_i64().unwrap());
         assert!(written - 1 > seen, "{name} starts at {}, after {seen}", written - 1);
-        seen = written;
+        // In a cluster that was rebuilt with the same flags, the second would have the cluster ID of the first.
+        assert!(term > seen_term, "{name} is in term {term}, after {seen_term}");
+        (seen, seen_term) = (written, term);
     }
 }
 

@@ -1,5 +1,7 @@
-//! The clock from which restores and recoveries take their first revision, so that a later one starts higher.
+//! The clock from which restores and recoveries take their first revision and term, so that a later one starts higher.
 
+use quorate_core::Revision;
+use quorate_storage::bump_amount;
 use std::time::Duration;
 
 /// The Unix time of revision 0: the start of 2025.
@@ -13,4 +15,13 @@ const REVISIONS_PER_MILLISECOND: u64 = 100;
 /// [`bump_to`](crate::bump_to).
 pub fn revision_at(time: Duration) -> u64 {
     (time.saturating_sub(EPOCH).as_millis() as u64).saturating_mul(REVISIONS_PER_MILLISECOND)
+}
+
+/// The lowest term for a log that a recovery or a keyspace's restore begins now, with this `revision_bump`.
+///
+/// Patroni rejects every response whose term is below one that it has seen under the same cluster ID. A cluster that is
+/// rebuilt with the same flags has the IDs of the lost one, but knows nothing of its terms. The term therefore jumps as
+/// the revision does, which is further than any number of elections would take it.
+pub(crate) fn first_term(revision_bump: u64, now_ms: u64) -> u64 {
+    bump_amount(Revision::ZERO, revision_bump).max(revision_at(Duration::from_millis(now_ms)))
 }

@@ -161,7 +161,7 @@ impl Force {
                  other members have. Add them again as new members. Remove the flag now."
             );
         }
-        let fork = fork_of_default(env, ForkCause::Forced, highest, me, &nodes);
+        let fork = fork_of_default(env, ForkCause::Forced, highest, me, &nodes, config.force_new_cluster_bump);
         NewTimeline { fork, me, nodes, catalog, revision_bump: config.force_new_cluster_bump, archived: None }
             .begin_offline(log, store)
             .await

@@ -84,6 +84,28 @@ async fn a_restore_asks_before_it_replaces_keys_or_chooses_between_clusters() {
 mod slow {
     use super::*;
 
+    /// Patroni rejects a cluster whose term has fallen under the same ID.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_second_restore_into_a_rebuilt_cluster_continues_in_a_later_term() {
+        const ALL: [&str; 2] = ["default", "named"];
+        let Some(archive) = Archive::new() else { return };
+        let mut cluster = archive.start_encrypted(1).await;
+        let cli = archive.cli(&cluster);
+        cli.run("keyspace create named");
+        let header = |keyspace| cli.json(&format!("--keyspace {keyspace} get k"))["header"].clone();
+        let cluster_id = header("default")["cluster_id"].as_u64().unwrap();
+        let terms = || ALL.map(|keyspace| header(keyspace)["raft_term"].as_u64().unwrap());
+        for _ in 0..2 {
+            archive.write_all(&cluster, &ALL, "archived").await;
+            let before = terms();
+            lose_all_volumes(&mut cluster).await;
+            archive.recover(&cluster, &["--yes", "--from", &archive.url()], true, "Keyspace named recovered");
+            let after = terms();
+            assert_eq!(header("default")["cluster_id"], cluster_id);
+            assert!(after[0] > before[0] && after[1] > before[1], "{before:?} became {after:?}");
+        }
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn a_stale_survivor_gets_the_archived_writes_and_the_others_follow_it() {
         const ALL: [&str; 3] = ["default", "wide", "single"];

@@ -4,11 +4,13 @@ use super::error::RestoreError;
 use super::staging::Staged;
 use super::uploads::Uploads;
 use crate::common::error::{Context, Error};
+use crate::common::revision_clock::first_term;
 use crate::data_dir::storage::wal_completion;
 use crate::env::blocking;
 use crate::fleet::storage::ReplicaStorage;
 use crate::raft::{self, LogId, MemberNode};
 use crate::snapshot::restore::RESTORED_LOG_ID;
+use quorate_core::Term;
 use quorate_proto::fleet_v1::Restore;
 use quorate_wal::WalError;
 
@@ -28,13 +30,14 @@ pub(in crate::fleet) async fn create_first_replica(
     let id = restore.replica_id;
     let nodes = [(storage.member, MemberNode { replica: id, ..MemberNode::default() })].into();
     let membership = raft::first_membership(nodes, RESTORED_LOG_ID)?;
+    let first_term = first_term(store.revision().get().unsigned_abs(), storage.env.wall_clock_ms());
     blocking(move || raft::rewrite_membership(&store, membership))?;
 
     let (LogId { term, index }, log) = (RESTORED_LOG_ID, storage.wal.group(id));
     let (completion, durable) = wal_completion();
     log.purge(term.get(), index)?;
     // Makes the first leader use a new term.
-    log.save_vote(raft::vote_of(term, storage.member), completion)?;
+    log.save_vote(raft::vote_of(term.max(Term::new(first_term)), storage.member), completion)?;
     durable.await.unwrap_or(Err(WalError::Closed))?;
 
     blocking(move || {

@@ -6,6 +6,7 @@
 
 use crate::cluster::catalog::CatalogEdit;
 use crate::cluster::membership;
+use crate::common::revision_clock::first_term;
 use crate::fleet::settings::invalid;
 use crate::fleet::{Fleet, KeyspaceError};
 use crate::released;
@@ -32,6 +33,8 @@ pub(in crate::recovery) async fn record_survivors(
             if let Some(recovery) = &mut record.recovery {
                 recovery.fetch_id = choice.fetch_id;
                 recovery.is_restore = choice.is_restore;
+                let start = recovery.start.get_or_insert_default();
+                start.term = start.term.max(first_term(choice.revision_bump, fleet.env().wall_clock_ms()));
             }
             edit.put(&record);
         }

@@ -2,6 +2,7 @@
 
 use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::common::error::Error;
+use crate::common::revision_clock::first_term;
 use crate::env::Env;
 use crate::fleet::recovered::new_fork;
 use crate::fleet::{DEFAULT_KEYSPACE, Fleet, KeyspaceError};
@@ -50,8 +51,11 @@ pub(in crate::recovery) fn fork_of_default(
     highest: LogPosition,
     me: MemberId,
     nodes: &BTreeMap<MemberId, MemberNode>,
+    revision_bump: u64,
 ) -> Fork {
-    new_fork(env, cause, released::timeline::fork_start(highest, nodes.range(..me).count()))
+    let mut start = released::timeline::fork_start(highest, nodes.range(..me).count());
+    start.term = start.term.max(first_term(revision_bump, env.wall_clock_ms()));
+    new_fork(env, cause, start)
 }
 
 /// Replaces the survivor's catalog with a `newer` one, if any, and makes it safe to continue from there.
@@ -127,7 +131,8 @@ impl Participant {
             voters += usize::from(node.promote);
             node.catalog_only &= *id != me && !node.promote;
         }
-        let fork = fork_of_default(env, ForkCause::Recovered, order.highest.unwrap_or_default(), me, &nodes);
+        let highest = order.highest.unwrap_or_default();
+        let fork = fork_of_default(env, ForkCause::Recovered, highest, me, &nodes, order.revision_bump);
         let newer = newer.map(|newer| Catalog::from_rows(&newer.catalog)).transpose()?;
         let archived = self.fleet.archive.take_fetched(order.fetch_id, DEFAULT_KEYSPACE, raft.lineage.stored())?;
         if archived.is_none() && order.fetch_id != 0 {
