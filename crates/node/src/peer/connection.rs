@@ -407,7 +407,7 @@ impl Link {
                 self.traffic.set_connected(false);
             }
             if connection.is_none() {
-                let dialled = self.dial().await;
+                let dialled = self.traffic.observe_dial(self.idle_timeout, self.dial()).await;
                 self.traffic.cannot_be_dialled.store(dialled.is_err(), Relaxed);
                 match dialled {
                     Ok(new) => {

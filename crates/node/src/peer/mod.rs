@@ -34,6 +34,7 @@ use crate::common::ids::Recipient;
 use crate::common::metrics::Scrape;
 use crate::data_dir::identity::DataIdentity;
 use crate::env::{ByteStream, Env};
+use futures::future::select_ok;
 use parking_lot::Mutex;
 use pb::request::Kind as PeerRequest;
 use pb::response::Kind as PeerResponse;
@@ -287,6 +288,19 @@ impl Peers {
         }
     }
 
+    /// Whether the latest attempt to connect to a member timed out, as it does if packets are dropped. Another caller
+    /// then need not wait as long again.
+    pub(crate) fn is_silent(&self, member: MemberId) -> bool {
+        self.traffic.lock().get(&member).is_some_and(|traffic| *traffic.is_silent.borrow())
+    }
+
+    /// Resolves once a member [is silent](Self::is_silent).
+    pub(crate) async fn wait_until_silent(&self, member: MemberId) {
+        let traffic = self.traffic(member);
+        // This cannot fail, because `traffic` has the sender.
+        let _ = traffic.is_silent.subscribe().wait_for(|is_silent| *is_silent).await;
+    }
+
     /// The members that this one can dial, and that cannot dial it.
     pub(crate) fn unable_to_dial_back(&self) -> BTreeSet<MemberId> {
         let is_one_way = |traffic: &Traffic| {
@@ -392,10 +406,16 @@ impl Peers {
         }
     }
 
-    /// Performs a handshake with the peer at `urls` and disconnects, so that the [`Witness`] hears what it knows.
-    pub(crate) async fn greet(&self, urls: &[String]) {
+    /// Performs a handshake with a member and disconnects, so that the [`Witness`] hears what it knows. Dials all its
+    /// `urls` at once.
+    pub(crate) async fn greet(&self, member: MemberId, urls: &[String]) {
+        if urls.is_empty() {
+            return;
+        }
+        let timeout = self.idle_timeout;
+        let dial = |url| Box::pin(Self::connect_once(self.env.as_ref(), &self.identity, url, timeout, timeout));
         // A peer that is down knows nothing.
-        let _ = Self::connect_once(self.env.as_ref(), &self.identity, urls, self.idle_timeout, self.idle_timeout).await;
+        let _ = self.traffic(member).observe_dial(timeout, select_ok(urls.chunks(1).map(dial))).await;
     }
 
     /// Opens a dedicated connection, so that a snapshot does not delay other requests. `timeout` applies to each

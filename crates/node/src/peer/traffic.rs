@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Counters for one peer.
@@ -24,6 +25,8 @@ pub(crate) struct Traffic {
     pub(crate) cannot_be_dialled: AtomicBool,
     /// Whether the peer's latest response said the same of this member.
     pub(crate) cannot_dial_back: AtomicBool,
+    /// Whether the latest attempt to connect got no response at all, not even a refusal.
+    pub(super) is_silent: watch::Sender<bool>,
     disconnections: AtomicU64,
     round_trips: Histogram,
     network_round_trip: Mutex<RoundTrip>,
@@ -41,6 +44,7 @@ impl Default for Traffic {
             connected: AtomicBool::new(false),
             cannot_be_dialled: AtomicBool::new(false),
             cannot_dial_back: AtomicBool::new(false),
+            is_silent: watch::Sender::new(false),
             disconnections: AtomicU64::new(0),
             round_trips: Histogram::doubling(0.000_1, 16),
             network_round_trip: Mutex::default(),
@@ -56,6 +60,18 @@ impl Traffic {
 
     pub(super) fn received(&self, bytes: usize) {
         self.received_bytes.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// Awaits an `attempt` to connect, and records whether it failed only after its whole `timeout`.
+    pub(super) async fn observe_dial<T, E>(
+        &self,
+        timeout: Duration,
+        attempt: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let began = Instant::now();
+        let outcome = attempt.await;
+        self.is_silent.send_replace(outcome.is_err() && began.elapsed() >= timeout);
+        outcome
     }
 
     /// A request could not be sent.

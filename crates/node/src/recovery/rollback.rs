@@ -52,7 +52,7 @@ pub(crate) fn settle(config: &Config, env: &dyn Env, store: &Store, is_forced: b
 /// otherwise elect one of themselves first.
 pub(crate) async fn greet_peers(peers: &Peers, store: &Store, me: MemberId) -> Result<(), Error> {
     let others = members_of(&store.membership())?.into_iter().filter(|member| member.id != me);
-    join_all(others.map(async |member| peers.greet(&member.node.peer_urls).await)).await;
+    join_all(others.map(async |member| peers.greet(member.id, &member.node.peer_urls).await)).await;
     Ok(())
 }
 

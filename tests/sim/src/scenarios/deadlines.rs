@@ -31,6 +31,21 @@ fn a_write_succeeds_soon_after_the_leader_dies() {
 }
 
 #[test]
+fn a_restart_of_all_members_waits_only_once_for_one_that_is_silent() {
+    let (mut cluster, leader, [follower, silent]) = settled_cluster();
+    cluster.set_isolated(silent, true);
+    for member in [leader, follower] {
+        cluster.machines[member].kill();
+        cluster.boot(member);
+    }
+    let began = cluster.now;
+    cluster.wait_ready(follower);
+    cluster.fill(follower, 1, 1);
+    // One election timeout for the silent member, and an election.
+    assert!(cluster.now - began < Duration::from_millis(2600), "it took {:?}", cluster.now - began);
+}
+
+#[test]
 fn a_lease_expires_one_ttl_after_a_failover() {
     const TTL: Duration = Duration::from_secs(5);
     let (mut cluster, leader, followers) = settled_cluster();

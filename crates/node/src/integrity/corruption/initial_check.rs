@@ -6,7 +6,7 @@ use super::{HashRunner, of_reply};
 use crate::common::config::Config;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
-use crate::peer::Peers;
+use crate::peer::{PeerError, Peers};
 use crate::raft::members_of;
 use futures::future::join_all;
 use pb::request::Kind as PeerRequest;
@@ -64,7 +64,12 @@ pub(crate) async fn check_at_start(
     let responses = join_all(others.iter().map(async |member| {
         let query = PeerRequest::Hash(request);
         let urls = if group.kind().represents_member() { member.node.peer_urls.clone() } else { peers.urls(member.id) };
-        let response = peers.call_once(member.id, &urls, group.into(), query, CONNECT_TIMEOUT, HASH_TIMEOUT).await;
+        let response = tokio::select! {
+            biased;
+            // The member's start has waited for this peer once. Its replicas do not each wait again.
+            () = peers.wait_until_silent(member.id) => Err(PeerError::Timeout),
+            response = peers.call_once(member.id, &urls, group.into(), query, CONNECT_TIMEOUT, HASH_TIMEOUT) => response,
+        };
         match response {
             Ok(PeerResponse::Hash(reply)) => Some((member.id, of_reply(&reply))),
             Ok(_) => None,

@@ -22,6 +22,9 @@ use quorate_proto::fleet_v1::{ForkCause, MemberAddress, RecoveryResponse, Standi
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// A member that was silent when it was last dialled gets this fraction of an election timeout. It may have started since.
+const SILENT_TIMEOUT_FRACTION: u32 = 4;
+
 pub(in crate::recovery) struct Scout {
     pub config: Arc<Settings>,
     pub env: Arc<dyn Env>,
@@ -94,22 +97,28 @@ impl Scout {
     /// another one.
     pub async fn ask_briefly(&self) -> Result<Option<Vec<View>>, Error> {
         let own = self.own_standing()?;
-        let mut members = member_addresses(&self.cluster)?;
-        let outside = self.outside_addresses(&own, &members, false).await;
-        members.retain(|member| member.id != self.identity.member_id.get());
-        members.extend(outside.into_iter().map(|peer_urls| MemberAddress { peer_urls, ..MemberAddress::default() }));
-        let views = join_all(members.into_iter().map(|member| self.ask_one_briefly(member))).await;
-        let views: Vec<View> = views.into_iter().flatten().collect();
+        let members = member_addresses(&self.cluster)?;
+        let others = members.iter().filter(|member| member.id != self.identity.member_id.get());
+        let ask_members = join_all(others.map(|member| self.ask_one_briefly(member.clone())));
+        let ask_outside = async {
+            let ask = |peer_urls| self.ask_one_briefly(MemberAddress { peer_urls, ..MemberAddress::default() });
+            join_all(self.outside_addresses(&own, &members, false).await.into_iter().map(ask)).await
+        };
+        let (of_members, of_outsiders) = futures::future::join(ask_members, ask_outside).await;
+        let views: Vec<View> = of_members.into_iter().chain(of_outsiders).flatten().collect();
         let is_calm =
             views.iter().all(|view| matches!(relation(&own, &view.standing), Relation::Same | Relation::Unrelated));
         Ok(is_calm.then_some(views))
     }
 
     async fn ask_one_briefly(&self, member: MemberAddress) -> Option<View> {
-        let timeout = self.config.election_timeout;
+        let peers = self.cluster.peers();
+        let id = MemberId::new(member.id);
+        let election = self.config.election_timeout;
+        let timeout = if peers.is_silent(id) { election / SILENT_TIMEOUT_FRACTION } else { election };
         let request = rpc::encode(Step::View(ViewRequest { is_detailed: false }));
-        let view = match self.cluster.peers().call(MemberId::new(member.id), Recipient::DEFAULT, request, timeout).await
-        {
+        let view = match peers.call(id, Recipient::DEFAULT, request, timeout).await {
+            Err(_) if peers.is_silent(id) => return None,
             // Whatever runs there may not accept this member.
             Err(PeerError::Refused(_) | PeerError::NotConnected(_)) => {
                 let (Answer::Current(view) | Answer::Earlier(view)) =

@@ -3,6 +3,7 @@
 
 mod catalog_only;
 mod convergence;
+mod deadlines;
 mod forwarding;
 mod quiescence;
 mod scripted;
