@@ -127,6 +127,8 @@ pub struct Machine {
     pub disk: FaultDisk,
     pub pages: PageCheck,
     pub options: NodeOptions,
+    /// Applies from the next start.
+    pub process_kind: ProcessKind,
     /// Whether each start reverses the setting for compression, so that records are converted under faults.
     pub toggles_compression: bool,
     /// The continuous backup that the process runs.
@@ -137,7 +139,6 @@ pub struct Machine {
     network: Network,
     handles: MachineHandles,
     config: Config,
-    process_kind: ProcessKind,
     boot: Option<Boot>,
     random_state: Arc<AtomicU64>,
     wall_clock_offset_ms: Arc<AtomicI64>,

@@ -46,7 +46,8 @@ impl LeaseRenewer {
     ///
     /// # Errors
     /// The error for the first lease: [`Rejection::PermissionDenied`] if the caller may not write all of its keys;
-    /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time.
+    /// [`Error::NotSupportedForLearner`]; no leader or no quorum in time. The renewer of a [`Node`](crate::Node) does not
+    /// forward, and fails with [`Error::TimeoutConnectionLost`] as soon as its replica is cut off from the leader.
     pub async fn renew(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
         match &self.target {
             Target::Replica(local) => local.renew_leases(ids).await,
@@ -139,7 +140,11 @@ impl Keyspace {
 
     async fn renew_leases(&self, ids: &[LeaseId]) -> Result<WithHeader<Vec<i64>>, Error> {
         if let Some(local) = self.local() {
-            return local.renew_leases(ids).await;
+            match local.renew_leases(ids).await {
+                // This replica is cut off from the leader, which another may still reach.
+                Err(Error::TimeoutConnectionLost) => {}
+                outcome => return outcome,
+            }
         }
         let ids = ids.iter().take(LeaseRenewer::BATCH_MAX).map(|id| id.get()).collect();
         let WithHeader { header, body } = self.forward(Kind::LeaseRenew(LeaseIds { ids }), Effect::Idempotent).await?;

@@ -213,17 +213,19 @@ impl Group {
     /// election timeout does not count, even if it has not stepped down. Nor does one that this follower has not heard
     /// from for as long, even if it has not been replaced. A replica that is held out of service has none.
     pub(crate) fn has_leader(&self) -> bool {
-        if self.raft.lineage.is_held() {
-            return false;
-        }
+        !self.raft.lineage.is_held()
+            && self.leader_silence().is_some_and(|silence| silence <= self.options.raft.election)
+    }
+
+    /// How long this replica has not heard from its leader or, if it leads, from a quorum. `None` if it knows no leader.
+    fn leader_silence(&self) -> Option<Duration> {
         let role = self.role.borrow();
-        let silence = match (role.leader, role.is_leader) {
-            (None, _) => return false,
-            (Some(_), true) if self.raft.is_sole_voter() => return true,
+        match (role.leader, role.is_leader) {
+            (None, _) => None,
+            (Some(_), true) if self.raft.is_sole_voter() => Some(Duration::ZERO),
             (Some(_), true) => self.raft.since_quorum_ack().or_else(|| self.raft.since_contact()),
             (Some(_), false) => self.raft.since_contact(),
-        };
-        silence.is_some_and(|silence| silence <= self.options.raft.election)
+        }
     }
 
     /// Why the replica is held out of service, as an error message for clients.

@@ -43,6 +43,7 @@ pub(super) struct Forward {
 
 /// A call that a member has accepted.
 pub(super) struct Accepted {
+    member: MemberId,
     response: Response<Incoming>,
     /// Connects the client's stream to the member.
     connect: oneshot::Sender<Messages>,
@@ -51,6 +52,16 @@ pub(super) struct Accepted {
 /// The outcome of a write is unknown.
 fn lost(_cause: &str) -> Status {
     status(Error::TimeoutConnectionLost)
+}
+
+/// Resolves when a call should stop waiting for `member`. Only renewals do so before the tunnel closes: they are safe to
+/// repeat, and a short lease would expire first.
+async fn give_up(shared: &SharedState, method: Method, member: MemberId) {
+    if method == Method::LeaseKeepAlive {
+        tunnels::wait_until_unresponsive(shared, member).await;
+    } else {
+        std::future::pending().await
+    }
 }
 
 /// Yields whole messages, each with its prefix.
@@ -109,9 +120,14 @@ impl Forward {
         let request = Request::post(format!("http://member{}", self.method.path())).body(body);
         let mut request = request.map_err(|error| Status::internal(error.to_string()))?;
         *request.headers_mut() = self.headers.clone();
-        match sender.try_send_request(request).await {
+        let response = tokio::select! {
+            biased;
+            response = sender.try_send_request(request) => response,
+            () = give_up(&self.shared, self.method, member) => return Ok(None),
+        };
+        match response {
             Ok(response) if response.headers().contains_key(NOT_SERVED_HEADER) => Ok(None),
-            Ok(response) => Ok(Some(Accepted { response, connect })),
+            Ok(response) => Ok(Some(Accepted { member, response, connect })),
             Err(error) if error.message().is_some() || !self.method.can_write() => Ok(None),
             Err(error) => Err(lost(&error.into_error().to_string())),
         }
@@ -123,7 +139,7 @@ impl Forward {
         Request::from_parts(self.head, source)
     }
 
-    pub async fn relay(self, Accepted { response, connect }: Accepted) -> Response<Body> {
+    pub async fn relay(self, Accepted { member, response, connect }: Accepted) -> Response<Body> {
         let Self { shared, budget, method, message, requests, permit, .. } = self;
         shared.metrics.forwarded.increment();
         if let Some(failure) = Status::from_header_map(response.headers()) {
@@ -154,6 +170,7 @@ impl Forward {
                 let (mut responses, permit) = open?;
                 let next = tokio::select! {
                     next = responses.next() => next,
+                    () = give_up(&shared, method, member) => Some(Err(status(Error::TimeoutConnectionLost))),
                     () = shared.stopping.cancelled() => Some(Err(status(Error::Stopped))),
                 };
                 let item = match next {

@@ -94,6 +94,15 @@ pub(super) async fn sender(shared: &SharedState, member: MemberId) -> Option<Sen
     tunnel.sender.clone().filter(|sender| tunnel.liveness == Liveness::Responsive && !sender.is_closed())
 }
 
+/// Resolves once a heartbeat to `member` is late or has failed. That is several seconds before its tunnel closes.
+pub(super) async fn wait_until_unresponsive(shared: &SharedState, member: MemberId) {
+    // Asking for the tunnel keeps its heartbeats going.
+    while sender(shared, member).await.is_some() {
+        let Some(mut changes) = shared.tunnels.0.lock().get(&member).map(watch::Sender::subscribe) else { return };
+        let _ = timeout(IDLE_TIMEOUT / 2, changes.wait_for(|tunnel| tunnel.liveness != Liveness::Responsive)).await;
+    }
+}
+
 async fn wait_for_first_heartbeat(tunnel: &watch::Sender<Tunnel>) {
     let liveness = tunnel.borrow().liveness;
     if let Liveness::Unknown { since } = liveness {
@@ -155,9 +164,11 @@ impl Monitor {
         if let Err(error) = &outcome {
             tracing::debug!(member = %self.member, %error, "cannot forward calls to the member");
         }
-        self.tunnel.send_modify(|tunnel| {
-            tunnel.liveness = if outcome.is_ok() { Liveness::Responsive } else { Liveness::Unresponsive };
+        // Every forwarded keep-alive stream waits for a change, so the usual heartbeat must not wake them.
+        self.tunnel.send_if_modified(|tunnel| {
+            let liveness = if outcome.is_ok() { Liveness::Responsive } else { Liveness::Unresponsive };
             tunnel.sender = outcome.ok();
+            std::mem::replace(&mut tunnel.liveness, liveness) != liveness
         });
     }
 

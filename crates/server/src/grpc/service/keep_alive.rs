@@ -69,17 +69,28 @@ impl KeepAlives {
     }
 
     /// Renews the queued leases, and reads the next batch meanwhile.
+    ///
+    /// The loss of the leader or the deadline ends the stream without waiting for the batch, because its client needs the
+    /// time to try another member. A shutdown lets the batch finish.
     async fn renew_batch(&mut self) -> Result<(), Status> {
         let renewer = self.renewer().await?;
         let batch = self.queued.clone();
         let queued_max = batch.len().min(LeaseRenewer::BATCH_MAX) + LeaseRenewer::BATCH_MAX;
         let mut renewal = pin!(renewer.renew(&batch));
+        let mut is_stopping = false;
         let response = loop {
             let may_read = self.end.is_none() && self.queued.len() < queued_max;
             tokio::select! {
                 biased;
-                request = self.session.next_request(), if may_read => self.enqueue(request),
+                request = self.session.requests.next(), if may_read => self.enqueue(request),
                 response = &mut renewal => break response.map_err(status)?,
+                failure = self.session.end.reached(&self.session.ctx), if !is_stopping => {
+                    is_stopping = self.session.ctx.stopping.is_cancelled();
+                    if !is_stopping {
+                        return Err(failure);
+                    }
+                    self.end.get_or_insert(Err(failure));
+                }
             }
         };
         self.header = Some(convert::header(response.header));

@@ -6,6 +6,7 @@ mod convergence;
 mod deadlines;
 mod forwarding;
 mod quiescence;
+mod renewals;
 mod scripted;
 mod unkind_network;
 
