@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Runtime;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 const REBUILD_FILE: &str = "REBUILD";
 
@@ -98,15 +98,25 @@ impl MachineHandle {
 /// One handle per machine, by index.
 pub type MachineHandles = Arc<Vec<Arc<MachineHandle>>>;
 
+tokio::task_local! {
+    /// The name of the thread that a task would have in production.
+    static THREAD: &'static str;
+}
+
 /// Generates fsync latencies for a machine's disk.
 struct SyncTimes {
     random: Mutex<Random>,
     /// Minimum and maximum.
     bounds_ms: Mutex<(u64, u64)>,
+    is_data_disk_hung: watch::Sender<bool>,
 }
 
 impl SyncTimes {
     fn draw(&self) -> Option<SyncTime> {
+        if *self.is_data_disk_hung.borrow() && THREAD.try_get().ok() != Some("quorate-wal") {
+            let mut is_hung = self.is_data_disk_hung.subscribe();
+            return Some(Box::pin(async move { drop(is_hung.wait_for(|is_hung| !is_hung).await) }));
+        }
         let (min, max) = *self.bounds_ms.lock();
         let time = self.random.lock().millis(min, max);
         (!time.is_zero()).then(|| Box::pin(tokio::time::sleep(time)) as SyncTime)
@@ -163,7 +173,8 @@ impl Machine {
         seed: u64,
     ) -> Machine {
         let random = Mutex::new(Random::new(seed).fork("disk"));
-        let sync_times = Arc::new(SyncTimes { random, bounds_ms: Mutex::default() });
+        let sync_times =
+            Arc::new(SyncTimes { random, bounds_ms: Mutex::default(), is_data_disk_hung: watch::Sender::new(false) });
         Machine {
             index,
             disk: sync_times.new_disk(),
@@ -218,6 +229,11 @@ impl Machine {
     /// Sets the latency range of WAL syncs, in milliseconds.
     pub fn set_sync_ms(&self, (min, max): (u64, u64)) {
         *self.sync_times.bounds_ms.lock() = (min, max);
+    }
+
+    /// While this is set, no flush of an engine returns. The WAL goes on working, as on a disk of its own.
+    pub fn set_data_disk_hung(&self, is_hung: bool) {
+        self.sync_times.is_data_disk_hung.send_replace(is_hung);
     }
 
     fn handle(&self) -> Arc<MachineHandle> {
@@ -660,8 +676,8 @@ impl Env for SimEnv {
         Box::pin(async move { Ok(Box::new(SimListener(listening?)) as Box<dyn Listener>) })
     }
 
-    fn spawn_dedicated(&self, _name: &'static str, task: BoxFuture<()>) {
-        tokio::spawn(task);
+    fn spawn_dedicated(&self, name: &'static str, task: BoxFuture<()>) {
+        tokio::spawn(THREAD.scope(name, task));
     }
 
     fn fatal(&self, reason: &str) {

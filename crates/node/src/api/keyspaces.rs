@@ -333,6 +333,12 @@ impl Node {
         self.default.replica.can_serve()
     }
 
+    /// Whether this handle's replica has had no leader, or has not applied what it should, for a long time.
+    #[doc(hidden)]
+    pub fn is_stalled(&self) -> bool {
+        self.group().stall().is_some()
+    }
+
     /// A handle for each replica of a named keyspace that runs here, serving or not, with the replica's unique ID.
     #[doc(hidden)]
     pub fn local_replicas(&self) -> Vec<(u32, Self)> {

@@ -13,6 +13,12 @@ use std::time::Duration;
 const STALL_AFTER: Duration = Duration::from_secs(10);
 const STALL_ELECTIONS: u32 = 5;
 
+/// After standing still for this many election timeouts, a replica is stuck, and lets the others win an election.
+const STUCK_ELECTIONS: u32 = 2;
+
+/// For how many election timeouts without a leader it does so. It may have the longest log, and then no other can win.
+const YIELD_ELECTIONS: u32 = 3;
+
 /// With more committed entries left to apply, a replica has a backlog. It exceeds what a leader has in flight.
 pub(crate) const BACKLOG_ENTRIES: u64 = 64;
 
@@ -71,7 +77,17 @@ impl Group {
             (member, before.after(elapsed, index, target))
         });
         progress.followers = followers.collect();
+        let election = self.options.raft.election;
+        let is_stuck = progress.applied.length >= election * STUCK_ELECTIONS;
+        self.raft.yield_elections(is_stuck && progress.leaderless < election * YIELD_ELECTIONS);
         has_leader && progress.applied.index >= target
+    }
+
+    /// Whether this replica has committed entries to apply, and has applied none between the last two samples.
+    pub(crate) fn is_apply_waiting(&self) -> bool {
+        let applied = self.progress.lock().applied;
+        let index = self.state.applied().index;
+        !applied.length.is_zero() && applied.index == index && index < self.raft.commit_index()
     }
 
     /// Why this replica makes no progress, if it does not.

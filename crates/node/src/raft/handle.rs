@@ -49,6 +49,7 @@ use quorate_wal::GroupLog;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -254,6 +255,11 @@ impl<H: ApplyHooks> RaftGroup<H> {
         Elections { raft: self.raft.clone(), view: self.view.clone(), election: self.election }.run(replica, permits)
     }
 
+    /// While this is set, the replica asks for no votes and accepts no transfer of the leadership. It still votes.
+    pub(crate) fn yield_elections(&self, yields: bool) {
+        self.view.liveness.yields_elections.store(yields, Ordering::Relaxed);
+    }
+
     /// Asks for pre-votes now, unless the group has had an election. Its only membership is then the founders'.
     pub(crate) async fn campaign_as_founder(&self) {
         if self.view.role.borrow().term.get() == 0 {
@@ -307,6 +313,9 @@ impl<H: ApplyHooks> RaftGroup<H> {
             request.from_leader.ok_or_else(|| codec::invalid("leadership transfer request has no vote"))?,
         );
         self.view.contact.record_transfer(Term::new(from.leader_id().term));
+        if request.to_node_id == self.view.id.get() && self.view.liveness.yields_elections.load(Ordering::Relaxed) {
+            return Ok("this replica does not apply its entries".into());
+        }
         let request = TransferLeaderRequest::new(
             from,
             MemberId::new(request.to_node_id),

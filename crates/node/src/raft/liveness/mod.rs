@@ -19,6 +19,7 @@ use leading::Leading;
 use parking_lot::Mutex;
 use quorate_core::MemberId;
 use quorate_proto::fleet_v1::{LedGroup, PulseAnswer};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -35,6 +36,8 @@ pub(crate) struct Liveness {
     woken: Notify,
     /// Notified on each tick that finds the leader overdue.
     pub(super) leader_is_overdue: Notify,
+    /// See [`RaftGroup::yield_elections`](super::RaftGroup::yield_elections).
+    pub(super) yields_elections: AtomicBool,
 }
 
 impl Liveness {

@@ -39,7 +39,7 @@ use quorate_proto::peer as pb;
 use quorate_storage::Store;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -185,6 +185,9 @@ impl Network {
     }
 
     fn encode_vote(&self, request: &VoteRequest<Types>) -> RpcResult<pb::VoteRequest> {
+        if self.liveness.yields_elections.load(Ordering::Relaxed) {
+            return Err(RPCError::Unreachable(Unreachable::from_string("this replica lets another one win")));
+        }
         Ok(pb::VoteRequest { standing: self.standing(true)?, ..codec::vote_request_to_pb(request) })
     }
 

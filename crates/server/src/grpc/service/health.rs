@@ -42,7 +42,8 @@ fn serving_status(ctx: &RequestContext) -> Result<ServingStatus, Status> {
         return Err(crate::request::status::status(quorate_node::Error::Stopped));
     }
     let is_corrupt = node.alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
-    Ok(if node.has_leader() && !is_corrupt { ServingStatus::Serving } else { ServingStatus::NotServing })
+    let works = node.has_leader() && !node.is_stalled() && !is_corrupt;
+    Ok(if works { ServingStatus::Serving } else { ServingStatus::NotServing })
 }
 
 /// Sends the serving status, and again whenever it changes.
