@@ -2,12 +2,13 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+use quorate_os::resolver::lookup_host;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
 
 use crate::patience::Step;
 use crate::{Endpoint, race, without_zone};
@@ -33,7 +34,11 @@ impl Endpoint {
     /// The name does not resolve.
     pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let Self::Tcp { host, port, .. } = self else { return Ok(Vec::new()) };
-        Ok(lookup_host((host.as_str(), *port)).await?.collect())
+        if let Ok(address) = host.parse() {
+            return Ok(vec![SocketAddr::new(address, *port)]);
+        }
+        let endpoint = self.clone();
+        tokio::task::spawn_blocking(move || endpoint.resolve_blocking()).await?
     }
 
     /// As [`resolve`](Self::resolve), for callers without a runtime.
@@ -42,7 +47,7 @@ impl Endpoint {
     /// The name does not resolve.
     pub fn resolve_blocking(&self) -> io::Result<Vec<SocketAddr>> {
         let Self::Tcp { host, port, .. } = self else { return Ok(Vec::new()) };
-        Ok((host.as_str(), *port).to_socket_addrs()?.collect())
+        lookup_host(host, *port)
     }
 
     /// Opens a connection, with TLS if `tls` is given. `configure` sets TCP socket options. The caller sets the

@@ -11,6 +11,7 @@ mod linux;
 #[cfg(any(test, not(target_os = "linux")))]
 #[cfg_attr(target_os = "linux", allow(dead_code, reason = "compiled with the tests so that it is checked on Linux"))]
 mod portable;
+pub mod resolver;
 
 #[cfg(target_os = "linux")]
 pub use linux::*;

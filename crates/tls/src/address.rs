@@ -6,6 +6,7 @@
 //! from the signature.
 
 use crate::certificate::Certificate;
+use quorate_os::resolver::lookup_host;
 use std::net::{IpAddr, UdpSocket};
 use tokio::task::JoinSet;
 
@@ -55,9 +56,10 @@ async fn matches_forward_lookup(names: &[String], address: IpAddr) -> bool {
 
 /// Many systems map their own host name to a loopback address. That name then stands for all of the host's addresses.
 async fn resolves_to(name: String, address: IpAddr) -> bool {
-    let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await else { return false };
     let is_host_name = name != "localhost" && name.parse::<IpAddr>().is_err();
+    let Ok(Ok(found)) = tokio::task::spawn_blocking(move || lookup_host(&name, 0)).await else { return false };
     found
+        .into_iter()
         .map(|found| found.ip().to_canonical())
         .any(|found| found == address || (found.is_loopback() && is_host_name && is_own(address)))
 }

@@ -22,8 +22,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-transfer", &["quorate-os"]),
     ("quorate-proto", &[]),
     ("quorate-wal", &["quorate-compression", "quorate-sabotage"]),
-    ("quorate-tls", &[]),
-    ("quorate-endpoint", &["quorate-tls"]),
+    ("quorate-tls", &["quorate-os"]),
+    ("quorate-endpoint", &["quorate-os", "quorate-tls"]),
     ("quorate-storage", &["quorate-compression", "quorate-core", "quorate-sabotage"]),
     (
         "quorate-node",

@@ -2,9 +2,11 @@
 //!
 //! Host names are left to the system resolver.
 
+use super::servers::ask_in_turn;
 use futures::future::BoxFuture;
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts, ServerOrderingStrategy};
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData};
 use hickory_resolver::system_conf;
@@ -25,11 +27,13 @@ pub fn lookup_srv(server: Option<SocketAddr>, name: &str) -> BoxFuture<'_, io::R
 }
 
 async fn lookup(server: Option<SocketAddr>, name: &str) -> io::Result<Vec<String>> {
-    let resolver = resolver(server).map_err(|error| io::Error::other(format!("{RESOLV_CONF}: {error}")))?;
+    let resolvers = resolvers(server).map_err(|error| io::Error::other(format!("{RESOLV_CONF}: {error}")))?;
     let query = Name::from_str_relaxed(name)
         .map_err(|error| io::Error::other(format!("lookup {name}: invalid DNS name: {error}")))?;
     let not_found = || io::Error::new(io::ErrorKind::NotFound, format!("lookup {name}: no such host"));
-    let response = resolver.srv_lookup(query).await.map_err(|error| match server {
+    let lookups = resolvers.iter().map(|resolver| resolver.srv_lookup(query.clone()));
+    let response = ask_in_turn(lookups.collect(), NetError::is_no_records_found).await;
+    let response = response.ok_or_else(not_found)?.map_err(|error| match server {
         _ if error.is_no_records_found() => not_found(),
         Some(server) => io::Error::other(format!("lookup {name} on {server}: {error}")),
         None => io::Error::other(format!("lookup {name}: {error}")),
@@ -67,22 +71,26 @@ fn system_settings(server: Option<SocketAddr>) -> io::Result<(ResolverConfig, Re
     system_conf::parse_resolv_conf(text).map_err(io::Error::other)
 }
 
-fn resolver(server: Option<SocketAddr>) -> io::Result<TokioResolver> {
+/// One resolver for each name server. A resolver with several would spend its whole timeout on a silent first one.
+fn resolvers(server: Option<SocketAddr>) -> io::Result<Vec<TokioResolver>> {
     let (mut config, mut options) = system_settings(server)?;
     if let Some(server) = server {
         let mut only = NameServerConfig::udp_and_tcp(server.ip());
         only.connections.iter_mut().for_each(|connection| connection.port = server.port());
         config.name_servers = vec![only];
     }
-    // As in libc and Go, a search list replaces the host's own domain, and servers are tried in order.
+    // As in libc and Go, a search list replaces the host's own domain.
     if !config.search.is_empty() {
         config.domain = None;
     }
-    options.server_ordering_strategy = ServerOrderingStrategy::UserProvidedOrder;
-    options.num_concurrent_reqs = 1;
     // resolv.conf counts attempts; hickory counts retries.
     options.attempts = options.attempts.saturating_sub(1);
     options.use_hosts_file = ResolveHosts::Never;
-    let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-    builder.with_options(options).build().map_err(io::Error::other)
+    let resolver = |server: &NameServerConfig| {
+        let mut config = config.clone();
+        config.name_servers = vec![server.clone()];
+        let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+        builder.with_options(options.clone()).build().map_err(io::Error::other)
+    };
+    config.name_servers.iter().map(resolver).collect()
 }

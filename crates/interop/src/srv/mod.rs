@@ -2,6 +2,7 @@
 //! `_etcd-client._tcp` for clients. A configured service name is appended as `-<name>`.
 
 mod dns;
+mod servers;
 
 use std::io;
 

@@ -1,6 +1,7 @@
 //! Finds members through DNS SRV records, as etcd does.
 
 use crate::config::Discovery;
+use futures::future::join_all;
 use quorate_interop::srv::Records;
 use std::io;
 use std::net::SocketAddr;
@@ -30,10 +31,12 @@ impl Discovery {
                     continue;
                 }
             };
-            for host in hosts {
-                let url = format!("{scheme}://{host}");
+            // With a silent name server, each lookup takes seconds.
+            let urls: Vec<_> = hosts.iter().map(|host| format!("{scheme}://{host}")).collect();
+            let resolved = join_all(urls.iter().map(|url| resolve(url))).await;
+            for ((host, url), addresses) in hosts.into_iter().zip(urls).zip(resolved) {
                 // On container platforms, a member that has not started may not resolve yet.
-                let addresses = resolve(&url).await.unwrap_or_default();
+                let addresses = addresses.unwrap_or_default();
                 let me = local.iter().find(|(address, _)| addresses.contains(address)).map(|(_, url)| *url);
                 match me {
                     Some(local) if !local.starts_with(&format!("{scheme}://")) => errors.push(format!(
