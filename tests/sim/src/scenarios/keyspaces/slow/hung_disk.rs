@@ -76,6 +76,8 @@ fn the_leader_hands_over_and_wins_no_election_until_its_disk_works() {
         }
 
         fleet.cluster.machines[hung].set_data_disk_hung(false);
+        // Its progress is sampled once per election timeout.
+        fleet.run_for(Duration::from_secs(3));
         fleet.wait_healthy();
         let current = leader(&fleet, keyspace).unwrap();
         let mover = replica(&fleet, current, keyspace);
