@@ -138,7 +138,7 @@ impl Node {
     }
 
     /// Whether this member is a learner that fails writes, renewals and linearizable reads with
-    /// [`Error::NotSupportedForLearner`]. Learners that autopilot lets serve are not.
+    /// [`Error::NotSupportedForLearner`]. A learner that runs autopilot is not.
     #[cfg_attr(not(api_check), doc(hidden))]
     pub fn rejects_as_learner(&self) -> bool {
         self.default.reject_on_learner() == Err(Error::NotSupportedForLearner)

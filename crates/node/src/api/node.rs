@@ -183,11 +183,14 @@ impl Node {
         self.group().has_leader()
     }
 
-    /// Whether this member rejects most requests because it is a learner. With autopilot, a learner serves or
-    /// [forwards](Node::is_catalog_only) them once the cluster has a named keyspace.
+    /// Whether this member is a learner that load balancers should leave out. With autopilot, a learner is an ordinary
+    /// member once the cluster has a named keyspace. Before that it only waits to replace a voter, although it serves
+    /// the clients that reach it.
     #[cfg_attr(not(api_check), doc(hidden))]
     pub fn is_standby(&self) -> bool {
-        self.status().is_learner && !self.default.serves_as_learner()
+        let may_hold_replicas =
+            self.is_catalog_only() || self.running().autopilot.is_some() && self.has_named_keyspaces();
+        self.status().is_learner && !may_hold_replicas
     }
 
     /// Whether this member believes that it is the leader.

@@ -117,7 +117,7 @@ spec:
         timeoutSeconds: 5
         failureThreshold: 6
         terminationGracePeriodSeconds: 30
-      {{- /* Excluding non_learner would put standbys, which reject most requests, behind the Service. */}}
+      {{- /* Excluding non_learner would put learners that reject most requests behind the Service. */}}
       readinessProbe:
         httpGet: {path: "/readyz?scope=member", port: metrics}
         periodSeconds: 2

@@ -12,7 +12,6 @@ mod read;
 pub use read::RangeReader;
 
 use crate::api::{Header, Keyspace, WithHeader};
-use crate::cluster::catalog::has_keyspaces;
 use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::stages::{self, Stage};
@@ -136,11 +135,9 @@ impl LocalKeyspace {
         self.reject_on_learner()
     }
 
-    /// Once there are named keyspaces, autopilot's members beyond the voters are no longer standbys, and clients may
-    /// send them any request.
+    /// Clients find autopilot's learners in the member list, and some never leave a member that rejects them as one.
     pub(super) fn serves_as_learner(&self) -> bool {
-        self.group().state.is_catalog_only()
-            || self.running.autopilot.is_some() && has_keyspaces(&self.running.group.state.store)
+        self.group().state.is_catalog_only() || self.running.autopilot.is_some()
     }
 
     /// Fails if the group has stopped or this member is out of service.
