@@ -106,7 +106,7 @@ pub struct Config {
     pub txn_ops_max: usize,
     /// Maximum request size. Values above [`REQUEST_BYTES_MAX`] are clamped to it.
     pub request_bytes_max: usize,
-    /// Maximum total size of proposals in flight. Further writes fail with "too many requests".
+    /// Maximum total size of proposals in flight. Further writes wait, for at most their timeout.
     pub inflight_bytes_max: usize,
     /// Maximum queued client commands, and separately, reads waiting for the leader. More are rejected. At least 1.
     pub waiting_max: usize,

@@ -39,7 +39,8 @@ pub enum Error {
     /// The number of full scans in flight has reached [`Config::heavy_max`](crate::Config::heavy_max). Nothing changed.
     #[error("etcdserver: too many requests")]
     TooManyHeavy,
-    /// The writes in flight exceed [`Config::inflight_bytes_max`](crate::Config::inflight_bytes_max). Nothing changed.
+    /// The write is larger than [`Config::inflight_bytes_max`](crate::Config::inflight_bytes_max), or has waited for
+    /// room under that limit until its timeout. Nothing changed.
     #[error("etcdserver: too many requests")]
     TooManyProposalBytes,
     /// The responses being built for long reads together exceed

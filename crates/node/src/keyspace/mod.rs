@@ -14,6 +14,7 @@ mod maintenance;
 mod options;
 mod progress;
 mod proposal;
+mod proposal_memory;
 mod proposer;
 mod purge;
 mod quota;
@@ -49,6 +50,7 @@ pub(crate) use archive_hold::Backup;
 use bytes::Bytes;
 use lease_forwarder::LeaseForwarder;
 use proposal::Proposal;
+use proposal_memory::{ProposalMemory, Reserved};
 use proposer::{Forwarded, Proposer};
 use quorate_core::{Caller, Command, MemberId, Record, Rejection, Reply, Rev, Revision, Term};
 use quorate_storage::Store;
@@ -61,7 +63,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use waiters::Resolved;
 
@@ -104,7 +106,7 @@ pub(crate) struct Group {
     forwarded: mpsc::Sender<Forwarded>,
     reads: ReadIndex,
     lease_forwarder: LeaseForwarder,
-    admission: Arc<Semaphore>,
+    proposal_memory: ProposalMemory,
     pub(crate) space: Space,
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
@@ -179,7 +181,7 @@ impl Group {
         let reads = ReadIndex::spawn(state.clone(), raft.clone(), peers.clone(), role.clone(), &options);
         let lease_forwarder =
             LeaseForwarder::spawn(&supervisor, peers.clone(), group, raft.clone(), options.read_timeout);
-        let admission = Arc::new(Semaphore::new(options.inflight_bytes_max));
+        let proposal_memory = ProposalMemory::new(options.inflight_bytes_max);
         let space = Space::new(options.quota_bytes, options.alarm_sticky);
         let group = Arc::new(Self {
             state,
@@ -191,7 +193,7 @@ impl Group {
             forwarded,
             reads,
             lease_forwarder,
-            admission,
+            proposal_memory,
             space,
             log,
             archive_hold: ArchiveHold::default(),
@@ -254,18 +256,28 @@ impl Group {
 
     /// Executes a command and waits until it is committed and applied locally. A state machine rejection is an error.
     pub(crate) async fn write_as(&self, caller: &Caller, command: Command) -> Result<Written, Error> {
+        self.write_copying(caller, command, 0).await
+    }
+
+    /// As [`Self::write_as`], for a command that stores `copied_bytes` of values again without containing them.
+    pub(crate) async fn write_copying(
+        &self,
+        caller: &Caller,
+        command: Command,
+        copied_bytes: usize,
+    ) -> Result<Written, Error> {
         if *caller == Caller::Anonymous || self.state.store.auth().enabled() {
-            return self.write_once(caller, command).await;
+            return self.write_once(caller, command, copied_bytes).await;
         }
-        match self.write_once(caller, command.clone()).await {
+        match self.write_once(caller, command.clone(), copied_bytes).await {
             // Auth was enabled after the command was proposed without its caller. This member has now applied that
             // change, and a rejected command has no effect, so it is safe to retry.
-            Err(Error::Rejected(Rejection::UserEmpty)) => self.write_once(caller, command).await,
+            Err(Error::Rejected(Rejection::UserEmpty)) => self.write_once(caller, command, copied_bytes).await,
             outcome => outcome,
         }
     }
 
-    async fn write_once(&self, caller: &Caller, command: Command) -> Result<Written, Error> {
+    async fn write_once(&self, caller: &Caller, command: Command, copied_bytes: usize) -> Result<Written, Error> {
         if let Some(error) = self.state.failure() {
             return Err(error);
         }
@@ -278,8 +290,12 @@ impl Group {
             Box::pin(self.sleep_unless_stopped(end)).await?;
         }
         let cost = validate::proposal(caller, &command)?;
-        let Ok(_permit) = self.admission.try_acquire_many(cost) else { return Err(Error::TooManyProposalBytes) };
+        let memory_bytes = self.proposal_memory.cost(cost as usize, copied_bytes).ok_or(Error::TooManyProposalBytes)?;
         let began = Instant::now();
+        let _memory = match self.proposal_memory.try_reserve(memory_bytes) {
+            Some(memory) => memory,
+            None => Box::pin(self.wait_for_memory(memory_bytes)).await?,
+        };
         let (reply, outcome) = oneshot::channel();
         let caller = self.caller_in_log(caller);
         let needs_data = is_on_user_data(&command) && !matches!(command, Command::LeaseCheckpoint { .. });
@@ -321,11 +337,18 @@ impl Group {
         self.state.failure().map_or(Ok(()), Err)
     }
 
-    /// Counts `bytes` that a command will store, but does not contain, against the limit on proposals in flight. At
-    /// most half of the limit is taken, so that the command itself still fits.
-    pub(crate) fn admit_copies(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Error> {
-        let permits = u32::try_from(bytes.min(self.options.inflight_bytes_max / 2)).unwrap_or(u32::MAX);
-        self.admission.try_acquire_many(permits).map_err(|_| Error::TooManyProposalBytes)
+    /// Waits for room among the proposals in flight. After any error, nothing has been proposed.
+    async fn wait_for_memory(&self, bytes: usize) -> Result<Reserved<'_>, Error> {
+        let began = Instant::now();
+        let timeout = self.options.write_timeout;
+        let reserve = in_real_time(self.state.env.as_ref(), self.proposal_memory.reserve(bytes));
+        let reserved = tokio::time::timeout(timeout, reserve).await;
+        // The room became free because other writes have timed out. This one must not take as long again.
+        if began.elapsed() > timeout / 2 && !self.has_leader() {
+            return Err(Error::NoLeader);
+        }
+        self.check_not_held()?;
+        self.state.failure().map_or(reserved.map_err(|_| Error::TooManyProposalBytes), Err)
     }
 
     /// Omits the caller while auth is disabled, which keeps entries short and readable by versions that predate

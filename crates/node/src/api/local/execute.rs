@@ -42,9 +42,9 @@ impl LocalKeyspace {
         let cost = txn_cost(&txn) + copied_bytes;
         self.group().admit_space(cost).await?;
         let _space = self.group().space.quota_bytes().map(|_| self.group().space.reserve(cost));
-        // The limits on bytes in flight cover the values in a request, but not the copies.
-        let _copies = (copied_bytes > 0).then(|| self.group().admit_copies(copied_bytes)).transpose()?;
-        let Written { reply, revision, .. } = self.write(Command::Txn(txn)).await?;
+        self.check_running()?;
+        let Written { reply, revision, .. } =
+            self.group().write_copying(&self.caller, Command::Txn(txn), copied_bytes).await?;
         let body = match reply {
             AppliedReply::Ready(Reply::Txn(body)) => Some(body),
             AppliedReply::Ready(other) => return Err(unexpected_reply(&other)),
