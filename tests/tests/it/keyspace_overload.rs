@@ -91,7 +91,7 @@ async fn leaked_streams() {
         };
         assert_eq!(limit_of(&rejection), Some("max-concurrent-requests"));
         fleet.assert_others_serve(keyspace).await;
-        assert_eq!(streams.len(), 19, "half of the limit, less the call that opens a stream");
+        assert_eq!(streams.len(), 20 + 8, "half of the limit, and half of the allowance for watches");
         drop(streams);
         fleet.wait_released("quorate_requests_open").await;
     }
@@ -107,29 +107,6 @@ async fn stalled_uploads_to_the_json_gateway() {
     let rejection = fleet.put_and_get(FORWARDER, "busy", VALUE_BYTES).await.unwrap_err();
     assert_eq!(limit_of(&rejection), Some("max-inflight-bytes"));
     fleet.assert_others_serve("busy").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unread_response_that_exceeds_the_limit() {
-    let Some(fleet) = Fleet::start("--max-response-buffer-bytes=1000000").await else { return };
-    for member in [0, FORWARDER] {
-        fleet.wait_released("quorate_answers_bytes").await;
-        fleet.put_and_get(member, "busy", 1_200_000).await.unwrap();
-        fleet.wait_released("quorate_answers_bytes").await;
-        let socket = TcpStream::connect(fleet.address(member, "busy")).await.unwrap();
-        let (mut client, connection) = h2::client::handshake(socket).await.unwrap();
-        let connection = tokio::spawn(connection);
-        let range = http::Request::post("http://x/etcdserverpb.KV/Range").header("content-type", "application/grpc");
-        let (response, mut body) = client.send_request(range.body(()).unwrap(), false).unwrap();
-        let range_of_k: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
-        body.send_data(range_of_k.into(), true).unwrap();
-        let _unread = response.await.unwrap();
-
-        let rejection = fleet.put_and_get(member, "busy", VALUE_BYTES).await.unwrap_err();
-        assert_eq!(limit_of(&rejection), Some("max-answer-bytes"));
-        fleet.assert_others_serve("busy").await;
-        connection.abort();
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -149,46 +126,29 @@ async fn leaked_connections() {
 }
 
 mod slow {
-    use std::time::Duration;
-
-    use quorate_tests::chaos::production;
-    use tokio::task::JoinSet;
-    use tonic::Code;
-
     use super::*;
 
-    /// Without a quorum no write finishes, however fast the machine is.
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_backlog_is_rejected_and_reported_with_all_features_on() {
-        let Some(quorate) = Quorate::find() else { return };
-        let mut cluster = production::start(ClusterSpec::new(3)).await.unwrap().unwrap();
-        let busy = production::create_keyspace(&quorate, &cluster, "busy").await.unwrap();
-        let quiet = production::create_keyspace(&quorate, &cluster, "quiet").await.unwrap();
-        (1..3).for_each(|member| cluster.stop(member));
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_unread_response_that_exceeds_the_limit() {
+        let Some(fleet) = Fleet::start("--max-response-buffer-bytes=1000000").await else { return };
+        for member in [0, FORWARDER] {
+            fleet.wait_released("quorate_answers_bytes").await;
+            fleet.put_and_get(member, "busy", 1_200_000).await.unwrap();
+            fleet.wait_released("quorate_answers_bytes").await;
+            let socket = TcpStream::connect(fleet.address(member, "busy")).await.unwrap();
+            let (mut client, connection) = h2::client::handshake(socket).await.unwrap();
+            let connection = tokio::spawn(connection);
+            let range =
+                http::Request::post("http://x/etcdserverpb.KV/Range").header("content-type", "application/grpc");
+            let (response, mut body) = client.send_request(range.body(()).unwrap(), false).unwrap();
+            let range_of_k: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
+            body.send_data(range_of_k.into(), true).unwrap();
+            let _unread = response.await.unwrap();
 
-        let mut keys = (0..).map(|number| format!("key-{number}"));
-        let mut writes = JoinSet::new();
-        let (rejected_key, rejection) = eventually("a rejection", async || {
-            for key in keys.by_ref().take(100) {
-                let client = busy.clone();
-                writes.spawn(async move { client.put(&key, "v").await.map_err(|status| (key, status)) });
-            }
-            let mut failures = std::iter::from_fn(|| writes.try_join_next()).map(|write| write.unwrap().unwrap_err());
-            failures.find(|(_, status)| status.code() == Code::ResourceExhausted)
-        })
-        .await;
-        assert_eq!(rejection.metadata().get("quorate-limit").unwrap(), "backlog");
-        let neighbour = tokio::time::timeout(Duration::from_secs(1), quiet.put("k", "v")).await;
-        assert!(neighbour.is_err(), "the write of a quiet keyspace must wait for the quorum: {neighbour:?}");
-
-        (1..3).for_each(|member| cluster.cont(member));
-        writes.shutdown().await;
-        eventually("a warning", async || {
-            let health = production::as_root(&quorate, &cluster, 0).args(["check", "health"]).output().unwrap();
-            String::from_utf8_lossy(&health.stdout).contains("was overloaded and rejected writes")
-        })
-        .await;
-        eventually("a write", async || busy.put("after", "v").await).await;
-        assert_eq!(busy.get(&rejected_key, false).await.unwrap().1, None);
+            let rejection = fleet.put_and_get(member, "busy", VALUE_BYTES).await.unwrap_err();
+            assert_eq!(limit_of(&rejection), Some("max-answer-bytes"));
+            fleet.assert_others_serve("busy").await;
+            connection.abort();
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_client::{Client, ConnectOptions, Error, GetOptions, KeyspaceOptions, WatchOptions};
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
@@ -94,7 +95,10 @@ async fn quota_rate_limit_compaction_and_backup_belong_to_one_keyspace() {
     assert_eq!(admin.keyspace_status("small").await.expect("a status").problems, ["alarm NOSPACE on m0"]);
     let range = r#"POST /v3/kv/range @Quorate-Keyspace=slow {"key":"aw=="}"#;
     let address = endpoints[0].trim_start_matches("http://");
-    let is_throttled = async || http::request(address, range).await.expect("a response").body.contains("too many");
+    let is_throttled = async || {
+        let mut burst: FuturesUnordered<_> = (0..20).map(|_| http::request(address, range)).collect();
+        burst.by_ref().any(async |response| response.expect("a response").body.contains("too many")).await
+    };
     eventually("the rate limit", is_throttled).await;
     for client in [&admin, &short, &admin, &short] {
         client.put("k", vec![7; 1 << 20], None).await.expect("another keyspace accepts writes");

@@ -237,6 +237,8 @@ async fn streams_beyond_a_connections_share_are_rejected_not_queued() {
         }
         assert_eq!(client.put("k", "v").await.unwrap_err().message(), "etcdserver: too many requests");
         RawClient::connect(address).expect_put();
+        let renewal = tokio_stream::once(LeaseKeepAliveRequest { id: 1 });
+        client.with_deadline(client.lease().lease_keep_alive(renewal)).await.expect("renewals have an allowance");
     }
 }
 

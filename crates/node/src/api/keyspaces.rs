@@ -310,10 +310,17 @@ impl Node {
         self.fleet().catalog().ok()?.find(keyspace)?.settings.as_ref()?.client_ca.clone()
     }
 
-    /// Counts a client's request, and returns whether it is within the keyspace's rate limit. Only the server calls it.
+    /// Counts a client's request if the keyspace's rate limit allows it now, and returns whether it does. Only the server
+    /// calls it.
     #[doc(hidden)]
     pub fn admit_request(&self) -> bool {
         self.default.replica.rate_limit.admit()
+    }
+
+    /// Counts a request that the rate limit has delayed or rejected. Only the server calls it.
+    #[doc(hidden)]
+    pub fn count_throttled_request(&self) {
+        self.default.replica.rate_limit.throttled.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Counts watch responses that the server has sent, and waits until the keyspace's share of the member allows more.

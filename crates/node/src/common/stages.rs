@@ -15,7 +15,7 @@ use std::time::Duration;
 pub enum Stage {
     /// Hashing or verifying a password, including the wait for a permit.
     Password,
-    /// A write waits in the proposer's queue while earlier proposals are in flight.
+    /// A write waits while earlier ones are in flight, or a call waits for its keyspace's rate limit.
     Queue,
     /// The log entry waits for this member's disk. Leader only.
     Wal,

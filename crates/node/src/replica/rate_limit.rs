@@ -15,7 +15,8 @@ pub(crate) struct RateLimit {
     /// When the admitted requests would have ended, had they arrived evenly at the limit.
     busy_until: Mutex<Option<Instant>>,
     pub admitted: AtomicU64,
-    pub rejected: AtomicU64,
+    /// The requests that had to wait, or were rejected.
+    pub throttled: AtomicU64,
 }
 
 impl RateLimit {
@@ -23,7 +24,7 @@ impl RateLimit {
         self.per_second.store(per_second, Relaxed);
     }
 
-    /// Counts a request, and returns whether it is within the limit.
+    /// Counts a request if it is within the limit, and returns whether it is.
     pub fn admit(&self) -> bool {
         let is_admitted = Duration::from_secs(1).checked_div(self.per_second.load(Relaxed)).is_none_or(|cost| {
             let now = Instant::now();
@@ -31,7 +32,7 @@ impl RateLimit {
             let until = busy_until.map_or(now, |until| until.max(now)) + cost;
             (until <= now + BURST).then(|| *busy_until = Some(until)).is_some()
         });
-        if is_admitted { &self.admitted } else { &self.rejected }.fetch_add(1, Relaxed);
+        self.admitted.fetch_add(u64::from(is_admitted), Relaxed);
         is_admitted
     }
 }

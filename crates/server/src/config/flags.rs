@@ -529,7 +529,7 @@ pub const FLAGS: &[Flag] = &[
         "65536",
         Integer,
         Limits,
-        "Maximum number of concurrent requests and streams; further ones are rejected",
+        "Maximum number of concurrent requests and streams. Renewals, watches and probes have a further allowance",
     ),
     used(
         "max-watchers-per-stream",
@@ -571,7 +571,7 @@ pub const FLAGS: &[Flag] = &[
         "0",
         Bytes,
         Limits,
-        "Maximum total size of writes in flight; further ones are rejected. 0 means 1/16 of memory, up to 64 MiB",
+        "Maximum total size of writes in flight; further ones wait. 0 means 1/16 of memory, up to 64 MiB",
     ),
     used(
         "max-waiting-requests",

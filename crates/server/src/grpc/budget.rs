@@ -2,7 +2,7 @@
 
 use crate::auth::Passwords;
 use crate::config::Limits;
-use crate::request::limits::{Backlog, Limiter};
+use crate::request::limits::{Limiter, Queue, Slots};
 use crate::telemetry::activity::{self, Activity};
 use crate::telemetry::metrics::Traffic;
 use parking_lot::RwLock;
@@ -17,13 +17,17 @@ pub struct Budget {
     /// Connections that a listener or a TLS server name has bound to a keyspace.
     pub connections: Arc<Limiter>,
     /// Requests and streams in flight.
-    pub requests: Arc<Limiter>,
+    pub requests: Slots,
     /// Bytes of requests being read or executed.
     pub inflight: Arc<Limiter>,
     /// Bytes of large responses waiting to be sent.
     pub response_bytes: Arc<Limiter>,
-    /// Writes that have not finished.
-    pub backlog: Backlog,
+    /// Writes that are executing, or waiting for that.
+    pub writes: Queue,
+    /// Calls that wait for the keyspace's rate limit.
+    pub over_rate: Queue,
+    /// Calls that wait for `response_bytes`.
+    pub large_responses: Queue,
     /// Hashes and verifies passwords.
     pub passwords: Passwords,
     /// The calls that this member has served, if the budget is a named keyspace's.
@@ -39,7 +43,9 @@ impl Budget {
             requests: self.requests.share(),
             inflight: self.inflight.share(),
             response_bytes: self.response_bytes.share(),
-            backlog: self.backlog.share(),
+            writes: self.writes.neighbour(),
+            over_rate: self.over_rate.neighbour(),
+            large_responses: self.large_responses.neighbour(),
             passwords: self.passwords.share(),
             traffic: Traffic::default(),
             activity: Activity::default(),
@@ -60,10 +66,12 @@ impl Budgets {
     pub fn new(node: Node, limits: &Limits, passwords: Passwords) -> Self {
         let total = Arc::new(Budget {
             connections: Arc::new(Limiter::new(limits.connections_max)),
-            requests: Arc::new(Limiter::new(limits.requests_max)),
+            requests: Slots::new(limits.requests_max),
             inflight: Arc::new(Limiter::new(limits.inflight_bytes_max)),
             response_bytes: Arc::new(Limiter::new(limits.answer_bytes_max)),
-            backlog: Backlog::new(),
+            writes: Queue::for_writes(),
+            over_rate: Queue::single_file(),
+            large_responses: Queue::single_file(),
             passwords,
             traffic: Traffic::default(),
             activity: Activity::default(),

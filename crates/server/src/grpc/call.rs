@@ -1,14 +1,21 @@
 //! The requests and responses that the layers exchange.
 
 use super::context::RequestContext;
-use super::{Encoding, MessageReader, OVERHEAD_BYTES, Source};
+use super::routing::Selected;
+use super::{Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, timeout};
+use crate::auth::Credentials;
+use crate::request::connection::{Connection, Remote};
+use crate::request::headers::REQUIRES_LEADER_HEADER;
 use crate::request::limits::Limiter;
 use crate::request::method::Method;
+use crate::request::readiness::NotReady;
 use crate::request::status::status;
 use crate::telemetry::audit::Requester;
+use crate::telemetry::metrics::client_api_minor;
 use crate::telemetry::traces::CallSpan;
 use crate::transport::InlineExecutor;
 use bytes::Bytes;
+use http::Request;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
@@ -31,6 +38,41 @@ pub struct Call {
 }
 
 impl Call {
+    /// Parses the headers of a request that this member executes, in the default keyspace unless one is `selected`.
+    pub fn parse(
+        shared: &Arc<SharedState>,
+        method: Method,
+        selected: Option<Selected>,
+        budget: Arc<Budget>,
+        request: Request<Source>,
+    ) -> Box<Self> {
+        let (mut head, body) = request.into_parts();
+        let api_minor = client_api_minor(&head.headers);
+        shared.metrics.client_request(method.kind(), api_minor);
+        let keyspace = selected.as_ref().map(|selected| selected.system.keyspace_name().to_owned());
+        let connection: Option<Arc<Connection>> = head.extensions.get().cloned();
+        let password = if method.is_for_outages() { Credentials::password(&head.headers) } else { None };
+        let credentials = password.unwrap_or_else(|| Credentials::of(&head.headers, connection.as_deref()));
+        let mut ctx = RequestContext::new(Arc::clone(shared), credentials, selected, budget);
+        ctx.remote = Remote::of(connection.as_ref());
+        if method.is_for_outages() {
+            ctx.direct_caller = head.extensions.remove();
+            ctx.is_early = head.extensions.get().is_some_and(|NotReady(readiness)| !readiness.is_ready());
+        }
+        Box::new(Self {
+            ctx,
+            method,
+            requires_leader: head.headers.get(REQUIRES_LEADER_HEADER).is_some_and(|value| value == "true"),
+            is_old_client: api_minor.is_some_and(|minor| minor < 6),
+            deadline: timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout)),
+            encoding: Encoding::of(&head.headers),
+            requester: Requester { connection, user: None, keyspace },
+            executor: head.extensions.get().cloned(),
+            span: shared.traces.as_ref().and_then(|traces| traces.begin(&head.headers, method)),
+            body,
+        })
+    }
+
     /// Fails if the call requires a leader and there is none.
     pub fn check_leader(&self) -> Result<(), Status> {
         if self.requires_leader && !self.ctx.system.has_leader() {
@@ -48,10 +90,12 @@ impl Call {
 }
 
 /// A unary call whose request has been read.
+#[derive(Clone)]
 pub struct UnaryCall {
     pub ctx: Arc<RequestContext>,
     pub method: Method,
-    pub requester: Requester,
+    /// Set if the audit log records the method.
+    pub audited: Option<Requester>,
     /// The encoded request. An error travels inward too, so that the audit log records it.
     pub message: Result<Bytes, Status>,
 }

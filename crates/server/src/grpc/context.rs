@@ -2,8 +2,10 @@
 //! client's permissions.
 
 use crate::auth::{Credentials, DirectCaller, Password, certificate_user};
+use crate::grpc::admission::Admission;
 use crate::grpc::routing::Selected;
 use crate::grpc::{Budget, Rule, SharedState};
+use crate::request::connection::Remote;
 use crate::request::status::{rejected, status};
 use http::HeaderValue;
 use quorate_core::{Caller, Rejection};
@@ -33,6 +35,8 @@ pub struct RequestContext {
     pub system: Node,
     /// The limits of the call's keyspace.
     pub budget: Arc<Budget>,
+    /// The client, which takes turns with the others in the queues of `budget`.
+    pub remote: Remote,
     /// See [`Selected::client_urls`].
     pub client_urls: Option<Arc<[String]>>,
     /// Set for the Recovery service and before the member is ready, unless the call was relayed.
@@ -59,6 +63,7 @@ impl RequestContext {
             node,
             system,
             budget,
+            remote: Remote::of(None),
             client_urls,
             direct_caller: None,
             is_early: false,
@@ -201,6 +206,11 @@ impl RequestContext {
     /// The keys, leases and watches of the call's keyspace, with the client's permissions.
     pub fn keyspace(&self) -> &LocalKeyspace {
         self.node.local()
+    }
+
+    /// The queues in which the call waits for room.
+    pub fn admission(&self) -> Admission<'_> {
+        Admission { node: &self.system, budget: &self.budget, remote: self.remote }
     }
 
     /// The authenticated user's name, if any.

@@ -1,11 +1,11 @@
 //! Handles the calls that arrive before the member is [ready](crate::request::readiness). None of them reaches any data.
 
-use super::{SharedState, Source, selected_keyspace};
+use super::{SharedState, Source, timeout};
 use crate::auth::DirectCaller;
-use crate::request::limits::{Limit, Limiter};
 use crate::request::method::Method;
-use crate::request::readiness::Readiness;
+use crate::request::readiness::{NotReady, Readiness};
 use crate::request::status::status;
+use futures::future::BoxFuture;
 use http::Request;
 use quorate_node::{DEFAULT_KEYSPACE, Error};
 use std::time::Duration;
@@ -14,13 +14,21 @@ use tonic::Status;
 /// How long a call without a shorter deadline waits for a member that is catching up.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Whether the call may run now. Its method's [`Rule`](super::Rule) still applies.
-pub fn is_allowed(shared: &SharedState, readiness: &Readiness, request: &Request<Source>) -> bool {
-    let is_for_outages = Method::from_path(request.uri().path()).is_some_and(Method::is_for_outages);
-    let keyspace = selected_keyspace(request.headers(), request.extensions().get());
-    if !is_for_outages || keyspace.as_deref() != Some(DEFAULT_KEYSPACE) {
-        return false;
+/// If the call must wait for the member, returns that wait. Its method's [`Rule`](super::Rule) applies in any case.
+pub fn wait<'a>(
+    shared: &'a SharedState,
+    method: Method,
+    keyspace: &str,
+    request: &Request<Source>,
+) -> Option<BoxFuture<'a, Result<(), Status>>> {
+    let NotReady(readiness) = request.extensions().get()?;
+    if method.is_for_outages() && keyspace == DEFAULT_KEYSPACE && may_diagnose(shared, readiness, request) {
+        return None;
     }
+    Some(Box::pin(wait_until_ready(shared, readiness.clone(), timeout(request.headers()))))
+}
+
+fn may_diagnose(shared: &SharedState, readiness: &Readiness, request: &Request<Source>) -> bool {
     let node = &shared.system;
     let caller: Option<&DirectCaller> = request.extensions().get();
     if node.auth().enabled() || caller.is_some_and(|caller| caller.has_admin_certificate(&shared.member_common_names)) {
@@ -39,17 +47,8 @@ pub fn is_allowed(shared: &SharedState, readiness: &Readiness, request: &Request
 /// # Errors
 /// etcd's "no leader", after which clients know that they can send the call elsewhere. A member that has no leader
 /// fails at once.
-pub async fn wait_until_ready(
-    shared: &SharedState,
-    readiness: &Readiness,
-    limit: Option<Duration>,
-) -> Result<(), Status> {
+async fn wait_until_ready(shared: &SharedState, readiness: Readiness, limit: Option<Duration>) -> Result<(), Status> {
     if shared.system.has_leader() {
-        let budget = shared.budgets.of(DEFAULT_KEYSPACE);
-        let Some(_permit) = Limiter::try_reserve(&*budget.requests, 1) else {
-            shared.metrics.count_rejection(Limit::Requests);
-            return Err(Limit::Requests.rejection());
-        };
         tokio::select! {
             () = readiness.wait() => {}
             () = shared.stopping.cancelled() => {}

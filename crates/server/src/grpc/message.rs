@@ -26,8 +26,8 @@ pub const PREFIX_BYTES: usize = 5;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_BYTES_MAX: usize = 64 << 10;
 
-/// A message that decompresses to more than this counts against the in-flight limit, whatever its compressed size.
-const DECOMPRESSED_BYTES_UNTRACKED: usize = 16 << 10;
+/// A message of up to this size, after decompression, is never rejected for the in-flight limit. It may be a renewal.
+const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The client's encoding for compressed messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,6 +75,12 @@ impl Source {
     pub fn local(frames: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
         // Fused because it may be polled again after it ends.
         Self::Local(Mutex::new(Box::pin(frames.fuse())))
+    }
+
+    /// The request's only message, if it has arrived with the headers and is not compressed.
+    pub fn peek(&self) -> Option<&[u8]> {
+        let Self::Client(RequestBody::Complete(Some(frame))) = self else { return None };
+        split_messages(frame).next().filter(|_| frame.starts_with(&[0]))
     }
 
     /// Whether the whole request has been received.
@@ -224,8 +230,7 @@ impl<G: Deref<Target = Limiter> + Clone> MessageReader<G> {
             self.encoding.check()?;
         }
         if self.deadline.is_none() && !self.buffer.has(length) {
-            let reservation = Limiter::try_reserve(self.inflight.clone(), length);
-            self.reservation = Some(reservation.ok_or_else(|| Limit::InflightBytes.rejection())?);
+            self.reserve(length)?;
         }
         let message = self.buffer.split(length);
         self.deadline = match message {
@@ -236,6 +241,16 @@ impl<G: Deref<Target = Limiter> + Clone> MessageReader<G> {
             Some(message) if compressed => self.decompress(&message).map(Some),
             message => Ok(message),
         }
+    }
+
+    fn reserve(&mut self, length: usize) -> Result<(), Status> {
+        let inflight = self.inflight.clone();
+        self.reservation = Some(if length <= SMALL_BYTES_MAX {
+            Limiter::force_reserve(inflight, length)
+        } else {
+            Limiter::try_reserve(inflight, length).ok_or_else(|| Limit::InflightBytes.rejection())?
+        });
+        Ok(())
     }
 
     /// Decompresses a message. To stop decompression bombs, the size in the gzip trailer is checked against the limits
@@ -250,9 +265,8 @@ impl<G: Deref<Target = Limiter> + Clone> MessageReader<G> {
             let text = format!("grpc: received message after decompression larger than max ({length} vs. {max})");
             return Err(Limit::RequestBytes.annotate(Status::new(Code::ResourceExhausted, text)));
         }
-        if length > DECOMPRESSED_BYTES_UNTRACKED {
-            let reservation = Limiter::try_reserve(self.inflight.clone(), length);
-            self.reservation = Some(reservation.ok_or_else(|| Limit::InflightBytes.rejection())?);
+        if length > SMALL_BYTES_MAX {
+            self.reserve(length)?;
         }
         let mut message = Vec::with_capacity(length);
         let mut decompressed = GzDecoder::new(compressed).take(length as u64 + 1);
@@ -435,6 +449,14 @@ mod tests {
         let start = Instant::now();
         assert_eq!(reader.next().await.unwrap_err().code(), Code::DeadlineExceeded);
         assert_eq!(start.elapsed(), READ_TIMEOUT / 2);
+    }
+
+    #[tokio::test]
+    async fn a_small_message_that_spans_frames_is_read_at_the_inflight_limit() {
+        let frames = [&b"\0\0\0\0\x02a"[..], b"b"].map(|frame| Ok(Bytes::from_static(frame)));
+        let source = Source::local(futures::stream::iter(frames));
+        let mut reader = MessageReader::new(source, Encoding::Gzip, Arc::new(Limiter::new(0)), 10);
+        assert_eq!(reader.only().await.unwrap(), "ab");
     }
 
     fn gzip(message: &[u8]) -> Vec<u8> {

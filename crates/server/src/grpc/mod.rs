@@ -1,6 +1,10 @@
-//! Serves gRPC. A call is [routed](routing) to its keyspace, and passes through the tower layers in [`layer`]. A
-//! unary call then reaches its handler in [`service`] directly, and a streaming call through [`stream`].
+//! Serves gRPC, for every port, the JSON gateway and forwarded calls.
+//!
+//! A call takes a slot, waits while the member is [not ready](early), and is [routed](routing) to its keyspace. If it
+//! is executed here, it passes through the tower layers in [`layer`], which include [`admission`]. A unary call then
+//! reaches its handler in [`service`] directly, and a streaming call through [`stream`].
 
+mod admission;
 mod budget;
 mod call;
 mod context;
@@ -24,19 +28,24 @@ mod timeout;
 mod tracker;
 mod txn_scan;
 
+use crate::request::connection::Remote;
 use crate::request::headers::STATUS_HEADER;
-use crate::request::method::Kind;
-use crate::request::readiness::NotReady;
+use crate::request::limits::Slot;
+use crate::request::method::{Kind, Method, unknown_method};
 use crate::transport::Body;
+use admission::Admission;
+pub use admission::{blame_lost_leader, take_slot};
 pub use budget::Budget;
 use call::{Call, UnaryCall};
+use futures::{FutureExt, StreamExt};
 use http::{HeaderMap, HeaderValue, Request, Response};
 pub use message::{
     Encoding, MessageReader, PREFIX_BYTES, Source, decode, encode, prefix, read_timeout_error, split_messages,
 };
+use quorate_node::DEFAULT_KEYSPACE;
 pub use response_memory::track_response;
-pub use routing::reject;
-pub use routing::{DialedAuthority, KEYSPACE_HEADER, Probed, probe, selected_keyspace};
+pub use routing::{DialedAuthority, KEYSPACE_HEADER, Probed, probe, selected_keyspace, until_served};
+use routing::{Routed, Selected};
 pub use rule::Rule;
 pub use session::LEADERLESS_TIMEOUTS_MAX;
 pub use state::SharedState;
@@ -61,34 +70,93 @@ type BoxedRequest = Box<Request<Source>>;
 
 /// Serves one gRPC request.
 pub fn serve(shared: Arc<SharedState>, request: Request<Source>) -> impl Future<Output = Response<Body>> {
-    serve_boxed(shared, Box::new(request))
+    let selection = request.headers().get(KEYSPACE_HEADER).cloned();
+    serve_boxed(shared, Box::new(request)).map(|mut response| {
+        // Tells the client that this server has not ignored the metadata.
+        response.headers_mut().extend(selection.map(|name| (KEYSPACE_HEADER, name)));
+        response
+    })
 }
 
-async fn serve_boxed(shared: Arc<SharedState>, request: BoxedRequest) -> Response<Body> {
-    if let Some(NotReady(readiness)) = request.extensions().get().cloned()
-        && !early::is_allowed(&shared, &readiness, &request)
+async fn serve_boxed(shared: Arc<SharedState>, mut request: BoxedRequest) -> Response<Body> {
+    let parsed = method_of(&request).and_then(|method| Ok((method, routing::origin(&shared, &mut request)?)));
+    let (method, origin) = match parsed {
+        Ok(parsed) => parsed,
+        Err(failure) => return reject(*request, &failure),
+    };
+    let keyspace = origin.as_ref().map_or(DEFAULT_KEYSPACE, |origin| &origin.keyspace);
+    let mut budget = shared.budgets.of(keyspace);
+    let slot = match take_slot(&budget.requests, method.class(), request.extensions()) {
+        Ok(slot) => slot,
+        Err(failure) => return reject_at_limit(&shared, keyspace, *request, failure),
+    };
+    if let Some(wait) = early::wait(&shared, method, keyspace, &request)
+        && let Err(failure) = wait.await
     {
-        let limit = timeout(request.headers());
-        if let Err(failure) = Box::pin(early::wait_until_ready(&shared, &readiness, limit)).await {
-            return reject(*request, &failure);
+        return reject(*request, &failure);
+    }
+    let mut selected = None;
+    if let Some(origin) = &origin {
+        // Boxed so that it does not enlarge the future of calls to the default keyspace.
+        match Box::pin(routing::route(&shared, method, origin, request)).await {
+            Routed::Here { request: returned, keyspace } => {
+                request = returned;
+                selected = keyspace;
+            }
+            Routed::Responded(response) => return hold_while_streaming(response, slot),
+        }
+        // Routing may have brought the catalog up to date.
+        budget = shared.budgets.of(keyspace);
+    }
+    hold_while_streaming(execute(&shared, method, selected, budget, request).await, slot)
+}
+
+fn method_of(request: &Request<Source>) -> Result<Method, Status> {
+    if request.method() != http::Method::POST {
+        return Err(Status::internal(format!("http2: unexpected method {:?}", request.method().as_str())));
+    }
+    let path = request.uri().path();
+    Method::from_path(path).ok_or_else(|| Status::unimplemented(unknown_method(path)))
+}
+
+fn reject_at_limit(shared: &SharedState, keyspace: &str, request: Request<Source>, failure: Status) -> Response<Body> {
+    let failure = blame_lost_leader(shared, keyspace, failure);
+    shared.metrics.count_if_limited(&failure);
+    reject(request, &failure)
+}
+
+fn hold_while_streaming(response: Response<Body>, slot: Slot) -> Response<Body> {
+    response.map(|body| match body {
+        Body::Stream(items) => Body::Stream(Box::pin(items.inspect(move |_| {
+            let _held = &slot;
+        }))),
+        complete => complete,
+    })
+}
+
+async fn execute(
+    shared: &Arc<SharedState>,
+    method: Method,
+    selected: Option<Selected>,
+    budget: Arc<Budget>,
+    request: BoxedRequest,
+) -> Response<Body> {
+    let node = selected.as_ref().map_or(&shared.system, |selected| &selected.system);
+    // The class of a transaction depends on its message.
+    if let Some(message) = request.body().peek().or((method != Method::Txn).then_some(&[])) {
+        let admission = Admission { node, budget: &budget, remote: Remote::of(request.extensions().get()) };
+        if let Err(failure) = admission.check_not_overloaded(admission::class_of(method, message)) {
+            return reject_at_limit(shared, node.keyspace_name(), *request, failure);
         }
     }
-    if routing::has_selection(&request) || shared.system.is_catalog_only() {
-        // Boxed so that it does not enlarge the future of calls to the default keyspace.
-        return Box::pin(routing::serve(shared, request)).await;
-    }
-    serve_locally(shared, request).await
-}
-
-async fn serve_locally(shared: Arc<SharedState>, request: BoxedRequest) -> Response<Body> {
-    let announces_leader = routing::announces_leader(&shared, &request);
+    // The client is looking for the leader, and has found it.
+    let announces_leader = request.headers().contains_key(relay::LEADER_HEADER) && node.leads();
     let service = ServiceBuilder::new()
-        .layer_fn(layer::admission)
         .layer_fn(layer::deadline)
         .layer_fn(layer::old_clients)
         .layer_fn(layer::authorization)
         .service(service_fn(dispatch));
-    match service.oneshot((shared, request)).await {
+    match service.oneshot(Call::parse(shared, method, selected, budget, *request)).await {
         Ok(body) => {
             let mut response = ok_response(body);
             if announces_leader {
@@ -105,9 +173,9 @@ async fn dispatch(call: Box<Call>) -> Result<Body, Status> {
         Kind::Unary => {
             let service = ServiceBuilder::new()
                 .layer_fn(layer::receive)
+                .layer_fn(layer::admission)
                 .layer_fn(layer::audit)
                 .layer_fn(layer::size_limits)
-                .layer_fn(layer::backlog)
                 .layer_fn(layer::offload)
                 .service(service_fn(|call: UnaryCall| service::call(call)));
             service.oneshot(call).await.map(Body::Unary)
@@ -115,6 +183,13 @@ async fn dispatch(call: Box<Call>) -> Result<Body, Status> {
         // Boxed so that it does not enlarge the future of every unary call.
         Kind::ServerStream | Kind::Bidi => Box::pin(service::open_stream(*call)).await,
     }
+}
+
+/// Responds with an error, without reading the request.
+pub fn reject(request: Request<Source>, failure: &Status) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    body.drain_in_background(head.extensions.get());
+    error_response(failure)
 }
 
 /// A trailers-only response that carries an error.

@@ -77,7 +77,7 @@ fn report(shared: &SharedState, node: &Node) -> pb::MemberReportResponse {
         report.reads = latency(Traffic::READS.iter().flat_map(of_member));
         report.writes = latency(Traffic::WRITES.iter().flat_map(of_member));
         report.has_named_keyspaces = node.has_named_keyspaces();
-        report.is_overloaded = shared.budgets.total.backlog.has_rejected_recently();
+        report.is_overloaded = shared.metrics.was_overloaded_recently();
         report.backup = shared.backup.get().map(|backup| backup());
     } else {
         let traffic = &shared.budgets.of(node.keyspace_name()).traffic;

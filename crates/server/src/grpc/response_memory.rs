@@ -29,12 +29,16 @@ pub fn track_response(budget: &Budget, message: Bytes) -> Bytes {
     Bytes::from_owner(TrackedResponse { message, _reservation: reservation })
 }
 
-/// Like [`track_response`], but returns `None` if the response does not fit. An oversized response fits if no other is
-/// tracked.
+/// Reserves memory for a response, if it fits. An oversized response fits if no other is tracked.
+pub fn reserve_response(budget: &Budget, bytes: usize) -> Option<Reservation<Arc<Limiter>>> {
+    Limiter::try_reserve_oversized(Arc::clone(&budget.response_bytes), bytes)
+}
+
+/// Like [`track_response`], but returns `None` if the response does not [fit](reserve_response).
 pub fn try_track_response(budget: &Budget, message: Bytes) -> Option<Bytes> {
     if message.len() <= RESPONSE_BYTES_UNTRACKED {
         return Some(message);
     }
-    let reservation = Limiter::try_reserve_oversized(Arc::clone(&budget.response_bytes), message.len())?;
+    let reservation = reserve_response(budget, message.len())?;
     Some(Bytes::from_owner(TrackedResponse { message, _reservation: reservation }))
 }

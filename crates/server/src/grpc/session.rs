@@ -5,7 +5,7 @@ use super::context::RequestContext;
 use super::timeout::deadline_exceeded;
 use super::tracker::CallTracker;
 use super::{MessageReader, SharedState};
-use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::limits::Limiter;
 use crate::request::status::status;
 use bytes::Bytes;
 use quorate_node::Node;
@@ -23,34 +23,26 @@ pub struct Session {
     pub end: StreamEnd,
     /// Records the call's metrics.
     pub tracker: CallTracker<Arc<SharedState>>,
-    _permit: Reservation<Arc<Limiter>>,
 }
 
 impl Session {
     /// Starts a streaming call.
     ///
     /// # Errors
-    /// Fails if the call requires a leader and there is none, or at the request limit.
+    /// Fails if the call requires a leader and there is none.
     pub fn open(mut call: Call) -> Result<Self, Status> {
         let mut tracker = CallTracker::start(Arc::clone(call.ctx.shared()), &mut call);
-        // The stream outlives the permit that admitted the call, so it needs its own.
-        let permit = call.check_leader().and_then(|()| {
-            Limiter::try_reserve(Arc::clone(&call.ctx.budget.requests), 1).ok_or_else(|| Limit::Requests.rejection())
-        });
-        match permit {
-            Ok(permit) => Ok(Self {
-                requests: call.reader(),
-                end: StreamEnd::new(&call.ctx, call.requires_leader, call.deadline),
-                ctx: call.ctx,
-                tracker,
-                _permit: permit,
-            }),
-            Err(failure) => {
-                call.body.drain_in_background(call.executor.as_ref());
-                tracker.fail(&failure);
-                Err(failure)
-            }
+        if let Err(failure) = call.check_leader() {
+            call.body.drain_in_background(call.executor.as_ref());
+            tracker.fail(&failure);
+            return Err(failure);
         }
+        Ok(Self {
+            requests: call.reader(),
+            end: StreamEnd::new(&call.ctx, call.requires_leader, call.deadline),
+            ctx: call.ctx,
+            tracker,
+        })
     }
 
     /// The client's next message, or `None` once it has closed its side. Cancel-safe.

@@ -87,7 +87,7 @@ pub fn body<S: ResponseStream>(responses: S) -> Body {
                     return Some((StreamItem::Messages(bytes), Some(responses)));
                 }
                 Ok(false) => Ok(()),
-                Err(failure) => Err(failure),
+                Err(failure) => Err(Limit::end_stream(failure)),
             };
             match &end {
                 Ok(()) => tracker.end(Code::Ok),
@@ -108,7 +108,10 @@ where
     let method = call.method;
     let requester = call.requester.clone();
     let mut session = Session::open(call)?;
-    let message = session.requests.only().await;
+    let mut message = session.requests.only().await;
+    if message.is_ok() {
+        message = session.ctx.admission().wait_for_rate(method.class()).await.and(message);
+    }
     let audit = shared.audit_log(method).zip(message.as_ref().ok().cloned());
     let request = message.and_then(|message| {
         session.tracker.received(&message);

@@ -1,4 +1,4 @@
-//! Counts a transaction's operations before it is decoded. An operation can take two bytes on the wire and a hundred
+//! Inspects a transaction's operations before it is decoded. An operation can take two bytes on the wire and a hundred
 //! times that in memory, so an unchecked 2 MiB request could allocate hundreds of megabytes.
 
 use crate::request::method::Method;
@@ -11,10 +11,11 @@ use tonic::Status;
 /// A message this small cannot grow much or be nested too deeply: each level takes at least four bytes.
 const SMALL_BYTES: usize = 4 * (TXN_DEPTH_MAX - 1);
 
-/// Field numbers of `TxnRequest` (compare, success, failure) and `RequestOp` (request_txn).
+/// Field numbers of `TxnRequest` (compare, success, failure) and `RequestOp` (request_range, request_txn).
 pub(super) const COMPARE: u32 = 1;
 pub(super) const SUCCESS: u32 = 2;
 pub(super) const FAILURE: u32 = 3;
+const REQUEST_RANGE: u32 = 1;
 pub(super) const REQUEST_TXN: u32 = 4;
 
 /// Rejects a `Txn` request that has too many operations to decode safely, even for the audit log.
@@ -64,6 +65,25 @@ fn scan_op(mut op: &[u8], ops_max: usize, depth: usize) -> Option<bool> {
     Some(false)
 }
 
+/// Whether the encoded transaction only reads, in every branch. Returns `false` for malformed input.
+pub fn is_read_only(txn: &[u8]) -> bool {
+    only_reads(txn, TXN_DEPTH_MAX).unwrap_or(false)
+}
+
+fn only_reads(mut txn: &[u8], depth: usize) -> Option<bool> {
+    let depth = depth.checked_sub(1)?;
+    while txn.has_remaining() {
+        let (list, mut op) = next_field(&mut txn)?;
+        while matches!(list, SUCCESS | FAILURE) && op.has_remaining() {
+            let (kind, request) = next_field(&mut op)?;
+            if kind != REQUEST_RANGE && !(kind == REQUEST_TXN && only_reads(request, depth)?) {
+                return Some(false);
+            }
+        }
+    }
+    Some(true)
+}
+
 /// The next field and, if it is length-delimited, its content.
 pub(super) fn next_field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
     let (field, wire_type) = decode_key(bytes).ok()?;
@@ -110,6 +130,21 @@ mod tests {
         assert!(!scan(vec![put(1_000); 128]));
         assert!(scan(vec![put(1_000); 129]));
         assert!(!scan(vec![put(1_000_000), nested(vec![put(1_000_000)])]));
+    }
+
+    #[test]
+    fn a_transaction_is_read_only_unless_some_branch_writes() {
+        let get = || pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(Default::default())) };
+        for (success, failure, expected) in [
+            (vec![], vec![], true),
+            (vec![get(), nested(vec![get()])], vec![get()], true),
+            (vec![get(), put(1)], vec![], false),
+            (vec![get()], vec![nested(vec![put(1)])], false),
+        ] {
+            let txn = pb::TxnRequest { compare: vec![pb::Compare::default()], success, failure };
+            assert_eq!(is_read_only(&txn.encode_to_vec()), expected, "{txn:?}");
+        }
+        assert!(!is_read_only(&[0xff; 10]));
     }
 
     #[test]

@@ -63,13 +63,10 @@ impl Handler for Dispatcher {
                 response::failure(StatusCode::MISDIRECTED_REQUEST, text)
             };
         }
-        if request.extensions().get::<TooManyStreams>().is_some() {
+        // A gRPC call may still have an allowance.
+        if !is_grpc && request.extensions().get::<TooManyStreams>().is_some() {
             running.shared.metrics.count_rejection(Limit::Requests);
-            return if is_grpc {
-                grpc::error_response(&Limit::Requests.rejection())
-            } else {
-                response::too_many_requests()
-            };
+            return response::too_many_requests();
         }
         let not_ready = self.readiness.as_ref().filter(|readiness| !readiness.is_ready()).cloned().map(NotReady);
         // Other calls do not need it, and should not pay for it.

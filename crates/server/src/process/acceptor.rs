@@ -6,6 +6,7 @@
 
 use crate::auth::KeyspaceCa;
 use crate::config::{Limits, ServerConfig};
+use crate::grpc::{self, SharedState};
 use crate::http::{Dispatcher, StartupGate};
 use crate::request::connection::{Connection, Remote, Scope};
 use crate::request::limits::Limiter;
@@ -283,9 +284,12 @@ impl Acceptor {
             progress: &progress,
         };
         let readiness = self.readiness.clone().filter(|readiness| !readiness.is_ready());
-        let stream = match &readiness {
-            Some(readiness) => transport.hold(stream, readiness.wait(), self.stop.cancelled()).await,
-            None => Some(stream),
+        let stream = match (&readiness, self.keyspace_of_port(&peer)) {
+            (Some(readiness), _) => transport.hold(stream, readiness.wait(), self.stop.cancelled()).await,
+            (None, Some((shared, keyspace))) => {
+                transport.hold(stream, Box::pin(grpc::until_served(shared, keyspace)), self.stop.cancelled()).await
+            }
+            (None, None) => Some(stream),
         };
         let Some(stream) = stream else { return };
         let dispatcher = Dispatcher {
@@ -308,6 +312,12 @@ impl Acceptor {
             }
             () = poll_on_wake(self.force_close.cancelled()) => {}
         }
+    }
+
+    /// The named keyspace that has this listener to itself. A shared listener follows the member's readiness instead.
+    fn keyspace_of_port<'a>(&'a self, peer: &'a Connection) -> Option<(&'a Arc<SharedState>, &'a str)> {
+        let Scope::Keyspace(keyspace) = &peer.scope else { return None };
+        self.gate.shared().filter(|_| self.readiness.is_none()).map(|shared| (shared, &**keyspace))
     }
 
     /// Resolves when a connection should shut down gracefully: when the server stops or, on a metrics listener, after

@@ -6,10 +6,10 @@ use super::membership;
 use crate::auth::GATEWAY_HEADER;
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{self, Encoding, KEYSPACE_HEADER, MessageReader, Source};
-use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::limits::{Limit, Limiter, Slot};
 use crate::request::method::{Kind, Method, unknown_method};
 use crate::request::status::{rejected, status};
-use crate::transport::{Body, CHUNK_BYTES, RequestBody, StreamItem, TooManyStreams};
+use crate::transport::{Body, CHUNK_BYTES, RequestBody, StreamItem};
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -39,10 +39,12 @@ pub(super) async fn forward(proxy: Arc<Proxy>, lane: Arc<Lane>, request: Request
     let Some(method) = Method::from_path(head.uri.path()) else {
         return grpc::error_response(&Status::unimplemented(unknown_method(head.uri.path())));
     };
-    let is_within_stream_limit = head.extensions.get::<TooManyStreams>().is_none();
-    let Some(permit) = Limiter::try_reserve(proxy.calls.clone(), 1).filter(|_| is_within_stream_limit) else {
-        proxy.metrics.count(method, Code::ResourceExhausted);
-        return grpc::error_response(&Limit::Requests.rejection());
+    let permit = match grpc::take_slot(&proxy.calls, method.class(), &head.extensions) {
+        Ok(slot) => slot,
+        Err(failure) => {
+            proxy.metrics.count(method, failure.code());
+            return grpc::error_response(&failure);
+        }
     };
     let encoding = Encoding::of(&head.headers);
     let bytes_max = proxy.limits.request_bytes_max;
@@ -78,7 +80,7 @@ struct Call {
     headers: HeaderMap,
     /// The final status. The first one set wins, so a request error takes precedence over the reset that it causes.
     outcome: Arc<OnceLock<Status>>,
-    _permit: Reservation<Arc<Limiter>>,
+    _permit: Slot,
 }
 
 impl Call {

@@ -8,12 +8,13 @@ use crate::error::StartError;
 use crate::grpc;
 use crate::http::{call_router, debug, response};
 use crate::os::systemd;
+use crate::request::class::Class;
 use crate::request::connection::Remote;
-use crate::request::limits::Limiter;
+use crate::request::limits::{Limiter, Slots};
 use crate::telemetry::log;
 use crate::telemetry::metrics::ProxyMetrics;
 use crate::transport::listener::{PROBE_CONNECTIONS_MAX, Serves};
-use crate::transport::{Body, Handler, RequestBody, Stream, TooManyStreams, Transport, finish_handshake, tls};
+use crate::transport::{Body, Handler, RequestBody, Stream, Transport, finish_handshake, tls};
 use axum::Router;
 use http::{Request, Response, Version};
 use parking_lot::Mutex;
@@ -42,7 +43,7 @@ pub(super) struct Proxy {
     configured: Client,
     /// The client for the URLs in the member list, if auto-sync has fetched it.
     pub synced: Mutex<Option<Client>>,
-    pub calls: Arc<Limiter>,
+    pub calls: Slots,
     pub inflight: Arc<Limiter>,
     pub metrics: ProxyMetrics,
     /// Canceled at shutdown: the proxy stops accepting, ends streams and lets unary calls finish.
@@ -75,7 +76,7 @@ impl GrpcProxy {
             members: Mutex::new(configured.clone()),
             configured,
             synced: Mutex::default(),
-            calls: Arc::new(Limiter::new(limits.requests_max)),
+            calls: Slots::new(limits.requests_max),
             inflight: Arc::new(Limiter::new(limits.inflight_bytes_max)),
             metrics: ProxyMetrics::default(),
             stopping: CancellationToken::new(),
@@ -239,8 +240,8 @@ impl Handler for Dispatcher {
         if self.serves == Serves::All && request.version() == Version::HTTP_2 && grpc::is_grpc(request.headers()) {
             return forward::forward(self.proxy.clone(), self.lane.clone(), request).await;
         }
-        let is_within_stream_limit = request.extensions().get::<TooManyStreams>().is_none();
-        let Some(_permit) = Limiter::try_reserve(&*self.proxy.calls, 1).filter(|_| is_within_stream_limit) else {
+        // The proxy's other routes are for probes and metrics.
+        let Ok(_slot) = grpc::take_slot(&self.proxy.calls, Class::Probe, request.extensions()) else {
             return response::too_many_requests();
         };
         call_router(&self.router, request).await

@@ -39,12 +39,19 @@ impl Scope {
 }
 
 /// The address of a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Remote {
     /// A TCP client.
     Tcp(SocketAddr),
     /// A Unix socket client, which has no address.
     Unix,
+}
+
+impl Remote {
+    /// The client of a request. A call that the server makes itself has no connection, and so no address.
+    pub fn of(connection: Option<&Arc<Connection>>) -> Self {
+        connection.map_or(Self::Unix, |connection| connection.remote)
+    }
 }
 
 impl fmt::Display for Remote {

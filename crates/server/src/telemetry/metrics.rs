@@ -6,11 +6,13 @@ use crate::request::limits::Limit;
 use crate::request::method::{Kind, Method};
 use crate::telemetry::close::CloseCounters;
 use http::{HeaderMap, HeaderName};
+use parking_lot::Mutex;
 use quorate_node::metrics::Value;
 use quorate_node::stages::{Stage, Stages};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 pub use quorate_node::metrics::Histogram;
@@ -146,6 +148,8 @@ pub struct Metrics {
     pub sent_bytes: Counter,
     /// Requests rejected by each limit, in the order of [`Limit::ALL`].
     pub rejected: [Counter; Limit::ALL.len()],
+    /// When a write was last rejected in an overload.
+    last_overload: Mutex<Option<Instant>>,
     /// Requests that exceeded the slow-request threshold.
     pub slow_requests: Counter,
     /// Successful `/health` checks.
@@ -233,6 +237,9 @@ impl Metrics {
     pub fn count_rejection(&self, limit: Limit) {
         let counter = &self.rejected[limit as usize];
         counter.increment();
+        if limit == Limit::Backlog {
+            *self.last_overload.lock() = Some(Instant::now());
+        }
         // Log only the first rejection, to name the flag. The metric counts the rest.
         if counter.get() != 1 {
             return;
@@ -242,6 +249,11 @@ impl Metrics {
         } else {
             tracing::warn!(option = limit.flag(), "limit reached, rejecting requests; see --{}", limit.flag());
         }
+    }
+
+    /// Whether the member has rejected a write in an overload within the last minute.
+    pub fn was_overloaded_recently(&self) -> bool {
+        self.last_overload.lock().is_some_and(|time| time.elapsed() < Duration::from_secs(60))
     }
 
     /// Records the stage latencies of a request.

@@ -1,4 +1,4 @@
-//! Delays the HTTP/2 handshake while the member is not ready.
+//! Delays the HTTP/2 handshake while the member cannot serve the listener's keyspace.
 //!
 //! gRPC clients use a connection only once the server's SETTINGS have arrived, and send their calls to their other
 //! endpoints meanwhile. Rejecting the calls would not do: etcd's Go client keeps such a connection in its rotation, and

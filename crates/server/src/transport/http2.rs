@@ -44,8 +44,8 @@ const ADVERTISED_STREAMS_MIN: u32 = 100;
 /// How long a failed connection waits to send its last frames.
 const LAST_FRAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Request extension: the connection has used up its share of `--max-concurrent-requests`, so the handler must reject
-/// the request.
+/// Request extension: the connection has used up its share of `--max-concurrent-requests`, so the request needs an
+/// [allowance](crate::request::class::Allowance).
 #[derive(Clone, Copy)]
 pub struct TooManyStreams;
 

@@ -1,6 +1,7 @@
 //! Checks that each limit either applies backpressure or rejects with etcd's message, the flag's name and a metric.
 
 use crate::harness::{TestServer, http, outcome, start};
+use futures::future::try_join_all;
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -11,6 +12,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -94,68 +96,28 @@ async fn unread_responses_are_limited() {
     kv.put(put(300_000)).await.unwrap();
     let slow = slow_reader(&server).await;
     let read = || pb::RangeRequest { key: "a".into(), ..Default::default() };
-    assert_rejected(&server, kv.range(read()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
+    let mut waiting = start_waiting(kv.clone(), read()).await;
     // Small responses and responses to writes are not held back.
     kv.range(pb::RangeRequest { keys_only: true, ..read() }).await.unwrap();
     let overwritten = kv.put(pb::PutRequest { prev_kv: true, ..put(800_000) }).await.unwrap().into_inner();
     assert_eq!(overwritten.prev_kv.unwrap().value.len(), 300_000);
-    drop(slow);
+    assert!(!waiting.is_finished() || (&mut waiting).await.unwrap().is_err(), "the read ignored the limit");
+    drop((slow, waiting));
     // A response over the limit is allowed if it is the only one.
     wait_readable(&mut kv, read).await;
     server.server.shutdown().await;
 }
 
-fn op(request: Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
+/// Starts a read, and asserts that it gets no response for a while.
+async fn start_waiting(mut kv: KvClient<Channel>, read: pb::RangeRequest) -> JoinHandle<Result<(), Status>> {
+    let mut waiting = tokio::spawn(async move { kv.range(read).await.map(drop) });
+    let early = timeout(Duration::from_millis(300), &mut waiting).await;
+    assert!(early.is_err(), "{early:?}: the response memory is in use");
+    waiting
 }
 
-/// A transaction may be rejected for its response size only if it has changed nothing: it is read-only, it took a
-/// read-only branch, or it has not started.
-#[tokio::test]
-async fn unread_responses_reject_only_transactions_without_effects() {
-    let server = start(&["--max-response-buffer-bytes=500000"]).await;
-    let mut kv = server.kv().await;
-    kv.put(put(300_000)).await.unwrap();
-    let read = || op(Request::RequestRange(pb::RangeRequest { key: "a".into(), ..Default::default() }));
-    let write = || op(Request::RequestPut(pb::PutRequest { key: "b".into(), ..Default::default() }));
-    let written = || pb::RangeRequest { key: "b".into(), ..Default::default() };
-    let reads = || pb::TxnRequest { success: vec![read()], ..Default::default() };
-    // Versions are not negative.
-    let never = pb::Compare {
-        target: pb::compare::CompareTarget::Version.into(),
-        key: "b".into(),
-        target_union: Some(pb::compare::TargetUnion::Version(-1)),
-        ..Default::default()
-    };
-    let fails = || pb::TxnRequest { compare: vec![never.clone()], success: vec![write()], failure: vec![read()] };
-    let both = || pb::TxnRequest { success: vec![write(), read()], ..Default::default() };
-
-    let slow = slow_reader(&server).await;
-    assert_rejected(&server, kv.txn(reads()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
-    assert_rejected(&server, kv.txn(fails()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
-    let nested = || pb::TxnRequest { success: vec![op(Request::RequestTxn(fails()))], ..Default::default() };
-    assert_rejected(&server, kv.txn(nested()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
-    assert_eq!(kv.range(written()).await.unwrap().into_inner().count, 0);
-    // There is capacity when it starts, so it executes and gets its response.
-    assert_eq!(kv.txn(both()).await.unwrap().into_inner().responses.len(), 2);
-    kv.put(put(800_000)).await.unwrap();
-    drop(slow);
-    wait_readable(&mut kv, || pb::RangeRequest { key: "a".into(), ..Default::default() }).await;
-
-    let slow = slow_reader(&server).await;
-    let before = kv.range(written()).await.unwrap().into_inner().kvs[0].version;
-    assert_rejected(&server, kv.txn(both()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
-    let overwrite = pb::PutRequest { prev_kv: true, ..put(1) };
-    assert_rejected(&server, kv.put(overwrite).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
-    let delete = pb::DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
-    assert_rejected(&server, kv.delete_range(delete).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes")
-        .await;
-    assert_eq!(kv.range(written()).await.unwrap().into_inner().kvs[0].version, before);
-    // A transaction that returns no values still succeeds.
-    let writes = pb::TxnRequest { success: vec![write()], failure: vec![read()], ..Default::default() };
-    kv.txn(writes).await.unwrap();
-    drop(slow);
-    server.server.shutdown().await;
+fn op(request: Request) -> pb::RequestOp {
+    pb::RequestOp { request: Some(request) }
 }
 
 /// Retries a read until it succeeds.
@@ -190,7 +152,7 @@ async fn unread_json_responses_are_limited() {
             value.parse::<f64>().unwrap() > bytes
         })
         .await;
-        assert_rejected(&server, kv.range(read()).await, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
+        start_waiting(kv.clone(), read()).await.abort();
         drop(slow);
         wait_readable(&mut kv, read).await;
     }
@@ -331,21 +293,42 @@ async fn open_stream(mut client: WatchClient<Channel>) -> Result<OpenStream, Sta
 }
 
 #[tokio::test]
-async fn concurrent_requests_are_limited() {
+async fn concurrent_requests_are_limited_but_leave_room_for_renewals_and_probes() {
     let server = start(&["--max-concurrent-requests=2"]).await;
     let mut kv = server.kv().await;
+    let lease = server.lease().await.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await.unwrap().into_inner();
     let mut open = Vec::new();
     let rejection = loop {
         match open_stream(server.watch().await).await {
             Ok(stream) => open.push(stream),
             Err(rejection) => break rejection,
         }
-        assert!(open.len() <= 2, "a third stream must be rejected");
+        assert!(open.len() <= 2 + 16, "the limit and the allowance for watches");
     };
+    assert_rejected(&server, Err::<(), _>(rejection), Code::Unavailable, TOO_MANY, "max-concurrent-requests").await;
+    assert_rejected(&server, kv.put(put(1)).await, Code::ResourceExhausted, TOO_MANY, "max-concurrent-requests").await;
+
+    let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id: lease.id });
+    let mut renewed = server.lease().await.lease_keep_alive(renewal).await.unwrap().into_inner();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
+    server.maintenance().await.status(pb::StatusRequest {}).await.unwrap();
+    assert!(server.http("POST", "/v3/maintenance/status").await.starts_with("HTTP/1.1 200"));
     drop(open);
     wait_writable(&mut kv).await;
-    assert_rejected(&server, Err::<(), _>(rejection), Code::ResourceExhausted, TOO_MANY, "max-concurrent-requests")
-        .await;
+    server.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bursts_beyond_the_memory_for_proposals_and_responses_wait() {
+    let server = start(&["--max-proposal-bytes=300000", "--max-response-buffer-bytes=300000"]).await;
+    let kv = server.kv().await;
+    let puts = (0..20).map(async |_| kv.clone().put(put(100_000)).await);
+    try_join_all(puts).await.unwrap();
+    let gets =
+        (0..40).map(async |_| kv.clone().range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await);
+    for response in try_join_all(gets).await.unwrap() {
+        assert_eq!(response.into_inner().kvs[0].value.len(), 100_000);
+    }
     server.server.shutdown().await;
 }
 
@@ -443,6 +426,60 @@ async fn auth_tokens_are_limited() {
 
 mod slow {
     use super::*;
+
+    /// A transaction may be rejected for its response size only if it has changed nothing: it is read-only, it took a
+    /// read-only branch, or it has not started.
+    #[tokio::test]
+    async fn unread_responses_reject_only_transactions_without_effects() {
+        let server = start(&["--max-response-buffer-bytes=500000"]).await;
+        let mut kv = server.kv().await;
+        kv.put(put(300_000)).await.unwrap();
+        let read = || op(Request::RequestRange(pb::RangeRequest { key: "a".into(), ..Default::default() }));
+        let write = || op(Request::RequestPut(pb::PutRequest { key: "b".into(), ..Default::default() }));
+        let written = || pb::RangeRequest { key: "b".into(), ..Default::default() };
+        let reads = || pb::TxnRequest { success: vec![read()], ..Default::default() };
+        // Versions are not negative.
+        let never = pb::Compare {
+            target: pb::compare::CompareTarget::Version.into(),
+            key: "b".into(),
+            target_union: Some(pb::compare::TargetUnion::Version(-1)),
+            ..Default::default()
+        };
+        let fails = || pb::TxnRequest { compare: vec![never.clone()], success: vec![write()], failure: vec![read()] };
+        let both = || pb::TxnRequest { success: vec![write(), read()], ..Default::default() };
+
+        let slow = slow_reader(&server).await;
+        let nested = || pb::TxnRequest { success: vec![op(Request::RequestTxn(fails()))], ..Default::default() };
+        let other = kv.clone();
+        let txn = async |txn| other.clone().txn(txn).await.map(drop);
+        let range =
+            async { other.clone().range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await.map(drop) };
+        let outcomes = tokio::join!(range, txn(reads()), txn(fails()), txn(nested()));
+        for outcome in <[_; 4]>::from(outcomes) {
+            assert_rejected(&server, outcome, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
+        }
+        assert_eq!(kv.range(written()).await.unwrap().into_inner().count, 0);
+        // There is capacity when it starts, so it executes and gets its response.
+        assert_eq!(kv.txn(both()).await.unwrap().into_inner().responses.len(), 2);
+        kv.put(put(800_000)).await.unwrap();
+        drop(slow);
+        wait_readable(&mut kv, || pb::RangeRequest { key: "a".into(), ..Default::default() }).await;
+
+        let slow = slow_reader(&server).await;
+        let before = kv.range(written()).await.unwrap().into_inner().kvs[0].version;
+        let overwrite = async { other.clone().put(pb::PutRequest { prev_kv: true, ..put(1) }).await.map(drop) };
+        let delete = pb::DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+        let delete = async { other.clone().delete_range(delete).await.map(drop) };
+        for outcome in <[_; 3]>::from(tokio::join!(txn(both()), overwrite, delete)) {
+            assert_rejected(&server, outcome, Code::ResourceExhausted, TOO_MANY, "max-answer-bytes").await;
+        }
+        assert_eq!(kv.range(written()).await.unwrap().into_inner().kvs[0].version, before);
+        // A transaction that returns no values still succeeds.
+        let writes = pb::TxnRequest { success: vec![write()], failure: vec![read()], ..Default::default() };
+        kv.txn(writes).await.unwrap();
+        drop(slow);
+        server.server.shutdown().await;
+    }
 
     /// A watch that exceeds the response limit ends with Unavailable, which makes clients resume it.
     #[tokio::test]

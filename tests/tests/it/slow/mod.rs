@@ -1,5 +1,6 @@
 //! Tests that CI runs, but the default suite does not.
 
+mod admission;
 pub mod alone;
 mod catalog_only;
 mod catchup;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::health::NOT_READY;
-use quorate_client::{Client, ConnectOptions};
+use quorate_client::{Client, ConnectOptions, KeyspaceOptions};
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::http;
@@ -80,6 +80,30 @@ async fn a_restarted_survivor_responds_to_diagnosis_and_holds_other_clients() {
     timeout(WAIT_TIMEOUT, held.read_exact(&mut frame_start)).await.unwrap().unwrap();
     assert_eq!(frame_start[3], 4, "a connection that waited gets SETTINGS");
     assert_eq!(cluster.client(0).get("k", true).await.unwrap().1.unwrap().value, "v");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keyspaces_port_holds_clients_until_its_member_can_serve() {
+    let Some(_quorate) = Quorate::find() else { return };
+    let spec = ClusterSpec { keyspace_listeners: vec!["app".to_owned()], ..ClusterSpec::new(3) };
+    let Some(mut cluster) = Cluster::start(spec).await else { return };
+    let admin = Client::connect(cluster.endpoints(), ConnectOptions::new().timeout(WAIT_TIMEOUT)).await.unwrap();
+    admin.keyspace_create("app", KeyspaceOptions::new().replicas(3), None).await.unwrap();
+    let url = cluster.keyspace_endpoint(0, "app");
+    let address = url.trim_start_matches("http://");
+    eventually("a write", async || quorate_tests::client::Client::new(&url, WAIT_TIMEOUT).put("k", "v").await).await;
+
+    (0..3).for_each(|member| cluster.kill9(member));
+    cluster.restart(0);
+    eventually("the keyspace's port", async || http::request(address, "GET /version").await.is_ok()).await;
+    let mut held = TcpStream::connect(address).await.unwrap();
+    held.write_all(CLIENT_HELLO).await.unwrap();
+    assert!(timeout(Duration::from_secs(1), held.read_u8()).await.is_err(), "the member sent SETTINGS or closed");
+
+    cluster.restart(1);
+    let mut frame_start = [0; 4];
+    timeout(WAIT_TIMEOUT, held.read_exact(&mut frame_start)).await.unwrap().unwrap();
+    assert_eq!(frame_start[3], 4, "a connection that waited gets SETTINGS");
 }
 
 #[test]

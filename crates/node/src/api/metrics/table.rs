@@ -64,9 +64,11 @@ pub(super) const ROWS: &[Row] = &[
     })
     .unlabelled("etcd_server_slow_apply_total"),
     // Requests
-    counter("requests_total", "Client calls that this replica accepted.", |it| it.replica.rate_limit.admitted.to_f64())
-        .for_every_replica(),
-    counter("throttled_total", "Client calls over the rate limit.", |it| it.replica.rate_limit.rejected.to_f64())
+    counter("requests_total", "Reads and writes that this replica accepted.", |it| {
+        it.replica.rate_limit.admitted.to_f64()
+    })
+    .for_every_replica(),
+    counter("throttled_total", "Client calls over the rate limit.", |it| it.replica.rate_limit.throttled.to_f64())
         .for_every_replica(),
     // Space
     gauge("size_bytes", "Bytes of data in the storage engine, before compression.", |it| {

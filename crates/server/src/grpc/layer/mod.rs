@@ -4,7 +4,6 @@
 mod admission;
 mod audit;
 mod authorization;
-mod backlog;
 mod deadline;
 mod offload;
 mod old_clients;
@@ -14,7 +13,6 @@ mod size_limits;
 pub use admission::admission;
 pub use audit::audit;
 pub use authorization::authorization;
-pub use backlog::backlog;
 pub use deadline::deadline;
 pub use offload::{ListRuntime, offload};
 pub use old_clients::old_clients;

@@ -1,6 +1,7 @@
 //! Reads the request of a unary call within the limits that apply before decoding, and records the call's metrics.
 
 use super::Handler;
+use crate::grpc::admission::blame_lost_leader;
 use crate::grpc::call::{Call, UnaryCall};
 use crate::grpc::tracker::CallTracker;
 use crate::grpc::txn_scan::check_txn_ops;
@@ -28,8 +29,10 @@ pub fn receive(inner: impl Handler<UnaryCall, Bytes>) -> impl Handler<Box<Call>,
                 tracker.received(&message);
                 check_txn_ops(method, &message, shared.txn_ops_max).map(|()| message)
             });
-            let call = UnaryCall { ctx: Arc::new(call.ctx), method, requester: call.requester, message };
-            let result = inner.oneshot(call).await;
+            let audited = shared.audit_log(method).and(Some(call.requester));
+            let ctx = Arc::new(call.ctx);
+            let result = inner.oneshot(UnaryCall { ctx: Arc::clone(&ctx), method, audited, message }).await;
+            let result = result.map_err(|failure| blame_lost_leader(&shared, ctx.system.keyspace_name(), failure));
             tracker.observe_keyspace_latency();
             match &result {
                 Ok(frame) => {

@@ -3,11 +3,13 @@
 
 use super::origin::Origin;
 use super::{NOT_SERVED_HEADER, tunnels};
+use crate::grpc::admission::Admission;
 use crate::grpc::relay::{framed, relayed_headers, response_data};
 use crate::grpc::{
     Budget, Encoding, MessageReader, OVERHEAD_BYTES, SharedState, Source, error_response, ok_response, track_response,
 };
-use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::connection::Remote;
+use crate::request::limits::{Limit, Limiter};
 use crate::request::method::{Kind, Method};
 use crate::request::status::status;
 use crate::transport::{Body, StreamItem};
@@ -38,7 +40,6 @@ pub(super) struct Forward {
     message: Option<Bytes>,
     /// The stream. It also keeps a single message counted against the in-flight limit.
     requests: Reader,
-    permit: Reservation<Arc<Limiter>>,
 }
 
 /// A call that a member has accepted.
@@ -71,7 +72,7 @@ fn messages(reader: Reader) -> Messages {
 }
 
 impl Forward {
-    /// Admits the call, and reads its request unless that is a stream.
+    /// Reads the request unless it is a stream, and waits until there is memory for the response.
     pub async fn read(
         shared: &Arc<SharedState>,
         method: Method,
@@ -80,16 +81,6 @@ impl Forward {
     ) -> Result<Self, Status> {
         let (head, body) = request.into_parts();
         let budget = shared.budgets.of(&origin.keyspace);
-        let permit = Limiter::try_reserve(Arc::clone(&budget.requests), 1).ok_or(Limit::Requests);
-        let has_memory = method.is_proposed() || !budget.response_bytes.is_full();
-        let permit = match permit.and_then(|permit| has_memory.then_some(permit).ok_or(Limit::ResponseBytes)) {
-            Ok(permit) => permit,
-            Err(limit) => {
-                shared.metrics.count_rejection(limit);
-                body.drain_in_background(head.extensions.get());
-                return Err(limit.rejection());
-            }
-        };
         let bytes_max = shared.request_bytes_max + OVERHEAD_BYTES;
         let mut requests = Reader::new(body, Encoding::of(&head.headers), Arc::clone(&budget.inflight), bytes_max);
         let mut message = None;
@@ -98,11 +89,16 @@ impl Forward {
             requests.take_body().drain_in_background(head.extensions.get());
             message = Some(framed(&only?)?);
         }
+        if method.class().policy().may_return_much {
+            let admission =
+                Admission { node: &shared.system, budget: &budget, remote: Remote::of(head.extensions.get()) };
+            admission.wait_for_response_room().await.inspect_err(|failure| shared.metrics.count_if_limited(failure))?;
+        }
         let mut headers = relayed_headers(head.headers.clone());
         origin.write(&mut headers)?;
         // A call from the JSON gateway has none.
         headers.insert(http::header::CONTENT_TYPE, crate::grpc::CONTENT_TYPE);
-        Ok(Self { shared: Arc::clone(shared), budget, method, head, headers, message, requests, permit })
+        Ok(Self { shared: Arc::clone(shared), budget, method, head, headers, message, requests })
     }
 
     /// `None` if another member should be tried.
@@ -140,7 +136,7 @@ impl Forward {
     }
 
     pub async fn relay(self, Accepted { member, response, connect }: Accepted) -> Response<Body> {
-        let Self { shared, budget, method, message, requests, permit, .. } = self;
+        let Self { shared, budget, method, message, requests, .. } = self;
         shared.metrics.forwarded.increment();
         if let Some(failure) = Status::from_header_map(response.headers()) {
             return error_response(&failure);
@@ -162,12 +158,12 @@ impl Forward {
         }
         let responses =
             messages(Reader::new(Source::local(data), Encoding::Gzip, Arc::clone(&budget.inflight), usize::MAX));
-        let items = stream::unfold(Some((responses, permit)), move |open| {
+        let items = stream::unfold(Some(responses), move |open| {
             let shared = Arc::clone(&shared);
             let budget = Arc::clone(&budget);
             let invalid = Arc::clone(&invalid);
             async move {
-                let (mut responses, permit) = open?;
+                let mut responses = open?;
                 let next = tokio::select! {
                     next = responses.next() => next,
                     () = give_up(&shared, method, member) => Some(Err(status(Error::TimeoutConnectionLost))),
@@ -175,14 +171,12 @@ impl Forward {
                 };
                 let item = match next {
                     Some(Ok(message)) => StreamItem::Messages(track_response(&budget, message)),
-                    // INVARIANT(refusal-unchanged): a limit that ends a running stream must not look like a rejection.
-                    Some(Err(failure)) => StreamItem::End(Err(invalid
-                        .get()
-                        .cloned()
-                        .unwrap_or_else(|| Limit::of(&failure).map_or(failure, Limit::stream_error)))),
+                    Some(Err(failure)) => {
+                        StreamItem::End(Err(Limit::end_stream(invalid.get().cloned().unwrap_or(failure))))
+                    }
                     None => StreamItem::End(Ok(())),
                 };
-                let open = matches!(item, StreamItem::Messages(_)).then_some((responses, permit));
+                let open = matches!(item, StreamItem::Messages(_)).then_some(responses);
                 Some((item, open))
             }
         });

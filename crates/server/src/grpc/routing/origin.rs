@@ -32,7 +32,7 @@ struct Client {
     client_urls: Option<Vec<String>>,
 }
 
-pub(super) struct Origin {
+pub(in crate::grpc) struct Origin {
     pub keyspace: String,
     /// See [`super::Selected::client_urls`].
     pub client_urls: Option<Arc<[String]>>,

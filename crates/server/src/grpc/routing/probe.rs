@@ -1,6 +1,7 @@
-//! Routes an HTTP health probe to the replica that would execute the keyspace's calls.
+//! Asks the replica that would execute a keyspace's calls: for an HTTP health probe, or before a handshake.
 
-use super::{KEYSPACE_HEADER, Location, locate, tunnels, unavailable};
+use super::origin::Origin;
+use super::{KEYSPACE_HEADER, Location, Routed, locate, route, tunnels, unavailable};
 use crate::grpc::{SharedState, Source, prefix};
 use crate::request::method::Method;
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use quorate_node::Node;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// How long a probe looks for a replica. Load balancers give up sooner than clients do.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,12 +75,27 @@ async fn send(shared: &SharedState, member: MemberId, keyspace: &str, uri: &Uri)
 
 /// `AuthStatus` is the only linearizable read that needs no credentials.
 async fn read(shared: &Arc<SharedState>, keyspace: &str) -> Result<Probed, Status> {
+    Ok(call(shared, keyspace, Method::AuthStatus).await?.map_or(Probed::ReadSucceeded, Probed::Here))
+}
+
+/// Resolves once routing finds a replica for the keyspace's calls, here or on a member that responds. That needs no
+/// quorum. It also resolves if the keyspace does not exist, which the client should learn.
+pub async fn until_served(shared: &Arc<SharedState>, keyspace: &str) {
+    let mut backoff = Backoff::REQUEST;
+    while call(shared, keyspace, Method::HealthCheck).await.is_err_and(|failure| failure.code() == Code::Unavailable) {
+        backoff.wait().await;
+    }
+}
+
+/// Routes a call with an empty request. Returns this member's replica if it has one, without executing the call.
+async fn call(shared: &Arc<SharedState>, keyspace: &str, method: Method) -> Result<Option<Node>, Status> {
     let empty_message = Bytes::copy_from_slice(&prefix(0)?);
     let mut request = Request::new(Source::local(stream::iter([Ok(empty_message)])));
-    *request.method_mut() = http::Method::POST;
-    *request.uri_mut() = Uri::from_static(Method::AuthStatus.path());
     let name = HeaderValue::from_str(keyspace).map_err(|error| Status::internal(error.to_string()))?;
     request.headers_mut().insert(KEYSPACE_HEADER, name);
-    let response = Box::pin(super::serve(Arc::clone(shared), Box::new(request))).await;
-    Status::from_header_map(response.headers()).map_or(Ok(Probed::ReadSucceeded), Err)
+    let origin = Origin::take(&mut request)?;
+    match Box::pin(route(shared, method, &origin, Box::new(request))).await {
+        Routed::Here { keyspace, .. } => Ok(Some(keyspace.map_or_else(|| shared.system.clone(), |named| named.system))),
+        Routed::Responded(response) => Status::from_header_map(response.headers()).map_or(Ok(None), Err),
+    }
 }

@@ -93,8 +93,8 @@ pub async fn put_with_ttl(ctx: &RequestContext, request: pb::PutWithTtlRequest) 
     if ctx.keyspace().lease_count() >= ctx.leases_max {
         return Err(Limit::Leases.rejection());
     }
-    if prev_kv && ctx.budget.response_bytes.is_full() {
-        return Err(Limit::ResponseBytes.rejection());
+    if prev_kv {
+        ctx.admission().wait_for_response_room().await?;
     }
     let options = if prev_kv { PutOptions::new().prev_kv() } else { PutOptions::new() };
     let options = if ignore_value { options.keep_value() } else { options };

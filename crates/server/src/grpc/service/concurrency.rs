@@ -11,7 +11,8 @@
 use super::kv;
 use crate::grpc::context::RequestContext;
 use crate::grpc::session::StreamEnd;
-use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::class::Class;
+use crate::request::limits::{Limit, Slot};
 use crate::request::status::status;
 use bytes::Bytes;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -25,7 +26,6 @@ use quorate_endpoint::Backoff;
 use quorate_node::{Error, LocalKeyspace, WatchControl, WatchCreate, WatchMessage, WatchStream};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -345,7 +345,7 @@ async fn wait_for_delete(ctx: &RequestContext, keys: [Bytes; 2], seen: i64) -> R
 struct CleanupGuard {
     keyspace: LocalKeyspace,
     target: Option<CleanupTarget>,
-    permit: Option<Reservation<Arc<Limiter>>>,
+    permit: Option<Slot>,
     tasks: TaskTracker,
     runtime: Handle,
     stopping: CancellationToken,
@@ -361,8 +361,7 @@ enum CleanupTarget {
 impl CleanupGuard {
     fn prepare(ctx: &RequestContext, session: &Session) -> Result<Self, Status> {
         // If this fails, a lease granted for the request simply expires.
-        let permit =
-            Limiter::try_reserve(Arc::clone(&ctx.budget.requests), 1).ok_or_else(|| Limit::Requests.rejection())?;
+        let permit = ctx.budget.requests.take(Class::Coordination)?;
         Ok(Self {
             // Cleanup runs with system privileges: the server put the key, and the client may since have lost access to
             // it.
@@ -419,7 +418,7 @@ struct CleanupTask {
     keyspace: LocalKeyspace,
     target: CleanupTarget,
     stopping: CancellationToken,
-    _permit: Option<Reservation<Arc<Limiter>>>,
+    _permit: Option<Slot>,
 }
 
 impl CleanupTask {

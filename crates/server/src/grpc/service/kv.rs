@@ -3,7 +3,6 @@
 use super::Rpc;
 use crate::grpc::context::RequestContext;
 use crate::grpc::convert;
-use crate::request::limits::Limit;
 use crate::request::status::{rejected, response_dropped, status, write_too_large};
 use quorate_core::{Op, Revision, Txn, TxnReply, check_delete, check_put};
 use quorate_node::{Error, LocalKeyspace, WithHeader};
@@ -50,7 +49,10 @@ pub async fn txn(ctx: &RequestContext, request: pb::TxnRequest) -> Result<pb::Tx
 
 /// Executes a transaction. Puts and deletes also go through here.
 async fn execute_txn(ctx: &RequestContext, txn: Txn) -> Result<WithHeader<TxnReply>, Status> {
-    check_response_capacity(ctx, &txn)?;
+    // Once it has written, it can no longer be rejected.
+    if writes_and_returns_values(&txn) {
+        ctx.admission().wait_for_response_room().await?;
+    }
     let is_write = !txn.is_read_only();
     let call = |keyspace: LocalKeyspace, txn| async move {
         match keyspace.execute_or_drop_reply(txn).await {
@@ -62,14 +64,8 @@ async fn execute_txn(ctx: &RequestContext, txn: Txn) -> Result<WithHeader<TxnRep
     Ok(WithHeader { header, body: body.ok_or_else(response_dropped)? })
 }
 
-/// Rejects a transaction that both writes and returns values while response memory is full. Once it has written, it can
-/// no longer be rejected.
-fn check_response_capacity(ctx: &RequestContext, txn: &Txn) -> Result<(), Status> {
-    let writes_and_returns = |ops: &[Op]| ops.iter().any(is_write) && ops.iter().any(returns_values);
-    if ctx.budget.response_bytes.is_full() && (writes_and_returns(&txn.success) || writes_and_returns(&txn.failure)) {
-        return Err(Limit::ResponseBytes.rejection());
-    }
-    Ok(())
+fn writes_and_returns_values(txn: &Txn) -> bool {
+    [&txn.success, &txn.failure].iter().any(|ops| ops.iter().any(is_write) && ops.iter().any(returns_values))
 }
 
 fn is_write(op: &Op) -> bool {

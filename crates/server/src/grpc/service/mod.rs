@@ -75,7 +75,7 @@ impl<'a> Unary<'a> {
         A: Message + 'a,
         F: Future<Output = Rpc<A>> + Send + 'a,
     {
-        let can_write = self.method.is_proposed();
+        let can_write = self.method.can_write();
         let reply = move |response: Rpc<A>| {
             let response = response?;
             let has_changed = can_write && has_changed(&response);

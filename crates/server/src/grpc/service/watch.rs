@@ -134,7 +134,7 @@ impl WatchResponses {
                     // This member cannot decide, but another might. Clients resume all watchers of a stream that ends
                     // with this error, whereas they close a denied watcher.
                     Err(failure) if matches!(failure.code(), Code::Unavailable | Code::ResourceExhausted) => {
-                        return Err(Limit::of(&failure).map_or(failure, Limit::stream_error));
+                        return Err(failure);
                     }
                     Err(denial) => {
                         self.session.ctx.metrics.denied.increment();

@@ -37,8 +37,6 @@ pub struct Input {
     reservation: Option<Reservation<Arc<Limiter>>>,
     /// The deadline for the rest of a partly received value.
     deadline: Option<Instant>,
-    /// Reading the first value holds a request permit. After that, the gRPC call holds its own.
-    requests: Arc<Limiter>,
 }
 
 /// The size limit of a JSON value. It allows for base64, which adds a third, and for field names and whitespace.
@@ -74,29 +72,18 @@ impl Input {
             inflight: Arc::clone(&budget.inflight),
             reservation: None,
             deadline: None,
-            requests: Arc::clone(&budget.requests),
         }
     }
 
     /// Reads the value of a single-message request within [`READ_TIMEOUT`]. Returns `None` if the body is empty.
     ///
     /// # Errors
-    /// Same as [`Input::first`].
+    /// Same as [`Input::next`].
     pub async fn single(&mut self) -> Result<Option<BytesMut>, Status> {
-        match tokio::time::timeout(READ_TIMEOUT, self.first()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.next()).await {
             Ok(value) => value,
             Err(_) => Err(read_timeout_error()),
         }
-    }
-
-    /// Reads the first value of a request. Returns `None` if there is none.
-    ///
-    /// # Errors
-    /// Same as [`Input::next`], and fails if there are too many concurrent requests.
-    pub async fn first(&mut self) -> Result<Option<BytesMut>, Status> {
-        let permit = Limiter::try_reserve(Arc::clone(&self.requests), 1);
-        let _permit = permit.ok_or_else(|| Limit::Requests.rejection())?;
-        self.next().await
     }
 
     /// Reads the next value without validating it. Returns `None` at the end of the input.

@@ -25,8 +25,11 @@ pub use json_method::JsonMethod;
 use crate::auth::GATEWAY_HEADER;
 use crate::grpc::{self, Budget, SharedState, Source};
 use crate::http as plain_http;
+use crate::request::class::Class;
 use crate::request::connection::Connection;
 use crate::request::headers::TIMEOUT_HEADER;
+use crate::request::limits::Slot;
+use crate::request::method::Method as GrpcMethod;
 use crate::transport::{Body, RequestBody, StreamItem};
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
@@ -109,7 +112,7 @@ fn relies_on_certificate(shared: &SharedState, head: &request::Parts, path: &str
         .any(|name| head.headers.contains_key(*name));
     connection.is_some_and(|connection| connection.common_name.is_some())
         && !has_token
-        && crate::request::method::Method::from_path(path).is_some_and(|method| method.rule() != grpc::Rule::Open)
+        && GrpcMethod::from_path(path).is_some_and(|method| method.rule() != grpc::Rule::Open)
         && is_auth_enabled(shared, head)
 }
 
@@ -125,6 +128,7 @@ fn is_auth_enabled(shared: &SharedState, head: &request::Parts) -> bool {
 /// A gateway request to be dispatched as gRPC.
 struct Call {
     shared: Arc<SharedState>,
+    keyspace: String,
     budget: Arc<Budget>,
     route: Route,
     metadata: HeaderMap,
@@ -143,8 +147,26 @@ impl Call {
             extensions.insert(grpc::DialedAuthority(authority));
         }
         let keyspace = grpc::selected_keyspace(&metadata, extensions.get());
-        let budget = shared.budgets.of(keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE));
-        Ok(Self { shared: Arc::clone(shared), budget, route, metadata, extensions, start: Instant::now() })
+        let keyspace = keyspace.unwrap_or_else(|| DEFAULT_KEYSPACE.to_owned());
+        let budget = shared.budgets.of(&keyspace);
+        Ok(Self { shared: Arc::clone(shared), keyspace, budget, route, metadata, extensions, start: Instant::now() })
+    }
+
+    fn take_slot(&self) -> Result<Slot, Status> {
+        let class = GrpcMethod::from_path(self.route.path).map_or(Class::Administration, GrpcMethod::class);
+        self.budget.requests.take(class).map_err(|failure| self.count_failure(failure))
+    }
+
+    /// Reads the first value of the request, and holds a slot meanwhile. After that, the gRPC call holds its own.
+    async fn read_first<T>(&self, read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let _slot = self.take_slot()?;
+        read.await.map_err(|failure| self.count_failure(failure))
+    }
+
+    fn count_failure(&self, failure: Status) -> Status {
+        let failure = grpc::blame_lost_leader(&self.shared, &self.keyspace, failure);
+        self.shared.metrics.count_if_limited(&failure);
+        failure
     }
 
     async fn respond(self, input: Input) -> Response<Body> {
@@ -181,7 +203,7 @@ impl Call {
 
     /// Reads the only message of a request. An empty body means the default message.
     async fn single_message(&self, input: &mut Input) -> Result<Bytes, Status> {
-        let json = input.single().await.inspect_err(|failure| self.shared.metrics.count_if_limited(failure))?;
+        let json = self.read_first(input.single()).await?;
         encode_frame(self.route.method.input(), json.as_deref().unwrap_or(b"{}"))
     }
 
@@ -222,7 +244,7 @@ impl Call {
     /// disconnect ends both.
     async fn requests(&self, mut input: Input) -> Result<Source, Status> {
         let method = self.route.method.clone();
-        let first = input.first().await.inspect_err(|failure| self.shared.metrics.count_if_limited(failure));
+        let first = self.read_first(input.next()).await;
         let encode = |json: BytesMut| encode_frame(method.input(), &json).map_err(|e| Status::unknown(e.message()));
         let first = match first.and_then(|json| json.map(encode).transpose()) {
             Ok(first) => first,

@@ -6,7 +6,7 @@ use super::input::{self, Input};
 use super::routes::Route;
 use super::{Call, reply};
 use crate::grpc::SharedState;
-use crate::request::limits::{Limit, Limiter, Reservation};
+use crate::request::limits::Slot;
 use crate::transport::{Body, CHUNK_BYTES, ConnectionPermit, SendProgress};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::BoxStream;
@@ -67,10 +67,9 @@ pub fn upgrade(shared: &Arc<SharedState>, route: Route, head: &mut request::Part
         Err(failure) => return reply::failure(&failure),
     };
     // The socket counts as a request even before its first message.
-    let Some(permit) = Limiter::try_reserve(Arc::clone(&call.budget.requests), 1) else {
-        let failure = Limit::Requests.rejection();
-        shared.metrics.count_if_limited(&failure);
-        return reply::failure(&failure);
+    let permit = match call.take_slot() {
+        Ok(slot) => slot,
+        Err(failure) => return reply::failure(&failure),
     };
     let socket = Socket { shared: Arc::clone(shared), call, _permit: permit, _connection_permit: connection_permit };
     shared.detached.spawn(socket.run(upgrade));
@@ -97,7 +96,7 @@ fn token(protocols: &str) -> Option<&str> {
 struct Socket {
     shared: Arc<SharedState>,
     call: Call,
-    _permit: Reservation<Arc<Limiter>>,
+    _permit: Slot,
     /// Keeps the connection counted after the upgrade.
     _connection_permit: Option<Arc<ConnectionPermit>>,
 }

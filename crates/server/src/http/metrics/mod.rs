@@ -6,7 +6,7 @@ mod tls;
 
 use crate::grpc::SharedState;
 use crate::os::filesystem::Filesystem;
-use crate::request::limits::{Limit, Limiter};
+use crate::request::limits::{Limit, Limiter, Slots};
 use crate::request::method::Method;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::close::CloseCounters;
@@ -38,7 +38,7 @@ pub fn render_starting(security: &Security) -> String {
 }
 
 /// Renders the metrics of a gRPC proxy.
-pub fn render_proxy(metrics: &ProxyMetrics, requests: &Limiter, inflight: &Limiter) -> String {
+pub fn render_proxy(metrics: &ProxyMetrics, requests: &Slots, inflight: &Limiter) -> String {
     let mut out = Scrape::default();
     handled(&mut out, |method| &metrics.handled[method as usize]);
     closes(&mut out, &metrics.closes);
@@ -259,7 +259,7 @@ fn closes(out: &mut Scrape, closes: &CloseCounters) {
     }
 }
 
-fn in_flight(out: &mut Scrape, requests: &Limiter, inflight: &Limiter) {
+fn in_flight(out: &mut Scrape, requests: &Slots, inflight: &Limiter) {
     out.gauge("quorate_requests_open", "Requests and streams in flight.", requests.used());
     out.gauge("quorate_requests_bytes", "Request bytes in flight.", inflight.used());
 }

@@ -1,11 +1,12 @@
-//! Admission control: limits the number and total size of in-flight requests. A request over a limit is rejected before
-//! any of it is retained. The limiters are independent of the protocol.
+//! The limits on requests, and the counters and queues that enforce them. They are independent of the protocol.
 
-mod backlog;
 mod limiter;
+mod queue;
+mod slots;
 
-pub use backlog::Backlog;
 pub use limiter::{Limiter, Reservation};
+pub use queue::{Place, Queue, Refusal};
+pub use slots::{Slot, Slots};
 
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -97,15 +98,36 @@ impl Limit {
         if matches!(self, Self::ResponseBytes) { "max-answer-bytes" } else { self.flag() }
     }
 
+    /// Whether the calls that wait for a leader can reach this limit.
+    pub const fn fills_without_leader(self) -> bool {
+        match self {
+            Self::Requests | Self::InflightBytes | Self::ProposalBytes | Self::Waiting | Self::Backlog => true,
+            Self::ResponseBytes | Self::Leases | Self::RequestBytes | Self::TxnOps | Self::Heavy => false,
+            Self::LoginQueue | Self::Watchers | Self::WatchersPerStream => false,
+        }
+    }
+
+    /// Whether `failure` is this limit's [rejection](Self::rejection), after which a later attempt may succeed.
+    pub fn has_rejected(self, failure: &Status) -> bool {
+        Self::of(failure) == Some(self) && failure.message() == TOO_MANY
+    }
+
     /// The status for a request that exceeds this limit.
     pub fn rejection(self) -> Status {
         self.annotate(Status::resource_exhausted(TOO_MANY))
     }
 
-    /// The status that ends a stream whose next message exceeds this limit. etcd's clients resume a watch after
-    /// `Unavailable`, but not after `ResourceExhausted`.
+    /// The status for a stream or a probe at this limit. etcd's clients resume a watch after `Unavailable`, but not
+    /// after `ResourceExhausted`.
     pub fn stream_error(self) -> Status {
         self.annotate(Status::unavailable(TOO_MANY))
+    }
+
+    /// Converts a limit's rejection for a stream that is already running, and returns any other failure as it is.
+    ///
+    /// INVARIANT(refusal-unchanged): a limit that ends a running stream must not look like a rejection.
+    pub fn end_stream(failure: Status) -> Status {
+        Self::of(&failure).filter(|limit| limit.has_rejected(&failure)).map_or(failure, Self::stream_error)
     }
 
     /// Adds this limit's flag to a rejection. It goes in the metadata, because clients match on etcd's exact message.
