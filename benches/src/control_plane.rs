@@ -227,7 +227,7 @@ fn list(kind: &str) -> RangeRequest {
 
 #[cfg(test)]
 mod nightly {
-    use quorate_testkit::{Server, bundled, skip};
+    use quorate_testkit::{Server, recent_etcd, skip};
 
     use super::*;
     use crate::cluster::{Cluster, Network, System};
@@ -236,7 +236,7 @@ mod nightly {
 
     #[tokio::test]
     async fn the_load_of_a_control_plane_runs_on_both_systems() {
-        let Some(etcd) = bundled("etcd") else { return skip("etcd (cargo xtask install-tools)") };
+        let Some(etcd) = recent_etcd("etcd") else { return skip("etcd (cargo xtask install-tools)") };
         let pods: Vec<_> = (0..100).map(|number| pod(number, 0)).collect();
         for server in [Server::find().expect("a server").binary(), &etcd] {
             let dir = tempfile::tempdir().expect("a temporary directory");

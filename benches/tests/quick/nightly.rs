@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_testkit::{bundled, in_path, skip};
+use quorate_testkit::{in_path, recent_etcd, skip};
 use serde_json::Value;
 
 /// Returns the server under evaluation and its peer, or `None` if the test is skipped.
 fn servers() -> Option<[PathBuf; 2]> {
-    let Some(etcd) = bundled("etcd").or_else(|| in_path("etcd")) else {
+    let Some(etcd) = recent_etcd("etcd").or_else(|| in_path("etcd")) else {
         skip("etcd (cargo xtask install-tools)");
         return None;
     };

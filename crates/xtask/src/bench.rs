@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::cargo::{cargo, target_dir};
 use crate::step::exec;
-use crate::{compat, tools};
+use crate::{compat, etcd};
 
 /// Builds both binaries, fetches or builds the peer, and forwards `args` to `quorate-bench`.
 pub fn run(args: &[String]) -> Result<()> {
@@ -15,7 +15,7 @@ pub fn run(args: &[String]) -> Result<()> {
     build()?;
     let mut bench = Command::new(program("quorate-bench"));
     if baseline.is_empty() {
-        tools::fetch_etcd();
+        etcd::fetch_for_tests();
     } else {
         bench.arg("--b-bin").arg(compat::build_release()?);
     }

@@ -14,6 +14,7 @@ mod compat;
 mod console;
 mod dependency_cache;
 mod dist;
+mod etcd;
 mod features;
 mod figures;
 mod files;
@@ -137,7 +138,7 @@ fn dispatch(args: &[String]) -> Result<()> {
         "version" => version::run(rest),
         "package" => package::run(rest),
         "sabotage" => sabotage::run(rest),
-        "install-tools" => tools::run(),
+        "install-tools" => tools::run().inspect(|()| etcd::fetch_for_tests()),
         "help" | "--help" | "-h" => {
             print!("{USAGE}");
             Ok(())

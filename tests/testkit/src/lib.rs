@@ -16,7 +16,7 @@ pub use layers::{assert_layers, assert_no_import_cycles};
 pub use member::{Member, Url};
 pub use ports::{free_address, free_network, free_port, free_port_range};
 pub use process::{Process, Signal, log_tail, read_log};
-pub use programs::{bundled, in_path, program, scratch_dir, target_dir};
+pub use programs::{bundled, in_path, program, recent_etcd, scratch_dir, target_dir};
 pub use server::Server;
 
 /// Reports that the current test cannot run here. The caller then returns, and `cargo xtask test` lists the skip.

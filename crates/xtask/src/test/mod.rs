@@ -9,11 +9,12 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+pub use self::selection::FEATURE_ANCHORS;
 use self::selection::Program;
 use self::skips::Skips;
 use crate::cargo::{cargo, target_dir, workspace_root};
 use crate::step::{Steps, exec};
-use crate::{chaos, tools};
+use crate::{chaos, etcd, tools};
 
 /// The tests that the default suite leaves out, as a nextest filterset.
 const SLOW_OR_NIGHTLY: &str = "test(/(^|::)(slow|nightly)::/)";
@@ -56,7 +57,7 @@ fn run_suite(runs: &mut Runs, args: &[String]) -> Result<()> {
             steps.run("doctests", || exec(cargo().args(["test", "--locked", "--quiet", "--workspace", "--doc"])));
         }
         [flag] if flag == "--slow" => {
-            tools::fetch_for_slow_tests();
+            fetch_for_slow_tests();
             steps.run("slow tests", || runs.run(nextest().args(["--filterset", SLOW_OR_NIGHTLY])));
             steps.run("client tests against etcd", || {
                 let filter = ["--filterset", "package(quorate-client) & kind(test)"];
@@ -67,7 +68,7 @@ fn run_suite(runs: &mut Runs, args: &[String]) -> Result<()> {
             steps.run("chaos with a careless operator", chaos::sample_careless);
         }
         [slow, quick] if slow == "--slow" && quick == "--quick" => {
-            tools::fetch_for_slow_tests();
+            fetch_for_slow_tests();
             let filter = format!("{SLOW_OR_NIGHTLY} - {NIGHTLY}");
             steps.run("slow tests", || runs.run(nextest().args(["--filterset", &filter])));
             steps.run("chaos with the production profile", chaos::sample_production);
@@ -75,6 +76,11 @@ fn run_suite(runs: &mut Runs, args: &[String]) -> Result<()> {
         _ => steps.run("selected tests", || runs.run(nextest().args(args))),
     }
     steps.finish()
+}
+
+fn fetch_for_slow_tests() {
+    tools::fetch_for_slow_tests();
+    etcd::fetch_for_tests();
 }
 
 /// Downloads the tools while the build uses the CPU.

@@ -10,7 +10,7 @@ use crate::cargo::{self, array, packages, text};
 /// Cargo gives a dependency only the features that the selected packages ask for, and compiles it again for each set.
 /// These packages together ask for all of them. They have no library, and no test program
 /// whose name another package uses, so selecting them builds nothing more.
-const FEATURE_ANCHORS: [&str; 3] = ["quorate", "quorate-benches", "quorate-operator"];
+pub const FEATURE_ANCHORS: [&str; 3] = ["quorate", "quorate-benches", "quorate-operator"];
 
 /// The packages whose tests start the `quorate` binary without cargo knowing it. Those of their libraries do not.
 const SERVER_USERS: [&str; 3] = ["quorate-benches", "quorate-client", "quorate-tests"];
