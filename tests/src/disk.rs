@@ -1,4 +1,4 @@
-//! A loop-mounted ext4 file system that can simulate power cuts and a full disk.
+//! A loop-mounted ext4 file system that can simulate power cuts, a full disk and one that hangs.
 //!
 //! A power cut shuts the file system down without flushing its journal. Writes fail until the next mount, after which
 //! only synced data remains. No blocks are reserved, so a full disk is also full for root.
@@ -68,6 +68,15 @@ impl Disk {
         run(Command::new("python3").args(["-c", SHUTDOWN]).arg(&self.mount))
     }
 
+    /// Blocks every write to the disk until the result is dropped. A process that is blocked cannot be killed.
+    ///
+    /// # Errors
+    /// When `fsfreeze` fails.
+    pub fn hang(&self) -> Result<Hang> {
+        run(Command::new("fsfreeze").arg("--freeze").arg(&self.mount))?;
+        Ok(Hang(self.mount.clone()))
+    }
+
     /// Fills the disk completely and almost at once, as another process's large file would.
     ///
     /// # Errors
@@ -130,6 +139,17 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         let _ = run(Command::new("umount").arg(&self.mount));
+    }
+}
+
+/// Ends a [`Disk::hang`] when dropped.
+#[derive(Debug)]
+#[must_use = "the disk works again when this is dropped"]
+pub struct Hang(PathBuf);
+
+impl Drop for Hang {
+    fn drop(&mut self) {
+        let _ = run(Command::new("fsfreeze").arg("--unfreeze").arg(&self.0));
     }
 }
 

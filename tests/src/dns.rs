@@ -3,11 +3,15 @@
 //! Each member has its own, inside its network namespace, so no query leaves that.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tokio::sync::watch;
+
+use crate::tools::wrap_command;
 
 /// Reserved for tests, so no other name server knows it.
 const DOMAIN: &str = "cluster.test";
@@ -89,6 +93,13 @@ pub fn resolver_address() -> Result<IpAddr> {
     let settings = read("/etc/resolv.conf");
     let first = settings.lines().find_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
     first.unwrap_or("127.0.0.1").parse().context("the first nameserver of /etc/resolv.conf")
+}
+
+/// Wraps `command` to run in a mount namespace of its own, in which `file` is `/etc/resolv.conf`.
+pub(crate) fn with_resolv_conf(file: &Path, command: &Command) -> Command {
+    let mut outer = Command::new("unshare");
+    outer.args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#]).arg(file);
+    wrap_command(outer, command)
 }
 
 /// Answers for the names from [`name_of`] until it is dropped.

@@ -10,9 +10,11 @@
 //! - [`replicas`] compares the members' data by hash.
 //! - [`burst`] sends thousands of messages at once, framed as grpc-go does.
 //! - [`chaos`] implements `cargo xtask chaos`, which combines all of these under a seeded fault schedule.
+//! - [`incidents`] implements `cargo xtask incidents`, which compares what applications suffer on etcd and Quorate.
 //! - [`manual`] extracts the recipes from the manual.
 //! - [`quorate`] runs the CLI of the binary under test, unless that is etcd.
-//! - [`tools`] finds third-party programs, and [`programs`] runs client scripts.
+//! - [`tools`] finds third-party programs, and [`programs`] runs client scripts. [`go`] builds programs with etcd's
+//!   Go client, and [`kubernetes`] runs kube-apiserver.
 //!
 //! Waits, processes, ports and the server binary come from [`quorate_testkit`].
 //!
@@ -27,8 +29,11 @@ pub mod cluster;
 pub mod disk;
 pub mod dns;
 pub mod engines;
+pub mod go;
 pub mod history;
 pub mod http;
+pub mod incidents;
+pub mod kubernetes;
 pub mod load;
 pub mod manual;
 pub mod memory;

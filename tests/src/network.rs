@@ -128,7 +128,7 @@ impl Namespaces {
     /// # Errors
     /// With the operating system's error.
     pub fn permitted() -> Result<()> {
-        let name = format!("qt{}probe", std::process::id());
+        let name = format!("qt{}probe", rustix::thread::gettid().as_raw_nonzero());
         ip(&["netns", "add", &name])?;
         ip(&["netns", "del", &name])
     }
@@ -150,14 +150,17 @@ impl Namespaces {
         // Interface names have 15 characters at most.
         let tag = format!("q{:x}{count:x}", pid & 0xfffff);
         let namespaces = Namespaces { tag, subnet: reserve_subnet(pid.wrapping_add(count))?, members: Vec::new() };
-        let subnet = namespaces.subnet;
-        ip(&["addr", "add", &format!("10.213.{subnet}.254/24"), "dev", &namespaces.bridge()])?;
+        ip(&["addr", "add", &format!("{}/24", namespaces.bridge_address()), "dev", &namespaces.bridge()])?;
         ip(&["link", "set", &namespaces.bridge(), "up"])?;
         Ok(namespaces)
     }
 
     fn bridge(&self) -> String {
         bridge_of(self.subnet)
+    }
+
+    fn bridge_address(&self) -> String {
+        format!("10.213.{}.254", self.subnet)
     }
 
     fn name(&self, index: usize) -> String {
@@ -246,6 +249,14 @@ impl Namespaces {
     /// When the system command fails.
     pub fn cut(&self, from: usize, to: usize) -> Result<()> {
         self.drop_packets(from, &self.address(to))
+    }
+
+    /// Drops all packets from a member to the clients in the test's own namespace, until [`heal`](Self::heal).
+    ///
+    /// # Errors
+    /// When the system command fails.
+    pub fn cut_from_clients(&self, member: usize) -> Result<()> {
+        self.drop_packets(member, &self.bridge_address())
     }
 
     fn drop_packets(&self, from: usize, to: &str) -> Result<()> {

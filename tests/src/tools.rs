@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, bail};
-pub use quorate_testkit::{bundled, in_path, program, scratch_dir, skip, target_dir};
+pub use quorate_testkit::{bundled, in_path, program, recent_etcd, scratch_dir, skip, target_dir};
 
 /// A program fetched from conda-forge or found in `PATH`. Reports a [`skip`] if there is none.
 pub fn conda_program(program: &str) -> Option<PathBuf> {

@@ -19,6 +19,7 @@ mod features;
 mod figures;
 mod files;
 mod fuzz;
+mod incidents;
 mod integration;
 mod layers;
 mod licenses;
@@ -83,6 +84,9 @@ usage: cargo xtask <command>
   chaos [--dev] [ARGS...]
                         inject seeded faults into real server processes;
                         ARGS go to `quorate-chaos` (--help lists them)
+  incidents [--dev] [ARGS...]
+                        compare what applications suffer in incidents on etcd and on Quorate (needs root);
+                        ARGS go to `quorate-incidents` (--help lists them)
   fuzz [--rounds N] [--seed FIRST]
                         fuzz the on-disk formats for longer than CI does
   upgrade [--quick | --from REV]
@@ -128,6 +132,7 @@ fn dispatch(args: &[String]) -> Result<()> {
         "sim" => sim::run(rest),
         "model" => model::run(rest),
         "chaos" => chaos::run(rest),
+        "incidents" => incidents::run(rest),
         "fuzz" => fuzz::run(rest),
         "upgrade" => compat::upgrade(rest),
         "prepare" => compat::prepare(rest),

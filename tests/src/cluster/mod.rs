@@ -4,8 +4,8 @@ mod spec;
 mod waits;
 
 use std::ops::{Deref, DerefMut};
-use std::path::Path;
-use std::process::ExitStatus;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -51,6 +51,8 @@ pub struct Cluster {
     // Declared after the machines, whose disks are mounted in its directory.
     processes: ProcessCluster,
     peer_delay: Delay,
+    /// The file that members see as `/etc/resolv.conf`, if not the machine's.
+    resolv_conf: Option<PathBuf>,
     // Declared last, so that it is dropped after the processes.
     network: Network,
 }
@@ -192,7 +194,8 @@ impl Cluster {
         peer_delay.set(spec.peer_delay.unwrap_or_default());
         let founders = 0..spec.nodes;
         let processes = ProcessCluster::new(dir);
-        let mut cluster = Cluster { server, spec, machines: Vec::new(), processes, peer_delay, network };
+        let mut cluster =
+            Cluster { server, spec, machines: Vec::new(), processes, peer_delay, resolv_conf: None, network };
         for _ in founders.clone() {
             cluster.add_machine(founders.clone().collect(), false)?;
         }
@@ -264,6 +267,11 @@ impl Cluster {
         self.network.namespaces()
     }
 
+    /// Wraps `command` to run in a member's network.
+    pub fn inside(&self, member: usize, command: Command) -> Command {
+        self.network.inside(member, command)
+    }
+
     /// Sets the one-way delay of all links between members.
     ///
     /// # Panics
@@ -284,6 +292,15 @@ impl Cluster {
     /// Without [`ClusterSpec::peer_names`].
     pub fn name_server(&self, member: usize) -> &NameServer {
         self.machines[member].name_server.as_ref().expect("the test needs `peer_names`")
+    }
+
+    /// Sets the content of `/etc/resolv.conf` for the members that start after the first call. Needs root.
+    ///
+    /// # Panics
+    /// When the file cannot be written.
+    pub fn set_resolv_conf(&mut self, text: &str) {
+        let path = self.dir().join("resolv.conf");
+        std::fs::write(self.resolv_conf.insert(path), text).expect("a file");
     }
 
     /// Restores the delay that the cluster was started with.
@@ -315,6 +332,9 @@ impl Cluster {
             .args(self.spec.has_stable_leader.then_some(STABLE_LEADER))
             .args(&self.spec.flags)
             .args(extra_flags);
+        if self.spec.has_separate_wal {
+            command.arg("--wal-dir").arg(self.dir().join(format!("m{member}-wal")));
+        }
         if self.spec.tls {
             let (host, _) = self.member(member).client.address.rsplit_once(':').context("an address has a port")?;
             command.args(pki::member_flags(self.dir(), &format!("m{member}"), host));
@@ -333,6 +353,9 @@ impl Cluster {
         }
         if let Some(clock) = clock {
             clock.apply(&mut command);
+        }
+        if let Some(path) = &self.resolv_conf {
+            command = dns::with_resolv_conf(path, &command);
         }
         let mut command = self.network.inside(member, command);
         if let Some(memory) = memory {
@@ -399,7 +422,11 @@ impl Cluster {
         self.disk(member).free_disk_space().expect("free disk space");
     }
 
-    fn disk(&self, member: usize) -> &Disk {
+    /// A member's dedicated disk.
+    ///
+    /// # Panics
+    /// Without [`ClusterSpec::on_disks`].
+    pub fn disk(&self, member: usize) -> &Disk {
         self.machines[member].disk.as_ref().expect("the test needs `on_disks`")
     }
 

@@ -31,6 +31,8 @@ pub struct ClusterSpec {
     pub auth_enabled: bool,
     /// The size of each member's dedicated disk, which supports power cuts and filling. `None` uses a plain directory.
     pub disk_mib: Option<u32>,
+    /// Whether each member's WAL is outside its data directory, and so not on its dedicated disk.
+    pub has_separate_wal: bool,
     /// Whether each member has an adjustable wall clock.
     pub clocks: bool,
     /// The cgroup memory limit of each member, including page cache. The kernel kills a member that exceeds it.
@@ -59,6 +61,7 @@ impl ClusterSpec {
             tls: false,
             auth_enabled: false,
             disk_mib: None,
+            has_separate_wal: false,
             clocks: false,
             memory_mib: None,
             peer_delay: None,

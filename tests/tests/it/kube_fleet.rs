@@ -8,11 +8,12 @@ use std::process::Command;
 use quorate_client::{Client, KeyspaceOptions};
 use quorate_testkit::free_port;
 use quorate_testkit::wait::eventually;
+use quorate_tests::kubernetes::kube_apiserver;
 use quorate_tests::programs::Program;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::script;
 
-use crate::slow::alone::kube_apiserver::{PROGRESS_FLAG, kube_apiserver, start_apiserver};
+use crate::slow::alone::kube_apiserver::{PROGRESS_FLAG, start_apiserver};
 
 const KEYSPACES: [&str; 3] = ["a", "b", "c"];
 const MEMBERS: usize = 5;

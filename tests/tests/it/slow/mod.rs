@@ -9,6 +9,7 @@ pub mod corruption;
 mod disaster_recovery;
 mod full_disk;
 mod gateway;
+mod incidents;
 mod keyspace_ca;
 mod kubernetes;
 mod partition;

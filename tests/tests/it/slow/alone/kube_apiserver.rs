@@ -4,13 +4,14 @@
 //! apply, leader election by Lease, event expiry, a store leader failure, a kube-apiserver restart, compaction and
 //! namespace deletion. It takes a minute and needs kube-apiserver 1.32 or later in `PATH` or in `KUBE_APISERVER`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use quorate_testkit::{Process, free_port};
+use quorate_tests::kubernetes::{self, kube_apiserver};
 use quorate_tests::programs::Program;
 use quorate_tests::secure::SecureCluster;
-use quorate_tests::tools::{conda_program, script};
+use quorate_tests::tools::script;
 
 /// Keeps idle watches ahead of compaction, so that they can resume on another member; see docs/guides/CONTROL-PLANES.md.
 /// It is shorter than there, because these API servers compact every 20 seconds.
@@ -24,35 +25,17 @@ pub fn start_apiserver(
     port: u16,
     flags: &[String],
 ) -> Process {
-    let dir = cluster.dir().join(format!("api{port}"));
-    std::fs::create_dir(&dir).expect("a directory");
-    let mut command = Command::new(binary);
+    let mut command = kubernetes::apiserver_command(binary, cluster.dir(), etcd, port);
     command.args([
-        format!("--etcd-servers={}", etcd.join(",")),
         format!("--etcd-cafile={}", cluster.file("ca.pem")),
         format!("--etcd-certfile={}", cluster.file(&format!("{certificate}.pem"))),
         format!("--etcd-keyfile={}", cluster.file(&format!("{certificate}.key"))),
         "--etcd-compaction-interval=20s".to_owned(),
         "--event-ttl=15s".to_owned(),
-        format!("--cert-dir={}", dir.display()),
-        "--bind-address=127.0.0.1".to_owned(),
-        "--advertise-address=127.0.0.1".to_owned(),
-        "--endpoint-reconciler-type=none".to_owned(),
-        format!("--secure-port={port}"),
-        format!("--token-auth-file={}", cluster.file("tokens.csv")),
         "--authorization-mode=RBAC".to_owned(),
-        "--disable-admission-plugins=ServiceAccount".to_owned(),
-        "--service-account-issuer=https://kubernetes.example".to_owned(),
-        format!("--service-account-key-file={}", cluster.file("root.pem")),
-        format!("--service-account-signing-key-file={}", cluster.file("root.key")),
-        "--service-cluster-ip-range=10.0.0.0/24".to_owned(),
     ]);
     command.args(flags);
-    Process::start(command, dir.join("log")).expect("kube-apiserver")
-}
-
-pub fn kube_apiserver() -> Option<PathBuf> {
-    std::env::var_os("KUBE_APISERVER").map(PathBuf::from).or_else(|| conda_program("kube-apiserver"))
+    Process::start(command, cluster.dir().join(format!("api{port}.log"))).expect("kube-apiserver")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,13 +7,14 @@ use anyhow::{Result, ensure};
 use quorate_client::{Client, ConnectOptions, KeyspaceOptions, TlsOptions};
 use quorate_testkit::wait::{WAIT_TIMEOUT, eventually};
 use quorate_testkit::{Process, free_address, free_port};
+use quorate_tests::kubernetes::kube_apiserver;
 use quorate_tests::quorate::Quorate;
 use quorate_tests::secure::SecureCluster;
 use quorate_tests::tools::conda_program;
 use serde_json::{Value, json};
 
 use crate::encryption::KEY_A;
-use crate::slow::alone::kube_apiserver::{kube_apiserver, start_apiserver};
+use crate::slow::alone::kube_apiserver::start_apiserver;
 
 const KEYSPACE: &str = "tenant";
 

@@ -1,0 +1,116 @@
+// Instances of a service on etcd's Go client. Each holds a lock, watches a key, and writes and reads it every second.
+//
+// The arguments are the number of instances and the endpoints. tests/src/incidents/harm.rs describes the output.
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"time"
+
+	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
+)
+
+const (
+	interval    = time.Second
+	callTimeout = 5 * time.Second
+	ttlSeconds  = 10
+)
+
+func report(task, kind string, detail interface{}) {
+	fmt.Printf("event %d %s %s %v\n", time.Now().UnixMilli(), task, kind, detail)
+}
+
+func withTimeout(call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	return call(ctx)
+}
+
+func writeAndRead(client *clientv3.Client, task, key string) {
+	for ; ; time.Sleep(interval) {
+		err := withTimeout(func(ctx context.Context) error {
+			if _, err := client.Put(ctx, key, "value"); err != nil {
+				return err
+			}
+			_, err := client.Get(ctx, key)
+			return err
+		})
+		if err != nil {
+			report(task, "failed-call", err)
+		} else {
+			report(task, "served", "")
+		}
+	}
+}
+
+// watch requires a leader, as Kubernetes does. After an error it resumes behind the last event if it can.
+func watch(client *clientv3.Client, task, key string) {
+	var next int64
+	for ; ; time.Sleep(interval) {
+		ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(context.Background()))
+		var last clientv3.WatchResponse
+		for last = range client.Watch(ctx, key, clientv3.WithRev(next)) {
+			for _, event := range last.Events {
+				next = event.Kv.ModRevision + 1
+				report(task, "served", "")
+			}
+		}
+		cancel()
+		report(task, "ended-watch", last.Err())
+		if last.CompactRevision != 0 {
+			report(task, "relist", last.Err())
+			next = 0
+		}
+	}
+}
+
+func holdLock(client *clientv3.Client, task, name string) {
+	for ; ; time.Sleep(interval) {
+		session, err := concurrency.NewSession(client, concurrency.WithTTL(ttlSeconds))
+		if err != nil {
+			continue
+		}
+		if withTimeout(concurrency.NewMutex(session, name).Lock) != nil {
+			session.Close()
+			continue
+		}
+		for isHeld := true; isHeld; {
+			report(task, "served", "")
+			select {
+			case <-session.Done():
+				isHeld = false
+			case <-time.After(interval):
+			}
+		}
+		report(task, "lost-lock", "the session has ended")
+	}
+}
+
+func main() {
+	count, err := strconv.Atoi(os.Args[1])
+	if err != nil {
+		log.Fatal(err)
+	}
+	for i := 0; i < count; i++ {
+		client, err := clientv3.New(clientv3.Config{
+			Endpoints:            os.Args[2:],
+			DialKeepAliveTime:    10 * time.Second,
+			DialKeepAliveTimeout: 3 * time.Second,
+		})
+		if err != nil {
+			log.Fatal(err)
+		}
+		key := fmt.Sprint("/go/key/", i)
+		go writeAndRead(client, fmt.Sprint("calls-", i), key)
+		go watch(client, fmt.Sprint("watch-", i), key)
+		go holdLock(client, fmt.Sprint("lock-", i), fmt.Sprint("/go/lock/", i))
+		// The instances of a real service do not renew at the same moment.
+		time.Sleep(ttlSeconds * time.Second / 3 / time.Duration(count))
+	}
+	select {}
+}

@@ -1,0 +1,25 @@
+//! A sample of `cargo xtask incidents`. It asserts only outcomes that do not depend on the machine's speed.
+
+use quorate_tests::incidents::{self, Application, Incident, Kind, Target};
+
+/// The quorum is lost for longer than a lock's lease, and than Patroni retries. So this also shows that harm is counted.
+async fn applications_notice_a_lost_quorum_and_recover(target: Target) {
+    let incident = Incident::find("quorum_lost").unwrap();
+    let applications = [Application::Patroni, Application::Rust];
+    let Some(harm) = incidents::run(incident, target, &applications, None).await else { return };
+    let [patroni, rust] = applications.map(|application| &harm[&application]);
+    assert!(patroni.count(Kind::Demotion) > 0, "{patroni:?}");
+    assert!(rust.count(Kind::FailedCall) > 0 && rust.count(Kind::LostLock) > 0, "{rust:?}");
+    assert_eq!(rust.count(Kind::EndedWatch), 0, "the Rust client resumes its watches");
+    assert_eq!(patroni.count(Kind::StuckTask) + rust.count(Kind::StuckTask), 0, "{harm:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_quorum_on_etcd() {
+    applications_notice_a_lost_quorum_and_recover(Target::Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_quorum_on_a_keyspaces_port() {
+    applications_notice_a_lost_quorum_and_recover(Target::Keyspace).await;
+}
