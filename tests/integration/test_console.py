@@ -571,6 +571,33 @@ def test_backups_and_quotas_are_shown_for_each_keyspace(page, daemons, work):
     expect(fact(page, "State")).to_have_text("Up to date")
 
 
+def test_a_backup_is_up_to_date_only_if_no_finding_can_concern_it(page, daemons, work):
+    member = Cluster(daemons, work, size=1, flags=lambda _: [*FLAGS, f"--backup-url=file://{work}/b"])
+    member.cli("keyspace", "create", "shop")
+    findings = []
+
+    def add_findings(route):
+        """A real backup is behind only after a minute."""
+        overview = route.fetch().json()
+        overview["members"][0]["report"]["backup"]["lag_millis"] = "61000"
+        route.fulfill(json={**overview, "findings": findings})
+
+    page.route("**/quorate/overview", add_findings)
+    visit(page, member, "backup/")
+    for severity, message, default, shop in [
+        ("WARNING", "member n1 has not archived the writes of the last 61s", "1 min 1 s behind", "Up to date"),
+        ("CRITICAL", "keyspaces a, shop have a backup that lacks the writes of the last 901s", "Up to date", "behind"),
+        ("WARNING", "member n1 is late with its uploads", "Needs attention", "Needs attention"),
+        ("WARNING", "keyspace shop has a slow backup", "Up to date", "Needs attention"),
+        ("WARNING", "keyspaces a, b and 3 more have a slow backup", "Up to date", "Unknown"),
+        ("OK", "the backup was not checked", "Unknown", "Unknown"),
+    ]:
+        findings[:] = [{"severity": severity, "check": "backup", "message": message, "remedy": "Wait"}]
+        expect(fact(page, "State")).to_have_text(default)
+        expect(page.locator("tbody tr", has=link(page, "shop"))).to_contain_text(shop)
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_a_prefix_is_paged_counted_and_deleted_by_keyboard(page, member):
     for batch in range(3):
         puts = [{"request_put": {"key": b64(f"jobs/{batch}{index:02}"), "value": b64("v")}} for index in range(50)]

@@ -5,18 +5,40 @@ import { duration } from "./format.js";
 import { cluster } from "./monitor.js";
 
 /** How a finding about named keyspaces starts. It lists only the first few. */
-const KEYSPACES = /^keyspaces? (?<names>.+?)(?<more> and \d+ more)? ha(?:s|ve) /;
+const KEYSPACES = /^keyspaces? (?<names>[^ ,]+(?:, [^ ,]+)*)(?<more> and \d+ more)? ha(?:s|ve) /;
+
+/** The findings that are known to concern only the selected keyspace. Any other may concern every backup. */
+const ABOUT_SELECTED = [
+  /^member .+ has not archived the writes of the last \d+s$/,
+  /^member .+ recorded a gap in the backup within the last hour$/,
+  /^member .+ cannot write the backup: /,
+  /^members encrypt the backup with different keys: /,
+];
 
 /** @type {(seconds: string | undefined) => string} A time in seconds since 1970. */
 export const ago = (seconds) => (seconds ? `${duration(Date.now() / 1000 - Number(seconds))} ago` : "–");
 
-/** @type {(finding: Finding, reports: BackupReport[]) => string | undefined} Nothing for a finding of another kind. */
+/** @type {(finding: Finding, reports: BackupReport[]) => string} */
 function label({ message }, reports) {
   const lagMs = Math.max(...reports.map(({ lag_millis }) => Number(lag_millis ?? 0)));
   if (message.includes("the writes of the last")) return `${duration(lagMs / 1000)} behind`;
   if (message.includes("a gap ")) return "Recent gap";
   if (message.includes("different keys")) return "Different keys";
-  return undefined;
+  return "Needs attention";
+}
+
+/**
+ * Whether a finding concerns a named keyspace, or else the selected one. Its wording can only rule that out, so a finding
+ * that the console does not recognize never leaves a backup up to date.
+ * @type {(finding: Finding, name?: string) => "yes" | "no" | "perhaps"}
+ */
+function concerns({ message, severity }, name) {
+  // This severity marks something that was not checked.
+  if (severity === "OK") return "perhaps";
+  if (ABOUT_SELECTED.some((pattern) => pattern.test(message))) return name ? "no" : "yes";
+  const subject = KEYSPACES.exec(message)?.groups;
+  if (!subject || (name && subject.names?.split(", ").includes(name))) return "yes";
+  return name && subject.more ? "perhaps" : "no";
 }
 
 /**
@@ -25,15 +47,10 @@ function label({ message }, reports) {
  */
 function state(reports, name) {
   if (reports.some(({ error }) => error)) return badge("bad", "Failing");
-  let isKnown = cluster.overview !== null;
-  for (const finding of cluster.overview?.findings ?? []) {
-    const text = finding.check === "backup" && label(finding, reports);
-    if (!text) continue;
-    const subject = KEYSPACES.exec(finding.message)?.groups;
-    const applies = name ? subject?.names?.split(", ").includes(name) : !subject;
-    if (applies) return badge(finding.severity === "CRITICAL" ? "bad" : "warning", text);
-    if (name && subject?.more) isKnown = false;
-  }
+  const findings = (cluster.overview?.findings ?? []).filter(({ check }) => check === "backup");
+  const worst = findings.find((finding) => concerns(finding, name) === "yes");
+  if (worst) return badge(worst.severity === "CRITICAL" ? "bad" : "warning", label(worst, reports));
+  const isKnown = cluster.overview !== null && findings.every((finding) => concerns(finding, name) === "no");
   return isKnown ? badge("good", "Up to date") : badge("plain", "Unknown");
 }
 
