@@ -43,6 +43,7 @@ mod migrate;
 mod nightly;
 mod old_data;
 mod old_keyspaces;
+mod old_markers;
 mod old_recovery;
 mod old_setup;
 mod proxy;
