@@ -23,10 +23,11 @@ impl Production {
         site.run("quorate cert init --hosts 10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5");
         site.run("umask 077; od -An -N32 -tx1 /dev/urandom | tr -d ' \\n' > master.key; echo secret > password; mkdir archive");
         let join: Vec<_> = voters.iter().map(|number| format!("https://10.0.0.{number}:2380")).collect();
+        // With the default election timeout, five starved members never keep a leader.
         let mut server = format!(
             "export QUORATE_JOIN={} QUORATE_CLUSTER_SIZE={} QUORATE_ENCRYPTION_KEY_FILE={dir}/master.key \
              QUORATE_BACKUP_URL=file://{dir}/archive QUORATE_PEER_CERT_ALLOWED_CN=member \
-             QUORATE_PEER_SKIP_CLIENT_SAN_VERIFICATION=true",
+             QUORATE_PEER_SKIP_CLIENT_SAN_VERIFICATION=true QUORATE_ELECTION_TIMEOUT=3000",
             join.join(","),
             voters.len()
         );

@@ -304,11 +304,18 @@ impl ApiServer {
     }
 
     async fn write_events_once(&self, client: &Client, number: u64) -> Result<(), Status> {
-        let grant = client.with_deadline(client.lease().lease_grant(LeaseGrantRequest { ttl: 2, id: 0 })).await?;
+        let ttl = 2;
+        let earliest_expiry = Instant::now() + Duration::from_secs(ttl);
+        let request = LeaseGrantRequest { ttl: ttl.cast_signed(), id: 0 };
+        let grant = client.with_deadline(client.lease().lease_grant(request)).await?;
         for event in 0..3 {
             let key = format!("{REGISTRY}events/default/{}.{number}.{event}", self.first);
             let put = PutRequest { key: bytes(&key), value: bytes("x"), lease: grant.id, ..PutRequest::default() };
-            client.with_deadline(client.kv().put(put)).await?;
+            match client.with_deadline(client.kv().put(put)).await {
+                // A stall has outlasted the lease.
+                Err(status) if status.code() == Code::NotFound && Instant::now() >= earliest_expiry => break,
+                outcome => drop(outcome?),
+            }
         }
         Ok(())
     }
@@ -359,19 +366,18 @@ impl ApiServer {
 
     /// A consistent read from the cache: fetches the current revision and waits for the cache to reach it.
     async fn read_consistently(&self) -> Result<i64, Status> {
-        let mut attempt = 0;
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        let base_revision = loop {
-            let client = self.client(attempt);
+        let clients = self.clients.clone();
+        let mut member = self.first;
+        let response = eventually("the current revision", async move || {
+            let client = &clients[member % clients.len()];
+            member += 1;
             let request = RangeRequest { key: bytes(REGISTRY), limit: 1, ..RangeRequest::default() };
-            match client.with_deadline(client.kv().range(request)).await {
-                Ok(response) => break revision(response.header)?,
-                Err(status) => assert!(is_transient(&status) && Instant::now() < deadline, "{status}"),
-            }
-            attempt += 1;
-        };
+            let response = client.with_deadline(client.kv().range(request)).await;
+            response.inspect_err(|status| assert!(is_transient(status), "{status}"))
+        });
+        let base_revision = revision(response.await.header)?;
         let mut complete = self.complete.subscribe();
-        match tokio::time::timeout_at(deadline, complete.wait_for(|complete| *complete >= base_revision)).await {
+        match timeout(WAIT_TIMEOUT, complete.wait_for(|complete| *complete >= base_revision)).await {
             Ok(complete) => Ok(*complete.expect("`self` holds the sender")),
             Err(_) => Err(Status::deadline_exceeded(format!("the cache did not reach revision {base_revision}"))),
         }

@@ -39,8 +39,12 @@ async fn put_bytes(client: &Client, key: String, size: usize) -> Result<(), Stat
 
 /// Overwrites one key until its history exceeds the quota, and returns the error.
 async fn fill(client: &Client) -> Status {
-    for _ in 0..2 * QUOTA / VALUE {
-        if let Err(status) = put_bytes(client, "filling".into(), VALUE).await {
+    fill_in_steps(client, VALUE).await
+}
+
+async fn fill_in_steps(client: &Client, value_bytes: usize) -> Status {
+    for _ in 0..2 * QUOTA / value_bytes {
+        if let Err(status) = put_bytes(client, "filling".into(), value_bytes).await {
             return status;
         }
     }
@@ -202,10 +206,12 @@ async fn a_sticky_alarm_must_be_disarmed() {
 async fn an_alarm_from_before_a_restart_clears_automatically() {
     with_cluster(small_quota(1), async |mut cluster| {
         let client = cluster.client(0);
-        fill(&client).await;
+        // A restarted member clears its alarm if 5% of the quota is free, and one `VALUE` is more than that.
+        fill_in_steps(&client, VALUE / 4).await;
         cluster.kill9(0);
         cluster.restart(0);
         cluster.wait_serving().await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
         assert_no_space(client.put("small", "1").await);
         assert_eq!(alarms(&client).await.len(), 1, "there is no space yet");
         free_space(&cluster, &client).await;

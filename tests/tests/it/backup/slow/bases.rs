@@ -66,11 +66,12 @@ async fn write_until_base(index: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn thinned_bases_leave_every_point_restorable() {
     let Some(archive) = Archive::new() else { return };
+    // Before the oldest base, which the first start writes.
+    let began = Instant::now();
     let (mut cluster, clients) = start(&archive).await;
     cluster.terminate(0).await;
     cluster.restart_with(0, &["--backup-base-interval=1s"]);
     cluster.wait_serving().await;
-    let began = Instant::now();
     let mut points = Vec::new();
     for value in ["1", "2", "3", "4"] {
         let before = archive.bases();
