@@ -14,6 +14,8 @@ import aetcd
 import aetcd.rpc
 import grpc
 
+# The limit of every wait, in seconds. Only a hang reaches it.
+PATIENCE = 120
 members = [argument.rsplit(":", 1) for argument in sys.argv[1:]]
 
 
@@ -26,9 +28,9 @@ credentials = grpc.ssl_channel_credentials(read("TLS_CA"), read("TLS_KEY"), read
 aetcd.rpc.insecure_channel = lambda target, options: grpc.aio.secure_channel(target, credentials, options=options)
 
 
-def connect(member, username="root", password="secret", timeout=20):
+def connect(member, username="root", password="secret"):
     host, port = members[member]
-    return aetcd.Client(host=host, port=int(port), username=username, password=password, timeout=timeout)
+    return aetcd.Client(host=host, port=int(port), username=username, password=password, timeout=PATIENCE)
 
 
 async def refused(what, error, text):
@@ -40,8 +42,8 @@ async def refused(what, error, text):
     raise AssertionError(f"got {result!r}, not {error}")
 
 
-async def eventually(what, condition, seconds=30):
-    deadline = asyncio.get_running_loop().time() + seconds
+async def eventually(what, condition):
+    deadline = asyncio.get_running_loop().time() + PATIENCE
     while True:
         try:
             if await condition():
@@ -89,18 +91,22 @@ async def transactions(first, last):
 
 
 async def leases(first, last):
-    lease = await first.lease(60)
+    lease = await first.lease(600)
     await first.put(b"tour/leased", b"x", lease=lease)
-    assert 0 < await lease.remaining_ttl() <= 60 and list(await lease.keys()) == [b"tour/leased"]
-    assert (await lease.refresh()).TTL == 60
+    assert 0 < await lease.remaining_ttl() <= 600 and list(await lease.keys()) == [b"tour/leased"]
+    assert (await lease.refresh()).TTL == 600
     assert (await last.get(b"tour/leased")).lease == lease.id
     await lease.revoke()
     assert await last.get(b"tour/leased") is None
-    assert (await first.lease(10, 4712)).id == 4712
-    await refused(last.lease(10, 4712), aetcd.exceptions.DuplicateLeaseError, "")
+    assert (await first.lease(600, 4712)).id == 4712
+    await refused(last.lease(600, 4712), aetcd.exceptions.DuplicateLeaseError, "")
     await first.revoke_lease(4712)
-    short = await last.lease(2)
-    await last.put(b"tour/short", b"x", lease=short)
+
+    async def attached():
+        # A stall can end the lease before the put.
+        return await last.put(b"tour/short", b"x", lease=await last.lease(2))
+
+    await eventually("a put with a short lease", attached)
 
     async def gone():
         return await first.get(b"tour/short") is None
@@ -114,28 +120,33 @@ async def watches(first, last):
     await first.put(b"tour/w/a", b"1")
     await first.put(b"tour/w/a", b"2")
     await first.delete(b"tour/w/a")
-    put, again, delete = [await asyncio.wait_for(anext(events), 20) for _ in range(3)]
+    put, again, delete = [await asyncio.wait_for(anext(events), PATIENCE) for _ in range(3)]
     assert (put.kind, put.kv.key, put.kv.value) == (aetcd.rtypes.EventKind.PUT, b"tour/w/a", b"1")
     assert (again.kv.value, again.prev_kv.value) == (b"2", b"1")
     assert delete.kind == aetcd.rtypes.EventKind.DELETE and delete.prev_kv.value == b"2"
     await watch.cancel()
     past = await last.watch(b"tour/w/a", start_revision=put.kv.mod_revision)
     history = aiter(past)
-    assert [(await asyncio.wait_for(anext(history), 20)).kv.mod_revision for _ in range(3)] \
+    assert [(await asyncio.wait_for(anext(history), PATIENCE)).kv.mod_revision for _ in range(3)] \
         == [event.kv.mod_revision for event in (put, again, delete)]
     await past.cancel()
-    once = asyncio.create_task(last.watch_once(b"tour/w/once", timeout=20))
-    await asyncio.sleep(0.5)
-    await first.put(b"tour/w/once", b"seen")
+    once = asyncio.create_task(last.watch_once(b"tour/w/once", timeout=PATIENCE))
+
+    async def delivered():
+        # The package does not tell when the watch has begun.
+        await first.put(b"tour/w/once", b"seen")
+        return once.done()
+
+    await eventually("the only event", delivered)
     assert (await once).kv.value == b"seen"
-    await refused(last.watch_once(b"tour/w/once", timeout=1), aetcd.exceptions.WatchTimeoutError, "")
+    await refused(last.watch_once(b"tour/w/never", timeout=1), aetcd.exceptions.WatchTimeoutError, "")
 
 
 async def locks(first, last):
-    lock, other = first.lock(b"tour", ttl=10), last.lock(b"tour", ttl=10)
+    lock, other = first.lock(b"tour", ttl=600), last.lock(b"tour", ttl=600)
     assert await lock.acquire() and await lock.is_acquired()
     assert not await other.acquire(timeout=1)
-    waiting = asyncio.create_task(other.acquire(timeout=20))
+    waiting = asyncio.create_task(other.acquire(timeout=PATIENCE))
     await asyncio.sleep(0.3)
     assert await lock.release()
     assert await waiting and await other.release()
@@ -160,8 +171,8 @@ async def permissions(first):
 
 async def failover():
     """A client of each member: those of the survivors go on, and a lease and a key outlive the leader."""
-    clients = [connect(member, timeout=3) for member in range(len(members))]
-    await clients[0].put(b"tour/leased", b"x", lease=await clients[0].lease(30))
+    clients = [connect(member) for member in range(len(members))]
+    await clients[0].put(b"tour/leased", b"x", lease=await clients[0].lease(600))
     for client in clients:
         assert (await client.get(b"tour/leased")).value == b"x"
     print("kill", flush=True)

@@ -14,26 +14,29 @@ const { Etcd3, Range, STMConflictError } = etcd3;
 // A `const enum` of its TypeScript, so not there at run time.
 const Isolation = { SerializableSnapshot: 0, Serializable: 1, RepeatableReads: 2, ReadCommitted: 3 };
 
+// The limit of every wait. Only a hang reaches it.
+const PATIENCE_MS = 120000;
+
 const hosts = process.argv.slice(2);
 const file = (name) => fs.readFileSync(process.env[name]);
 const credentials = {
   rootCertificate: file('TLS_CA'), certChain: file('TLS_CERT'), privateKey: file('TLS_KEY'),
 };
-const deadline = (context) => (context.isStream ? {} : { deadline: Date.now() + 20000 });
+const deadline = (context) => (context.isStream ? {} : { deadline: Date.now() + PATIENCE_MS });
 const connect = (username, password, to = hosts) =>
   new Etcd3({ hosts: to, credentials, auth: { username, password }, defaultCallOptions: deadline });
 const root = connect('root', 'secret');
 const app = connect('app', 'plain');
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-function within(what, promise, ms = 20000) {
+function within(what, promise) {
   let timer;
-  const late = new Promise((_, reject) => { timer = setTimeout(() => reject(new Error(`too late: ${what}`)), ms); });
+  const late = new Promise((_, reject) => { timer = setTimeout(() => reject(new Error(`too late: ${what}`)), PATIENCE_MS); });
   return Promise.race([promise, late]).finally(() => clearTimeout(timer));
 }
 
 async function eventually(what, condition) {
-  for (const until = Date.now() + 20000; !(await condition().catch(() => false)); await sleep(100)) {
+  for (const until = Date.now() + PATIENCE_MS; !(await condition().catch(() => false)); await sleep(100)) {
     assert(Date.now() < until, `never: ${what}`);
   }
 }
@@ -108,14 +111,17 @@ async function memory(kv) {
 }
 
 async function leases(kv) {
-  const lease = kv.lease(3);
+  // The test must outlast this TTL, and a stall must not.
+  const ttl = 30;
+  const lease = kv.lease(ttl);
   await lease.put('lease/a').value('x');
   assert.match(await lease.grant(), /^[1-9][0-9]*$/);
+  const outlasted = sleep(ttl * 1000 + 1000);
   const renewed = once(lease, 'keepaliveSucceeded');
   const [answer] = await within('a renewal', renewed);
-  assert.equal(answer.TTL, '3');
+  assert.equal(answer.TTL, String(ttl));
   assert.equal((await lease.keepaliveOnce()).ID, await lease.grant());
-  await sleep(3500);
+  await outlasted;
   assert.equal(await kv.get('lease/a').string(), 'x', 'it is kept alive');
   // Somebody else revokes it: the client is told so.
   const lostEvent = once(lease, 'lost');
@@ -124,11 +130,15 @@ async function leases(kv) {
   assert(lost instanceof etcd3.EtcdLeaseInvalidError, String(lost));
   assert.equal(await kv.get('lease/a').exists(), false);
 
-  const released = kv.lease(2, { autoKeepAlive: false });
-  await released.put('lease/b').value('y');
-  released.release();
+  // A stall can end the lease before the put.
+  await eventually('a put with a short lease', async () => {
+    const released = kv.lease(2, { autoKeepAlive: false });
+    await released.put('lease/b').value('y');
+    released.release();
+    return true;
+  });
   await eventually('a lease that nobody renews ends', async () => !(await kv.get('lease/b').exists()));
-  const revoked = kv.lease(60);
+  const revoked = kv.lease(600);
   await revoked.put('lease/c').value('z');
   await revoked.revoke();
   assert.equal(await kv.get('lease/c').exists(), false);
@@ -137,7 +147,7 @@ async function leases(kv) {
 
 async function locks(kv, other) {
   let inside = 0;
-  const work = (client) => client.lock('lock/l').ttl(10).do(async () => {
+  const work = (client) => client.lock('lock/l').ttl(600).do(async () => {
     assert.equal(++inside, 1, 'two hold one lock');
     await sleep(50);
     inside -= 1;
@@ -181,11 +191,11 @@ async function watches(kv) {
 }
 
 async function elections(kv, other) {
-  const one = kv.election('app/chief', 5).campaign('one');
+  const one = kv.election('app/chief', 600).campaign('one');
   await within('the first is elected', once(one, 'elected'));
-  const observer = await other.election('app/chief', 5).observe();
+  const observer = await other.election('app/chief', 600).observe();
   assert.equal(observer.leader(), 'one');
-  const two = other.election('app/chief', 5).campaign('two');
+  const two = other.election('app/chief', 600).campaign('two');
   const changes = [];
   observer.on('change', (leader) => changes.push(leader));
   await one.proclaim('uno');
@@ -264,7 +274,7 @@ async function maintenance() {
 // Goes on while the leader dies: a watcher misses nothing and sees nothing twice, a lease lives on, a lock is held.
 async function failover() {
   const lines = readline.createInterface({ input: process.stdin });
-  const lease = app.lease(10);
+  const lease = app.lease(30);
   let lost = null;
   lease.on('lost', (error) => { lost = error; });
   await lease.put('app/leased').value('x');
@@ -288,6 +298,7 @@ async function failover() {
   }
   await eventually('all events', async () => seen.length >= next);
   assert.deepEqual(seen, Array.from({ length: next }, (_, i) => i));
+  await within('a renewal after the failover', once(lease, 'keepaliveSucceeded'));
   assert.equal(lost, null, `the lease was lost: ${lost}`);
   assert.equal(await app.get('app/leased').string(), 'x');
   await watcher.cancel();

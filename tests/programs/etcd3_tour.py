@@ -7,21 +7,23 @@ Says `kill` when the test is to kill the leader, and goes on when it is told tha
 import io
 import os
 import sys
-import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import etcd3
 import etcd3.events
 import grpc
 
+# The limit of every wait, in seconds. Only a hang reaches it.
+PATIENCE = 120
 members = [argument.rsplit(":", 1) for argument in sys.argv[1:]]
 
 
-def connect(member, user="root", password="secret", timeout=20):
+def connect(member, user="root", password="secret"):
     host, port = members[member]
     files = {name: os.environ[f"TLS_{variable}"] for name, variable in
              (("ca_cert", "CA"), ("cert_cert", "CERT"), ("cert_key", "KEY"))}
-    return etcd3.client(host=host, port=int(port), user=user, password=password, timeout=timeout, **files)
+    return etcd3.client(host=host, port=int(port), user=user, password=password, timeout=PATIENCE, **files)
 
 
 def raises(error, what, *args, **kwargs):
@@ -32,8 +34,8 @@ def raises(error, what, *args, **kwargs):
     raise AssertionError(f"{what} gave {result!r}, not {error}")
 
 
-def wait_for(what, condition, seconds=30):
-    deadline = time.time() + seconds
+def wait_for(what, condition):
+    deadline = time.time() + PATIENCE
     while True:
         try:
             if condition():
@@ -84,19 +86,28 @@ def transactions(first, last):
     assert done and first.get("tour/t") == (None, None)
 
 
+def put_with_short_lease(client):
+    """Returns False if a stall has ended the lease before the put."""
+    try:
+        client.put("tour/short", "x", lease=client.lease(2))
+    except grpc.RpcError as error:
+        assert "requested lease not found" in str(error), error
+        return False
+    return True
+
+
 def leases(first, last):
-    lease = first.lease(60)
+    lease = first.lease(600)
     first.put("tour/leased", "x", lease=lease)
-    assert lease.granted_ttl == 60 and 0 < lease.remaining_ttl <= 60 and list(lease.keys) == [b"tour/leased"]
-    assert [answer.TTL for answer in lease.refresh()] == [60]
+    assert lease.granted_ttl == 600 and 0 < lease.remaining_ttl <= 600 and list(lease.keys) == [b"tour/leased"]
+    assert [answer.TTL for answer in lease.refresh()] == [600]
     assert last.get("tour/leased")[1].lease_id == lease.id
     lease.revoke()
     assert last.get("tour/leased") == (None, None)
     assert first.get_lease_info(lease.id).TTL == -1
-    assert first.lease(10, lease_id=4711).id == 4711
+    assert first.lease(600, lease_id=4711).id == 4711
     first.revoke_lease(4711)
-    short = last.lease(2)
-    last.put("tour/short", "x", lease=short)
+    wait_for("a put with a short lease", lambda: put_with_short_lease(last))
     wait_for("a lease ends", lambda: first.get("tour/short") == (None, None))
 
 
@@ -114,11 +125,12 @@ def watches(first, last):
     history, cancel = last.watch("tour/w/a", start_revision=put.mod_revision)
     assert [next(history).value for _ in range(2)] == [b"1", b"2"]
     cancel()
-    writer = threading.Timer(0.5, lambda: first.put("tour/w/once", "seen"))
-    writer.start()
-    assert last.watch_once("tour/w/once", timeout=20).value == b"seen"
-    writer.join()
-    raises(etcd3.exceptions.WatchTimedOut, last.watch_once, "tour/w/once", timeout=1)
+    with ThreadPoolExecutor() as pool:
+        once = pool.submit(last.watch_once, "tour/w/once", timeout=PATIENCE)
+        # The package does not tell when the watch has begun.
+        wait_for("the only event", lambda: first.put("tour/w/once", "seen") and once.done())
+    assert once.result().value == b"seen"
+    raises(etcd3.exceptions.WatchTimedOut, last.watch_once, "tour/w/never", timeout=1)
     seen = []
     watch_id = last.add_watch_callback("tour/w/cb", lambda answer: seen.extend(answer.events))
     first.put("tour/w/cb", "x")
@@ -135,11 +147,11 @@ def watches(first, last):
 
 def locks(first, last):
     # Its wait for a lock that is held needs a tenacity that no Python of today runs: only what does not wait.
-    lock = first.lock("tour", ttl=10)
+    lock = first.lock("tour", ttl=600)
     with lock:
         assert lock.is_acquired() and last.get(lock.key)[0] == lock.uuid
     assert not lock.is_acquired()
-    other = last.lock("tour", ttl=10)
+    other = last.lock("tour", ttl=600)
     assert other.acquire() and not lock.is_acquired() and other.release()
 
 
@@ -171,8 +183,8 @@ def permissions(first):
 
 def failover():
     """A client of each member: those of the survivors go on, and a lease and a key outlive the leader."""
-    clients = [connect(member, timeout=3) for member in range(len(members))]
-    clients[0].put("tour/leased", "x", lease=clients[0].lease(30))
+    clients = [connect(member) for member in range(len(members))]
+    clients[0].put("tour/leased", "x", lease=clients[0].lease(600))
     print("kill", flush=True)
     killed = int(sys.stdin.readline())
     alive = [client for member, client in enumerate(clients) if member != killed]

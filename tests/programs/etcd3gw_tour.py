@@ -8,12 +8,13 @@ Says `kill` when the test is to kill the leader, and goes on when it is told tha
 
 import os
 import sys
-import threading
 import time
 
 import etcd3gw
 import requests
 
+# The limit of every wait, in seconds. Only a hang reaches it.
+PATIENCE = 120
 members = [argument.split(":") for argument in sys.argv[1:]]
 
 
@@ -22,7 +23,7 @@ def connect(host, port, user="root", password="secret"):
     # Else a bundle of certificates that is named in the environment takes the place of this one.
     session.trust_env = False
     session.verify, session.cert = os.environ["TLS_CA"], (os.environ["TLS_CERT"], os.environ["TLS_KEY"])
-    client = etcd3gw.client(host=host, port=int(port), protocol="https", session=session, timeout=20)
+    client = etcd3gw.client(host=host, port=int(port), protocol="https", session=session, timeout=PATIENCE)
     answer = client.post(client.get_url("/auth/authenticate"), json={"name": user, "password": password})
     session.headers["Authorization"] = answer["token"]
     return client
@@ -41,24 +42,23 @@ assert first.replace("tour/b", "2", "4") and not first.replace("tour/b", "2", "5
 assert [value for value, _ in last.get_prefix("tour/")] == [b"1", b"4"]
 assert [value for value, _ in first.get_all(sort_order="descend", sort_target="key")] == [b"4", b"1"]
 
-lease = first.lease(ttl=60)
+lease = first.lease(ttl=600)
 assert last.put("tour/leased", "x", lease=lease)
-assert lease.keys() == [b"tour/leased"] and 0 < lease.ttl() <= 60 and lease.refresh() == 60
+assert lease.keys() == [b"tour/leased"] and 0 < lease.ttl() <= 600 and lease.refresh() == 600
 assert lease.revoke() and last.get("tour/leased") == []
 
+# The call returns with the headers of the first response, so the watch exists.
 events, cancel = last.watch("tour/watched")
-writer = threading.Timer(0.3, lambda: first.put("tour/watched", "seen"))
-writer.start()
+assert first.put("tour/watched", "seen")
 event = next(events)
 assert event["kv"]["value"] == b"seen", event
 cancel()
-writer.join()
 
-with first.lock("tour", ttl=20) as lock:
+with first.lock("tour", ttl=600) as lock:
     assert lock.is_acquired()
-    other = last.lock("tour", ttl=20)
+    other = last.lock("tour", ttl=600)
     assert not other.acquire()
-other = last.lock("tour", ttl=20)
+other = last.lock("tour", ttl=600)
 assert other.acquire() and other.release()
 
 try:
@@ -81,12 +81,12 @@ for denied in (lambda: app.get("tour/a"), lambda: connect(*members[0], user="app
 assert app.delete("app/mine")
 
 # The others go on when the leader dies.
-lease = first.lease(ttl=30)
+lease = first.lease(ttl=600)
 assert first.put("tour/leased", "x", lease=lease)
 print("kill", flush=True)
 killed = int(sys.stdin.readline())
 for member, client in enumerate(clients):
-    deadline = time.time() + 30
+    deadline = time.time() + PATIENCE
     while member != killed:
         try:
             assert client.put("tour/after", "y") and client.get("tour/leased") == [b"x"]

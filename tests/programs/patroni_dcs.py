@@ -11,6 +11,9 @@ import time
 
 from patroni.dcs import get_dcs
 
+# The limit of every wait, in seconds. Only a hang reaches it.
+PATIENCE = 120
+
 
 def node(name):
     # The cluster's other parameters have the shortest values that Patroni allows.
@@ -20,8 +23,8 @@ def node(name):
     return get_dcs({**config, "ttl": 20, "loop_wait": 1, "retry_timeout": 6})
 
 
-def wait_for(what, condition, seconds=20):
-    deadline = time.time() + seconds
+def wait_for(what, condition):
+    deadline = time.time() + PATIENCE
     while not condition():
         assert time.time() < deadline, what
         time.sleep(0.1)
@@ -39,13 +42,13 @@ assert sorted(member.name for member in cluster.members) == ["one", "two"], clus
 # A change of the leader's key wakes whoever waits.
 woken = []
 two.get_cluster()
-waiter = threading.Thread(target=lambda: woken.append(two.watch(None, 15)))
+waiter = threading.Thread(target=lambda: woken.append(two.watch(None, PATIENCE)))
 waiter.start()
 time.sleep(1)
 assert one.set_config_value('{"ttl": 20}')
 assert one.update_leader(one.get_cluster(), 1)
 assert one.delete_leader(one.get_cluster().leader)
-waiter.join(10)
+waiter.join()
 assert woken == [True], woken
 assert one.attempt_to_acquire_leader()
 

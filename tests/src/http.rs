@@ -1,15 +1,12 @@
 //! A minimal HTTP/1.1 client that normalizes responses so that two servers can be compared.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result};
 use quorate_testkit::wait::WAIT_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Reading a stream stops after this long without data, because it may never end.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::streams::read_timeout;
 
 /// The headers to compare. All others are implementation details.
 const HEADERS: &[&str] = &[
@@ -36,12 +33,15 @@ pub struct Response {
     pub body: String,
 }
 
-/// Sends a request on a new connection and reads until the response ends or goes idle. `line` holds the method, the
-/// path, headers as `@Name=Value`, and the body, separated by spaces.
+/// Sends a request on a new connection and reads until the response ends. `line` holds the method, the path, headers as
+/// `@Name=Value`, and the body, separated by spaces. For a stream that stays open after N messages, it begins with `N`.
 ///
 /// # Errors
 /// When the connection fails.
 pub async fn request(address: &str, line: &str) -> Result<Response> {
+    let (first, rest) = line.split_once(' ').context("a method")?;
+    let open_after = first.parse::<usize>().ok();
+    let line = if open_after.is_some() { rest } else { line };
     let (method, rest) = line.split_once(' ').context("a method")?;
     let (path, mut body) = rest.split_once(' ').unwrap_or((rest, ""));
     let mut head = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n");
@@ -54,9 +54,9 @@ pub async fn request(address: &str, line: &str) -> Result<Response> {
     stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).await?;
     let mut response = Vec::new();
     let mut open = false;
-    let read_timeout = if is_endless_stream(path) { IDLE_TIMEOUT } else { WAIT_TIMEOUT };
     loop {
-        match timeout(read_timeout, stream.read_buf(&mut response)).await {
+        let limit = open_after.map_or(WAIT_TIMEOUT, |expected| read_timeout(message_count(&response), expected));
+        match timeout(limit, stream.read_buf(&mut response)).await {
             Ok(Ok(0)) => break,
             Ok(Ok(_)) => {}
             Ok(Err(error)) => return Err(error.into()),
@@ -82,8 +82,9 @@ pub async fn request(address: &str, line: &str) -> Result<Response> {
     Ok(Response { status, headers, body })
 }
 
-fn is_endless_stream(path: &str) -> bool {
-    path.ends_with("/watch") || path.ends_with("/observe")
+/// Counts the messages of a JSON stream.
+fn message_count(response: &[u8]) -> usize {
+    String::from_utf8_lossy(response).matches("{\"result\":").count()
 }
 
 fn lower_name(header: &str) -> String {

@@ -44,5 +44,6 @@ pub mod programs;
 pub mod quorate;
 pub mod replicas;
 pub mod secure;
+pub mod streams;
 pub mod syncs;
 pub mod tools;

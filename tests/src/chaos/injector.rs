@@ -27,6 +27,7 @@ use crate::syncs;
 /// Every member must serve requests within this time after a fault ends. An unoptimized build's speed says nothing
 /// about the product, so there only a hang is a violation.
 pub const RECOVERY_MAX: Duration = if cfg!(debug_assertions) { WAIT_TIMEOUT } else { Duration::from_secs(10) };
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const SYNC_DELAY: Duration = Duration::from_millis(300);
 
 /// Injects the faults of a plan into a cluster.
@@ -186,7 +187,7 @@ impl FaultInjector {
             Fault::Starve => {
                 // Starving is hardest on a member whose keyspaces are all awake.
                 let mut writes = JoinSet::new();
-                writes.spawn(self.crowd().write(self.recoveries.len(), Instant::now() + step.hold));
+                writes.spawn(self.crowd().write(self.recoveries.len()));
                 for _ in 0..step.hold.as_secs() {
                     victims.iter().for_each(|&member| self.cluster.stop(member));
                     tokio::time::sleep(Duration::from_millis(900)).await;
@@ -540,12 +541,11 @@ impl FaultInjector {
         // One at a time, the probes of many keyspaces would measure their own latency instead of the recovery.
         let concurrency = if self.operator.is_some() { probes.len() } else { 1 };
         for batch in probes.chunks(concurrency) {
-            let deadline = start + WAIT_TIMEOUT;
             let mut running: JoinSet<_> =
-                batch.iter().cloned().map(|(target, member)| probes::wait_serving(target, member, deadline)).collect();
-            running.spawn(self.crowd().write(self.recoveries.len(), deadline));
+                batch.iter().cloned().map(|(target, member)| probes::wait_serving(target, member)).collect();
+            running.spawn(self.crowd().write(self.recoveries.len()));
             while !running.is_empty() {
-                match tokio::time::timeout(probes::BACKOFF, running.join_next()).await {
+                match tokio::time::timeout(EXIT_CHECK_INTERVAL, running.join_next()).await {
                     Ok(None) => {}
                     Ok(Some(outcome)) => outcome?.with_context(|| format!("no recovery within {WAIT_TIMEOUT:?}"))?,
                     Err(_) => self.restart_exited(fault)?,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use quorate_testkit::wait::WAIT_TIMEOUT;
 
@@ -63,11 +63,16 @@ impl Obstacle {
         cluster.reconnect_peers(if self == Self::SlowHandshake { SLOWNESS } else { Duration::ZERO });
 
         let start = Instant::now();
-        let serving = members.clone().filter(|member| !is_blocked(*member)).flat_map(|member| {
-            targets.iter().map(move |target| probes::wait_serving(target.clone(), member, start + SERVING_TIMEOUT))
-        });
-        try_join_all(serving).await.with_context(|| format!("no service within {SERVING_TIMEOUT:?} of {self:?}"))?;
+        let serving = members
+            .clone()
+            .filter(|member| !is_blocked(*member))
+            .flat_map(|member| targets.iter().map(move |target| probes::wait_serving(target.clone(), member)));
+        try_join_all(serving).await.with_context(|| format!("no service during {self:?}"))?;
         let took = start.elapsed();
+        ensure!(
+            took <= SERVING_TIMEOUT,
+            "service during {self:?} took {took:?}, over the limit of {SERVING_TIMEOUT:?}"
+        );
         tokio::time::sleep(hold.saturating_sub(took)).await;
 
         match self {

@@ -16,29 +16,25 @@ const CLIENTS: usize = 8;
 /// A client that moves to the next endpoint after a failure.
 struct Worker {
     endpoints: Vec<String>,
-    endpoint_index: usize,
+    endpoint_index: Arc<AtomicUsize>,
     lease: i64,
 }
 
 impl Worker {
-    fn client(&self) -> Client {
-        Client::new(&self.endpoints[self.endpoint_index % self.endpoints.len()], Duration::from_secs(10))
-    }
-
     /// Retries a request until it succeeds. Every request in this test is safe to retry.
-    async fn retry<T, F>(&mut self, operation: &str, mut request: impl FnMut(Client, i64) -> F) -> T
+    async fn retry<T, F>(&self, operation: &str, request: impl Fn(Client, i64) -> F) -> T
     where
         F: Future<Output = Result<T, tonic::Status>>,
     {
-        loop {
-            let failure = match request(self.client(), self.lease).await {
-                Ok(response) => return response,
-                Err(failure) => failure,
-            };
-            println!("{operation}: {failure}");
-            self.endpoint_index += 1;
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let endpoints = self.endpoints.clone();
+        let index = self.endpoint_index.clone();
+        let lease = self.lease;
+        eventually(operation, async move || {
+            let endpoint = &endpoints[index.load(Ordering::SeqCst) % endpoints.len()];
+            let outcome = request(Client::new(endpoint, Duration::from_secs(10)), lease).await;
+            outcome.inspect_err(|_| _ = index.fetch_add(1, Ordering::SeqCst))
+        })
+        .await
     }
 
     async fn run(mut self, holders: Arc<AtomicUsize>, newest: Arc<AtomicI64>, is_done: Arc<AtomicBool>) {
@@ -60,7 +56,7 @@ impl Worker {
             assert!(newest.fetch_max(revision, Ordering::SeqCst) <= revision, "the lock revision went backwards");
             tokio::time::sleep(Duration::from_millis(20)).await;
             holders.fetch_sub(1, Ordering::SeqCst);
-            self.retry("unlock", |client, _| {
+            self.retry("unlock", move |client, _| {
                 let request = UnlockRequest { key: held.key.clone() };
                 async move { client.with_deadline(client.locks().unlock(request)).await }
             })
@@ -111,7 +107,8 @@ mod slow {
         let is_done = Arc::new(AtomicBool::new(false));
         let mut workers = tokio::task::JoinSet::new();
         for endpoint_index in 0..CLIENTS {
-            let worker = Worker { endpoints: cluster.endpoints(), endpoint_index, lease: 0 };
+            let worker =
+                Worker { endpoints: cluster.endpoints(), endpoint_index: Arc::new(endpoint_index.into()), lease: 0 };
             workers.spawn(worker.run(holders.clone(), newest.clone(), is_done.clone()));
         }
         // Each turn at the lock takes two revisions.

@@ -64,22 +64,34 @@ fn an_interrupted_restore_removes_its_directory() {
 }
 
 mod slow {
+    use quorate_testkit::wait::eventually_blocking;
+
     use super::*;
 
+    const SESSION_TTL: Duration = Duration::from_secs(60);
+
     #[test]
-    fn elect_exits_promptly_when_the_cluster_is_unreachable() {
+    fn elect_does_not_wait_for_its_session_when_the_cluster_is_unreachable() {
         let server = Etcd::start(&quorate_server());
         // As in etcdctl, a trailing comma is ignored.
-        let mut leader = start(&format!("{},", server.endpoint()), &["--command-timeout=3s", "elect", "e", "me"]);
-        let mut stdout = BufReader::new(leader.stdout.take().unwrap());
-        let mut key = String::new();
-        stdout.read_line(&mut key).unwrap();
-        assert!(key.starts_with("e/"), "expected the leader key: {key:?}");
+        let endpoints = format!("{},", server.endpoint());
+        let mut attempt = 0;
+        // The short timeout also applies to the campaign, whose key would then block the same election.
+        let (mut leader, started) = eventually_blocking("a campaign within the command's timeout", || {
+            attempt += 1;
+            let started = Instant::now();
+            let mut leader = start(&endpoints, &["--command-timeout=3s", "elect", &format!("e{attempt}"), "me"]);
+            let mut key = String::new();
+            BufReader::new(leader.stdout.as_mut().unwrap()).read_line(&mut key).unwrap();
+            if key.is_empty() {
+                return Err(leader.wait_with_output());
+            }
+            assert!(key.starts_with(&format!("e{attempt}/")), "expected the leader key: {key:?}");
+            Ok((leader, started))
+        });
         drop(server);
-        let since = Instant::now();
         assert!(Command::new("kill").args(["-TERM", &leader.id().to_string()]).status().unwrap().success());
         assert_eq!(leader.wait().unwrap().code(), Some(1));
-        // The session's TTL is one minute.
-        assert!(since.elapsed() < Duration::from_secs(20), "{:?}", since.elapsed());
+        assert!(started.elapsed() < SESSION_TTL, "the command waited for its session to expire");
     }
 }

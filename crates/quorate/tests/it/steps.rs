@@ -11,10 +11,13 @@ pub struct Step {
     pub since: (u32, u32),
     /// The output lists members by their random IDs, so order is ignored.
     pub unordered: bool,
+    /// The command never exits, and is killed once its output has this many lines. For `make-mirror`, that output is the
+    /// list of the server's keys.
+    pub endless_after: Option<usize>,
 }
 
 const fn step(args: &'static str) -> Step {
-    Step { args, stdin: "", since: (3, 4), unordered: false }
+    Step { args, stdin: "", since: (3, 4), unordered: false, endless_after: None }
 }
 
 const fn with_stdin(args: &'static str, stdin: &'static str) -> Step {
@@ -23,6 +26,10 @@ const fn with_stdin(args: &'static str, stdin: &'static str) -> Step {
 
 const fn unordered(args: &'static str) -> Step {
     Step { unordered: true, ..step(args) }
+}
+
+const fn endless(args: &'static str, lines: usize) -> Step {
+    Step { endless_after: Some(lines), ..step(args) }
 }
 
 const fn since_3_5(args: &'static str, stdin: &'static str) -> Step {
@@ -93,10 +100,13 @@ pub const KEYS: &[Step] = &[
     step("watch a b --prefix"),
     step("watch a --"),
     step("watch --rev 1 a"),
-    step("watch --rev 5 --prefix a --prev-kv"),
-    step("watch --rev 5 --prefix a --prev-kv -w json"),
-    step("watch --rev 5 a -w fields"),
-    step("watch --rev 6 a -- printenv ETCD_WATCH_REVISION ETCD_WATCH_EVENT_TYPE ETCD_WATCH_KEY ETCD_WATCH_VALUE"),
+    endless("watch --rev 5 --prefix a --prev-kv", 30),
+    endless("watch --rev 5 --prefix a --prev-kv -w json", 1),
+    endless("watch --rev 5 a -w fields", 39),
+    endless(
+        "watch --rev 6 a -- printenv ETCD_WATCH_REVISION ETCD_WATCH_EVENT_TYPE ETCD_WATCH_KEY ETCD_WATCH_VALUE",
+        35,
+    ),
     step("watch --rev 6 a -- false"),
     since_3_5("watch -i", "foo\nwatch\n\n"),
 ];
@@ -287,9 +297,9 @@ pub const OTHERS: &[Step] = &[
     step("make-mirror"),
     step("make-mirror x y"),
     step("make-mirror --prefix a/ --dest-prefix m/ --no-dest-prefix ENDPOINT"),
-    step("make-mirror --prefix a/ --dest-prefix m/ ENDPOINT"),
+    endless("make-mirror --prefix a/ --dest-prefix m/ ENDPOINT", 8),
     step("get m/ --prefix"),
-    step("make-mirror --prefix a/ --no-dest-prefix ENDPOINT"),
+    endless("make-mirror --prefix a/ --no-dest-prefix ENDPOINT", 12),
     step("get 1 3"),
     since_3_6("snapshot save FILE"),
     step("snapshot save"),

@@ -1,11 +1,11 @@
 //! The keyspaces without a workload. They go quiet between faults, and must then all serve again at once.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use quorate_testkit::wait::try_eventually;
 
-use crate::chaos::probes;
 use crate::client::Target;
 
 /// Each has its own connection, so this also bounds the members' file descriptors.
@@ -23,15 +23,12 @@ impl Crowd {
     /// Writes the key of `round` to every keyspace, through each member in rotation.
     ///
     /// # Errors
-    /// When a keyspace has not acknowledged it by `deadline`.
-    pub async fn write(self, round: usize, deadline: Instant) -> Result<()> {
+    /// When a keyspace never acknowledges it.
+    pub async fn write(self, round: usize) -> Result<()> {
         let writes = stream::iter(self.targets.into_iter().zip(round..)).map(|(target, turn)| async move {
             let client = target.client(turn % target.endpoints.len(), REQUEST_TIMEOUT);
-            while let Err(status) = client.put(&key(round), target.name()).await {
-                ensure!(Instant::now() < deadline, "keyspace {} does not serve: {status}", target.name());
-                tokio::time::sleep(probes::BACKOFF).await;
-            }
-            Ok(())
+            let what = format!("keyspace {} to serve", target.name());
+            try_eventually(&what, async move || client.put(&key(round), target.name()).await).await.map(drop)
         });
         writes.buffer_unordered(CONCURRENCY).try_collect().await
     }

@@ -4,7 +4,6 @@
 
 use std::fmt::Debug;
 use std::pin::Pin;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -17,6 +16,7 @@ use quorate_proto::etcdserverpb::{
     WatchResponse,
 };
 use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_tests::streams::read_timeout;
 use tokio_stream::{Stream, StreamExt};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -379,17 +379,18 @@ pub async fn open_watch(
     Ok(ready(channel).await?.streaming(requests, path, ProstCodec::default()).await?.into_inner())
 }
 
-/// Reads a watch stream until it is idle. Event responses are sorted, because their order across watchers is
-/// unspecified.
-pub async fn drain(responses: &mut tonic::Streaming<WatchResponse>, idle_timeout: Duration) -> Vec<String> {
+/// Waits for `count` responses on a watch stream, and adds any surplus that follows. Event responses are sorted, because
+/// their order across watchers is unspecified.
+pub async fn drain(responses: &mut tonic::Streaming<WatchResponse>, count: usize) -> Vec<String> {
     let mut seen = Vec::new();
-    while let Ok(Some(response)) = tokio::time::timeout(idle_timeout, responses.next()).await {
+    while let Ok(Some(response)) = tokio::time::timeout(read_timeout(seen.len(), count), responses.next()).await {
         let failed = response.is_err();
         seen.push(show(response));
         if failed {
             break;
         }
     }
+    assert!(seen.len() >= count, "expected {count} responses: {seen:?}");
     if !seen.iter().any(|response| response.contains("created: true")) {
         seen.sort();
     }

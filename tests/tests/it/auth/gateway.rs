@@ -1,13 +1,12 @@
 //! The JSON gateway with auth enabled: unary calls, streams, locks and elections, with valid, invalid and missing
 //! tokens.
 
-use std::time::Duration;
-
 use quorate_tests::http;
 use quorate_tests::tools::scratch_dir;
 
 use super::calls::{Call, get, keep_alive, prefix, put, single, watch};
 use super::deviations::{LEASES_REQUIRE_A_USER, WATCH_AUTH_ERRORS};
+use super::expiry::with_expiring_tokens;
 use super::other::lease_grant;
 use super::pair::{Deviation, Pair, Side};
 use super::recipes::lock;
@@ -112,18 +111,14 @@ mod slow {
         pair.finish(100, &[auth_first]).await;
     }
 
-    /// A token that stays unused for its TTL expires for every API. Using a token extends it.
+    /// A token that stays unused for its TTL expires for every API.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn tokens_expire_as_in_etcd() {
-        let Some(mut pair) = with_users(&["--auth-token-ttl=2"]).await else { return };
-        // Disable revision syncing, which needs root's token: that token expires too.
-        pair.forget("root");
-        for _ in 0..8 {
-            pair.log_in("eve", "pw").await;
-            pair.compare_at(0, "eve", get(&single("a/1"))).await;
-            tokio::time::sleep(Duration::from_millis(400)).await;
+        let Some(mut pair) = with_expiring_tokens().await else { return };
+        for member in 0..8 {
+            pair.compare_with_new_token(member, "eve", get(&single("a/1"))).await;
         }
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        pair.wait_for_expiry("ann").await;
         pair.compare_at(0, "ann", get(&single("a/1"))).await;
         pair.compare_at(0, "ann", put("a/1")).await;
         pair.compare_at(0, "ann", lock("a/lock", 0)).await;
@@ -134,10 +129,8 @@ mod slow {
             pair.compare_http(&format!("POST /v3/{path} @Authorization=$ann {{\"key\":\"YS8x\"}}")).await;
         }
         pair.compare_http("POST /v3/lock/lock @Authorization=$ann {\"name\":\"YS9sb2Nr\"}").await;
-        pair.log_in("ann", "pw").await;
-        pair.compare_at(0, "ann", put("a/1")).await;
-        pair.log_in("root", "pw").await;
-        pair.run_on_both("root", &auth_disable()).await;
+        pair.compare_with_new_token(1, "ann", put("a/1")).await;
+        pair.run_with_new_token(2, "root", &auth_disable()).await;
         pair.finish(20, &[LEASES_REQUIRE_A_USER, WATCH_AUTH_ERRORS]).await;
     }
 }

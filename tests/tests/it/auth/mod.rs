@@ -2,6 +2,7 @@
 
 mod calls;
 mod deviations;
+mod expiry;
 mod gateway;
 mod leases;
 mod other;

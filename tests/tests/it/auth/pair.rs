@@ -53,7 +53,8 @@ impl Side {
         number.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("no revision: {response}"))
     }
 
-    async fn log_in(&mut self, member: usize, name: &str, password: &str) -> String {
+    /// Stores the new token, and returns `ok` or the rejection.
+    pub async fn log_in(&mut self, member: usize, name: &str, password: &str) -> String {
         let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
         match AuthClient::new(self.channel(member).clone()).authenticate(request).await {
             Ok(response) => {

@@ -15,8 +15,7 @@ use quorate_tests::tools::{Python, in_path, node_with, script, skip, target_dir}
 /// index.
 async fn tour(command: Option<Command>, address: impl Fn(&SecureCluster, usize) -> String) {
     let Some(mut command) = command else { return };
-    // The scripts use leases that are shorter than a stable leader allows.
-    let mut cluster = SecureCluster::with_users_and_flags(&["--election-timeout=1000"]).await;
+    let mut cluster = SecureCluster::with_users().await;
     command.args((0..cluster.len()).map(|member| address(&cluster, member)));
     let mut program = Program::start_on(&cluster, command);
     program.expect_line("kill");

@@ -10,15 +10,15 @@ use std::fs::File;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorate_testkit::wait::WAIT_TIMEOUT;
+use quorate_testkit::wait::{accept_if, eventually_blocking};
 
 use crate::programs::{Etcd, QUORATE, Release, bundled, etcd_server, installed, quorate_server, skip};
 use crate::steps::{AUTH, CLUSTER, KEYS, LEASES, LOCKS, OTHERS, STRICTER, Step};
 
-/// A command that does not exit by itself is killed once it has had an effect and then been idle for this long.
-const IDLE_TIME: Duration = Duration::from_secs(1);
+/// How long an endless command may go on after its expected output, so that the comparison includes any surplus.
+const SURPLUS_WINDOW: Duration = Duration::from_secs(1);
 
 /// A CLI program, its server, and the placeholder values seen so far.
 struct Runner {
@@ -45,9 +45,6 @@ impl Runner {
     fn take(&mut self, step: &Step) -> Outcome {
         let args = step.args.split(' ').map(|word| self.ids.get(word).map_or(word, String::as_str));
         let stdout = self.server.dir().join("stdout");
-        let is_mirror = step.args.starts_with("make-mirror");
-        let effects = || if is_mirror { self.keys() } else { std::fs::read(&stdout).unwrap() };
-        let mut seen = if is_mirror { self.keys() } else { Vec::new() };
         let mut child = Command::new(&self.program)
             .args(["--endpoints", &self.server.endpoint()])
             .args(args)
@@ -60,18 +57,14 @@ impl Runner {
             .unwrap();
         // The write fails if the command exits without reading.
         let _ = child.stdin.take().unwrap().write_all(step.stdin.as_bytes());
-        if is_mirror || step.args.starts_with("watch") {
-            let mut deadline = Instant::now() + WAIT_TIMEOUT;
-            while child.try_wait().unwrap().is_none() {
-                let current = effects();
-                if current != seen {
-                    seen = current;
-                    deadline = Instant::now() + IDLE_TIME;
-                } else if Instant::now() > deadline {
-                    break;
-                }
-                thread::sleep(Duration::from_millis(20));
-            }
+        if let Some(lines) = step.endless_after {
+            let is_mirror = step.args.starts_with("make-mirror");
+            eventually_blocking(&format!("{lines} lines from `{}`", step.args), || {
+                let output = if is_mirror { self.keys() } else { std::fs::read(&stdout).unwrap() };
+                let output = String::from_utf8_lossy(&output).into_owned();
+                accept_if(output, |output| output.lines().count() >= lines || child.try_wait().unwrap().is_some())
+            });
+            thread::sleep(SURPLUS_WINDOW);
             // Fails harmlessly if the command has already exited.
             let _ = child.kill();
         }

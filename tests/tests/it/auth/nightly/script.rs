@@ -1,8 +1,6 @@
 //! One long auth scenario, run against both servers: key permissions, nested transactions, leases, watches that outlive
 //! a permission, every method, logins, and user and role management.
 
-use std::time::Duration;
-
 use crate::auth::calls::{
     Branches, Call, Keys, Step, count, delete, delete_prev, drain, everything, from, get, get_serializable, keep_alive,
     keys_only, open_watch, prefix, put, put_prev, single, span, txn, watch, watch_request,
@@ -20,9 +18,6 @@ use crate::auth::users::{
     role_revoke, user_add, user_add_without_password, user_delete, user_get, user_grant, user_list, user_password,
     user_revoke,
 };
-
-/// A watch stream that is idle for this long has delivered everything.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const READ: i32 = 0;
 const WRITE: i32 = 1;
@@ -262,18 +257,18 @@ async fn recipes(pair: &mut Pair) {
 async fn watches(pair: &mut Pair) {
     let mut streams = Vec::new();
     // Keep rejected watches on separate streams: in etcd 3.5.1 they silence the others on the same stream.
-    for (user, watched) in [
-        ("range", vec![single("k5"), span("k3", "k6")]),
-        ("reader", vec![prefix("k"), single("k5"), single("k2")]),
-        ("nobody", vec![single("k5")]),
-        ("", vec![single("k5")]),
-        ("?x.1", vec![single("k5")]),
+    for (user, watched, events_per_stage) in [
+        ("range", vec![single("k5"), span("k3", "k6")], 2),
+        ("reader", vec![prefix("k"), single("k5"), single("k2")], 4),
+        ("nobody", vec![single("k5")], 0),
+        ("", vec![single("k5")], 0),
+        ("?x.1", vec![single("k5")], 0),
     ] {
         let open = async |side: &Side| {
             let requests = watched.iter().map(watch_request);
             open_watch(side.channel(0).clone(), side.credentials(user), requests).await.expect("a stream")
         };
-        streams.push((user, open(&pair.theirs).await, open(&pair.ours).await));
+        streams.push((user, watched.len(), events_per_stage, open(&pair.theirs).await, open(&pair.ours).await));
     }
     for (stage, change) in [
         ("created", None),
@@ -290,8 +285,9 @@ async fn watches(pair: &mut Pair) {
             pair.expect_ok("root", put("k2")).await;
             pair.expect_ok("root", put("k5")).await;
         }
-        for (user, theirs, ours) in &mut streams {
-            let (theirs, ours) = tokio::join!(drain(theirs, IDLE_TIMEOUT), drain(ours, IDLE_TIMEOUT));
+        for (user, watch_count, events_per_stage, theirs, ours) in &mut streams {
+            let count = if stage == "created" { *watch_count } else { *events_per_stage };
+            let (theirs, ours) = tokio::join!(drain(theirs, count), drain(ours, count));
             pair.compare(user, format!("watches {stage}"), theirs.join("\n"), ours.join("\n"));
         }
     }
