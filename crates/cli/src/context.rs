@@ -135,6 +135,12 @@ impl Context {
         }
     }
 
+    /// Whether to print JSON, for a command whose only other output is text without tables.
+    pub(crate) fn wants_json_or_simple(&self) -> Result<bool, CliError> {
+        let is_json = self.wants_json().ok().filter(|_| self.options.write_out != Format::Table);
+        is_json.ok_or_else(|| CliError::new(Exit::BadFeature, "--write-out must be simple or json"))
+    }
+
     /// The selected keyspace, unless it is the default one.
     pub fn named_keyspace(&self) -> Option<&str> {
         self.options.keyspace.as_deref().filter(|name| !matches!(*name, "" | "default"))

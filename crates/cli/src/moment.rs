@@ -50,7 +50,7 @@ impl Moment {
         match self {
             Self::Revision(revision) => Ok(revision),
             Self::Time(time) => client.db().revision_at(time).await.map_err(failure)?.ok_or_else(|| {
-                let time = time_input::rfc3339(time);
+                let time = humantime::format_rfc3339_millis(time);
                 CliError::failed(format!(
                     "the keyspace has no record of its revision at {time}; give a revision instead"
                 ))

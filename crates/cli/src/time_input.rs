@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use humantime::format_rfc3339_millis;
 use quorate_interop::literal;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -42,17 +43,10 @@ pub fn point(text: &str) -> Result<SystemTime, &'static str> {
         eprintln!(
             "{} is {}; use that time wherever you need the same point, such as on other members",
             text.trim(),
-            rfc3339(point)
+            format_rfc3339_millis(point)
         );
     }
     Ok(point)
-}
-
-/// Formats a time as `backup list` does: in UTC, with milliseconds.
-pub fn rfc3339(time: SystemTime) -> String {
-    let time = OffsetDateTime::from(time);
-    let (hour, minute, second, millisecond) = time.to_hms_milli();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z", time.date())
 }
 
 /// A time with a zone, or one such as `5m ago`.
@@ -134,7 +128,7 @@ mod tests {
     #[test]
     fn spellings_of_a_time_give_the_same_point() {
         let expected = UNIX_EPOCH + Duration::from_secs(1_772_375_400);
-        assert_eq!(rfc3339(expected), "2026-03-01T14:30:00.000Z");
+        assert_eq!(format_rfc3339_millis(expected).to_string(), "2026-03-01T14:30:00.000Z");
         for text in [
             "2026-03-01t14:30:00z",
             "2026-03-01T14:30:00+0000",

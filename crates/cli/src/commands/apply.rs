@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{CliError, Exit, describe};
-use crate::output::{Format, print_line};
+use crate::output::print_line;
 
 /// Arguments of `apply`.
 #[derive(Debug, Clone, Args)]
@@ -45,13 +45,7 @@ pub struct ApplyArgs {
 impl ApplyArgs {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
-        let is_json = match context.options.write_out {
-            Format::Simple => false,
-            Format::Json => true,
-            Format::Table | Format::Fields | Format::Protobuf => {
-                return Err(CliError::new(Exit::BadFeature, "--write-out must be simple or json"));
-            }
-        };
+        let is_json = context.wants_json_or_simple()?;
         let prune = self.prune()?;
         let desired = self.desired()?;
         let cluster = cluster(context).await?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{CliError, Exit};
-use crate::output::{Format, print_line, printable, shell_word};
+use crate::output::{print_line, printable, shell_word};
 use crate::time_input;
 
 /// Arguments of `cert`.
@@ -130,13 +130,9 @@ impl HostArgs {
 impl CertArgs {
     /// Runs the command.
     pub fn run(self, context: &Context) -> Result<(), CliError> {
-        let as_json = match context.options.write_out {
-            Format::Json => true,
-            Format::Simple | Format::Table => false,
-            Format::Fields | Format::Protobuf => {
-                return Err(CliError::new(Exit::BadFeature, "cert supports the output formats simple, table and json"));
-            }
-        };
+        let unsupported =
+            |_| CliError::new(Exit::BadFeature, "cert supports the output formats simple, table and json");
+        let as_json = context.wants_json().map_err(unsupported)?;
         let report = self.execute()?;
         if as_json {
             print_line(report.certificates.iter().map(to_json).collect::<Value>())?;

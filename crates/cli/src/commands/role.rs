@@ -4,13 +4,13 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use quorate_proto::Span;
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb::*;
 
 use super::auth::{Positionals, exactly};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::key_range::prefix_range;
 use crate::options::bytes;
 use crate::output::Reply;
 
@@ -144,7 +144,7 @@ impl PermissionArgs {
             (Some(_), true, _) => Err(CliError::usage("unexpected endkey argument with --prefix flag")),
             (Some(_), _, true) => Err(CliError::usage("unexpected endkey argument with --from-key flag")),
             (Some(end), false, false) => Ok((key, end)),
-            (None, true, _) => Ok(prefix_range(key)),
+            (None, true, _) => Ok(Span::Prefix.bounds(key)),
             (None, false, true) => Ok((key, Bytes::from_static(b"\0"))),
             (None, false, false) => Ok((key, Bytes::new())),
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use clap::{Args, Command, FromArgMatches as _};
 use quorate_client::{Client, Code, Error};
 use quorate_endpoint::Backoff;
+use quorate_proto::Span;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use quorate_proto::mvccpb::Event;
@@ -23,7 +24,6 @@ use crate::error::{CliError, Exit};
 use crate::go_compat::{self, quote};
 use crate::input::tokenizer;
 use crate::input::{Input, excerpt, trim};
-use crate::key_range::prefix_range;
 use crate::options::{bytes, with_go_flag_syntax};
 use crate::output::{Reply, event_type_name, print_line};
 
@@ -122,7 +122,7 @@ impl WatchArgs {
                 return Err(CliError::usage("`range_end` and `--prefix` are mutually exclusive"));
             }
             Some(range_end) => (bytes(key), bytes(range_end)),
-            None if self.prefix => prefix_range(bytes(key)),
+            None if self.prefix => Span::Prefix.bounds(bytes(key)),
             None => (bytes(key), Bytes::new()),
         };
         Ok(WatchCreateRequest {

@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 
+use quorate_proto::Span;
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::*;
@@ -10,7 +11,6 @@ use quorate_proto::mvccpb::KeyValue;
 use super::table::{file_hash_rows, hash_rows, member_rows, snapshot_rows, status_rows};
 use super::{Printer, Reply, Streams, alarm_name, event_type_name, put};
 use crate::go_compat;
-use crate::key_range::prefix_range;
 
 pub(super) fn render(reply: Reply<'_>, printer: Printer, streams: &mut Streams) {
     let Streams { out, err } = streams;
@@ -121,7 +121,7 @@ fn render_permission(permission: &Permission, out: &mut Vec<u8>) {
             out.extend_from_slice(range_end);
             out.push(b')');
         }
-        if !key.is_empty() && prefix_range(key.clone()).1 == *range_end {
+        if !key.is_empty() && Span::Prefix.bounds(key.clone()).1 == *range_end {
             out.extend_from_slice(b" (prefix ");
             out.extend_from_slice(key);
             out.push(b')');

@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_client::{Client, Code, Error, KeyValue};
+use quorate_proto::Span;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use tonic::Streaming;
 
 use crate::error::CliError;
-use crate::key_range::prefix_range;
 
 /// The size that `Range` pages aim for. A request can limit only the number of keys, so each limit follows from the
 /// size of the previous page.
@@ -38,7 +38,7 @@ pub struct Scan {
 impl Scan {
     /// Checks that the range is readable. Revision 0 selects the latest.
     pub async fn start(client: &Client, prefix: Bytes, revision: i64, timeout: Duration) -> Result<Self, CliError> {
-        let (key, range_end) = prefix_range(prefix);
+        let (key, range_end) = Span::Prefix.bounds(prefix);
         let all = RangeRequest { key, range_end, revision, ..Default::default() };
         let counted = client.kv().range(RangeRequest { count_only: true, ..all.clone() }).await?;
         let revision = if revision > 0 { revision } else { counted.header.map_or(0, |header| header.revision) };

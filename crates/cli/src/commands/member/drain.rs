@@ -38,7 +38,7 @@ pub struct DrainArgs {
 impl DrainArgs {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
-        let is_json = super::is_json(context.options.write_out)?;
+        let is_json = context.wants_json_or_simple()?;
         let context = context.without_keyspace();
         let id = resolve_id(self.member.id.as_deref(), &context).await?;
         let client = context.client().await?;

@@ -9,24 +9,13 @@ use quorate_client::{Client, Error};
 use quorate_proto::etcdserverpb::*;
 
 use crate::context::Context;
-use crate::error::{CliError, Exit, describe};
+use crate::error::{CliError, describe};
 use crate::go_compat::{parse_uint, quote};
 use crate::output::{Format, Reply, print_line};
 
 use drain::DrainArgs;
 use replace::ReplaceArgs;
 use scale_down::ScaleDownArgs;
-
-/// For the subcommands that print only text or JSON.
-fn is_json(format: Format) -> Result<bool, CliError> {
-    match format {
-        Format::Simple => Ok(false),
-        Format::Json => Ok(true),
-        Format::Fields | Format::Table | Format::Protobuf => {
-            Err(CliError::new(Exit::BadFeature, "--write-out must be simple or json"))
-        }
-    }
-}
 
 /// Subcommands of `member`.
 #[derive(Debug, Clone, Subcommand)]

@@ -50,7 +50,7 @@ impl ScaleDownArgs {
                 plan::Rejection::TooManyKept { kept: keep.len(), size: self.size }.to_string(),
             ));
         }
-        let is_json = super::is_json(context.options.write_out)?;
+        let is_json = context.wants_json_or_simple()?;
         let options = &context.options;
         let contact_timeout =
             if options.dial_timeout.is_zero() { options.command_timeout } else { options.dial_timeout };
