@@ -28,28 +28,7 @@
 //!
 //! # Layout
 //!
-//! Each folder imports only from those below it. A test enforces the order.
-//!
-//! | Folder | Contents |
-//! |---|---|
-//! | `api` | `Node`, its builder and `Keyspace`, with its local and forwarded calls |
-//! | `lifecycle` | Bootstrap, opening the data, background tasks, peer request dispatch |
-//! | `recovery` | Comparing timelines with the peers, and recovering from a lost quorum or a split brain |
-//! | `reconcile` | The leader's control loop for voters, replicas, drains and scale-down |
-//! | `fleet` | This member's replicas, and the catalog's operations |
-//! | `integrity` | Hash checks, scrubbing, rebuild, offline verification |
-//! | `trash` | Copies of deleted keyspaces, and of the replicas that lost a recovery |
-//! | `cluster` | Membership, autopilot, versions, health |
-//! | `snapshot` | Snapshot files and restore |
-//! | `keyspace` | One Raft group: validation, proposer, read index, leases, watches, maintenance |
-//! | `raft` | The openraft adapter |
-//! | `peer` | Connections between members |
-//! | `timeline` | The pure decisions on timelines |
-//! | `data_dir` | The data directory's lock, identity and storage |
-//! | `env` | Time, randomness, files, network and threads |
-//! | `common` | Configuration, errors and other shared types |
-//!
-//! Beside them, `released` holds what each folder needs for the API, formats and members of released versions.
+//! Each folder imports only from those below it, and a test enforces that. `docs/contributing/ARCHITECTURE.md` lists them.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(feature = "metrics"), allow(dead_code, unused_imports, reason = "only a scrape reads the counters"))]

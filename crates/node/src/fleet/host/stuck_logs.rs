@@ -26,7 +26,7 @@ pub(super) async fn release_old_segments(wal: &Wal, replicas: &Replicas, config:
         if pinned_bytes <= config.wal_keep_bytes {
             continue;
         }
-        // The maintenance of a quiescent replica does not look by it
+        // The maintenance of a quiescent replica does not look by itself.
         if let Some(replica) = replicas.get(ReplicaId::new(log.id())).filter(|it| it.group.raft.is_quiescent()) {
             replica.group.state.write_back_wanted.notify_one();
         }
