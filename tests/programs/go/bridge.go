@@ -15,14 +15,27 @@ type bridge struct {
 	hole   bool
 	pause  bool
 	closed bool
+
+	// cut has the members whose traffic is swallowed, each with the links that have lost some.
+	cut map[*member]map[*link]bool
+	// dialer finds the member behind a connection.
+	dialer func(net.Conn) *member
 }
 
-func newBridge(to string) *bridge {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+// link is a connection through a bridge.
+type link struct {
+	in net.Conn
+	// Finding the dialer is slow, so it waits for the first partition.
+	once   sync.Once
+	dialer *member
+}
+
+func newBridge(from, to string, dialer func(net.Conn) *member) *bridge {
+	l, err := net.Listen("tcp", from)
 	if err != nil {
 		panic(err)
 	}
-	b := &bridge{l: l, to: to, conns: map[net.Conn]struct{}{}}
+	b := &bridge{l: l, to: to, conns: map[net.Conn]struct{}{}, cut: map[*member]map[*link]bool{}, dialer: dialer}
 	go b.serve()
 	return b
 }
@@ -50,19 +63,21 @@ func (b *bridge) serve() {
 		b.mu.Lock()
 		b.conns[in], b.conns[out] = struct{}{}, struct{}{}
 		b.mu.Unlock()
-		go b.copy(in, out)
-		go b.copy(out, in)
+		l := &link{in: in}
+		go b.copy(l, in, out)
+		go b.copy(l, out, in)
 	}
 }
 
-func (b *bridge) copy(to, from net.Conn) {
+func (b *bridge) copy(l *link, to, from net.Conn) {
 	buf := make([]byte, 32*1024)
 	for {
 		n, err := from.Read(buf)
 		b.mu.Lock()
 		hole := b.hole
 		b.mu.Unlock()
-		if n > 0 && !hole {
+		isCut := b.isCut(l)
+		if n > 0 && !hole && !isCut {
 			if _, werr := to.Write(buf[:n]); werr != nil {
 				break
 			}
@@ -77,6 +92,38 @@ func (b *bridge) copy(to, from net.Conn) {
 	delete(b.conns, to)
 	delete(b.conns, from)
 	b.mu.Unlock()
+}
+
+func (b *bridge) isCut(l *link) bool {
+	b.mu.Lock()
+	hasCuts := len(b.cut) > 0
+	b.mu.Unlock()
+	if !hasCuts {
+		return false
+	}
+	l.once.Do(func() { l.dialer = b.dialer(l.in) })
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	links, isCut := b.cut[l.dialer]
+	if isCut {
+		links[l] = true
+	}
+	return isCut
+}
+
+// setCut starts or stops swallowing what one member sends and receives.
+func (b *bridge) setCut(dialer *member, isCut bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if isCut {
+		b.cut[dialer] = map[*link]bool{}
+		return
+	}
+	// A stream that has lost bytes cannot continue.
+	for l := range b.cut[dialer] {
+		l.in.Close()
+	}
+	delete(b.cut, dialer)
 }
 
 func (b *bridge) Reset() {

@@ -1,11 +1,12 @@
 // Package integration stands in for etcd's package of the same name, with as much of it as etcd's tests of its client and
 // of its API use. Its members are processes: of the command line in SERVER, with their files below DIR.
 //
-// What etcd's tests reach into a member for is not there: partitions, clocks, and intervals that are variables of etcd.
+// What etcd's tests reach into a member for is not there: its store, its clock, and intervals that are variables of etcd.
 package integration
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io/ioutil"
 	"math/rand"
@@ -17,6 +18,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -105,6 +107,7 @@ type member struct {
 	ServerConfig serverConfig
 	serverConfig
 	DataDir           string
+	ClientURLs        types.URLs
 	QuotaBackendBytes int64
 	ClientTLSInfo     *transport.TLSInfo
 	DialOptions       []grpc.DialOption
@@ -119,9 +122,16 @@ type member struct {
 	process *exec.Cmd
 	done    chan struct{}
 	log     *os.File
+
+	cluster    *cluster
+	peerBridge *bridge
+	s          server
 }
 
 func (m *member) GRPCAddr() string {
+	if m.cfg.UseIP {
+		return m.bridge.l.Addr().String()
+	}
 	return strings.Replace(m.bridge.l.Addr().String(), "127.0.0.1", "localhost", 1)
 }
 
@@ -132,11 +142,6 @@ func (m *member) Launch() error {
 	time.Sleep(time.Second)
 	return nil
 }
-
-func (m *member) InjectPartition(t testing.TB, others ...*member)  { t.Skip("partition") }
-func (m *member) RecoverPartition(t testing.TB, others ...*member) {}
-func (m *member) Pause()                                           { m.process.Process.Signal(syscall.SIGSTOP) }
-func (m *member) Resume()                                          { m.process.Process.Signal(syscall.SIGCONT) }
 
 func NewClusterByConfig(t testing.TB, cfg *ClusterConfig) *cluster { return newCluster(t, cfg) }
 
@@ -155,7 +160,9 @@ func (m *member) ReadyNotify() <-chan struct{} {
 	return c
 }
 
-func (m *member) ID() types.ID {
+func (m *member) ID() types.ID { return types.ID(m.status().Header.MemberId) }
+
+func (m *member) status() *clientv3.StatusResponse {
 	cli, err := NewClientV3(m)
 	if err != nil {
 		panic(err)
@@ -167,7 +174,42 @@ func (m *member) ID() types.ID {
 	if err != nil {
 		panic(err)
 	}
-	return types.ID(resp.Header.MemberId)
+	return resp
+}
+
+// server stands in for the server inside a member, as far as its API can tell the same.
+type server struct{ m *member }
+
+func (s server) ID() types.ID { return s.m.ID() }
+
+// TransferLeadership passes the leadership to another voter, if there is one.
+func (s server) TransferLeadership() error {
+	cli, err := NewClientV3(s.m)
+	if err != nil {
+		return err
+	}
+	defer cli.Close()
+	list, err := cli.MemberList(context.Background())
+	if err != nil {
+		return err
+	}
+	for _, other := range list.Members {
+		if !other.IsLearner && other.ID != list.Header.MemberId {
+			_, err = cli.MoveLeader(context.Background(), other.ID)
+			break
+		}
+	}
+	return err
+}
+
+// checkLeaderTransition waits until the member knows a leader other than old, and returns it.
+func checkLeaderTransition(m *member, old uint64) uint64 {
+	for {
+		if leader := m.status().Leader; leader != 0 && leader != old {
+			return leader
+		}
+		time.Sleep(tickDuration)
+	}
 }
 
 func (m *member) Metric(name string) (string, error) {
@@ -186,6 +228,9 @@ func (m *member) Metric(name string) (string, error) {
 }
 
 func (m *member) launch() error {
+	if m.peerBridge == nil {
+		m.peerBridge = newBridge(m.peer, freePort(), m.cluster.dialer)
+	}
 	c := "http://" + m.client
 	args := []string{"--name", m.name, "--data-dir", m.DataDir, "--heartbeat-interval", fmt.Sprint(tickDuration.Milliseconds()),
 		"--election-timeout", fmt.Sprint(electionTicks * tickDuration.Milliseconds())}
@@ -193,7 +238,7 @@ func (m *member) launch() error {
 		c = "https://" + m.client
 		args = append(args, "--cert-file", m.cfg.ClientTLS.CertFile, "--key-file", m.cfg.ClientTLS.KeyFile, "--trusted-ca-file", m.cfg.ClientTLS.TrustedCAFile, "--client-cert-auth")
 	}
-	args = append(args, "--listen-client-urls", c, "--advertise-client-urls", c, "--listen-peer-urls", "http://"+m.peer,
+	args = append(args, "--listen-client-urls", c, "--advertise-client-urls", c, "--listen-peer-urls", "http://"+m.peerBridge.to,
 		"--initial-advertise-peer-urls", "http://"+m.peer, "--initial-cluster", m.initial, "--initial-cluster-state", m.state)
 	flag := func(name string, set bool, value interface{}) {
 		if set {
@@ -210,6 +255,13 @@ func (m *member) launch() error {
 	flag("grpc-keepalive-min-time", m.cfg.GRPCKeepAliveMinTime != 0, m.cfg.GRPCKeepAliveMinTime)
 	flag("grpc-keepalive-interval", m.cfg.GRPCKeepAliveInterval != 0, m.cfg.GRPCKeepAliveInterval)
 	flag("grpc-keepalive-timeout", m.cfg.GRPCKeepAliveTimeout != 0, m.cfg.GRPCKeepAliveTimeout)
+	if m.cfg.ClientTLS != nil {
+		var suites []string
+		for _, id := range m.cfg.ClientTLS.CipherSuites {
+			suites = append(suites, tls.CipherSuiteName(id))
+		}
+		flag("cipher-suites", len(suites) > 0, strings.Join(suites, ","))
+	}
 	// Tests set the interval in the configuration, or a variable of etcd's.
 	interval := m.cfg.WatchProgressNotifyInterval
 	if interval == 0 {
@@ -225,6 +277,7 @@ func (m *member) launch() error {
 	if err := m.process.Start(); err != nil {
 		return err
 	}
+	m.cluster.processes.Store(m, m.process.Process.Pid)
 	go func(p *exec.Cmd, done chan struct{}) { p.Wait(); close(done) }(m.process, m.done)
 	return nil
 }
@@ -253,6 +306,9 @@ func (m *member) Restart(t testing.TB) error {
 
 func (m *member) Terminate(t testing.TB) {
 	m.bridge.Close()
+	if m.peerBridge != nil {
+		m.peerBridge.Close()
+	}
 	if m.process != nil {
 		m.process.Process.Kill()
 		<-m.done
@@ -289,11 +345,11 @@ func NewClientV3(m *member) (*clientv3.Client, error) {
 		MaxCallSendMsgSize: m.cfg.ClientMaxCallSendMsgSize, MaxCallRecvMsgSize: m.cfg.ClientMaxCallRecvMsgSize}
 	if m.ClientTLSInfo != nil {
 		scheme = "https://"
-		tls, err := m.ClientTLSInfo.ClientConfig()
+		config, err := m.ClientTLSInfo.ClientConfig()
 		if err != nil {
 			return nil, err
 		}
-		cfg.TLS = tls
+		cfg.TLS = config
 	}
 	cfg.Endpoints = []string{scheme + m.GRPCAddr()}
 	return clientv3.New(cfg)
@@ -303,6 +359,8 @@ type cluster struct {
 	cfg     *ClusterConfig
 	Members []*member
 	dir     string
+	// processes has the latest process ID of each member.
+	processes sync.Map
 }
 
 type ClusterV3 struct {
@@ -311,13 +369,16 @@ type ClusterV3 struct {
 	clients []*clientv3.Client
 }
 
+var portsTaken int32
+
+// freePort cycles through the reserved ports in PORTS, which are more than one test needs. The kernel would hand out a
+// port that an outgoing connection can take while its member is down.
 func freePort() string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
+	var first, count int32
+	if _, err := fmt.Sscan(os.Getenv("PORTS"), &first, &count); err != nil {
 		panic(err)
 	}
-	defer l.Close()
-	return l.Addr().String()
+	return fmt.Sprint("127.0.0.1:", first+atomic.AddInt32(&portsTaken, 1)%count)
 }
 
 func newCluster(t testing.TB, cfg *ClusterConfig) *cluster {
@@ -338,7 +399,9 @@ func newCluster(t testing.TB, cfg *ClusterConfig) *cluster {
 }
 
 func (c *cluster) newMember(t testing.TB, i int) *member {
-	m := &member{name: fmt.Sprintf("m%d", i), cfg: c.cfg, client: freePort(), peer: freePort()}
+	m := &member{name: fmt.Sprintf("m%d", i), cfg: c.cfg, cluster: c, client: freePort(), peer: freePort()}
+	m.s = server{m}
+	m.ClientURLs = types.MustNewURLs([]string{"http://" + m.client})
 	m.QuotaBackendBytes, m.ClientTLSInfo = c.cfg.QuotaBackendBytes, c.cfg.ClientTLS
 	m.DataDir = filepath.Join(c.dir, m.name)
 	u, _ := url.Parse("http://" + m.peer)
@@ -346,7 +409,7 @@ func (c *cluster) newMember(t testing.TB, i int) *member {
 	ticks := int(electionTicks * tickDuration / (10 * time.Millisecond))
 	m.ServerConfig = serverConfig{PeerURLs: types.URLs{*u}, ElectionTicks: ticks}
 	m.serverConfig = m.ServerConfig
-	m.bridge = newBridge(m.client)
+	m.bridge = newBridge("127.0.0.1:0", m.client, func(net.Conn) *member { return nil })
 	log, err := os.Create(filepath.Join(c.dir, m.name+".log"))
 	if err != nil {
 		t.Fatal(err)
@@ -416,6 +479,39 @@ func (c *cluster) waitLeader(t testing.TB, members []*member) int {
 	}
 	t.Fatal("no leader")
 	return -1
+}
+
+func (c *cluster) WaitNoLeader() { c.waitNoLeader(c.Members) }
+
+func (c *cluster) waitNoLeader(members []*member) {
+	for _, m := range members {
+		for m.status().Leader != 0 {
+			time.Sleep(tickDuration)
+		}
+	}
+}
+
+// clusterMustProgress writes through the first member, and reads through all.
+func clusterMustProgress(t testing.TB, members []*member) {
+	key := fmt.Sprint("progress", rand.Int())
+	for i, m := range members {
+		m.waitServing(t)
+		cli, err := NewClientV3(m)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer cli.Close()
+		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+		defer cancel()
+		if i == 0 {
+			if _, err := cli.Put(ctx, key, "value"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if resp, err := cli.Get(ctx, key); err != nil || resp.Count != 1 {
+			t.Fatalf("%s does not have the write: %v, %v", m.name, resp, err)
+		}
+	}
 }
 
 func (c *cluster) Terminate(t testing.TB) {
