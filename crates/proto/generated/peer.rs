@@ -620,6 +620,9 @@ pub struct MemberStatus {
     pub activity: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(bool, tag = "15")]
     pub supports_request_ids: bool,
+    /// Whether the replica works, and has at least twice its reserve of disk space.
+    #[prost(bool, tag = "16")]
+    pub has_spare_disk: bool,
 }
 /// How far a member's write-ahead log has come. Peers remember it, to detect a disk that was restored from an old copy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -232,6 +232,7 @@ impl Machine {
     }
 
     /// While this is set, no flush of an engine returns. The WAL goes on working, as on a disk of its own.
+    #[cfg(test)]
     pub fn set_data_disk_hung(&self, is_hung: bool) {
         self.sync_times.is_data_disk_hung.send_replace(is_hung);
     }

@@ -237,6 +237,17 @@ impl Node {
         Err(KeyspaceError::NotServedHere { name: name.to_owned(), members })
     }
 
+    /// The members that execute the calls of this handle's keyspace, if they do so because its disk is full or hangs.
+    #[doc(hidden)]
+    pub fn relieved_by(&self) -> Option<Vec<MemberId>> {
+        if !self.group().is_relieved() || self.rejects_as_learner() {
+            return None;
+        }
+        let mut members = self.fleet().catalog.holders(self.group().state.keyspace_id).ok()??;
+        members.retain(|member| *member != self.member_id());
+        Some(members)
+    }
+
     /// Whether this member stores none of the default keyspace's keys and leases. A [`Keyspace`] then forwards requests on
     /// those, and a `Node` fails them with [`Error::NotSupportedForLearner`]. [Autopilot](crate::Autopilot)'s learners
     /// become catalog-only once the cluster has a named keyspace.
@@ -340,7 +351,7 @@ impl Node {
         self.default.replica.can_serve()
     }
 
-    /// Whether this handle's replica has had no leader, or has not applied what it should, for a long time.
+    /// Whether this handle's replica has long had no leader or applied nothing, or is relieved because of a full disk.
     #[doc(hidden)]
     pub fn is_stalled(&self) -> bool {
         self.group().stall().is_some()

@@ -6,10 +6,7 @@
 use super::membership;
 use crate::common::config::Config;
 use crate::keyspace::{BACKLOG_ENTRIES, Group};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use quorate_core::MemberId;
-use quorate_proto::peer as pb;
 
 /// How many entries a follower may lack. Promoting it delays commits until it has them.
 const LAG_ENTRIES_MAX: u64 = 256;
@@ -34,26 +31,6 @@ pub(crate) async fn may_vote(group: &Group, config: &Config, id: MemberId) -> bo
     if lacks_identity || !has_log(group, config)(id) {
         return false;
     }
-    let Some(status) = status_of(group, config, id).await else { return false };
+    let Some(status) = group.status_of(id).await else { return false };
     status.committed_index.saturating_sub(status.applied_index) <= BACKLOG_ENTRIES
-}
-
-/// The first other voter that reports having applied every entry that is committed now.
-pub(crate) async fn voter_with_all_applied(group: &Group, config: &Config) -> Option<MemberId> {
-    let committed = group.raft.commit_index();
-    let others = group.raft.voters_in_log().into_iter().filter(|id| *id != group.state.member);
-    let mut responses: FuturesUnordered<_> = others.map(async |id| (id, status_of(group, config, id).await)).collect();
-    while let Some((id, status)) = responses.next().await {
-        if status.is_some_and(|status| status.applied_index >= committed) {
-            return Some(id);
-        }
-    }
-    None
-}
-
-async fn status_of(group: &Group, config: &Config, id: MemberId) -> Option<pb::MemberStatus> {
-    let request = pb::request::Kind::Status(pb::StatusRequest::default());
-    let response = group.peers().call(id, group.state.keyspace_id.into(), request, config.election_timeout).await;
-    let Ok(pb::response::Kind::Status(status)) = response else { return None };
-    Some(status)
 }

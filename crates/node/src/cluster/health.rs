@@ -99,6 +99,7 @@ pub(crate) fn local(group: &Group, config: &Config) -> pb::MemberStatus {
         db_size: i64::try_from(store.last_engine_usage().file_bytes).unwrap_or(i64::MAX),
         engine: config.engine.name().into(),
         errors,
+        has_spare_disk: group.has_spare_disk(),
         compression: Some(group.peers().compression().describe()),
         ..PeerSupport::own_status()
     }

@@ -35,14 +35,15 @@ pub(super) async fn clear_orphaned(group: &Group) -> Result<(), Error> {
     clear_no_space_of_silent(group).await
 }
 
-/// A member that is down stores nothing, and cannot clear its own alarm. It raises that again if it returns still full.
+/// A member that is down or stuck stores nothing, and cannot clear its own alarm. It raises that again if necessary.
 pub(crate) async fn clear_no_space_of_silent(group: &Group) -> Result<(), Error> {
     for alarm in group.state.store.alarms().into_iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace) {
         let is_peer = alarm.member != group.state.member && membership::find(group, alarm.member).is_ok();
         // A leader that has never heard from it counts from its election.
         let silence = group.raft.since_response().remove(&alarm.member).or_else(|| group.raft.since_contact());
         let is_silent = silence >= Some(group.options.raft.election * SILENT_ELECTIONS);
-        if is_peer && is_silent && group.has_leader() && !group.options.alarm_sticky {
+        let is_down = is_silent || group.is_follower_stalled(alarm.member);
+        if is_peer && is_down && group.has_leader() && !group.options.alarm_sticky {
             let member = format!("{:x}", alarm.member);
             tracing::warn!(parent: &group.state.span, member, "clearing the NOSPACE alarm of a member that is down");
             group.write(Command::AlarmDeactivate(alarm)).await?;

@@ -6,9 +6,8 @@
 //! The check is relative, not a fixed latency. If all disks are slow, no entry commits long before the leader has
 //! synced it, and the leader stays.
 //!
-//! Nor does Raft notice a data disk that hangs while the WAL's works. The leader's write buffer fills, it applies nothing
-//! more, and all writes wait for it. That check is relative too: the leader stays unless a voter has applied what it
-//! cannot, so a large delete, or disks that all hang, cause no election.
+//! Nor does Raft notice a data disk that is full or hangs. A leader that the others have
+//! [relieved](crate::keyspace::seek_relief) for that reason hands over to one of them.
 //!
 //! Raft also elects a replica that has the log, but has [not applied it](crate::keyspace::Group::has_backlog). That one
 //! passes the leadership on too. Keeping it from campaigning would not do, because it may have the longest log.
@@ -17,7 +16,7 @@
 //! forward their clients' requests.
 
 use super::replicas::Replicas;
-use crate::cluster::{catch_up, membership};
+use crate::cluster::membership;
 use crate::common::ids::ReplicaId;
 use crate::common::rare_path;
 use crate::common::settings::Settings;
@@ -39,9 +38,6 @@ const LATE_MAX: u32 = 12;
 
 /// Consecutive checks with a backlog that trigger a transfer. A short backlog is applied sooner than that.
 const BACKLOGGED_MAX: u32 = 2;
-
-/// Consecutive samples, an election timeout apart, in which a voter has applied what its leader cannot.
-const OVERTAKEN_MAX: u32 = 3;
 
 /// How long after a slow disk the reconciler gives this member no leaderships. An idle follower cannot tell whether its
 /// disk has recovered.
@@ -65,8 +61,6 @@ pub(crate) struct Monitor {
     leaders: BTreeMap<u32, Lag>,
     /// The IDs of the replicas whose progress is sampled.
     sampled: BTreeSet<u32>,
-    /// For each leader that a voter has overtaken, by its ID: in how many samples.
-    overtaken: BTreeMap<u32, u32>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -82,8 +76,8 @@ struct Lag {
 #[derive(Clone, Copy)]
 enum Handicap {
     WalDisk,
-    /// It applies nothing, while this voter has applied everything.
-    Overtaken(MemberId),
+    /// Its disk is full or hangs, and that of this voter works.
+    Relieved(MemberId),
     Backlog,
     Undialable,
 }
@@ -118,14 +112,7 @@ impl Lag {
 impl Monitor {
     pub fn new(replicas: &Arc<Replicas>, config: Arc<Settings>, slow_disk: Arc<SlowDisk>) -> Self {
         let replicas = Arc::downgrade(replicas);
-        Self {
-            replicas,
-            config,
-            slow_disk,
-            leaders: BTreeMap::new(),
-            sampled: BTreeSet::new(),
-            overtaken: BTreeMap::new(),
-        }
+        Self { replicas, config, slow_disk, leaders: BTreeMap::new(), sampled: BTreeSet::new() }
     }
 
     /// Runs until the replicas are dropped.
@@ -138,16 +125,14 @@ impl Monitor {
             replicas.push(running.default.clone());
             if check == 0 {
                 self.observe_progress(&running, &replicas, election);
-                let overtaken = self.find_overtaken_leaders(&replicas).await;
-                self.hand_over_all(&overtaken).await;
             }
             let locked_out = running.cluster().peers().unable_to_dial_back();
-            if !locked_out.is_empty() {
+            if !locked_out.is_empty() || running.cluster().is_disk_full() {
                 // No request can wake a quiescent leader then.
                 replicas = running.all();
             }
             let unfit = self.find_unfit_leaders(replicas, &locked_out);
-            self.hand_over_all(&unfit).await;
+            join_all(unfit.iter().map(|(replica, handicap)| self.hand_over(replica, *handicap))).await;
         }
     }
 
@@ -172,7 +157,9 @@ impl Monitor {
         let mut unfit = Vec::new();
         for replica in replicas.into_iter().filter(|replica| replica.group.role().is_leader) {
             let lag = previous.get(&replica.id).copied().unwrap_or_default().after_check(&replica.group, locked_out);
-            if let Some(handicap) = lag.handicap() {
+            // With a full WAL, Raft cannot record that it no longer leads.
+            let heir = replica.group.relieving_voter().filter(|_| replica.group.has_leader());
+            if let Some(handicap) = heir.map(Handicap::Relieved).or(lag.handicap()) {
                 // If the transfer fails, the count starts again.
                 unfit.push((replica, handicap));
             } else {
@@ -182,34 +169,9 @@ impl Monitor {
         unfit
     }
 
-    async fn find_overtaken_leaders(&mut self, replicas: &[Arc<Replica>]) -> Vec<(Arc<Replica>, Handicap)> {
-        let waiting: Vec<_> = replicas
-            .iter()
-            .filter(|replica| replica.group.role().is_leader && replica.group.is_apply_waiting())
-            .collect();
-        let heirs = waiting.iter().map(|replica| catch_up::voter_with_all_applied(&replica.group, &self.config));
-        let heirs = join_all(heirs.collect::<Vec<_>>()).await;
-        let previous = std::mem::take(&mut self.overtaken);
-        let mut unfit = Vec::new();
-        for (replica, heir) in waiting.into_iter().zip(heirs) {
-            let Some(heir) = heir else { continue };
-            let samples = previous.get(&replica.id).unwrap_or(&0) + 1;
-            if samples >= OVERTAKEN_MAX {
-                unfit.push((replica.clone(), Handicap::Overtaken(heir)));
-            } else {
-                self.overtaken.insert(replica.id, samples);
-            }
-        }
-        unfit
-    }
-
-    async fn hand_over_all(&self, unfit: &[(Arc<Replica>, Handicap)]) {
-        join_all(unfit.iter().map(|(replica, handicap)| self.hand_over(replica, *handicap))).await;
-    }
-
     async fn hand_over(&self, replica: &Replica, handicap: Handicap) {
         let transferee = match handicap {
-            Handicap::Overtaken(voter) => Some(voter),
+            Handicap::Relieved(voter) => Some(voter),
             Handicap::WalDisk | Handicap::Backlog | Handicap::Undialable => {
                 membership::transferee(&replica.group, &self.config)
             }
@@ -222,8 +184,8 @@ impl Monitor {
                 tracing::warn!(keyspace, heir, "the WAL disk is much slower than the others'; transferring leadership");
                 *self.slow_disk.0.lock() = Some(Instant::now());
             }
-            Handicap::Overtaken(_) => {
-                tracing::warn!(keyspace, heir, "cannot apply entries, check the data disk; transferring leadership");
+            Handicap::Relieved(_) => {
+                tracing::warn!(keyspace, heir, "a disk is full or hangs; transferring leadership");
                 *self.slow_disk.0.lock() = Some(Instant::now());
             }
             Handicap::Undialable => {

@@ -19,6 +19,7 @@ mod proposer;
 mod purge;
 mod quota;
 mod read_index;
+mod relief;
 mod replay;
 mod resources;
 mod state;
@@ -31,6 +32,7 @@ pub(crate) use maintenance::{Maintenance, MaintenanceOptions};
 pub(crate) use options::{group_options, maintenance_options};
 pub(crate) use progress::{BACKLOG_ENTRIES, Stall};
 pub(crate) use quota::{LEASE_BYTES, auth_cost, inherit_alarm, keys_of_copied_values, txn_cost};
+pub(crate) use relief::seek_relief;
 pub(crate) use resources::Resources;
 pub(crate) use state::{GroupMetrics, GroupState};
 pub(crate) use tokens::Tokens;
@@ -53,6 +55,7 @@ use proposal::Proposal;
 use proposal_memory::{ProposalMemory, Reserved};
 use proposer::{Forwarded, Proposer};
 use quorate_core::{Caller, Command, MemberId, Record, Rejection, Reply, Rev, Revision, Term};
+use quorate_proto::peer as pb;
 use quorate_storage::Store;
 use quorate_wal::GroupLog;
 use quota::Space;
@@ -111,6 +114,7 @@ pub(crate) struct Group {
     pub(crate) log: GroupLog,
     pub(crate) archive_hold: ArchiveHold,
     progress: parking_lot::Mutex<progress::Progress>,
+    relief: relief::Relief,
     /// Serializes membership changes.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// In the default keyspace's group: the IDs of all members' working replicas, as of this member's last survey.
@@ -198,6 +202,7 @@ impl Group {
             log,
             archive_hold: ArchiveHold::default(),
             progress: parking_lot::Mutex::default(),
+            relief: relief::Relief::default(),
             changing: tokio::sync::Mutex::default(),
             working_replicas: parking_lot::Mutex::default(),
         });
@@ -416,8 +421,8 @@ impl Group {
         matches!(tokio::time::timeout(self.options.write_timeout, result).await, Ok(Ok(Ok(()))))
     }
 
-    /// Whether the entry at `index` is waiting for the local disk to sync. A full disk does not count, because the
-    /// NOSPACE alarm covers that.
+    /// Whether the entry at `index` is waiting for the local disk to sync. A full disk does not count, because
+    /// [`relief`] or the NOSPACE alarm covers that.
     pub(crate) fn is_syncing(&self, index: u64) -> bool {
         self.raft.durable_index() < index && !self.log.is_short_of_space()
     }
@@ -438,6 +443,15 @@ impl Group {
     /// The connections to the other members.
     pub(crate) fn peers(&self) -> &Arc<Peers> {
         &self.peers
+    }
+
+    /// The status of another member's replica, if that responds within an election timeout.
+    pub(crate) async fn status_of(&self, member: MemberId) -> Option<pb::MemberStatus> {
+        let request = pb::request::Kind::Status(pb::StatusRequest::default());
+        let response =
+            self.peers.call(member, self.state.keyspace_id.into(), request, self.options.raft.election).await;
+        let Ok(pb::response::Kind::Status(status)) = response else { return None };
+        Some(status)
     }
 
     /// The number of commands in flight.

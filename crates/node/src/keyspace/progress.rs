@@ -22,7 +22,7 @@ const YIELD_ELECTIONS: u32 = 3;
 /// With more committed entries left to apply, a replica has a backlog. It exceeds what a leader has in flight.
 pub(crate) const BACKLOG_ENTRIES: u64 = 64;
 
-/// Why a replica has made no progress for a while.
+/// Why a replica has made no progress for a while, or is about to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Stall {
     #[error("it has no leader")]
@@ -31,6 +31,8 @@ pub(crate) enum Stall {
     NotCommitting,
     #[error("it does not apply the entries that its leader has committed")]
     NotApplying,
+    #[error("its disk is full, so the other replicas serve its clients")]
+    DiskFull,
 }
 
 /// What [`Group::observe_progress`] has seen.
@@ -80,18 +82,29 @@ impl Group {
         let election = self.options.raft.election;
         let is_stuck = progress.applied.length >= election * STUCK_ELECTIONS;
         self.raft.yield_elections(is_stuck && progress.leaderless < election * YIELD_ELECTIONS);
+        if !progress.applied.length.is_zero() {
+            self.relief.report_fault();
+        }
         has_leader && progress.applied.index >= target
     }
 
     /// Whether this replica has committed entries to apply, and has applied none between the last two samples.
-    pub(crate) fn is_apply_waiting(&self) -> bool {
+    pub(super) fn is_apply_waiting(&self) -> bool {
         let applied = self.progress.lock().applied;
         let index = self.state.applied().index;
-        !applied.length.is_zero() && applied.index == index && index < self.raft.commit_index()
+        !applied.length.is_zero() && applied.index == index && index < self.known_commit_index()
+    }
+
+    /// The leader's commit index, as far as this replica knows it.
+    pub(super) fn known_commit_index(&self) -> u64 {
+        if self.role().is_leader { self.raft.commit_index() } else { self.raft.leader_commit_index() }
     }
 
     /// Why this replica makes no progress, if it does not.
     pub(crate) fn stall(&self) -> Option<Stall> {
+        if self.is_relieved() && self.is_disk_full() {
+            return Some(Stall::DiskFull);
+        }
         let progress = self.progress.lock();
         if self.is_stall(progress.leaderless) {
             return Some(Stall::NoLeader);
@@ -105,8 +118,7 @@ impl Group {
     /// A follower receives a long log much sooner than it applies it, and Raft sees only what it has received. Its
     /// clients wait for the backlog. If it leads, so do all writes, because each holds a slot until it is applied here.
     pub(crate) fn has_backlog(&self) -> bool {
-        let committed = if self.role().is_leader { self.raft.commit_index() } else { self.raft.leader_commit_index() };
-        committed.saturating_sub(self.state.applied().index) > BACKLOG_ENTRIES
+        self.known_commit_index().saturating_sub(self.state.applied().index) > BACKLOG_ENTRIES
     }
 
     /// Whether a member lacks entries of this leader, and has acknowledged none for a while.

@@ -8,7 +8,8 @@
 //! receives such a request therefore rejects it instead; see [`Group::admit_system_rows`].
 //!
 //! A leader with a full disk also rejects forwarded writes, and followers cache that briefly in [`LeaderSpace`].
-//! [`Maintenance`](super::Maintenance) both raises and clears the alarm for a full disk.
+//! [`Maintenance`](super::Maintenance) both raises and clears the alarm for a full disk. None of that happens while the
+//! other replicas can [relieve](super::relief) this one.
 
 use super::{Group, validate};
 use crate::common::DISK_FULL_BACKOFF;
@@ -71,6 +72,10 @@ pub(crate) struct Space {
     reserved_bytes: AtomicU64,
     /// Whether the last write to the engine failed for lack of space.
     engine_full: AtomicBool,
+    /// Whether the engine's disk had less than twice its reserve free at the last maintenance check.
+    disk_low: AtomicBool,
+    /// Whether it had no space beyond the reserve.
+    disk_exhausted: AtomicBool,
     /// The usage when a write last exceeded the quota. 0 if the alarm has another cause, and `MAX` if unknown.
     exceeded_at: AtomicU64,
     /// Whether this member raised its own alarm, possibly before a restart. It never clears a manually raised alarm.
@@ -114,6 +119,8 @@ impl Space {
             engine_bytes: AtomicU64::new(0),
             reserved_bytes: AtomicU64::new(0),
             engine_full: AtomicBool::new(false),
+            disk_low: AtomicBool::new(false),
+            disk_exhausted: AtomicBool::new(false),
             exceeded_at: AtomicU64::new(u64::MAX),
             owns_alarm: AtomicBool::new(false),
             was_raised: AtomicBool::new(false),
@@ -150,6 +157,18 @@ impl Space {
 
     pub(super) fn record_engine_full(&self, full: bool) {
         self.engine_full.store(full, Ordering::Relaxed);
+    }
+
+    pub(super) fn record_disk_low(&self, is_low: bool) {
+        self.disk_low.store(is_low, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_disk_low(&self) -> bool {
+        self.disk_low.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record_disk_exhausted(&self, is_exhausted: bool) {
+        self.disk_exhausted.store(is_exhausted, Ordering::Relaxed);
     }
 
     /// Records whether the alarm is active. An alarm from before startup is assumed to be this member's own.
@@ -240,7 +259,7 @@ impl Group {
     /// Rejects a write of `cost` bytes that would exceed the quota, and raises the alarm. A leader with a full disk
     /// rejects the write even if raising the alarm fails, since there may be no space to log it.
     pub(crate) async fn admit_space(self: &Arc<Self>, cost: usize) -> Result<(), Error> {
-        if cost > 0 && self.is_full_leader() {
+        if cost > 0 && self.is_full_leader() && Box::pin(self.wait_whether_full_disk_stops_writes()).await {
             self.raise_full_disk().await;
             return Err(Error::Rejected(Rejection::NoSpace));
         }
@@ -288,7 +307,7 @@ impl Group {
         // A malformed batch is rejected at apply regardless of space.
         let cost = decode_batch(batch.clone())
             .map_or(0, |batch| batch.requests.iter().map(|request| command_cost(&request.command)).sum());
-        if cost > 0 && is_full {
+        if cost > 0 && is_full && Box::pin(self.wait_whether_full_disk_stops_writes()).await {
             self.raise_full_disk().await;
             return true;
         }
@@ -298,9 +317,17 @@ impl Group {
         false
     }
 
+    /// Whether a disk has no space beyond its reserve.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.has_failed_for_space() || self.space.disk_exhausted.load(Ordering::Relaxed)
+    }
+
+    fn has_failed_for_space(&self) -> bool {
+        self.log.is_short_of_space() || self.space.engine_full.load(Ordering::Relaxed)
+    }
+
     fn is_full_leader(&self) -> bool {
-        let disk_full = self.log.is_short_of_space() || self.space.engine_full.load(Ordering::Relaxed);
-        disk_full && self.role.borrow().is_leader
+        self.has_failed_for_space() && self.role.borrow().is_leader
     }
 
     fn leader_is_full(&self) -> bool {

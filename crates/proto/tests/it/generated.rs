@@ -99,6 +99,7 @@ const LATER_PEER_FIELDS: &[(&str, &str)] = &[
     ("StatusRequest", "with_activity"),
     ("MemberStatus", "activity"),
     ("MemberStatus", "supports_request_ids"),
+    ("MemberStatus", "has_spare_disk"),
     ("Request", "leader_durable"),
     ("Response", "leader_durable"),
     ("Hello", "timeline"),

@@ -254,6 +254,12 @@ impl Method {
             || self.is_concurrency_api()
     }
 
+    /// Whether every replica gives the same response, so that one with a faulty disk can forward the call.
+    pub fn suits_any_replica(self) -> bool {
+        let is_replicated = self.needs_data() || self.names().0 == "etcdserverpb.Auth" || self == Self::Alarm;
+        is_replicated && !matches!(self, Self::Hash | Self::HashKv)
+    }
+
     /// Whether this is a lock or election method, which the server executes on the client's behalf.
     pub const fn is_concurrency_api(self) -> bool {
         matches!(

@@ -1,5 +1,5 @@
 //! Full disks: writes are rejected, reads continue, no acknowledged write is lost, and writes resume once space is
-//! freed.
+//! freed. If the other members have space, writes continue.
 //!
 //! etcd exits when its disk is full, so these tests run only against Quorate.
 
@@ -26,6 +26,7 @@ engine_tests! {
     all_disks_fill_under_load: redb;
     a_disk_fills_with_many_writes_in_flight: redb;
     a_full_leader_rejects_forwarded_writes: redb;
+    one_full_member_fails_no_write_until_the_quorum_needs_it: redb;
     a_member_clears_its_alarm_that_is_missing_from_its_own_log: redb;
     a_move_to_a_full_member_waits_for_space_and_blocks_no_write: redb;
 }
@@ -179,7 +180,11 @@ async fn fill_under_load(cluster: &mut Cluster, members: &[usize]) {
         cluster.fill_disk(member);
     }
     let client = cluster.client(members[0]);
-    put_until_rejected(&client, &mut BTreeMap::new()).await;
+    if members.len() == cluster.len() {
+        put_until_rejected(&client, &mut BTreeMap::new()).await;
+    } else {
+        load.wait_progress(1000).await;
+    }
     tokio::time::sleep(Duration::from_secs(2)).await;
     // Reads continue while a disk is full.
     load.wait_progress(1).await;
@@ -245,13 +250,74 @@ async fn a_disk_fills_with_many_writes_in_flight(engines: Engines) {
     assert_has_values(&client, &written).await;
 }
 
-/// The follower that receives the writes has free space, but the leader that it forwards them to has none.
+/// Waits until the keyspace's status reports this member's full disk.
+async fn wait_relieved(admin: &quorate_client::Client, keyspace: &str, member: usize) {
+    let is_reported = |problem: &String| problem.contains(&format!("m{member}")) && problem.contains("disk is full");
+    eventually("the full disk to be reported", async || {
+        let status = admin.keyspace_status(keyspace).await.ok()?;
+        (status.state == "degraded" && status.problems.iter().any(is_reported)).then_some(())
+    })
+    .await;
+}
+
+async fn one_full_member_fails_no_write_until_the_quorum_needs_it(engines: Engines) {
+    let Some(mut cluster) = start(3, engines).await else { return };
+    let full = cluster.wait_leader().await;
+    let [other, stopped] = [1, 2].map(|offset| (full + offset) % 3);
+    let connect = async |member| {
+        let options = ConnectOptions::new().timeout(WAIT_TIMEOUT);
+        quorate_client::Client::connect([&cluster.endpoint(member)], options).await.unwrap()
+    };
+    let admin = connect(other).await;
+    admin.keyspace_create("app", KeyspaceOptions::new(), None).await.unwrap();
+    eventually("all replicas", async || admin.keyspace_status("app").await.is_ok_and(|it| it.state == "healthy")).await;
+    let mut watch = connect(full).await.watch("last", None).await.unwrap();
+    let client = Client::new(&cluster.endpoint(full), WAIT_TIMEOUT);
+    let tenant = Target::new(&cluster.endpoints()).named("app").client(full, WAIT_TIMEOUT);
+
+    // Less than the reserve, but enough for the log.
+    cluster.fill_disk_leaving(full, 40 << 20);
+    for (keyspace, client) in [("default", &client), ("app", &tenant)] {
+        client.put("k", "v").await.expect("a write before the member has noticed");
+        wait_relieved(&admin, keyspace, full).await;
+        client.put("k", "v").await.expect("a forwarded write");
+    }
+    assert_ne!(cluster.wait_leader().await, full);
+
+    cluster.terminate(stopped).await;
+    eventually("NOSPACE", async || client.put("k", "v").await.is_err_and(|status| status.message() == NO_SPACE)).await;
+    cluster.restart(stopped);
+    wait_writable(&client).await;
+
+    // More than fits in the WAL's preallocated space, so that the member stops replicating.
+    cluster.wait_for_flushes().await;
+    cluster.fill_disk(full);
+    let value = crate::compression::incompressible(1_000_000);
+    for _ in 0..20 {
+        client.put("large", &value).await.expect("the others have space");
+    }
+    client.put("last", "v").await.expect("a write");
+    assert!(client.get("last", false).await.expect("a read").1.is_some());
+    let batch = tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await.expect("the watch resumes");
+    assert_eq!(batch.unwrap().unwrap().events.len(), 1);
+
+    cluster.free_disk_space(full);
+    for keyspace in ["default", "app"] {
+        let is_healthy = async || admin.keyspace_status(keyspace).await.is_ok_and(|it| it.state == "healthy");
+        eventually("the member to catch up", is_healthy).await;
+    }
+    cluster.assert_replicas_equal().await;
+}
+
+/// The follower that receives the writes has free space, but is no majority without the leader, which has none.
 async fn a_full_leader_rejects_forwarded_writes(engines: Engines) {
     // More than fits in the WAL's preallocated space.
     const REJECTIONS: usize = 400;
     let Some(mut cluster) = start(3, engines).await else { return };
     let leader = cluster.wait_leader().await;
     let client = cluster.client((leader + 1) % 3);
+    // Above its reserve, but too little to relieve the leader.
+    cluster.fill_disk_leaving((leader + 2) % 3, 120 << 20);
     client.put("before", "1").await.expect("the disk has free space");
     cluster.fill_disk(leader);
     let value = crate::compression::incompressible(1_000_000);
@@ -385,8 +451,7 @@ async fn a_move_to_a_full_member_waits_for_space_and_blocks_no_write(engines: En
 
     // Less than the reserve, but enough for the log.
     cluster.fill_disk_leaving(2, 40 << 20);
-    let has_alarm = async || !admin.keyspace_status("default").await.unwrap().alarms.is_empty();
-    eventually("m2 to notice its disk", has_alarm).await;
+    wait_relieved(&admin, "default", 2).await;
     let rejection = admin.keyspace_update("app", KeyspaceOptions::new().zones(["c"])).await.unwrap_err();
     assert!(rejection.to_string().contains(CAUSE), "{rejection}");
 

@@ -24,9 +24,11 @@ pub(super) const ROWS: &[Row] = &[
         it.replica.can_serve().to_f64()
     })
     .for_every_replica(),
-    gauge("is_stalled", "Whether this replica has had no leader, or has not applied what it should, for 10 s.", |it| {
-        it.group.stall().is_some().to_f64()
-    })
+    gauge(
+        "is_stalled",
+        "Whether this replica has had no leader or made no progress for 10 s, or alone has a full disk.",
+        |it| it.group.stall().is_some().to_f64(),
+    )
     .unlabelled("quorate_is_stalled")
     .for_every_replica(),
     gauge("is_quiescent", "Whether the keyspace is idle, so that its periodic work is suspended.", |it| {

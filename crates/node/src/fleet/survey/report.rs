@@ -53,7 +53,7 @@ impl ReplicaReporter {
         Ok(MemberReport {
             zone: self.storage.config.options.zone.clone().unwrap_or_default(),
             replicas,
-            has_slow_disk: self.slow_disk.is_recent(),
+            has_slow_disk: self.slow_disk.is_recent() || self.replicas.cluster().is_disk_full(),
             spare_disk_bytes: self.spare_disk_bytes().map(|bytes| bytes + self.storage.trash.deleted_bytes(&catalog)),
             trash_entries: self.storage.trash.count_recovered(&catalog) as u32,
             strangers: self.strangers.lock().clone(),

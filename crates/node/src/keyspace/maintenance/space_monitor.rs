@@ -93,7 +93,6 @@ impl SpaceMonitor {
     /// Checks this member's space, and raises or clears its NOSPACE alarm. The alarm is raised while the disk still has
     /// space for the commands that remain allowed.
     pub(super) fn check(&mut self) -> Result<(), StorageError> {
-        let log_full = self.wal.metrics().short_of_space;
         let Some(group) = self.group.upgrade() else { return Ok(()) };
         let usage = self.record_engine_bytes(&group)?;
         let Some(changing) = group.space.try_change() else { return Ok(()) };
@@ -104,7 +103,10 @@ impl SpaceMonitor {
         let used = self.store.last_uncompressed_bytes() + buffered_bytes;
         let stored = usage.used_bytes + buffered_bytes;
         // The alarm's state is unknown until replay finishes, so leave it unchanged.
-        let has_capacity = if self.is_replaying { !raised } else { self.check_disk(usage.file_bytes, stored, raised)? };
+        let keeps_alarm = self.is_replaying && raised;
+        let has_capacity =
+            self.is_replaying || self.check_disk(usage.file_bytes, stored, raised || group.is_relieved())?;
+        group.space.record_disk_low(self.is_low);
         let has_memory = self.is_replaying || self.has_memory(raised);
         self.is_replaying &= self.state.applied().index < self.recovery_index;
         // Holding two generations is temporary, so a shortage caused by it must not block writes across the cluster.
@@ -117,14 +119,20 @@ impl SpaceMonitor {
         if !raised && is_joining && has_memory {
             return Ok(());
         }
-        let status =
-            SpaceStatus { disk_full: log_full || self.engine_full || !has_capacity || !has_memory, used, raised };
+        group.space.record_disk_exhausted(!has_capacity);
+        let lacks_disk = group.is_disk_full() && group.full_disk_stops_writes().unwrap_or(raised);
+        let disk_full = keeps_alarm || lacks_disk || !has_memory;
+        // A replica that is stuck on its full disk may never apply the alarm that it raised before it was relieved.
+        let may_be_raised = !disk_full && group.is_relieved() && group.is_apply_waiting();
+        let status = SpaceStatus { disk_full, used, raised: raised || may_be_raised };
         let Some(raise) = group.space.decide(status) else { return Ok(()) };
         let command = if raise { Command::AlarmActivate(alarm) } else { Command::AlarmDeactivate(alarm) };
         if raise {
             let resource = if has_memory { "disk space" } else { "key index memory" };
             tracing::error!("out of {resource}; raising NOSPACE and rejecting writes until some is freed");
             group.space.claim_alarm(None);
+        } else if group.is_relieved() {
+            tracing::info!("the other replicas have space; clearing NOSPACE");
         } else {
             tracing::info!(used, "space is available again; clearing NOSPACE");
         }

@@ -172,8 +172,8 @@ impl WatchStream {
 
     /// Waits for the next message.
     ///
-    /// Returns `None` if the node stops, if history cannot be read (which also stops the node), or if the client has
-    /// too many pending requests.
+    /// Returns `None` if the node stops, if history cannot be read (which also stops the node), if the other
+    /// replicas take over from this one because of its disk, or if the client has too many pending requests.
     ///
     /// This method is cancel safe. Once polled, the future must be polled to completion or dropped, because it may
     /// block other streams from reading history.

@@ -57,23 +57,20 @@ impl Routed {
 }
 
 /// Reads which keyspace the call selects. Returns `None` for a call that needs no routing: it selects none, and this
-/// member stores the default keyspace.
+/// member serves the default keyspace itself.
 ///
 /// # Errors
 /// The selection is invalid.
 pub(super) fn origin(shared: &SharedState, request: &mut Request<Source>) -> Result<Option<Box<Origin>>, Status> {
     let has_selection = request.headers().contains_key(KEYSPACE_HEADER)
         || request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.scope != Scope::Any);
-    (has_selection || shared.system.is_catalog_only()).then(|| Origin::take(request).map(Box::new)).transpose()
+    let forwards_default = shared.system.is_catalog_only() || shared.system.relieved_by().is_some();
+    (has_selection || forwards_default).then(|| Origin::take(request).map(Box::new)).transpose()
 }
 
 /// Finds a replica that serves the call's keyspace, and forwards the call if that is on another member.
 pub(super) async fn route(shared: &Arc<SharedState>, method: Method, origin: &Origin, request: BoxedRequest) -> Routed {
-    // Every member has the default keyspace's members, users and alarms.
-    if origin.keyspace == DEFAULT_KEYSPACE && !method.needs_data() {
-        return Routed::Here { request, keyspace: None };
-    }
-    match locate(shared, &origin.keyspace, origin.is_forwarded).await {
+    match locate(shared, method, &origin.keyspace, origin.is_forwarded).await {
         Ok(Location::Here(system)) => Routed::here(system, origin, request),
         Ok(Location::Elsewhere(_)) if origin.is_forwarded => {
             let mut response = reject(*request, &unavailable(&origin.keyspace));
@@ -94,15 +91,22 @@ enum Location {
     Elsewhere(Vec<MemberId>),
 }
 
-async fn locate(shared: &SharedState, keyspace: &str, is_forwarded: bool) -> Result<Location, Status> {
-    match shared.system.find_keyspace(keyspace).await {
-        Ok(system) => Ok(Location::Here(system)),
-        Err(KeyspaceError::NotServedHere { mut members, .. }) => {
-            // Different members start with different replicas, and each keeps to its choice.
-            let first = shared.system.member_id().get().checked_rem(members.len() as u64).unwrap_or(0);
-            members.rotate_left(first as usize);
-            Ok(Location::Elsewhere(members))
-        }
+async fn locate(shared: &SharedState, method: Method, keyspace: &str, is_forwarded: bool) -> Result<Location, Status> {
+    let elsewhere = |mut members: Vec<MemberId>| {
+        // Different members start with different replicas, and each keeps to its choice.
+        let first = shared.system.member_id().get().checked_rem(members.len() as u64).unwrap_or(0);
+        members.rotate_left(first as usize);
+        Location::Elsewhere(members)
+    };
+    // Every member has the default keyspace's members, users and alarms.
+    let is_everywhere = keyspace == DEFAULT_KEYSPACE && !method.needs_data();
+    let found = if is_everywhere { Ok(shared.system.clone()) } else { shared.system.find_keyspace(keyspace).await };
+    match found {
+        Ok(system) => match system.relieved_by() {
+            Some(members) if method.suits_any_replica() => Ok(elsewhere(members)),
+            Some(_) | None => Ok(Location::Here(system)),
+        },
+        Err(KeyspaceError::NotServedHere { members, .. }) => Ok(elsewhere(members)),
         // The sender's catalog may be newer than this member's.
         Err(KeyspaceError::NotFound(_) | KeyspaceError::Node(Error::NoLeader)) if is_forwarded => {
             Ok(Location::Elsewhere(Vec::new()))
@@ -132,7 +136,7 @@ async fn forward(
             return Err(unavailable(&origin.keyspace));
         }
         backoff.wait().await;
-        members = match locate(shared, &origin.keyspace, origin.is_forwarded).await? {
+        members = match locate(shared, method, &origin.keyspace, origin.is_forwarded).await? {
             Location::Here(system) => return Ok(Routed::here(system, origin, call.into_local().into())),
             Location::Elsewhere(members) => members,
         };

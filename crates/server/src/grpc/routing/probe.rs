@@ -40,7 +40,7 @@ pub async fn probe(shared: &Arc<SharedState>, keyspace: &str, uri: &Uri, is_forw
     let deadline = Instant::now() + REPLICA_TIMEOUT;
     let mut backoff = Backoff::URGENT;
     loop {
-        let members = match locate(shared, keyspace, is_forwarded).await? {
+        let members = match locate(shared, Method::HealthCheck, keyspace, is_forwarded).await? {
             Location::Here(node) => return Ok(Probed::Here(node)),
             Location::Elsewhere(_) if is_forwarded => {
                 let mut response = Response::new(Bytes::new());

@@ -60,6 +60,10 @@ fn the_leader_hands_over_and_wins_no_election_until_its_disk_works() {
         let reader = stuck.clone();
         assert!(fleet.cluster.call(hung, |_| async move { reader.catch_up().await }).is_err());
         assert!(stuck.is_stalled());
+        let forwarded = fleet.cluster.call(hung, move |node| async move {
+            node.open_keyspace(keyspace).await.unwrap().put("forwarded", "v").await.map(drop)
+        });
+        assert_eq!(forwarded, Ok(()), "{keyspace}");
 
         let current = leader(&fleet, keyspace).unwrap();
         let (mover, target) = (replica(&fleet, current, keyspace), stuck.member_id());
