@@ -56,6 +56,10 @@ impl KeepAlives {
 
     async fn renewer(&mut self) -> Result<LeaseRenewer, Status> {
         let ctx = &mut self.session.ctx;
+        // This replica may lose track of the leader. The client's next stream is forwarded.
+        if ctx.system.relieved_by().is_some() {
+            return Err(status(Error::Stopped));
+        }
         // A stream opened before authentication was enabled may have a certificate that now identifies a user.
         if ctx.user().is_none()
             && ctx.system.auth().enabled()
