@@ -1,4 +1,4 @@
-//! Times, TTLs and numbers of days as people type them, and as `date`, Git and logs print them.
+//! Times, TTLs and numbers of days as people type them, and as `date`, systemd, Git and logs print them.
 //!
 //! Durations have one syntax, that of [`literal::parse_duration`]. A time is rewritten to RFC 3339 and then parsed as
 //! such. It must have a zone, because the machine that restores a backup may not share the zone of the one that logged
@@ -51,10 +51,22 @@ pub fn point(text: &str) -> Result<SystemTime, &'static str> {
 
 /// A time with a zone, or one such as `5m ago`.
 pub fn time(text: &str) -> Result<SystemTime, &'static str> {
-    relative(text, SystemTime::now()).or_else(|| absolute(text)).ok_or(
-        "expected a time with a zone, such as 2026-03-01T14:30:00Z, \"2026-03-01 15:30 +0100\" or \
-         \"2026-03-01 14:30:00 UTC\"; or \"5m ago\"; or @ and seconds since 1970",
-    )
+    relative(text, SystemTime::now()).or_else(|| absolute(text)).ok_or_else(|| {
+        if has_zone_abbreviation(text) {
+            "a zone's abbreviation is ambiguous, because many name several zones; replace it with its offset, such as \
+             +0100, which `date +%z` prints"
+        } else {
+            "expected a time with a zone, such as 2026-03-01T14:30:00Z, \"2026-03-01 15:30 +0100\" or \
+             \"2026-03-01 14:30:00 UTC\"; or \"5m ago\"; or @ and seconds since 1970"
+        }
+    })
+}
+
+/// Whether the text would be a time with `UTC` in place of a word such as `CET`.
+fn has_zone_abbreviation(text: &str) -> bool {
+    let is_abbreviation =
+        |word: &&str| (3..=5).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphabetic());
+    text.split(' ').filter(is_abbreviation).any(|word| absolute(&text.replace(word, "UTC")).is_some())
 }
 
 fn relative(text: &str, now: SystemTime) -> Option<SystemTime> {
@@ -72,7 +84,8 @@ fn absolute(text: &str) -> Option<SystemTime> {
         let since_epoch = literal::parse_duration(&format!("{number}s")).filter(|_| is_number)?;
         return Some(UNIX_EPOCH + since_epoch);
     }
-    let text = with_numeric_date(&text).unwrap_or(text);
+    let weekday = WEEKDAYS.iter().find(|weekday| text.starts_with(&format!("{weekday} ")));
+    let text = with_numeric_date(&text).unwrap_or_else(|| text[weekday.map_or(0, |name| name.len() + 1)..].to_owned());
     let (date, rest) = text.split_at_checked("2026-03-01".len())?;
     let rest = rest.strip_prefix(['T', ' '])?.trim_start();
     let (clock, zone) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);
@@ -142,6 +155,8 @@ mod tests {
             "Mon Mar  2 12:30:00 AM +10 2026",
             "Sun Mar 1 15:30:00 2026 +0100",
             "Sun, 01 Mar 2026 14:30:00 GMT",
+            "Sun 2026-03-01 14:30:00 UTC",
+            "Sun 2026-03-01 17:30:00 +03",
             "@1772375400",
         ] {
             assert_eq!(absolute(text), Some(expected), "{text}");
@@ -170,6 +185,15 @@ mod tests {
             "200000d ago",
         ] {
             assert!(point(text).is_err(), "{text}");
+        }
+        for (text, is_ambiguous) in [
+            ("Sun Mar  1 15:30:00 CET 2026", true),
+            ("Sun 01 Mar 2026 09:30:00 AM EST", true),
+            ("Sun 2026-03-01 15:30:00 CEST", true),
+            ("Sun Mar  1 15:30:00 2026", false),
+            ("Sun 2026-03-01 15:30:00", false),
+        ] {
+            assert_eq!(time(text).unwrap_err().contains("ambiguous"), is_ambiguous, "{text}");
         }
     }
 

@@ -284,6 +284,7 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
             Err(exit_code(&error))
         }
         Err(error) => {
+            let error = with_synonyms(error);
             // A failure to print the error cannot be reported.
             let _ = error.print();
             if error.use_stderr() && is_health_check(&command, arguments) {
@@ -292,6 +293,18 @@ pub fn parse(arguments: &[OsString]) -> Result<Invocation, ExitCode> {
             Err(exit_code(&error))
         }
     }
+}
+
+/// For a word that names a feature, suggests its commands instead of those that are spelled like it.
+fn with_synonyms(mut error: clap::Error) -> clap::Error {
+    let commands: &[&str] = match context(&error, ContextKind::InvalidSubcommand) {
+        "undo" | "rollback" => &["quorate revert"],
+        "undelete" => &["quorate keyspace undelete", "quorate revert"],
+        _ => return error,
+    };
+    let commands = commands.iter().map(ToString::to_string).collect();
+    error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(commands));
+    error
 }
 
 fn is_help(error: &clap::Error) -> bool {
@@ -531,6 +544,16 @@ mod tests {
         {
             let matches = command().try_get_matches_from(format!("quorate {line}").split(' ')).unwrap();
             assert_eq!(matches.subcommand_name(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_feature_leads_to_its_command() {
+        for (word, expected) in
+            [("undo", "'quorate revert'"), ("undelete", "'quorate keyspace undelete'"), ("histroy", "'history'")]
+        {
+            let said = with_synonyms(command().try_get_matches_from(["quorate", word, "-h"]).unwrap_err()).to_string();
+            assert!(said.contains(expected), "{said}");
         }
     }
 
