@@ -115,9 +115,9 @@ impl Evaluator<'_> {
             let label = member.map_or_else(|| format!("{id:x}"), MemberObservation::label);
             let remedy = match Alarm::parse(alarm) {
                 Alarm::NoSpace => {
-                    "If the disk is full, free or enlarge it, or remove the member. Otherwise delete keys and run \
-                     `quorate compaction`, or raise --quota-backend-bytes. In a named keyspace, add --keyspace, or \
-                     raise its quota with `quorate keyspace update`"
+                    "If the disk is full, free or enlarge it, or remove the member. Otherwise raise \
+                     --quota-backend-bytes, or a named keyspace's quota with `quorate keyspace update`. Deleting keys \
+                     and running `quorate compaction` also makes room, but discards the history that a revert needs"
                 }
                 Alarm::Corrupt => {
                     "Check the member's log. Unless it rebuilds itself, stop it and run `quorate member replace`; with \

@@ -70,8 +70,8 @@ impl Evaluator<'_> {
         }
         for (severity, affected) in by_severity {
             let limit = if severity == Severity::Critical { levels.critical } else { levels.warning };
-            let remedy = "Delete keys and run `quorate --keyspace NAME compaction REVISION`, or run `quorate keyspace \
-                          update NAME --quota SIZE`";
+            let remedy = "Run `quorate keyspace update NAME --quota SIZE`, or delete keys and run `quorate --keyspace \
+                          NAME compaction REVISION`, which discards the history";
             self.flag_keyspaces(severity, Check::Quota, &affected, &format!("used over {limit}% of the quota"), remedy);
         }
     }
@@ -101,9 +101,9 @@ impl Evaluator<'_> {
         for (kind, mut affected) in by_kind {
             affected.dedup_by(|a, b| a.name == b.name);
             let remedy = if Alarm::parse(kind) == Alarm::NoSpace {
-                "If one member's disk is full, free or enlarge it, or run `quorate member drain`. Otherwise delete \
-                 keys and run `quorate --keyspace NAME compaction REVISION`, or raise the quota with `quorate keyspace \
-                 update`"
+                "If one member's disk is full, free or enlarge it, or run `quorate member drain`. Otherwise raise \
+                 the quota with `quorate keyspace update`, or delete keys and run `quorate --keyspace NAME compaction \
+                 REVISION`, which discards the history that a revert needs"
             } else {
                 "Run `quorate keyspace status NAME`, and check the log of the member that it names"
             };

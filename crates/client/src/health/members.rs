@@ -132,8 +132,8 @@ impl Evaluator<'_> {
         if let Some(used) = percent(report.quota_used_bytes, report.quota_bytes) {
             let severity = self.measure_quota(used);
             let problem = format!("has used {used}% of its quota");
-            let remedy = "Delete keys and run `quorate compaction` in the keyspace that you checked, or raise its \
-                          --quota or --quota-backend-bytes. If neither is set, enlarge the disk";
+            let remedy = "Raise the keyspace's --quota or --quota-backend-bytes, or enlarge the disk if neither is set. \
+                          Or delete keys and run `quorate compaction` in it, which discards the history";
             self.flag(severity, Check::Quota, member.label(), problem, remedy);
         }
     }
