@@ -1,13 +1,18 @@
 //! The flags with which a suggested command reaches the same cluster and keyspace. They never show a password.
 
-use crate::context::Context;
+use crate::context::{Context, EndpointSource};
 use crate::output::shell_word;
 
-/// Includes the options from variables, which may have been set for this command only.
+/// Includes the options from variables, which may have been set for this command only, and the current context or the
+/// default endpoints, which `context use` replaces.
 pub fn connection_flags(context: &Context) -> Vec<String> {
     let options = &context.options;
+    let saved_context = match &context.endpoint_source {
+        EndpointSource::Context(name) => Some(name.clone()),
+        EndpointSource::Default | EndpointSource::Given => options.context.clone(),
+    };
     let values = [
-        ("context", options.context.clone()),
+        ("context", saved_context),
         ("endpoints", Some(options.endpoints.join(","))),
         ("discovery-srv", options.discovery_srv.clone()),
         ("discovery-srv-name", options.discovery_srv_name.clone()),
@@ -22,7 +27,8 @@ pub fn connection_flags(context: &Context) -> Vec<String> {
         ("insecure-skip-tls-verify", Some(options.insecure_skip_tls_verify.to_string())),
     ];
     let is_needed = |name: &str| match name {
-        "keyspace" => true,
+        "context" | "keyspace" => true,
+        "endpoints" if context.endpoint_source == EndpointSource::Default => true,
         // The flag would hide a password in the variable. `--context` hides that in any case.
         "user" if !context.is_given("context") => context.has_flag(name),
         _ => context.is_given(name),

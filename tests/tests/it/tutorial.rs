@@ -12,6 +12,16 @@ fn lease_id(text: &str) -> Option<&str> {
     text.split_whitespace().find(|word| word.len() == 16 && word.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
+/// The test has a cluster, endpoints and a clock of its own.
+fn mask_cluster(output: &str) -> String {
+    let mask = |line: &str| {
+        let end =
+            ["Cluster: ", "Back to: ", "--cluster-id="].iter().find_map(|label| Some(line.find(label)? + label.len()));
+        line[..end.unwrap_or(line.len())].to_owned()
+    };
+    output.split('\n').map(mask).collect::<Vec<_>>().join("\n")
+}
+
 #[test]
 fn every_command_prints_what_the_page_shows() {
     let Some(mut site) = Site::new() else { return };
@@ -33,17 +43,13 @@ fn every_command_prints_what_the_page_shows() {
             process.signal(Signal::INT);
         }
         let status = process.wait_exit();
-        let mut output = process.log();
-        // The tests select no context, and have endpoints of their own.
-        if let Some(start) = output.find("--context=none --endpoints=") {
-            output.replace_range(start.., "--endpoints=...");
-        }
+        let output = process.log();
         if command.starts_with("quorate lease grant") {
             lease_id(&output).expect("the grant prints an ID").clone_into(&mut granted_lease);
         }
         assert_eq!(
-            mask_times(output.trim_end()),
-            mask_times(&step.output).replace(shown_lease, &granted_lease),
+            mask_times(&mask_cluster(output.trim_end())),
+            mask_times(&mask_cluster(&step.output)).replace(shown_lease, &granted_lease),
             "{command}"
         );
         if !step.is_interrupted {

@@ -13,6 +13,7 @@ use super::error::{Error, Result};
 use super::leases::{RESERVED_IDS, grant, granted_ttl, renew, revoke};
 use crate::retries::Retries;
 
+/// The members forget the times of all earlier revisions when this is granted or revoked.
 pub const LOCK: i64 = RESERVED_IDS.start;
 pub const REQUEST: i64 = LOCK + 1;
 pub const DONE: i64 = LOCK + 2;

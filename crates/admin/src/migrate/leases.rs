@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use quorate_client::store::provider::MIGRATION_LEASE;
 use quorate_client::{Code, Error as ClientError};
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest};
 use tokio::sync::Mutex;
@@ -17,8 +18,8 @@ use super::cluster::Cluster;
 use super::error::{Error, Result};
 use crate::retries::Retries;
 
-/// The IDs of the leases through which `migrate` processes coordinate. The upper bytes spell `migrate`.
-pub const RESERVED_IDS: std::ops::Range<i64> = 0x6d69_6772_6174_6500..0x6d69_6772_6174_6510;
+/// The IDs of the leases through which `migrate` processes coordinate.
+pub const RESERVED_IDS: std::ops::Range<i64> = MIGRATION_LEASE..MIGRATION_LEASE + 16;
 
 /// The most lease requests in flight.
 const REQUESTS_MAX: usize = 64;

@@ -1,5 +1,8 @@
 //! Why a revert fails.
 
+use bytes::Bytes;
+use quorate_transfer::display_key;
+
 use super::Outcome;
 
 /// A failed revert. Nothing has been written, except after [`Error::Incomplete`].
@@ -15,6 +18,37 @@ pub enum Error {
     /// The endpoints now lead to another keyspace than the one that the preview read.
     #[error("the keyspace has been replaced by another of the same name since the preview began")]
     Replaced,
+    /// The keyspace is not the one that [`Revert::cluster_id`](super::Revert::cluster_id) names.
+    #[error("this revert is meant for cluster {expected:x}, but the endpoints and keyspace lead to cluster {found:x}")]
+    OtherCluster {
+        /// The caller's ID.
+        expected: u64,
+        /// The keyspace's ID.
+        found: u64,
+    },
+    /// The quota or the disk has no room for all of the old values.
+    #[error(
+        "the revert needs about {needed_bytes} bytes, but the keyspace has room for {free_bytes}; raise its quota or \
+         enlarge the disk, and do not compact, which discards the old values"
+    )]
+    NoRoom {
+        /// An estimate.
+        needed_bytes: u64,
+        /// What the member that responded has left.
+        free_bytes: u64,
+    },
+    /// An old value exceeds the members' limit for a request.
+    #[error(
+        "some keys cannot be written within the members' --max-request-bytes, such as {}; raise it, or exclude them",
+        display_key(.0)
+    )]
+    TooLarge(Bytes),
+    /// [`Plan::apply_atomically`](super::Plan::apply_atomically) would need more than one transaction.
+    #[error("the revert does not fit in one transaction, so it cannot be atomic")]
+    NotAtomic,
+    /// This key changed or lost its lease after the preview, and the revert cannot go on without it.
+    #[error("{} changed after the preview; preview the revert again", display_key(.0))]
+    Changed(Bytes),
     /// A request failed.
     #[error(transparent)]
     Client(#[from] quorate_client::Error),

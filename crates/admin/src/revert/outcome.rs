@@ -19,13 +19,18 @@ pub struct Counts {
     pub deleted: u64,
     /// Skipped, because the lease that they had at the point has ended.
     pub lease_ended: u64,
+    /// Skipped, because they had a lease at the point or have one now. Does not include `lease_ended`.
+    pub leased: u64,
+    /// Left out by [`Revert::exclude`](super::Revert::exclude).
+    pub excluded: u64,
     /// Skipped Kubernetes objects, such as Events and the pods of controllers.
     pub skipped: u64,
     /// Another client reverted them after the preview.
     pub already_reverted: u64,
     /// Another client wrote something else to them after the preview.
     pub left_alone: u64,
-    /// Not written, because the value and its guard exceed the server's limit for a request.
+    /// Not written, because the value and its guard exceed a limit that the check before the first write did not meet,
+    /// as on a member with a lower `--max-request-bytes` than the others.
     pub too_large: u64,
 }
 

@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use quorate_client::store::AnyStore;
 
+use super::source::read_key;
 use super::spool::Spool;
-use super::step::{self, Action, Step};
+use super::step::{self, Action, Change, Step};
 use super::{Counts, Error};
 use crate::report::Reporter;
 
@@ -17,6 +20,10 @@ use crate::report::Reporter;
 pub struct Plan {
     /// The revision to which the keys go back.
     pub revision: i64,
+    /// When the keyspace was at that revision, to a second. `None` if it has no record of that.
+    pub time: Option<SystemTime>,
+    /// The ID in the keyspace's response headers.
+    pub cluster_id: u64,
     /// The keyspace's revision when the preview began.
     pub current_revision: i64,
     /// Whether the history lacked the point.
@@ -25,17 +32,23 @@ pub struct Plan {
     pub counts: Counts,
     /// Up to 1,000 of the keys that [`Counts::lease_ended`] counts.
     pub lease_ended: Vec<Bytes>,
-    /// How many transactions the writes take under the server's default limits. The revert is atomic only if it is one.
+    /// Up to 1,000 of the keys that [`Counts::leased`] counts.
+    pub leased: Vec<Bytes>,
+    /// How many transactions the writes take under the server's default limits. [`Plan::apply_atomically`] needs it to be
+    /// one.
     pub transactions: u64,
-    /// What a Kubernetes namespace needs from outside it.
+    /// Prefixes that select nothing, and what threatens a Kubernetes namespace. Each gives a remedy.
     pub warnings: Vec<String>,
     /// They cover every key of the plan, except that of a Kubernetes namespace itself.
     pub prefixes: Vec<Bytes>,
     /// Whether the Kubernetes namespace itself is missing.
     pub creates_namespace: bool,
-    pub(super) cluster_id: Option<u64>,
+    /// The UID with which it returns, unless it is encrypted.
+    pub namespace_uid: Option<String>,
     /// If set, only these keys are written, in the order of their numbers.
     pub(super) stages: Option<BTreeMap<Bytes, usize>>,
+    /// Whether [`Plan::check`] has found that the caller may write every key.
+    pub(super) is_authorized: AtomicBool,
     /// The stages that follow a pause. They divide the plan into waves.
     pub(super) pauses: BTreeSet<usize>,
     pub(super) spool: Spool,
@@ -46,15 +59,29 @@ pub struct Plan {
 impl Plan {
     /// Each key that will be written, and what happens to it.
     pub fn changes(&self) -> impl Iterator<Item = Result<(Action, Bytes), Error>> {
-        let steps = self.waves().flat_map(|wave| self.steps(wave));
-        steps.map(|step| step.map(|step| (step.action(), step.key)).map_err(Error::from))
+        self.changes_with_values().map(|change| change.map(|change| (change.action, change.key)))
+    }
+
+    /// As [`Plan::changes`], with the values.
+    pub fn changes_with_values(&self) -> impl Iterator<Item = Result<Change, Error>> {
+        self.waves().flat_map(|wave| self.steps(wave)).map(|step| Ok(step?.into()))
+    }
+
+    /// The keyspace's revision now. If the plan is applied next, reverting to it undoes that, even after a crash.
+    ///
+    /// # Errors
+    /// The keyspace cannot be read, or has been replaced.
+    pub async fn undo_revision(&self) -> Result<i64, Error> {
+        let Some(step) = self.spool.steps().next() else { return Ok(self.current_revision) };
+        let header = read_key(&self.store, &step?.key, None).await?.header.unwrap_or_default();
+        if header.cluster_id == self.cluster_id { Ok(header.revision) } else { Err(Error::Replaced) }
     }
 
     pub(super) fn waves(&self) -> RangeInclusive<usize> {
         0..=self.pauses.len()
     }
 
-    fn steps(&self, wave: usize) -> Box<dyn Iterator<Item = io::Result<Step>> + Send + '_> {
+    pub(super) fn steps(&self, wave: usize) -> Box<dyn Iterator<Item = io::Result<Step>> + Send + '_> {
         let Some(stages) = &self.stages else { return Box::new(self.spool.steps()) };
         let in_wave = stages.values().filter(|stage| self.pauses.range(..=**stage).count() == wave);
         Box::new(BTreeSet::from_iter(in_wave).into_iter().flat_map(move |stage| {

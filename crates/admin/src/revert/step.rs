@@ -20,27 +20,55 @@ pub enum Action {
     Delete,
 }
 
+/// One write of a plan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Change {
+    /// What happens to the key.
+    pub action: Action,
+    /// The whole key.
+    pub key: Bytes,
+    /// The value to write. `None` for a deletion.
+    pub value: Option<Bytes>,
+    /// `None` if the key is missing, or without [`Revert::keep_current_values`](super::Revert::keep_current_values).
+    pub current_value: Option<Bytes>,
+}
+
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Step {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// `None` deletes the key.
     #[prost(bytes = "bytes", optional, tag = "2")]
-    value: Option<Bytes>,
+    pub value: Option<Bytes>,
     #[prost(int64, tag = "3")]
     pub lease: i64,
     /// The key's latest write as of the preview, or 0 if it was missing.
     #[prost(int64, tag = "4")]
     mod_revision: i64,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub current_value: Option<Bytes>,
+    /// Whether the key had a lease at the point, or has one now.
+    #[prost(bool, tag = "6")]
+    pub is_leased: bool,
+}
+
+impl From<Step> for Change {
+    fn from(step: Step) -> Self {
+        Self { action: step.action(), key: step.key, value: step.value, current_value: step.current_value }
+    }
 }
 
 impl Step {
     pub fn undoing(change: KeyChange) -> Self {
-        let now = change.after.unwrap_or_default();
-        let mod_revision = now.mod_revision;
-        match change.before {
-            Some(then) => Self { key: then.key, value: Some(then.value), lease: then.lease, mod_revision },
-            None => Self { key: now.key, value: None, lease: 0, mod_revision },
+        let KeyChange { before: then, after: now, .. } = change;
+        Self {
+            key: then.as_ref().or(now.as_ref()).map(|kv| kv.key.clone()).unwrap_or_default(),
+            lease: then.as_ref().map_or(0, |kv| kv.lease),
+            mod_revision: now.as_ref().map_or(0, |kv| kv.mod_revision),
+            is_leased: then.iter().chain(&now).any(|kv| kv.lease != 0),
+            value: then.map(|kv| kv.value),
+            current_value: now.map(|kv| kv.value),
         }
     }
 
@@ -72,7 +100,7 @@ impl Step {
     }
 
     /// The guard repeats the key.
-    fn request_bytes(&self) -> usize {
+    pub fn request_bytes(&self) -> usize {
         2 * self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 }

@@ -24,6 +24,9 @@ use crate::{DeleteResponse, Error, GetResponse, GrantedLease, KeyValue, PutRespo
 
 pub type Outcome<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
+/// The lease that `migrate` holds on its target while it copies. The upper bytes spell `migrate`.
+pub const MIGRATION_LEASE: i64 = 0x6d69_6772_6174_6500;
+
 pub trait Provider: Debug + Send + Sync + 'static {
     /// The response is of the request's kind.
     fn execute(&self, request: Request) -> Outcome<'_, Response>;
@@ -37,6 +40,8 @@ pub trait Provider: Debug + Send + Sync + 'static {
     fn archive_diff(&self, request: DiffRequest) -> Outcome<'_, DiffResponse>;
     /// 0 if it is not known.
     fn revision_at(&self, time_millis: u64) -> Outcome<'_, i64>;
+    /// The bytes that can be written before one replica raises NOSPACE. `None` if that is not known.
+    fn free_bytes(&self) -> Outcome<'_, Option<u64>>;
     fn put_with_ttl(&self, key: Vec<u8>, value: Vec<u8>, ttl: Duration) -> Outcome<'_, (PutResponse, GrantedLease)>;
     fn update_queue(&self, key: &[u8]) -> Arc<Queue>;
     fn compact(&self, revision: i64) -> Outcome<'_, ()>;

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, TxnRequest, WatchCreateRequest};
-use quorate_proto::quorate_v1::{DiffRequest, DiffResponse, RevisionAtRequest};
+use quorate_proto::quorate_v1::{DiffRequest, DiffResponse, MemberReportRequest, RevisionAtRequest};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -69,6 +69,16 @@ impl Provider for Remote {
         let mut request = RevisionAtRequest::default();
         request.time_millis = time_millis;
         Box::pin(async move { Ok(self.0.past().revision_at(request).await?.revision) })
+    }
+
+    fn free_bytes(&self) -> Outcome<'_, Option<u64>> {
+        Box::pin(async move {
+            let report = match self.0.diagnostics().member_report(MemberReportRequest::default()).await {
+                Err(error) if error.is_unimplemented() => return Ok(None),
+                report => report?,
+            };
+            Ok((report.quota_bytes > 0).then(|| report.quota_bytes.saturating_sub(report.quota_used_bytes)))
+        })
     }
 
     fn put_with_ttl(&self, key: Vec<u8>, value: Vec<u8>, ttl: Duration) -> Outcome<'_, (PutResponse, GrantedLease)> {

@@ -3,7 +3,7 @@
 use super::forward::Effect;
 use super::{unexpected_reply, wire};
 use crate::api::kv::{self, WatchError};
-use crate::api::{Keyspace, Node, TemporaryNode, WithHeader};
+use crate::api::{Keyspace, Node, QuotaUsage, TemporaryNode, WithHeader};
 use crate::common::error::Error;
 use crate::env::in_real_time;
 use crate::fleet::KeyspaceError;
@@ -199,6 +199,14 @@ impl Provider for Embedded {
                 Some(local) => local.revision_at(time_millis).await?.body.get(),
                 None => self.keyspace.forward(Kind::RevisionAt(time_millis), Effect::Idempotent).await?.body.revision,
             })
+        })
+    }
+
+    fn free_bytes(&self) -> Outcome<'_, Option<u64>> {
+        self.call(false, async {
+            let usage = self.keyspace.local().map(|local| QuotaUsage::of(local.group()));
+            let limited = usage.filter(|usage| usage.limit_bytes > 0);
+            Ok(limited.map(|usage| usage.limit_bytes.saturating_sub(usage.used_bytes)))
         })
     }
 

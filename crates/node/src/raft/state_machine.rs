@@ -9,8 +9,8 @@ use super::lineage::Lineage;
 use super::reply::{AppliedReply, ReplyBuilder};
 use super::standing::writes;
 use super::types::{CommittedLeaderId, Entry, LogId, Membership, RaftLogId, SnapshotMeta, StoredMembership, Types};
-use crate::common::DISK_FULL_BACKOFF;
 use crate::common::error::Error;
+use crate::common::{DISK_FULL_BACKOFF, MIGRATION_LEASE};
 use crate::env::blocking;
 use crate::timeline::history;
 use futures::{Stream, TryStreamExt};
@@ -260,6 +260,12 @@ impl<H: ApplyHooks> StateMachine<H> {
                 let committed = writer.commit_shared(delta, applied);
                 if succeeded && let Command::Txn(txn) = command {
                     self.hooks.on_txn(txn, !committed.is_empty());
+                }
+                if succeeded
+                    && let Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id } = command
+                    && *id == MIGRATION_LEASE
+                {
+                    writer.forget_times();
                 }
                 if !committed.is_empty() {
                     writer.add_receipt(request, entry.time_ms, applied);

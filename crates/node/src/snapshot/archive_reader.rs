@@ -9,6 +9,8 @@ use futures::future::BoxFuture;
 use quorate_core::{GroupId, Revision, Term};
 use std::collections::BTreeMap;
 
+pub(crate) const NO_BACKUP: &str = "the keyspace has no continuous backup";
+
 /// The archive that a member was configured with.
 pub trait ArchiveReader: Send + Sync {
     /// Fails unless `url` is this archive's.

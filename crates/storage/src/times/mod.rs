@@ -64,6 +64,11 @@ impl RevisionTimes {
         self.open.extend(exact);
     }
 
+    /// Keeps the numbering of the chunks, so that the stored ones count as expired.
+    fn clear(&mut self) {
+        *self = Self { first_chunk: self.first_chunk + self.sealed.len() as u32, ..Self::default() };
+    }
+
     /// Forgets the writes after `revision`.
     pub fn truncate(&mut self, revision: Revision) {
         loop {
@@ -104,6 +109,11 @@ impl Writer<'_> {
     /// Call after the last command of a log entry. `before` is the revision that its first command saw.
     pub fn record_time(&mut self, before: Revision, time_ms: u64) {
         self.generation.times.lock().record(before, self.revision(), time_ms);
+    }
+
+    /// Makes every earlier time unknown.
+    pub fn forget_times(&mut self) {
+        self.generation.times.lock().clear();
     }
 }
 

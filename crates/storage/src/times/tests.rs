@@ -89,6 +89,14 @@ fn the_rows_are_bounded_and_read_back() {
     let (stored, earlier) = load(190_000);
     assert_eq!(earlier.times_of(&[1, 190_000, 190_001].map(revision), 0), [None, Some(190_000_000), None]);
 
+    times.clear();
+    times.record(revision(200_000), revision(200_000), 300_000_000);
+    let mut batch = Batch::default();
+    let stored = stored.update(&times, GroupId::DEFAULT, &mut batch);
+    engine.write(&batch).unwrap();
+    let at = |time_ms| load(200_000).1.revision_at(time_ms, revision(200_000), 0);
+    assert_eq!([199_000_000, 300_000_001].map(at), [None, Some(revision(200_000))]);
+
     let mut batch = Batch::default();
     stored.replace(&map([7]), GroupId::DEFAULT, &mut batch);
     engine.write(&batch).unwrap();

@@ -1,12 +1,17 @@
 //! The command's preview, its limits and its mistakes.
 
+use std::process::{Command, Output};
+use std::time::Duration;
+
 use quorate_admin::revert::{Error, Point, Revert};
 use quorate_client::store::Store as _;
 use quorate_client::{Client, ConnectOptions, PutOptions, WatchOptions};
 use quorate_testkit::wait::WAIT_TIMEOUT;
 use quorate_tests::cluster::ClusterSpec;
+use quorate_tests::tools::scratch_dir;
 
-use super::{fill, now_text, start};
+use super::{fill, now, now_text, start};
+use crate::keyspace_cli::Cli;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revert_is_previewed_seen_by_watches_and_undone_by_the_printed_command() {
@@ -14,6 +19,7 @@ async fn a_revert_is_previewed_seen_by_watches_and_undone_by_the_printed_command
     for line in ["put it's/changed 1", "put it's/gone 1", "put it's/same 1"] {
         cli.run(line);
     }
+    let started = now();
     let time = now_text();
     for line in ["put it's/changed 2", "del it's/gone", "put it's/new\n 2", "put other 2"] {
         cli.run(line);
@@ -22,8 +28,35 @@ async fn a_revert_is_previewed_seen_by_watches_and_undone_by_the_printed_command
     let damaged = values();
     let revert = format!("revert it's/ it's/g --to-time {time}");
     let preview = "From revision 8 back to 4, read from the history:\n  create it's/gone\n  change it's/changed\n  \
-                   delete \"it's/new\\n\"\n1 to create, 1 to change, 1 to delete, in one transaction.\n";
-    assert_eq!(cli.run(&format!("{revert} --dry-run --yes")), format!("{preview}Dry run: nothing was changed.\n"));
+                   delete \"it's/new\\n\"\n1 to create, 1 to change, 1 to delete";
+    for (options, claim) in [("", ", in one transaction"), (" --yes", ""), (" --yes --atomic", ", in one transaction")]
+    {
+        let said = cli.run(&format!("{revert} --dry-run{options}"));
+        let [cluster, time, rest] = said.splitn(3, '\n').collect::<Vec<_>>()[..] else { panic!("{said}") };
+        assert!(
+            cluster.ends_with(&format!(", keyspace default at {}", cli.endpoint)) && time.ends_with(" ago"),
+            "{said}"
+        );
+        assert_eq!(rest, format!("{preview}{claim}.\nDry run: nothing was changed.\n"));
+    }
+    assert!(
+        cli.run(&format!("{revert} --dry-run --show-values")).contains("gone = 1\n  change it's/changed = 2 -> 1\n")
+    );
+    for (selection, changes, warning) in [
+        ("it's/ --exclude it's/g --exclude it's/n", 1, ""),
+        ("it's/ --exclude typo", 3, "excludes nothing"),
+        ("--exact it's/changed it's/same", 1, ""),
+        ("--exact it's/", 0, "no key is named"),
+        ("it's/same", 0, ""),
+        ("/it's/", 0, "no key begins with"),
+    ] {
+        let plan = cli.json(&format!("revert {selection} --to-revision 4 --dry-run"));
+        assert_eq!(plan["changes"].as_array().unwrap().len(), changes, "{selection}");
+        let warned = plan["warnings"][0].as_str().unwrap_or_default();
+        assert!(warned.contains(warning) && warned.is_empty() == warning.is_empty(), "{selection}: {warned}");
+    }
+    let point = Revert::prefixes(["it"], Point::Revision(4)).preview(&db).await.unwrap().time.unwrap();
+    assert!((started - Duration::from_secs(1)..now()).contains(&point));
     let missing = cli.json(&format!("{revert} --dry-run --only-missing"));
     assert_eq!(missing["changes"], serde_json::json!([{ "action": "create", "key": "aXQncy9nb25l" }]));
     cli.fails(&revert, "add --yes");
@@ -33,6 +66,8 @@ async fn a_revert_is_previewed_seen_by_watches_and_undone_by_the_printed_command
     cli.fails("revert it --to-revision 99 --yes", "has not reached revision 99");
     cli.fails("revert it --to-time 2999-01-01T00:00:00Z --yes", "in the future");
     cli.fails("revert it --to-time 2001-01-01T00:00:00Z --yes", "no record of its revision at that time");
+    cli.fails("revert it --to-time 2001-01-01T00:00:00Z --yes", "and the keyspace has no continuous backup");
+    cli.fails(&format!("{revert} --yes --cluster-id 1f"), "this revert is meant for cluster 1f");
     assert_eq!(values(), damaged);
 
     let mut watch = db.watch("it", WatchOptions::new().prefix()).await.unwrap();
@@ -41,15 +76,113 @@ async fn a_revert_is_previewed_seen_by_watches_and_undone_by_the_printed_command
     assert_eq!(watch.next().await.unwrap().unwrap().events.len(), 3);
     assert!(cli.run(&revert).ends_with("Nothing to revert.\n"));
 
-    let (_, undo) = said.trim_end().split_once("To undo: quorate ").unwrap();
-    let script = format!("\"$0\" {undo} --yes --command-timeout=60s --dial-timeout=60s");
-    let undone =
-        quorate_testkit::program("sh".as_ref()).args(["-c", &script]).arg(cli.quorate.binary()).output().unwrap();
+    let undone = run_undo(&cli, cli.quorate.command(), &said);
     assert_eq!(values(), damaged, "{undone:?}");
 }
 
+/// Runs the undo command in `said`, with the environment of `command`.
+fn run_undo(cli: &Cli, command: Command, said: &str) -> Output {
+    let undo = said.lines().find_map(|line| line.strip_prefix("To undo: quorate ")).unwrap();
+    let script = format!("\"$0\" {undo} --yes --command-timeout=60s --dial-timeout=60s");
+    let mut shell = quorate_testkit::program("sh".as_ref());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => shell.env(name, value),
+            None => shell.env_remove(name),
+        };
+    }
+    shell.args(["-c", &script]).arg(cli.quorate.binary()).output().unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_keeps_its_lease_and_is_skipped_if_that_has_ended() {
+async fn the_undo_command_stays_with_its_cluster_when_the_context_changes() {
+    let Some((_cluster, cli, _)) = start(ClusterSpec::new(1)).await else { return };
+    let home = scratch_dir().unwrap();
+    let command = || {
+        let mut command = cli.quorate.command();
+        command.env("XDG_CONFIG_HOME", home.path()).env_remove("QUORATE_CONTEXT");
+        command
+    };
+    let run = |line: &str| {
+        let output =
+            command().args(line.split(' ')).args(["--command-timeout=60s", "--dial-timeout=60s"]).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    cli.run("keyspace create live");
+    for key in ["a", "b", "c", "d"] {
+        cli.run(&format!("--keyspace live put {key} live"));
+    }
+    run(&format!("context add prod --endpoints {} --keyspace live", cli.endpoint));
+    run(&format!("context add staging --endpoints {} --use", cli.endpoint));
+    run("put d 1");
+    run("put d 2");
+    let said = run("revert d --to-revision 2 --yes");
+    assert!(said.contains("keyspace default at context staging"), "{said}");
+
+    run("context use prod");
+    let mut elsewhere = command();
+    elsewhere.env("QUORATE_KEYSPACE", "live");
+    let refused = run_undo(&cli, elsewhere, &said);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("is meant for cluster"), "{refused:?}");
+    let undone = run_undo(&cli, command(), &said);
+    assert_eq!([cli.run("get d"), run("get d")], ["d\n2\n", "d\nlive\n"], "{undone:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_atomic_revert_writes_every_key_or_none() {
+    let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
+    for line in ["put account/a 50", "put account/b 50", "put account/a 0", "put account/b 100"] {
+        cli.run(line);
+    }
+    let preview = async || Revert::prefixes(["account/"], Point::Revision(3)).preview(&db).await.unwrap();
+    let balances = || cli.run("get account/ --prefix --print-value-only");
+    let plan = preview().await;
+    cli.run("put account/b 90");
+    cli.run("put account/c 10");
+    assert!(matches!(plan.apply_atomically().await, Err(Error::Changed(key)) if key == "account/b"));
+    assert_eq!(balances(), "0\n90\n10\n");
+
+    let plan = preview().await;
+    assert_eq!(plan.apply_atomically().await.unwrap().transactions, 1);
+    assert_eq!(plan.apply_atomically().await.unwrap().counts.already_reverted, 3);
+    assert_eq!(balances(), "50\n50\n");
+
+    fill(&db, 13, b"v").await;
+    cli.fails("revert k/ --to-revision 3 --yes --atomic", "cannot be atomic");
+    assert_eq!(cli.run("ls k/").lines().count(), 130);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_keeps_its_holder() {
+    let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
+    let mut holders = Vec::new();
+    for _ in 0..2 {
+        holders.push(PutOptions::new().lease(db.lease_grant(9000).await.unwrap().id));
+    }
+    db.put("app/mode", "good").await.unwrap();
+    db.put("app/promoted", "permanent").await.unwrap();
+    db.put_with("app/leader", "old", holders[0].clone()).await.unwrap();
+    let revision = db.put_with("app/released", "old", holders[0].clone()).await.unwrap().revision;
+    db.put("app/mode", "bad").await.unwrap();
+    db.delete("app/released").await.unwrap();
+    for key in ["app/leader", "app/lock", "app/promoted"] {
+        db.put_with(key, "new", holders[1].clone()).await.unwrap();
+    }
+    let values = || cli.run("get app/ --prefix --print-value-only");
+
+    let said = cli.run(&format!("revert app/ --to-revision {revision} --yes"));
+    let skipped = "skip   app/leader\n  skip   app/lock\n  skip   app/promoted\n  skip   app/released\nSkipping 4 keys";
+    assert!(said.contains(skipped) && said.contains("add --include-leased"), "{said}");
+    assert_eq!(values(), "new\nnew\ngood\nnew\n");
+    let said = cli.run(&format!("revert app/ --to-revision {revision} --yes --include-leased"));
+    assert_eq!(values(), "old\ngood\npermanent\nold\n");
+    let undone = run_undo(&cli, cli.quorate.command(), &said);
+    assert_eq!(values(), "new\nnew\ngood\nnew\n", "{undone:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_included_key_keeps_its_lease_and_is_skipped_if_that_has_ended() {
     let Some((_cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
     let mut leases = Vec::new();
     for key in ["k/alive", "k/ended", "k/ending"] {
@@ -60,7 +193,7 @@ async fn a_key_keeps_its_lease_and_is_skipped_if_that_has_ended() {
     cli.run("del k/ --prefix");
     db.lease_revoke(leases[1]).await.unwrap();
     assert!(cli.run("revert k/ --to-revision 4 --dry-run").contains("skip   k/ended\nSkipping 1 key whose lease"));
-    let plan = Revert::prefixes(["k/"], Point::Revision(4)).preview(&db).await.unwrap();
+    let plan = Revert::prefixes(["k/"], Point::Revision(4)).include_leased().preview(&db).await.unwrap();
     db.lease_revoke(leases[2]).await.unwrap();
     let counts = plan.apply().await.unwrap().counts;
     assert_eq!((counts.created, counts.lease_ended), (1, 2));
@@ -77,13 +210,16 @@ async fn a_revert_adapts_to_lower_limits_and_says_that_it_was_not_atomic() {
     cluster.kill9(0);
     cluster.restart_with(0, &["--max-txn-ops=30", "--max-request-bytes=65536"]);
     cluster.wait_serving().await;
-    let said = cli.run(&format!("revert k/ --to-revision {revision} --yes"));
+    cli.fails(&format!("revert k/ --to-revision {revision} --yes --atomic"), "cannot be atomic");
+    let revert = format!("revert k/ large --to-revision {revision} --yes");
+    cli.fails(&revert, "--max-request-bytes, such as \"large\"");
+    assert_eq!(cli.run("ls"), "");
+    let said = cli.run(&format!("{revert} --exclude large"));
     assert!(said.contains("Reverted: 100 created") && said.contains("This was not atomic"), "{said}");
-    cli.fails(&format!("revert l --to-revision {revision} --yes"), "--max-request-bytes, such as large");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revert_that_exceeds_the_quota_is_finished_by_repeating_it() {
+async fn a_revert_that_would_exceed_the_quota_writes_nothing() {
     let Some((mut cluster, cli, db)) = start(ClusterSpec::new(1)).await else { return };
     // The plan is too large to stay in memory.
     let revision = fill(&db, 120, &[7; 10_000]).await;
@@ -93,15 +229,15 @@ async fn a_revert_that_exceeds_the_quota_is_finished_by_repeating_it() {
     cluster.wait_serving().await;
     let revert = format!("revert k/ --to-revision {revision}");
     assert!(cli.run(&format!("{revert} --dry-run")).contains("This is not atomic"));
-    cli.fails(&format!("{revert} --yes"), &format!("To finish the revert: quorate {revert} "));
-    let written = cli.run("ls k/").lines().count();
-    assert!((1..1200).contains(&written), "{written}");
+    assert!(cli.json(&format!("{revert} --dry-run"))["obstacle"].as_str().unwrap().contains("raise its quota"));
+    cli.fails(&format!("{revert} --yes"), "raise its quota");
+    assert_eq!([cli.run("ls k/"), cli.run("alarm list")], ["", ""]);
 
+    // There is room for the old values once, but not twice.
     cluster.kill9(0);
-    cluster.restart_with(0, &["--quota-backend-bytes=100000000"]);
+    cluster.restart_with(0, &["--quota-backend-bytes=33000000"]);
     cluster.wait_serving().await;
-    cli.run("alarm disarm");
-    assert_eq!(cli.json(&format!("{revert} --yes"))["created"], 1200 - written);
+    assert_eq!(cli.json(&format!("{revert} --yes"))["created"], 1200);
     assert_eq!(cli.run(&format!("diff k/ --from-rev {revision}")), "");
 }
 

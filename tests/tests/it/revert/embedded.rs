@@ -1,8 +1,8 @@
 //! A program reverts its embedded node from the backup.
 
-use quorate_admin::revert::{Point, Revert};
+use quorate_admin::revert::{Error, Point, Revert};
 use quorate_backup::{Archiver, BackupOptions};
-use quorate_client::store::Store as _;
+use quorate_client::store::{DeleteOptions, Store as _};
 use quorate_node::{Node, NodeOptions};
 use quorate_tests::tools::scratch_dir;
 
@@ -29,5 +29,18 @@ async fn an_embedded_node_reads_its_own_backup() {
     assert_eq!(revert.await.unwrap().counts.created, 1);
     assert_eq!(db.get("k").await.unwrap().unwrap().value, "v");
     archiver.shutdown().await;
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_embedded_node_checks_its_quota_first() {
+    let dir = scratch_dir().unwrap();
+    let node = Node::builder(dir.path()).configure(|config| config.quota_bytes = 4_000_000).open().await.unwrap();
+    let db = node.db();
+    let revision = super::fill(&db, 4, &[7; 55_000]).await;
+    db.delete_with("k/", DeleteOptions::new().prefix()).await.unwrap();
+    let plan = Revert::prefixes(["k/"], Point::Revision(revision)).preview(&db).await.unwrap();
+    assert!(matches!(plan.apply().await, Err(Error::NoRoom { .. })));
+    assert_eq!(db.get("k/0000").await.unwrap(), None);
     node.shutdown().await;
 }

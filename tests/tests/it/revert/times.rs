@@ -7,6 +7,7 @@ use quorate_client::store::Db;
 use quorate_testkit::wait::eventually;
 use quorate_tests::cluster::{Cluster, ClusterSpec};
 use quorate_tests::engines::Engines;
+use quorate_tests::tools::scratch_dir;
 
 use super::{connect, fill, now, now_text, start};
 use crate::old_data;
@@ -56,6 +57,36 @@ async fn stored_times_open_and_earlier_data_has_none() {
 
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_time_before_a_migration_is_unknown_to_the_history_and_the_backup() {
+        let archive = scratch_dir().unwrap();
+        let url = format!("file://{}", archive.path().display());
+        let spec = ClusterSpec::new(1).quorate_flag(&format!("--backup-url={url}"));
+        let Some((mut cluster, cli, db)) = start(spec.quorate_flag("--backup-revert-without-auth")).await else {
+            return;
+        };
+        let Some((_source, source, _)) = start(ClusterSpec::new(1)).await else { return };
+        source.run("put a good");
+        source.run("put b good");
+        let list = ["backup", "list", &url, "-w", "json"];
+        eventually("the first base", async || cli.quorate.run(&list).is_ok_and(|said| said.contains("\"bases\"")))
+            .await;
+        let before = now_text();
+        source.run("put a bad");
+        cli.run(&format!("migrate --from {} --cutover", source.endpoint));
+        let after = now_text();
+        cli.run("put b bad");
+
+        cluster.terminate(0).await;
+        cluster.restart(0);
+        cluster.wait_serving().await;
+        assert_eq!(times(&db, "a").await, [None, None]);
+        cli.fails(&format!("get b --rev {before}"), "no record of its revision");
+        cli.fails(&format!("revert a b --to-time {before} --yes"), "`migrate` was still copying");
+        cli.run(&format!("revert a b --to-time {after} --yes"));
+        assert_eq!(cli.run("get a --from-key"), "a\nbad\nb\ngood\n");
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn times_reach_a_member_in_a_snapshot_and_outlast_the_log() {

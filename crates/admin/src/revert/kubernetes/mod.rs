@@ -46,6 +46,7 @@ pub(super) struct Selection {
     pub skipped: u64,
     pub warnings: Vec<String>,
     pub creates_namespace: bool,
+    pub namespace_uid: Option<String>,
     /// A prefix such as `/registry/secrets/NAME/` for each kind that is restored.
     pub prefixes: Vec<Bytes>,
 }
@@ -169,6 +170,7 @@ impl Namespace {
             // Warnings quote stored names, which must not control a terminal.
             warnings: warnings.iter().map(|warning| warning.replace(char::is_control, "\u{fffd}")).collect(),
             creates_namespace,
+            namespace_uid: missing.get(&own_id).and_then(|namespace| namespace.uid.clone()),
             prefixes: resources.iter().map(|resource| format!("{prefix}{resource}/{name}/").into()).collect(),
         })
     }

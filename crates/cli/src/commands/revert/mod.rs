@@ -9,24 +9,26 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use clap::{ArgGroup, Args};
-use quorate_admin::revert::{Error, Outcome, Plan, Point, Revert};
+use quorate_admin::revert::{Error, Outcome, Point, Revert};
 
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, describe};
 use crate::input::require_confirmation;
 use crate::output::progress::TerminalReporter;
-use crate::output::{plain_or_quoted, printable};
+use crate::output::{plain_or_quoted, print_line, printable};
 use crate::signals::Signals;
 use command_line::CommandLine;
+use report::Preview;
 
 /// Arguments of `revert`.
 #[derive(Debug, Clone, Args)]
 #[command(
     group = ArgGroup::new("point").required(true),
-    after_help = "Reads the history, or the continuous backup once that is compacted. A key that changes after the \
-                  preview is left alone.\n\nExamples:\n  quorate revert config/ --to-time '10m ago'\n  quorate revert \
-                  users/ orders/ --to-revision 1000 --only-missing\n  quorate revert --kubernetes-namespace shop \
-                  --to-time 2026-03-01T14:30:00Z"
+    after_help = "Reads the history, or the continuous backup once that is compacted. Keys with a lease are skipped. If a \
+                  key changes after the preview, a revert in one transaction writes nothing; a larger one, or one with \
+                  --yes, skips that key.\n\nExamples:\n  quorate revert config/ --to-time '10m ago'\n  quorate revert \
+                  --exact config/mode --to-revision 1000\n  quorate revert users/ orders/ --to-revision 1000 \
+                  --only-missing\n  quorate revert --kubernetes-namespace shop --to-time '1h ago'"
 )]
 pub struct RevertArgs {
     /// Prefixes of the keys to revert; '' for all keys. For a namespace, kube-apiserver's --etcd-prefix if not /registry
@@ -45,9 +47,33 @@ pub struct RevertArgs {
     #[arg(long)]
     only_missing: bool,
 
+    /// Take each PREFIX as one whole key
+    #[arg(long, conflicts_with = "kubernetes_namespace")]
+    exact: bool,
+
+    /// Leave out the keys with this prefix; can be repeated
+    #[arg(long, value_name = "PREFIX")]
+    exclude: Vec<OsString>,
+
+    /// Also revert keys that had or have a lease, which can break locks and elections
+    #[arg(long)]
+    include_leased: bool,
+
     /// Bring back the missing objects of this Kubernetes namespace
     #[arg(long, value_name = "NAME")]
     kubernetes_namespace: Option<String>,
+
+    /// Write all keys in one transaction or none, even with --yes
+    #[arg(long)]
+    atomic: bool,
+
+    /// Fail unless the keyspace has this cluster ID, in hexadecimal as the preview prints it
+    #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16).map(ClusterId))]
+    cluster_id: Option<ClusterId>,
+
+    /// Show the current and the old values, which may be secrets
+    #[arg(long)]
+    show_values: bool,
 
     /// List every key that would be written, and change nothing
     #[arg(long)]
@@ -58,6 +84,10 @@ pub struct RevertArgs {
     yes: bool,
 }
 
+/// A plain `u64` option would take Go's integer syntax instead of hexadecimal.
+#[derive(Debug, Clone, Copy)]
+struct ClusterId(u64);
+
 impl RevertArgs {
     /// Runs the command.
     pub async fn run(self, context: &Context) -> Result<(), CliError> {
@@ -66,29 +96,40 @@ impl RevertArgs {
         let plan = revert.preview(&context.client().await?).await.map_err(failure)?;
         let will_write = !self.dry_run && plan.transactions > 0;
         let will_ask = will_write && !self.yes;
+        let is_atomic = plan.transactions == 1 && (self.atomic || !self.yes);
+        let preview = Preview { context, args: &self, plan: &plan, is_atomic };
         if !is_json {
-            report::preview(&plan, self.dry_run, std::io::stdout().lock())?;
+            preview.print(std::io::stdout().lock())?;
         } else if will_ask {
-            report::preview(&plan, false, std::io::stderr().lock())?;
+            preview.print(std::io::stderr().lock())?;
         }
         plan.warnings.iter().for_each(|warning| eprintln!("Warning: {}", printable(warning)));
+        let check = if self.atomic && plan.transactions > 1 { Err(Error::NotAtomic) } else { plan.check().await };
         if !will_write {
-            return if is_json { report::json_preview(&plan, self.dry_run) } else { Ok(()) };
+            let obstacle = check.err().map(|error| explain(&error));
+            obstacle.iter().for_each(|obstacle| eprintln!("Warning: this revert would fail: {obstacle}"));
+            return if is_json { preview.print_json(obstacle) } else { Ok(()) };
         }
+        check.map_err(unwritten)?;
         if will_ask {
-            let keyspace = context.named_keyspace().map(|name| format!(" in keyspace {name}")).unwrap_or_default();
-            let warning = format!("This writes {}{keyspace}", report::keys(plan.counts.written()));
+            let warning = format!("This writes {} in {}", report::keys(plan.counts.written()), report::place(context));
             // The connections must keep answering pings while the user thinks.
             let answer = tokio::task::spawn_blocking(move || require_confirmation(&warning, "yes", "revert"));
             answer.await.map_err(CliError::failed)??;
         }
         let command = CommandLine { context, args: &self, plan: &plan };
-        let outcome = apply(&plan, &command).await?;
-        let undo = outcome.undo_revision.map(|revision| command.undo(revision));
+        // Before the writes, so that it is there even if this process is killed.
+        let undo = format!("To undo: {}", command.undo(plan.undo_revision().await.map_err(unwritten)?));
         if is_json {
-            report::json_outcome(&plan, &outcome, undo)?;
+            eprintln!("{undo}");
         } else {
-            report::outcome(&plan, &outcome, undo)?;
+            print_line(undo)?;
+        }
+        let outcome = apply(&command, is_atomic).await?;
+        if is_json {
+            report::json_outcome(&plan, &outcome, outcome.undo_revision.map(|revision| command.undo(revision)))?;
+        } else {
+            report::outcome(&plan, &outcome)?;
         }
         let Some(key) = outcome.too_large.first() else { return Ok(()) };
         Err(CliError::failed(format!(
@@ -100,7 +141,8 @@ impl RevertArgs {
 
     fn revert(&self) -> Result<Revert, CliError> {
         let point = self.to_time.map_or(Point::Revision(self.to_revision.unwrap_or(0)), Point::Time);
-        let revert = match (&self.kubernetes_namespace, &self.prefixes[..]) {
+        let mut revert = match (&self.kubernetes_namespace, &self.prefixes[..]) {
+            (None, keys) if self.exact => Revert::keys(keys.iter().map(|key| key.as_bytes()), point),
             (None, prefixes) => Revert::prefixes(prefixes.iter().map(|prefix| prefix.as_bytes()), point),
             (Some(name), []) => Revert::kubernetes_namespace("/registry", name, point),
             (Some(name), [prefix]) => Revert::kubernetes_namespace(prefix.as_bytes(), name, point),
@@ -110,27 +152,52 @@ impl RevertArgs {
                 ));
             }
         };
-        Ok(if self.only_missing { revert.only_missing() } else { revert })
+        revert = self.exclude.iter().fold(revert, |revert, prefix| revert.exclude(prefix.as_bytes()));
+        if self.only_missing {
+            revert = revert.only_missing();
+        }
+        if self.include_leased {
+            revert = revert.include_leased();
+        }
+        if self.show_values {
+            revert = revert.keep_current_values();
+        }
+        if let Some(ClusterId(id)) = self.cluster_id {
+            revert = revert.cluster_id(id);
+        }
+        Ok(revert)
     }
 }
 
 /// A revert that stops halfway names the revision to continue with, because "10m ago" will then be another one.
-async fn apply(plan: &Plan, command: &CommandLine<'_>) -> Result<Outcome, CliError> {
+async fn apply(command: &CommandLine<'_>, is_atomic: bool) -> Result<Outcome, CliError> {
     let mut signals = Signals::new()?;
-    let (cause, undo_revision) = tokio::select! {
-        result = plan.apply() => match result {
-            Err(Error::Incomplete { outcome, source }) => (source.to_string(), outcome.undo_revision),
-            Err(Error::Client(error)) if error.is_permission_denied() => {
-                let needs = "a revert must be allowed to write its keys, and all other keys of their leases";
-                return Err(CliError::failed(format!("{error}; {needs}")));
-            }
-            result => return result.map_err(failure),
+    let write = async { if is_atomic { command.plan.apply_atomically().await } else { command.plan.apply().await } };
+    let cause = tokio::select! {
+        result = write => match result {
+            Err(Error::Incomplete { source, .. }) => explain(&source),
+            result => return result.map_err(unwritten),
         },
-        () = signals.next() => ("interrupted".to_owned(), None),
+        () = signals.next() => "interrupted".to_owned(),
     };
     eprintln!("To finish the revert: {}", command.repeat());
-    eprintln!("To undo it: {}", command.undo(undo_revision.unwrap_or(plan.current_revision)));
-    Err(CliError::failed(format!("{cause}; only some of the keys may have been reverted")))
+    let extent = if is_atomic { "either all keys or none were" } else { "only some of the keys may have been" };
+    Err(CliError::failed(format!("{cause}; {extent} reverted")))
+}
+
+fn explain(error: &Error) -> String {
+    match error {
+        Error::NotAtomic => format!("{error}; with --yes and without --atomic, it takes several"),
+        Error::Client(client) if client.is_no_space() => {
+            format!("{error}; raise the quota or enlarge the disk, and do not compact, which discards the old values")
+        }
+        Error::Client(client) => describe(client),
+        _ => error.to_string(),
+    }
+}
+
+fn unwritten(error: Error) -> CliError {
+    CliError::failed(format!("{}; nothing was changed", explain(&error)))
 }
 
 fn failure(error: Error) -> CliError {

@@ -2,16 +2,19 @@
 
 use super::LocalKeyspace;
 use crate::api::{WithHeader, wire};
+use crate::common::MIGRATION_LEASE;
 use crate::common::error::Error;
 use crate::fleet::Replayed;
 use crate::keyspace::browse::{self, Query};
-use crate::snapshot::archive_reader::Moment;
+use crate::snapshot::archive_reader::{Moment, NO_BACKUP};
 use quorate_core::{Caller, Revision, View};
 use quorate_proto::quorate_v1::{DiffRequest, DiffResponse};
 use quorate_storage::ReadView;
 
 const NEEDS_OPT_IN: &str = "only the keyspace's root may read its backup, and authentication is off; \
                             turn it on, or start the members with --backup-revert-without-auth";
+const BEFORE_ITS_DATA: &str =
+    "the backup shows that it was still new, or that `migrate` was still copying into it; give a revision instead";
 
 impl LocalKeyspace {
     /// Returns 0 if the revision is not known.
@@ -25,6 +28,9 @@ impl LocalKeyspace {
     pub async fn archive_diff(&self, request: DiffRequest) -> Result<Result<DiffResponse, String>, Error> {
         let auth = self.view_for_user().await?.auth();
         auth.check_root(&self.caller)?;
+        if self.running.fleet.archive.readers_for(&self.replica).is_empty() {
+            return Ok(Err(NO_BACKUP.into()));
+        }
         // People compact to put old secrets out of reach.
         if !auth.enabled() && self.caller != Caller::System && !self.running.config.options.backup_revert_without_auth {
             return Ok(Err(NEEDS_OPT_IN.into()));
@@ -44,6 +50,11 @@ impl LocalKeyspace {
             }
         };
         let from = past.store.revision();
+        // The application's keys were elsewhere then. Taking them for absent would delete them.
+        let was_incomplete = from.get() == 1 || past.store.view().lease(MIGRATION_LEASE).is_some();
+        if was_incomplete && matches!(moment, Moment::TimeMillis(_)) {
+            return Ok(Err(BEFORE_ITS_DATA.into()));
+        }
         let read =
             move |view: &ReadView, query: &Query| Ok(browse::diff_between(&past.store.view(), view, query, from)?);
         let options = wire::diff_options(&request);

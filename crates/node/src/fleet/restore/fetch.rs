@@ -84,13 +84,14 @@ impl ArchiveAccess {
 
     /// Starts to replay the replica's keyspace up to `moment`, unless that has begun, and waits briefly for it.
     pub async fn replay_point(&self, replica: &Replica, moment: Moment) -> Replayed {
-        let keyspace = replica.group.state.keyspace_id;
-        let job = || {
-            let archives = BTreeSet::from([KeyspaceId::DEFAULT, keyspace]).into_iter().rev();
-            let readers = archives.filter_map(|id| self.reader_of(id)).collect();
-            Job::new(&self.storage, &self.dir, readers, replica, moment)
-        };
-        self.points.replay(keyspace, moment, job).await
+        let job = || Job::new(&self.storage, &self.dir, self.readers_for(replica), replica, moment);
+        self.points.replay(replica.group.state.keyspace_id, moment, job).await
+    }
+
+    /// The keyspace's own archive, and then the cluster's.
+    pub fn readers_for(&self, replica: &Replica) -> Vec<Arc<dyn ArchiveReader>> {
+        let archives = BTreeSet::from([KeyspaceId::DEFAULT, replica.group.state.keyspace_id]).into_iter().rev();
+        archives.filter_map(|id| self.reader_of(id)).collect()
     }
 
     pub async fn fetch(&self, request: &Fetch) -> Result<Vec<FetchOutcome>, Error> {

@@ -36,6 +36,13 @@ async fn only_a_keyspaces_root_reads_its_backup_and_never_that_of_an_earlier_nam
     eventually("the audit line", async || std::fs::read_to_string(&audit).unwrap().lines().any(is_recorded)).await;
 
     fails("revert first --to-revision 4 --yes --user app:pw", "permission denied");
+    for line in ["put kz 1", "put z 1", "role grant-permission app read z --prefix"] {
+        site.run_in("a", line);
+    }
+    fails("revert k z --to-revision 4 --yes --user app:pw", "permission denied; the revert must write \"z\"");
+    assert_eq!(site.value("a"), "secret");
+    let one_key = site.run_in("a", "revert --exact k --to-revision 2 --dry-run");
+    assert!(one_key.contains("backup:\n  delete k\n0 to create, 0 to change, 1 to delete"), "{one_key}");
     let said = site.run_in("a", "revert k --to-revision 4 --yes --user app:pw");
     assert!(said.contains(" --keyspace=a --user=app --cacert=") && !said.contains(":pw"), "{said}");
 

@@ -7,7 +7,7 @@ use crate::env::{Env, blocking, bulkhead};
 use crate::fleet::restore::staging::{Files, Staged, is_disk_low};
 use crate::fleet::storage::ReplicaStorage;
 use crate::replica::Replica;
-use crate::snapshot::archive_reader::{ArchiveReader, ArchivedLog, Moment, PointError};
+use crate::snapshot::archive_reader::{ArchiveReader, ArchivedLog, Moment, NO_BACKUP, PointError};
 use crate::snapshot::replay::BaseInstall;
 use quorate_crypto::Keyring;
 use quorate_proto::quorate_v1::ReplayProgress;
@@ -99,7 +99,7 @@ impl Job {
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        Err(first_error.unwrap_or_else(|| refused("the keyspace has no continuous backup")))
+        Err(first_error.unwrap_or_else(|| refused(NO_BACKUP)))
     }
 
     async fn replay(&self, log: &dyn ArchivedLog, state: &watch::Sender<Replayed>) -> Result<Staged, PointError> {
