@@ -70,7 +70,7 @@ async fn the_library_takes_json_and_rechecks_a_keyspace_before_deleting_it() {
     });
     let cluster = task.await.unwrap();
 
-    let none = Desired::from_json(json!({"keyspaces": []})).unwrap();
+    let none = Desired::from_json(json!({"keyspaces": [], "auth": null})).unwrap();
     let plan = apply::plan(&cluster, &none, Prune::everything([])).await.unwrap();
     assert_eq!(plan.changes().len(), 1);
     site.ok("--keyspace a --user root:team-secret put k v");
@@ -95,6 +95,9 @@ fn an_invalid_file_is_rejected_with_its_lines_before_connecting() {
         "users: [app]",
         "auth: true\nauth: false",
         "users:\n  - name: a\n    password-file:",
+        "keyspaces:\n  - name: a\n    protect:\n    quota: 1GiB",
+        "keyspaces:\n  - {name: a, zones: ~}",
+        "auth:\nusers: []",
         "users:
   - {name: a, password: inline-secret}
   - {name: a, password-file: absent}
@@ -125,7 +128,10 @@ keyspaces:
         Error: cluster.yaml:2: expected a list, such as [a, b] or lines that start with "- "
         Error: cluster.yaml:1: expected keys with values, such as "name: a"
         Error: cluster.yaml:2: duplicate mapping key `auth` is not allowed here
-        Error: cluster.yaml:3: the value is missing
+        Error: cluster.yaml:3: the value is missing; give one, write [] for an empty list, or remove the key (in password-file)
+        Error: cluster.yaml:3: the value is missing; give one, write [] for an empty list, or remove the key (in protect)
+        Error: cluster.yaml:2: the value is missing; give one, write [] for an empty list, or remove the key (in zones)
+        Error: cluster.yaml:1: the value is missing; give one, write [] for an empty list, or remove the key (in auth)
         Error: cluster.yaml:2: a password does not belong in this file; use password-file or password-env
         cluster.yaml:3: user a is declared twice
         cluster.yaml:3: cannot read a password from absent: No such file or directory (os error 2)

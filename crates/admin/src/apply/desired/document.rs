@@ -9,12 +9,19 @@ use crate::apply::text::{shown, suggestion};
 
 pub(super) type Text = Spanned<String>;
 
+/// What [`not_null`] expects.
+const ANY_VALUE: &str = "a value";
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Document {
+    #[serde(default, deserialize_with = "not_null")]
     pub auth: Option<bool>,
+    #[serde(default, deserialize_with = "not_null")]
     pub users: Option<Vec<User>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub roles: Option<Vec<Role>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub keyspaces: Option<Vec<Keyspace>>,
 }
 
@@ -22,19 +29,33 @@ pub(super) struct Document {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Keyspace {
     pub name: Text,
+    #[serde(default, deserialize_with = "not_null")]
     pub replicas: Option<Spanned<Quantity>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub zones: Option<Vec<Text>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub leader_zone: Option<Text>,
+    #[serde(default, deserialize_with = "not_null")]
     pub weight: Option<Spanned<Quantity>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub quota: Option<Spanned<Quantity>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub rate_limit: Option<Spanned<Quantity>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub retention: Option<Spanned<Quantity>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub retention_revisions: Option<Spanned<Quantity>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub backup_url: Option<Text>,
+    #[serde(default, deserialize_with = "not_null")]
     pub client_ca_file: Option<Text>,
+    #[serde(default, deserialize_with = "not_null")]
     pub protect: Option<bool>,
+    #[serde(default, deserialize_with = "not_null")]
     pub auth: Option<bool>,
+    #[serde(default, deserialize_with = "not_null")]
     pub users: Option<Vec<User>>,
+    #[serde(default, deserialize_with = "not_null")]
     pub roles: Option<Vec<Role>>,
     pub root_cert_file: Option<Text>,
     pub root_key_file: Option<Text>,
@@ -67,14 +88,17 @@ pub(super) struct Role {
 pub(super) struct Permission {
     pub access: Text,
     pub key: Option<String>,
+    #[serde(default, deserialize_with = "not_null")]
     pub range_end: Option<String>,
     pub prefix: Option<String>,
     pub from_key: Option<String>,
 }
 
-/// A template with an unset variable leaves a key without a value, which must not declare a user without a password.
-fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Text>, D::Error> {
-    Text::deserialize(deserializer).map(Some)
+/// A template with an unset variable leaves a key without a value. That must not pass for a key that was left out, and so
+/// leave a keyspace unprotected or a user without a password.
+fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    let value = Option::deserialize(deserializer)?;
+    value.map(Some).ok_or_else(|| de::Error::invalid_type(de::Unexpected::Unit, &ANY_VALUE))
 }
 
 /// A count, a size or a duration. Without a unit, YAML and JSON read it as a number.
@@ -178,6 +202,9 @@ fn describe(error: &Error) -> String {
             format!("unknown key {}{}", shown(field), suggestion(field, keys()).unwrap_or_else(list))
         }
         Error::NullIntoString { .. } => "the value is missing".into(),
+        Error::SerdeInvalidType { expected, .. } if expected == ANY_VALUE => {
+            "the value is missing; give one, write [] for an empty list, or remove the key".into()
+        }
         Error::SerdeMissingField { field, .. } => format!("the key {field} is missing"),
         Error::Unexpected { expected: "sequence start", .. } => {
             "expected a list, such as [a, b] or lines that start with \"- \"".into()

@@ -49,11 +49,13 @@ impl Desired {
     }
 
     /// Takes a state with the same keys as the file, but with passwords in memory: a user has `password` and
-    /// `previous-password`, and the keys that read them from files and variables are rejected.
+    /// `previous-password`, and the keys that read them from files and variables are rejected. A key whose value is
+    /// `null` counts as left out.
     ///
     /// # Errors
     /// [`Error::Invalid`].
-    pub fn from_json(value: serde_json::Value) -> Result<Self, Error> {
+    pub fn from_json(mut value: serde_json::Value) -> Result<Self, Error> {
+        remove_nulls(&mut value);
         let document = serde_json::from_value(value).map_err(|error| Error::Invalid(error.to_string()))?;
         validate::validate(document, Source::Memory)
     }
@@ -62,6 +64,16 @@ impl Desired {
         let text = text::read(reader, FILE_BYTES_MAX).map_err(|why| format!("cannot read {name}: {why}"));
         let document = text.and_then(|text| document::parse(&text, name)).map_err(Error::Invalid)?;
         validate::validate(document, Source::File { name, directory })
+    }
+}
+
+/// A program writes an absent option as `null`, whereas in a file that is a mistake.
+fn remove_nulls(value: &mut serde_json::Value) {
+    if let Some(object) = value.as_object_mut() {
+        object.retain(|_, value| !value.is_null());
+        object.values_mut().for_each(remove_nulls);
+    } else if let Some(array) = value.as_array_mut() {
+        array.iter_mut().for_each(remove_nulls);
     }
 }
 
