@@ -3,7 +3,8 @@
 mod confirmation;
 pub(crate) mod tokenizer;
 
-pub(crate) use confirmation::{confirm, require_confirmation};
+pub use confirmation::confirm;
+pub(crate) use confirmation::require_confirmation;
 
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal as _, Read as _, Write as _};

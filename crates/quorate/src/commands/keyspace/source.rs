@@ -1,12 +1,13 @@
 //! Reads the source of `keyspace restore` as an unencrypted snapshot file, in chunks.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, IsTerminal as _, Read as _};
 use std::path::PathBuf;
 
 use quorate_backup::{Archive, BackupError, BackupUrl, PointSnapshot, Target};
 use quorate_cli::error::CliError;
 use quorate_cli::go_compat::os_error;
+use quorate_cli::input::confirm;
 use quorate_cli::output::progress::{Progress, Unit};
 use quorate_client::KeyspaceSettings;
 use quorate_crypto::{Decryptor, Keyring, is_encrypted};
@@ -71,7 +72,11 @@ impl Source {
         };
         let implied = if archive.has_keyspace(name) { name } else { "default" };
         if keyspace.is_none() && archive.has_named_keyspaces() {
-            eprintln!("Taking keyspace {implied} from the backup; --from-keyspace chooses another");
+            if implied == name {
+                eprintln!("Taking keyspace {name} from the backup; --from-keyspace chooses another");
+            } else {
+                confirm_fallback(name).await?;
+            }
         }
         let keyspace = keyspace.as_deref().unwrap_or(implied);
         let replay = async |archive: &Archive| {
@@ -132,6 +137,25 @@ impl Source {
             Self::File(file) => file.next(),
             Self::Point(point) => Ok(point.snapshot.next().await.map_err(CliError::failed)?.map(Vec::from)),
         }
+    }
+}
+
+/// A mistyped name would give a tenant the data of `default`. Scripts rely on that fallback, so only a terminal is asked.
+async fn confirm_fallback(name: &str) -> Result<(), CliError> {
+    eprintln!(
+        "warning: the backup has no keyspace {name:?}, so this restores the data of keyspace default under that name. \
+         `quorate backup list` shows its keyspaces, and --from-keyspace chooses one"
+    );
+    if !io::stdin().is_terminal() {
+        return Ok(());
+    }
+    // The runtime does not wait for this thread, so an interrupt ends the command without an answer.
+    let (answer, answered) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || answer.send(confirm("Type default to confirm: ", "default")).is_ok());
+    if answered.await.map_err(CliError::failed)?? {
+        Ok(())
+    } else {
+        Err(CliError::failed("the answer does not match; nothing was restored"))
     }
 }
 
