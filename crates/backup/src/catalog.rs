@@ -303,17 +303,21 @@ impl Catalog {
         missing
     }
 
-    /// The bases, and then the other objects, that no point at or after `cutoff_ms` needs.
+    /// The bases, and then the segments, that no point at or after `cutoff_ms` needs.
     pub(crate) fn expired(&self, cutoff_ms: u64, now_ms: u64) -> [Vec<String>; 2] {
         let paths = |bases: &[Stored<Base>]| bases.iter().map(|(base, _)| self.home.path(base)).collect();
-        let old_heads = self.heads.iter().rev().skip(1).map(|head| self.home.path(head));
         let kept = times::current_at(self.bases.iter().map(|(base, _)| base.time_ms), cutoff_ms, now_ms);
-        let Some(kept) = kept else { return [Vec::new(), old_heads.collect()] };
+        let Some(kept) = kept else { return [Vec::new(), Vec::new()] };
         // The next leader continues from the newest segment.
         let newest = self.segments.iter().map(|(segment, _)| segment.next).max().unwrap_or(0);
         let needed = self.bases[kept].0.next.min(newest);
         let segments = self.segments.iter().filter(|(segment, _)| segment.next < needed);
-        [paths(&self.bases[..kept]), segments.map(|(segment, _)| self.home.path(segment)).chain(old_heads).collect()]
+        [paths(&self.bases[..kept]), segments.map(|(segment, _)| self.home.path(segment)).collect()]
+    }
+
+    /// All heads but the newest, oldest first.
+    pub(crate) fn replaced_heads(&self) -> Vec<String> {
+        self.heads.iter().rev().skip(1).rev().map(|head| self.home.path(head)).collect()
     }
 }
 

@@ -19,6 +19,10 @@ const REQUESTS_MAX: usize = 12;
 /// How often to list the heads again because one was replaced before it could be read.
 const HEAD_ATTEMPTS: usize = 10;
 
+/// How many of each member's heads are read. A member deletes its previous head, so it has more than one only after a
+/// failure, or in a write-once bucket, where it has thousands.
+pub(crate) const HEADS_PER_MEMBER: usize = 4;
+
 /// The tables of some objects.
 pub(crate) struct Tables<N, T> {
     /// Sorted by name.
@@ -53,9 +57,28 @@ async fn read_tables<N: Name + Copy, T: Row>(
     Ok(tables)
 }
 
+/// The names of the members' heads, sorted.
+#[derive(Default)]
+pub(crate) struct Heads {
+    pub recent: Vec<Stored<MemberHead>>,
+    pub replaced: Vec<Stored<MemberHead>>,
+}
+
+pub(crate) async fn list_heads(location: &Location, timeline: TimelineId) -> Result<Heads> {
+    let all = list::<MemberHead>(location, timeline, None).await?;
+    let mut heads = Heads::default();
+    for of_member in all.chunk_by(|(a, _), (b, _)| a.member == b.member) {
+        let (replaced, recent) = of_member.split_at(of_member.len().saturating_sub(HEADS_PER_MEMBER));
+        heads.replaced.extend(replaced);
+        heads.recent.extend(recent);
+    }
+    Ok(heads)
+}
+
+/// Reads the recent heads.
 pub(crate) async fn heads(location: &Location, timeline: TimelineId) -> Result<Tables<MemberHead, Mark>> {
     for _ in 0..HEAD_ATTEMPTS {
-        let tables = read_tables(location, timeline, list(location, timeline, None).await?).await?;
+        let tables = read_tables(location, timeline, list_heads(location, timeline).await?.recent).await?;
         if !tables.has_vanished {
             return Ok(tables);
         }

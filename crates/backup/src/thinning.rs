@@ -32,7 +32,10 @@ pub(crate) async fn thin(
             let kept = catalog.home.path(kept);
             match verify(location, keyring, &kept, *bytes).await {
                 Ok(()) => {
-                    location.delete(replaced.iter().map(|(base, _)| catalog.home.path(base)).collect()).await?;
+                    if !location.discard(replaced.iter().map(|(base, _)| catalog.home.path(base)).collect()).await {
+                        // The later bases are locked too, so downloading them would be in vain.
+                        return Ok(corrupt);
+                    }
                     tracing::info!(after = kept, count = replaced.len(), "thinned out old base snapshots");
                 }
                 Err(error @ BackupError::Corrupt { .. }) => corrupt.push(error),

@@ -35,11 +35,13 @@ struct State {
     outages: BTreeMap<usize, StoreOutage>,
     /// The uploads that are still on their way, although their clients have given up.
     delayed: Vec<(Path, PutPayload)>,
+    /// Whether objects can be neither replaced nor deleted.
+    is_write_once: bool,
 }
 
 impl Bucket {
     pub fn new(random: Random) -> Arc<Bucket> {
-        let state = State { random, outages: BTreeMap::new(), delayed: Vec::new() };
+        let state = State { random, outages: BTreeMap::new(), delayed: Vec::new(), is_write_once: false };
         Arc::new(Bucket { objects: InMemory::new(), state: Mutex::new(state) })
     }
 
@@ -51,6 +53,27 @@ impl Bucket {
     /// A copy of the objects that exist now, without latency or outages.
     pub fn copy(&self) -> Location {
         Location::simulated(Arc::new(self.objects.fork()))
+    }
+
+    #[cfg(test)]
+    pub fn set_write_once(&self, is_write_once: bool) {
+        self.state.lock().is_write_once = is_write_once;
+    }
+
+    /// The number of objects whose path contains `text`.
+    #[cfg(test)]
+    pub fn count(&self, text: &str) -> usize {
+        let objects: Vec<ObjectMeta> = immediately(self.objects.list(None).try_collect());
+        objects.iter().filter(|object| object.location.as_ref().contains(text)).count()
+    }
+
+    async fn check_unlocked(&self, path: &Path) -> Result<()> {
+        let is_write_once = self.state.lock().is_write_once;
+        if is_write_once && self.objects.head(path).await.is_ok() {
+            let source = "the object is locked".into();
+            return Err(object_store::Error::PermissionDenied { path: path.to_string(), source });
+        }
+        Ok(())
     }
 
     pub fn begin_outage(&self, machine: usize, outage: StoreOutage) {
@@ -129,7 +152,11 @@ impl ObjectStore for Connection {
             tokio::time::sleep(TIMEOUT).await;
             return Err(failure("timed out"));
         }
-        self.send(self.bucket.objects.put_opts(path, payload, options)).await
+        let put = async {
+            self.bucket.check_unlocked(path).await?;
+            self.bucket.objects.put_opts(path, payload, options).await
+        };
+        self.send(put).await
     }
 
     async fn put_multipart_opts(&self, path: &Path, options: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
@@ -144,7 +171,13 @@ impl ObjectStore for Connection {
         let connection = self.clone();
         let delete = move |path: Path| {
             let connection = connection.clone();
-            async move { connection.send(connection.bucket.objects.delete(&path)).await.map(|()| path) }
+            async move {
+                let delete = async {
+                    connection.bucket.check_unlocked(&path).await?;
+                    connection.bucket.objects.delete(&path).await
+                };
+                connection.send(delete).await.map(|()| path)
+            }
         };
         paths.and_then(delete).boxed()
     }

@@ -107,6 +107,7 @@ async fn maintain(context: &Context, timeline: TimelineId) -> Result<()> {
     for names in catalog.expired(context.cutoff_ms(), now_ms()) {
         context.location.delete(names).await?;
     }
+    context.location.discard(catalog.replaced_heads()).await;
     // Never beside the expiry, or each could delete the base that the other relies on.
     let corrupt =
         thinning::thin(&context.location, context.source.keyring(), &catalog, &context.options, now_ms()).await?;

@@ -249,10 +249,7 @@ async fn write_head(context: &Context, tail: &mut Tail, confirmed_ms: u64) -> Re
     }
     context.location.put(&head.path(tail.timeline), Bytes::new()).await?;
     let Some(old) = tail.head.replace(head) else { return Ok(()) };
-    // A bucket may forbid deletes. The retention task reports that, and the log must not stop for it.
-    if let Err(error) = context.location.delete(vec![old.path(tail.timeline)]).await {
-        tracing::debug!(%error, "cannot delete the previous head");
-    }
+    context.location.discard(vec![old.path(tail.timeline)]).await;
     Ok(())
 }
 

@@ -19,8 +19,8 @@ pub(super) async fn find_mismatch(context: &Context, tail: &mut Tail) -> Result<
     let others: Vec<_> = heads.into_iter().map(|(head, _)| head).filter(|head| Some(*head) != tail.head).collect();
     // A head that only confirms the same segment adds no entries.
     let is_news = |head: &Head| {
-        !tail.checked_heads.contains(head)
-            && tail.head.is_none_or(|own| (own.first, own.next) != (head.first, head.next))
+        tail.head.is_none_or(|own| (own.first, own.next) != (head.first, head.next))
+            && !tail.checked_heads.contains(head)
     };
     if others.iter().any(is_news) {
         let segments = list::<Segment>(&context.location, tail.timeline, after.as_deref()).await?;

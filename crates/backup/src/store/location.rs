@@ -198,9 +198,19 @@ impl Location {
         checked.unwrap_or(Ok(())).map_err(|error| BackupError::io(path, error))
     }
 
+    /// Writes an object. In an archive, its name determines its content, so a write-once bucket may refuse it if it
+    /// has it already. That happens to markers, and to an upload that is repeated because its response was lost.
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
         self.check_mounted().await?;
-        self.request().put(&self.path(name), bytes.into()).await.map(drop).map_err(|error| self.error(name, &error))
+        let path = self.path(name);
+        let size = bytes.len() as u64;
+        let Err(error) = self.request().put(&path, bytes.into()).await else { return Ok(()) };
+        // An object that the URL itself names, such as a snapshot, can have any content.
+        let may_exist = is_refusal(&error) && !name.is_empty();
+        if may_exist && self.request().head(&path).await.is_ok_and(|object| object.size == size) {
+            return Ok(());
+        }
+        Err(self.error(name, &error))
     }
 
     pub(super) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
@@ -292,20 +302,46 @@ impl Location {
         Ok(found)
     }
 
-    /// Deletes objects. One that is already gone is not an error.
+    /// Deletes objects that have expired. One that is already gone is not an error.
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<()> {
-        self.count_requests(names.len());
+        self.try_delete(names).await.map_err(|error| {
+            let mut message = describe(&error);
+            if is_refusal(&error) {
+                message.push_str("; if the bucket locks objects, set --backup-retention above its period, or to 0");
+            }
+            BackupError::Store { url: self.url.to_string(), message }
+        })
+    }
+
+    /// Deletes objects that newer ones have replaced, and returns whether that succeeded. A write-once bucket keeps them
+    /// for a while, which does no harm. If the store permits no deletes at all, [`Self::delete`] reports that.
+    pub(crate) async fn discard(&self, names: Vec<String>) -> bool {
+        let outcome = self.try_delete(names).await;
+        outcome.inspect_err(|error| tracing::debug!(error = describe(error), "cannot delete replaced objects")).is_ok()
+    }
+
+    /// Stops at the first error.
+    async fn try_delete(&self, names: Vec<String>) -> object_store::Result<()> {
         let location = self.clone();
-        let paths = futures::stream::iter(names).map(move |name| Ok(location.path(&name)));
+        let paths = futures::stream::iter(names).map(move |name| {
+            location.count_requests(1);
+            Ok(location.path(&name))
+        });
         let mut results = self.store.delete_stream(paths.boxed());
         while let Some(result) = results.next().await {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.error("", &error)),
+                Err(error) => return Err(error),
             }
         }
         Ok(())
     }
+}
+
+/// Whether the store has answered with HTTP 403, 409 or 412, as it does for a locked object.
+fn is_refusal(error: &object_store::Error) -> bool {
+    use object_store::Error::{AlreadyExists, PermissionDenied, Precondition};
+    matches!(error, PermissionDenied { .. } | AlreadyExists { .. } | Precondition { .. })
 }
 
 /// One line with the error and its root cause. Query strings are removed, because Azure's hold credentials.

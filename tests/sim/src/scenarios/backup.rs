@@ -138,6 +138,54 @@ fn a_member_that_missed_a_deletion_neither_damages_the_archive_nor_revives_the_k
     assert!(timeline.keyspaces.iter().all(|it| it.deleted.is_some()), "{:?}", timeline.keyspaces);
 }
 
+fn backup_errors(cluster: &mut Cluster) -> String {
+    let keyspaces = cluster.call(0, |node| async move { node.keyspaces().await.unwrap() });
+    keyspaces.into_iter().flat_map(|keyspace| keyspace.backups).map(|backup| backup.error).collect()
+}
+
+fn write_for_a_second(cluster: &mut Cluster) {
+    cluster.call(0, |node| async move { node.keyspace().put("k", "v").await.unwrap() });
+    cluster.run_for(Duration::from_secs(1));
+}
+
+#[test]
+fn a_write_once_bucket_causes_no_error_and_is_tidied_when_its_locks_end() {
+    let (mut cluster, bucket) = start(config(), 1 << 20, Duration::from_secs(4));
+    bucket.set_write_once(true);
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        cluster.call(0, move |node| async move { create_keyspace(&node, name).await });
+        (0..2).for_each(|_| write_for_a_second(&mut cluster));
+    }
+    let versions = bucket.count("/catalog/");
+    (0..7).for_each(|_| write_for_a_second(&mut cluster));
+    assert_eq!(backup_errors(&mut cluster), "");
+    assert_eq!(bucket.count("/catalog/"), versions);
+    let timelines = paused_runtime().block_on(Archive::open_at(bucket.copy(), None)).unwrap().timelines();
+    assert_eq!((timelines.len(), &timelines[0].problems), (1, &Vec::new()));
+    assert!(timelines[0].keyspaces.iter().all(|it| it.windows.len() == 1), "{:?}", timelines[0].keyspaces);
+
+    // The default keyspace needs one head, and readers take four of a member's.
+    assert!(bucket.count("/head/") > 6);
+    bucket.set_write_once(false);
+    cluster.run_until("the deletion of the old heads", |_| bucket.count("/head/") <= 5);
+}
+
+#[test]
+fn a_write_once_bucket_that_outlasts_the_retention_is_reported() {
+    let (mut cluster, bucket) = start_members(1, config(), 1 << 20, |options| {
+        options.retention = Duration::from_secs(1);
+        options.base_interval = Duration::from_secs(1);
+    });
+    bucket.set_write_once(true);
+    let is_reported = (0..60).any(|_| {
+        write_for_a_second(&mut cluster);
+        // Scripts run with the real wall clock.
+        std::thread::sleep(Duration::from_millis(200));
+        backup_errors(&mut cluster).contains("set --backup-retention above its period")
+    });
+    assert!(is_reported, "{}", backup_errors(&mut cluster));
+}
+
 mod slow {
     use super::*;
 

@@ -15,7 +15,7 @@ use super::catalog;
 use super::packs::PackWriter;
 use super::replicas::{Ledger, Replicas};
 use super::stream::{Stream, Tail};
-use crate::catalog::{list, timelines};
+use crate::catalog::timelines;
 use crate::error::{BackupError, Result};
 use crate::format::{Cause, Home, Mark, MemberHead, Name, Part, TimelineId, Track, encode_rows, seal};
 use crate::shared;
@@ -56,7 +56,7 @@ struct Session {
     /// The newest marks of all members, as of `heads_read`.
     known: BTreeMap<GroupId, Mark>,
     heads_read: Option<Instant>,
-    /// This member's heads in the store, oldest first.
+    /// This member's recent heads in the store, oldest first.
     own_heads: Vec<MemberHead>,
     head_written: Option<Instant>,
     last_segment: Option<Instant>,
@@ -197,7 +197,7 @@ impl Session {
 
     /// Whether there is a head in this member's name that it does not remember writing, as a copy of it would leave.
     async fn has_unknown_head(&self, context: &Context) -> Result<bool> {
-        let heads = list::<MemberHead>(&context.location, self.timeline, None).await?;
+        let heads = shared::list_heads(&context.location, self.timeline).await?.recent;
         Ok(heads.iter().any(|(head, _)| head.member == context.node.member_id() && !self.own_heads.contains(head)))
     }
 
@@ -381,11 +381,11 @@ impl Session {
                 release(stream, mark);
             }
         }
-        let old = std::mem::replace(&mut self.own_heads, vec![head]);
-        // A bucket may forbid deletes. The retention task reports that, and the log must not stop for it.
-        if let Err(error) = context.location.delete(old.iter().map(|head| head.path(self.timeline)).collect()).await {
-            tracing::debug!(%error, "cannot delete the previous head");
+        if context.location.discard(self.own_heads.iter().map(|head| head.path(self.timeline)).collect()).await {
+            self.own_heads.clear();
         }
+        self.own_heads.push(head);
+        self.own_heads.drain(..self.own_heads.len().saturating_sub(shared::HEADS_PER_MEMBER));
         Ok(())
     }
 

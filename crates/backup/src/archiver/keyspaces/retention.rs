@@ -79,7 +79,12 @@ async fn apply(context: &Context, timeline: TimelineId, cutoff_ms: u64) -> Resul
     location.delete(expired.iter().map(|pack| pack.path(timeline)).collect()).await?;
     let indexes = all_packs.indexes.iter().map(|(index, _)| *index);
     let empty = indexes.filter(|index| all_packs.in_index(*index).iter().all(|(pack, _)| expired.contains(pack)));
-    location.delete(empty.map(|index| index.path(timeline)).collect()).await?;
+    // An index is younger than its packs, so a write-once bucket may still hold on to it.
+    location.discard(empty.map(|index| index.path(timeline)).collect()).await;
+    // Before the recent heads, or these would take their place.
+    for of_member in shared::list_heads(location, timeline).await?.replaced.chunk_by(|a, b| a.0.member == b.0.member) {
+        location.discard(of_member.iter().map(|(head, _)| head.path(timeline)).collect()).await;
+    }
 
     // The head of a member that has left, or leads nothing, goes once newer ones have taken over its keyspaces.
     let (old_heads, new_heads): (Vec<_>, Vec<_>) = heads.iter().partition(|(head, _)| head.time_ms <= cutoff_ms);
