@@ -19,7 +19,7 @@ use crate::snapshot::error::SnapshotError;
 use crate::snapshot::{HashCheck, Opened, SnapshotFile};
 use crate::timeline::history;
 use bytes::Bytes;
-use quorate_core::{ClusterId, MemberId, Revision, Term};
+use quorate_core::{AlarmKind, ClusterId, Delta, MemberId, Revision, SystemChange, Term};
 use quorate_crypto::Keyring;
 use quorate_proto::fleet_v1::{Fork, ForkCause};
 use quorate_storage::{HashKv, Installer, NewCluster, SnapshotMeta, Store};
@@ -247,6 +247,7 @@ pub(crate) async fn finish(
     me: MemberId,
     replicas: &[u32],
 ) -> Result<Restored, Error> {
+    clear_orphaned_no_space(store)?;
     let mut identity = new_identity(config, env.as_ref(), cluster_id, me, BTreeMap::new());
     identity.data_key = ciphers.as_ref().map(|ciphers| ciphers.data_key);
     identity.has_catalog = !store.catalog().is_empty();
@@ -260,6 +261,26 @@ pub(crate) async fn finish(
         compacted: store.compacted(),
         alarms: store.alarms().len(),
     })
+}
+
+/// Only its own member clears a NOSPACE alarm, so that of a member which the new cluster lacks would block writes
+/// forever. A CORRUPT alarm stays, because it may be about the restored data.
+fn clear_orphaned_no_space(store: &Store) -> Result<(), Error> {
+    let members = raft::members_of(&store.membership())?;
+    let mut alarms = store.alarms();
+    alarms.retain(|alarm| alarm.kind == AlarmKind::NoSpace && members.iter().all(|member| member.id != alarm.member));
+    if alarms.is_empty() {
+        return Ok(());
+    }
+    let mut writer = store.writer();
+    let applied = writer.applied();
+    let system = alarms.into_iter().map(SystemChange::AlarmRemove).collect();
+    writer.commit(Delta { system, ..Delta::default() }, applied);
+    writer.publish();
+    drop(writer);
+    // A flush alone would write nothing back, because the log position has not changed.
+    while !store.write_back(usize::MAX)?.empty {}
+    Ok(store.flush().map(drop)?)
 }
 
 /// Opens a snapshot file and runs the validation pass.
