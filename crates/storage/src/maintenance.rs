@@ -31,7 +31,7 @@ pub(crate) const WRITE_BACK_BYTES: usize = 4 << 20;
 const CLEANUP_BYTES_MAX: usize = 8 << 20;
 
 /// Keys per checkpoint step before a revision bump.
-const BUMP_KEYS_PER_STEP: usize = 4096;
+pub(crate) const BUMP_KEYS_PER_STEP: usize = 4096;
 
 /// The result of a maintenance step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -157,7 +157,9 @@ pub fn check_local_replicas(machine: &Machine, node: &Node, statuses: &[Keyspace
     }
     let expected: BTreeSet<_> =
         replicas.iter().flat_map(|(id, _)| [format!("{id}.replica"), format!("{id}/engine.redb")]).collect();
-    let files = replica_files(machine);
+    let mut files = replica_files(machine);
+    // An engine that came out of the trash has brought its entry along.
+    files.retain(|file| !replicas.iter().any(|(id, _)| *file == format!("{id}/ENTRY")));
     if files != expected {
         return Err(format!("m{} has the files {files:?} instead of {expected:?}", machine.index));
     }

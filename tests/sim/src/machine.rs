@@ -647,12 +647,6 @@ impl Env for SimEnv {
         self.remove_files(dir)
     }
 
-    fn move_engine_dir(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.rename(&from.join("engine.redb"), &to.join("engine.redb"))?;
-        self.disk.sync_dir(to)?;
-        self.disk.sync_dir(from)
-    }
-
     fn patience(&self) -> Patience {
         self.patience.clone()
     }

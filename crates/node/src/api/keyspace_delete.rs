@@ -61,7 +61,8 @@ impl Node {
         let backups = async { if has_backup { complete_backups(&record, call).await } else { None } };
         let (survey, complete_until) =
             Box::pin(futures::future::join(fleet.surveyor.survey(Some(record.id)), backups)).await;
-        let may_lack_copies = may_lack_copies(&record, &survey?);
+        let reserve_bytes = fleet.cluster().state.store.last_engine_disk().map_or(0, |disk| disk.reserve_bytes());
+        let may_lack_copies = may_lack_copies(&record, &survey?, reserve_bytes);
         let mut response = fleet.submit(Kind::Delete(request)).await?.deletion.unwrap_or_default();
         response.may_lack_copies = may_lack_copies && response.kept_seconds > 0;
         response.is_backup_behind = has_backup && complete_until.is_none_or(|until| until <= Instant::now());

@@ -131,6 +131,11 @@ impl Catalog {
         self.deleted().find(|deleted| deleted.record.replicas.iter().any(|listed| listed.id == replica))
     }
 
+    /// The keyspace in the trash that `record` is bringing back.
+    pub fn undeleted_by(&self, record: &KeyspaceRecord) -> Option<Deleted<'_>> {
+        self.deleted().find(|deleted| record.restore.is_some() && deleted.tombstone.successor_id == record.id)
+    }
+
     /// Whether a keyspace was deleted and has left the trash. That is permanent, so any member's copy can tell.
     pub fn has_purged(&self, id: u32) -> bool {
         self.has_allocated(id) && self.get(id).is_none() && self.get_deleted(id).is_none()

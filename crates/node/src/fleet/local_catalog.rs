@@ -6,6 +6,7 @@ use crate::cluster::catalog::{Catalog, CatalogEdit};
 use crate::cluster::membership;
 use crate::common::error::Error;
 use crate::common::ids::KeyspaceId;
+use crate::env::blocking;
 use crate::keyspace::Group;
 use crate::raft;
 use parking_lot::Mutex;
@@ -37,6 +38,17 @@ impl LocalCatalog {
             *catalog = Arc::new(catalog.next(rows)?);
         }
         Ok(catalog.clone())
+    }
+
+    /// Keeps a crash from setting the catalog back.
+    pub fn make_durable(&self) -> Result<(), Error> {
+        let state = &self.cluster.state;
+        blocking(|| state.store.flush()).inspect_err(|error| {
+            if !error.is_disk_full() {
+                state.fail_storage(error);
+            }
+        })?;
+        Ok(())
     }
 
     /// The members that should serve a keyspace, if it exists.

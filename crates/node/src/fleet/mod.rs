@@ -39,7 +39,7 @@ pub use error::KeyspaceError;
 pub(crate) use host::HostLoop;
 pub(crate) use monitor::Monitor;
 pub(crate) use pulses::send_pulses;
-pub(crate) use relay::Relay;
+pub(crate) use relay::{Relay, undelete_in_place};
 pub use restore::ClusterReplay;
 pub(crate) use restore::Replayed;
 pub(crate) use settings::is_in_cluster_backup;
@@ -55,6 +55,7 @@ use crate::keyspace::Group;
 use crate::replica::{Replica, StartSequence};
 use crate::trash::Trash;
 use admin::deletion::Deletions;
+use admin::expiry::Expiry;
 use admin::keyspaces::KeyspaceAdmin;
 use admin::members::MemberAdmin;
 use forwarded_calls::ForwardedCalls;
@@ -72,6 +73,7 @@ use std::sync::atomic::AtomicBool;
 use storage::ReplicaStorage;
 use survey::{ReplicaReporter, Surveyor};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// The jobs of this folder, and the signals that they share with the recovery and the reconciler.
 pub(crate) struct Fleet {
@@ -145,6 +147,7 @@ impl Fleet {
             storage: storage.clone(),
             surveyor: surveyor.clone(),
             has_leftover_files: AtomicBool::new(true),
+            stopped: Mutex::default(),
         });
         let starter = Starter {
             default: default.clone(),
@@ -179,6 +182,7 @@ impl Fleet {
             },
             deletions: Deletions {
                 config: config.clone(),
+                expiry: Mutex::new(Expiry::new(Instant::now())),
                 env,
                 cluster_id: default.cluster_id,
                 catalog: catalog.clone(),

@@ -6,7 +6,9 @@ use super::error::KeyspaceError;
 use super::placement::loads::Loads;
 use super::survey::{Condition, Survey};
 use super::{Fleet, placement, settings};
+use crate::cluster::catalog::Catalog;
 use crate::common::ids::Recipient;
+use crate::env::blocking;
 use crate::peer::{Connection, fleet_call};
 use bytes::{Bytes, BytesMut};
 use quorate_core::MemberId;
@@ -74,21 +76,59 @@ fn unreachable(member: &str) -> KeyspaceError {
     KeyspaceError::Upload(format!("member {member}, which receives the backup, does not respond; restore again"))
 }
 
+/// A keyspace that could be created now.
+struct Admitted {
+    record: KeyspaceRecord,
+    catalog: Arc<Catalog>,
+    survey: Survey,
+    founders: Vec<u64>,
+}
+
+async fn admit(fleet: &Fleet, request: &UploadBegin) -> Result<Admitted, KeyspaceError> {
+    fleet.cluster().linearize().await?;
+    let catalog = fleet.catalog()?;
+    let survey = fleet.surveyor.survey_members().await?;
+    fleet.keyspaces.check_members_allow(&request.settings.clone().unwrap_or_default()).await?;
+    let record = new_record(request.name.clone(), request.settings.clone(), &survey)?;
+    check_available(&record.name, &catalog, &survey)?;
+    let founders = placement::founders(&record, &catalog, &survey, &Loads::of(&catalog, &survey));
+    request.undeletes.map_or(Ok(()), |id| check_undeletable(&catalog, id))?;
+    // An undelete does not wait for a member that the keyspace could have served without.
+    if request.undeletes.is_none() || founders.len() <= settings::replicas_wanted(&record) / 2 {
+        placement::check(&record, &catalog, &survey).map_err(KeyspaceError::Placement)?;
+    }
+    Ok(Admitted { record, catalog, survey, founders })
+}
+
+/// Undeletes a keyspace with an entry of this member's trash as its first replica, and waits until it serves. Returns
+/// false if the entry has to be uploaded instead, for example because this member is drained.
+pub(crate) async fn undelete_in_place(
+    fleet: &Fleet,
+    entry_id: &str,
+    request: &UploadBegin,
+) -> Result<bool, KeyspaceError> {
+    let Admitted { record, catalog, survey, .. } = admit(fleet, request).await?;
+    if !placement::eligible(&record, &catalog, &survey).any(|member| member == fleet.me()) {
+        return Ok(false);
+    }
+    let Some(upload_id) = blocking(|| fleet.trash.upload_id(entry_id, request.revision_bump))? else {
+        return Ok(false);
+    };
+    let create = Create {
+        name: record.name,
+        settings: record.settings,
+        staged: Some(pb::Staged { upload_id, member_id: fleet.me(), ..pb::Staged::default() }),
+        undeletes: request.undeletes,
+        ..Create::default()
+    };
+    fleet.submit(Kind::Create(create)).await?;
+    wait_until_ready(fleet, &request.name).await.map(|()| true)
+}
+
 impl Relay {
     /// Checks that the keyspace could be created, and starts an upload to a member that may hold it.
     pub async fn begin(fleet: Arc<Fleet>, mut request: UploadBegin) -> Result<Self, KeyspaceError> {
-        fleet.cluster().linearize().await?;
-        let catalog = fleet.catalog()?;
-        let survey = fleet.surveyor.survey_members().await?;
-        fleet.keyspaces.check_members_allow(&request.settings.clone().unwrap_or_default()).await?;
-        let record = new_record(request.name.clone(), request.settings.take(), &survey)?;
-        check_available(&record.name, &catalog, &survey)?;
-        let founders = placement::founders(&record, &catalog, &survey, &Loads::of(&catalog, &survey));
-        request.undeletes.map_or(Ok(()), |id| check_undeletable(&catalog, id))?;
-        // An undelete does not wait for a member that the keyspace could have served without.
-        if request.undeletes.is_none() || founders.len() <= settings::replicas_wanted(&record) / 2 {
-            placement::check(&record, &catalog, &survey).map_err(KeyspaceError::Placement)?;
-        }
+        let Admitted { record, survey, founders, .. } = admit(&fleet, &request).await?;
         // This member saves a hop.
         let member = founders.iter().find(|id| **id == fleet.me()).or(founders.first());
         let member = *member.ok_or_else(|| KeyspaceError::Placement("no member can hold the keyspace".into()))?;

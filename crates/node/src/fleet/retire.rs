@@ -1,7 +1,7 @@
 //! Takes a replica of a named keyspace out of service, after the catalog has stopped listing it.
 //!
 //! The catalog does not know what a replica holds. Its files are therefore deleted only once another replica has shown
-//! that it contains them, or the trash has a copy.
+//! that it contains them, or the trash has them.
 
 use super::listed::active_replicas;
 use super::recovered::disqualification;
@@ -15,12 +15,17 @@ use crate::env::blocking;
 use crate::raft::Stored;
 use crate::replica::open_engine;
 use crate::timeline::relation::{Relation, is_contained, is_empty, relation};
+use crate::trash::{Closing, is_short_of_space};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use quorate_core::{Alarm, AlarmKind};
 use quorate_proto::fleet_v1::{KeyspaceRecord, Standing};
 use quorate_storage::Store;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// What is known of a keyspace, apart from the replica that it no longer lists.
 pub(crate) enum Heirs {
@@ -36,6 +41,14 @@ pub(crate) enum Heirs {
 
 const RECOVERED: &str = "the keyspace continued without some of this replica's writes";
 
+/// How long the last requests to a stopped replica may keep its engine open, before the other replicas get their turn.
+const CLOSE_WAIT: Duration = Duration::from_secs(1);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// An engine that is still open this long after its replica has stopped is copied to the trash. A program that embeds
+/// the node can keep it open for any time.
+const COPY_AFTER: Duration = Duration::from_secs(5);
+
 pub(crate) struct Retirement {
     pub(super) replicas: Arc<Replicas>,
     pub(super) storage: Arc<ReplicaStorage>,
@@ -43,6 +56,8 @@ pub(crate) struct Retirement {
     /// Whether a crash or an error may have interrupted the creation or deletion of a replica's files. Changes only under
     /// [`Replicas::lock_open`].
     pub(super) has_leftover_files: AtomicBool,
+    /// The stores of stopped replicas that may still be open, by replica ID, each with the time of the stop.
+    pub(super) stopped: Mutex<BTreeMap<u32, (Weak<Store>, Instant)>>,
 }
 
 impl Retirement {
@@ -78,18 +93,22 @@ impl Retirement {
         Some(Heirs::Replicas { standings, predates_recovery })
     }
 
-    /// Stops the replica and deletes its files. Returns false if it has to stay until an heir responds or catches up.
+    /// Stops the replica and deletes its files. Returns false if it has to stay until an heir responds or catches up,
+    /// or its engine is closed.
     pub(crate) async fn retire(&self, replica: &StoredReplica, heirs: &Heirs) -> Result<bool, Error> {
         let id = replica.id.get();
         let _open = self.replicas.lock_open().await?;
-        let running = self.replicas.get(replica.id);
-        if let Some(running) = &running {
+        self.stopped.lock().retain(|_, (store, _)| store.strong_count() > 0);
+        let mut open = self.stopped.lock().get(&id).and_then(|(store, _)| store.upgrade());
+        if let Some(running) = self.replicas.get(replica.id) {
             if !running.stop().await {
                 return Err(Error::Timeout);
             }
-            self.replicas.forget(running);
+            self.replicas.forget(&running);
+            let store = open.insert(running.group.state.store.clone());
+            self.stopped.lock().insert(id, (Arc::downgrade(store), Instant::now()));
         }
-        if !self.secure(replica, running.map(|running| running.group.state.store.clone()), heirs).await? {
+        if !self.secure(replica, open, heirs).await? {
             return Ok(false);
         }
         tracing::info!(keyspace = replica.keyspace, replica = id, "deleting a replica");
@@ -105,8 +124,8 @@ impl Retirement {
         heirs: &Heirs,
     ) -> Result<bool, Error> {
         let (standings, reason, may_be_unique) = match heirs {
-            Heirs::NotNeeded => return Ok(true),
-            Heirs::Deleted(record) => return self.keep_deleted(replica, open, record).await.map(|()| true),
+            Heirs::NotNeeded => return self.return_to_trash(replica, open).await,
+            Heirs::Deleted(record) => return self.keep_deleted(replica, open, record).await,
             Heirs::None(reason) => (&[][..], *reason, true),
             Heirs::Replicas { standings, .. } if standings.is_empty() => return Ok(false),
             Heirs::Replicas { standings, predates_recovery } => (&standings[..], RECOVERED, *predates_recovery),
@@ -129,16 +148,42 @@ impl Retirement {
         replica: &StoredReplica,
         open: Option<Arc<Store>>,
         record: &KeyspaceRecord,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let id = replica.id.get();
-        let Some(store) = self.open_unlisted(replica, open, record.replicas.len() == 1).await? else { return Ok(()) };
-        let log = self.storage.wal.group(id);
-        let stored = Stored { store: &store, log: &log, ..self.replicas.cluster().raft.lineage.stored() };
-        let has_diverged =
-            store.alarms().contains(&Alarm { member: self.replicas.cluster().state.member, kind: AlarmKind::Corrupt });
+        let ReplicaStorage { trash, catalog, .. } = &*self.storage;
+        let cluster = &self.replicas.cluster().state;
+        let current = catalog.current()?;
+        blocking(|| trash.make_room(&current, &cluster.store, 0))?;
+        if blocking(|| is_short_of_space(&cluster.store, 0))? {
+            tracing::warn!(keyspace = record.name, "disk space is low; erasing a deleted keyspace at once");
+            return Ok(true);
+        }
+        let Some(store) = self.open_unlisted(replica, open, record.replicas.len() == 1).await? else { return Ok(true) };
+        let is_overdue = self.stopped.lock().get(&id).is_some_and(|(_, since)| since.elapsed() >= COPY_AFTER);
+        if !is_overdue && !wait_until_unshared(&store).await {
+            return Ok(false);
+        }
+        // The replica must not start again after a crash, because its engine is about to change.
+        catalog.make_durable()?;
+        let has_diverged = store.alarms().contains(&Alarm { member: cluster.member, kind: AlarmKind::Corrupt });
         let is_trusted = !has_diverged && disqualification(record, id, self.storage.first_trusted_id).is_none();
-        let catalog = self.storage.catalog.current()?;
-        blocking(|| self.storage.trash.keep_deleted(&catalog, record, stored, is_trusted))
+        let log = &self.storage.wal.group(id);
+        let closing = Closing { keyspace_id: record.id, files: replica, log, store, is_trusted };
+        blocking(|| trash.keep_deleted(closing)).map(|()| true)
+    }
+
+    /// Gives the trash its engine back, if the replica belongs to an undelete that did not complete.
+    async fn return_to_trash(&self, replica: &StoredReplica, open: Option<Arc<Store>>) -> Result<bool, Error> {
+        let ReplicaStorage { trash, catalog, .. } = &*self.storage;
+        let current = catalog.current()?;
+        let Some(entry) = blocking(|| trash.abandoned_entry(&current, &replica.engine_dir))? else { return Ok(true) };
+        if let Some(store) = open
+            && !wait_until_unshared(&store).await
+        {
+            return Ok(false);
+        }
+        catalog.make_durable()?;
+        blocking(|| trash.move_back(entry, &replica.engine_dir)).map(|()| true)
     }
 
     /// Opens the engine, unless it is `open` already. `None` if there is nothing to keep.
@@ -160,4 +205,13 @@ impl Retirement {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Returns whether dropping `store` will close its engine.
+async fn wait_until_unshared(store: &Arc<Store>) -> bool {
+    let deadline = Instant::now() + CLOSE_WAIT;
+    while store.is_shared() && Instant::now() < deadline {
+        tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+    }
+    !store.is_shared()
 }

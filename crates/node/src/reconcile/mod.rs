@@ -80,9 +80,7 @@ impl Reconciler {
         let role = fleet.cluster().role();
         let leads = role.is_leader && fleet.cluster().has_leader();
         self.observer.take_if(|observer| !leads || observer.term != role.term);
-        if leads {
-            fleet.deletions.expire_deleted().await?;
-        }
+        fleet.deletions.expire_deleted(leads).await?;
         if let Some(rest) = self.rest.take().filter(|_| self.observer.is_some()) {
             self.rest = rest.skip_round(fleet)?;
         }

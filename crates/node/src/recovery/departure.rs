@@ -63,11 +63,13 @@ impl Departure {
             let heirs = views.iter().filter(is_current).filter_map(|view| view.named.get(&replica.keyspace));
             let standings =
                 heirs.filter(|heir| heir.keyspace_id < id).filter_map(|heir| heir.standing.clone()).collect();
-            let open = self.fleet.replicas.get(replica.id).map(|running| running.group.state.store.clone());
             if let Some(deleted) = views.iter().filter(is_current).find_map(|view| view.catalog.deleted_with(id)) {
-                self.fleet.retirement.retire(&replica, &Heirs::Deleted(Box::new(deleted.record.clone()))).await?;
+                let heirs = Heirs::Deleted(Box::new(deleted.record.clone()));
+                // Each attempt waits for the engine to close, and the last one copies it if it stays open.
+                while !self.fleet.retirement.retire(&replica, &heirs).await? {}
                 continue;
             }
+            let open = self.fleet.replicas.get(replica.id).map(|running| running.group.state.store.clone());
             self.fleet
                 .retirement
                 .secure(&replica, open, &Heirs::Replicas { standings, predates_recovery: false })

@@ -449,6 +449,48 @@ async fn different_data_yields_a_different_cluster_id() {
     assert_ne!(clusters[0], clusters[1]);
 }
 
+#[tokio::test]
+async fn a_restore_drops_the_no_space_alarm_of_a_member_that_it_lacks() {
+    let source = populated_store();
+    let corrupt = Alarm { member: MemberId::new(0x1a), kind: AlarmKind::Corrupt };
+    let mut writer = source.writer();
+    let delta = Delta { system: vec![SystemChange::AlarmSet(corrupt)], ..Delta::default() };
+    writer.commit(delta, Applied { term: 5, index: 3 });
+    writer.publish();
+    drop(writer);
+    assert_eq!(source.alarms().len(), 2);
+    let env: Arc<dyn Env> = Arc::new(OsEnv::new());
+    let dir = tempfile::tempdir().unwrap();
+    let snapshot = dir.path().join("s");
+    std::fs::write(&snapshot, snapshot_bytes(&source).await).unwrap();
+    let config = Config { data_dir: dir.path().join("n"), ..Config::default() };
+    let _lock = crate::snapshot::restore::claim(&config, env.as_ref()).unwrap();
+    let restore = Restore { snapshot, check_hash: false, revision_bump: 0, config };
+    assert_eq!(crate::snapshot::restore::restore(&restore, &env, |_, _| ()).await.unwrap().alarms, 1);
+    let reopened = crate::data_dir::storage::open_store(&restore.config, env.as_ref(), None).unwrap();
+    assert_eq!(reopened.alarms(), [corrupt]);
+}
+
+#[test]
+fn a_restore_in_place_keeps_the_data_and_drops_the_old_group() {
+    for revision_bump in [0, 100] {
+        let engine = open_engine(EngineKind::Memory, Path::new(""), EngineConfig::default()).unwrap();
+        let open = || Store::open(engine.clone(), GroupId::DEFAULT, StoreConfig::default()).unwrap();
+        let source = populated_store();
+        let copy = Arc::new(open());
+        raft::copy_store(&source, &copy).unwrap();
+        let start = crate::snapshot::restore::without_members(revision_bump);
+        let revision = Arc::into_inner(copy).unwrap().restore_in_place(start.clone()).unwrap();
+
+        let restored = open();
+        assert_eq!((restored.revision(), revision.get()), (revision, 3 + revision_bump as i64));
+        assert_eq!(restored.compacted() == revision, revision_bump > 0);
+        assert_eq!((restored.applied(), restored.membership()), (start.applied, start.membership));
+        assert_eq!((restored.metrics().keys, restored.leases(), restored.auth()), (2, source.leases(), source.auth()));
+        assert!(restored.alarms().is_empty() && restored.members().is_empty() && restored.removed_members().is_empty());
+    }
+}
+
 /// Arbitrary content with valid checksums, as an attacker could craft, must never cause a panic.
 #[tokio::test]
 async fn malformed_content_does_not_panic() {

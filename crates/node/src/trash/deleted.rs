@@ -2,49 +2,76 @@
 //!
 //! A copy whose deletion the catalog does not know, because a recovery has lost that, is treated like any other entry.
 
-use super::Trash;
+use super::{Trash, measure};
 use crate::cluster::catalog::Catalog;
 use crate::common::error::Error;
+use crate::data_dir::identity::DataIdentity;
+use crate::data_dir::replicas::{StoredReplica, UNENCRYPTED};
 use crate::raft::{self, Stored};
-use quorate_proto::fleet_v1::KeyspaceRecord;
+use crate::timeline::history::{self, recency};
 use quorate_proto::quorate_v1::{DeletedReplica, TrashEntry};
 use quorate_storage::Store;
+use quorate_wal::GroupLog;
+use std::sync::Arc;
+
+/// A stopped replica of a deleted keyspace.
+pub(crate) struct Closing<'a> {
+    pub keyspace_id: u32,
+    pub files: &'a StoredReplica,
+    pub log: &'a GroupLog,
+    pub store: Arc<Store>,
+    /// Whether it has neither forgotten entries nor diverged from the other replicas.
+    pub is_trusted: bool,
+}
+
+/// Whether `bytes` more would leave the disk of `neighbour` no room for deleted keyspaces. They go while half a reserve
+/// is still spare, so that this happens before NOSPACE is raised.
+pub(crate) fn is_short_of_space(neighbour: &Store, bytes: u64) -> Result<bool, Error> {
+    Ok(neighbour.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < bytes + disk.reserve_bytes() / 2))
+}
 
 impl Trash {
-    /// Keeps a copy of a stopped replica, unless the disk has no room for it.
-    pub fn keep_deleted(
-        &self,
-        catalog: &Catalog,
-        record: &KeyspaceRecord,
-        replica: Stored,
-        is_trusted: bool,
-    ) -> Result<(), Error> {
-        let applied = raft::last_of(replica.store.applied()).unwrap_or_default();
-        let has_gap = replica.log.state().purged.is_some_and(|(_, purged)| purged > applied.index);
-        let mut origin = DeletedReplica::default();
-        origin.cluster_id = self.identity.cluster_id.get();
-        origin.keyspace_id = record.id;
-        origin.replica_id = replica.log.id();
-        origin.is_intact = is_trusted && !has_gap;
-        let needed_bytes = replica.store.engine_usage()?.file_bytes;
-        let missing_bytes = || {
-            Ok::<_, Error>(
-                replica.store.engine_disk()?.map_or(0, |disk| needed_bytes.saturating_sub(disk.spare_bytes())),
-            )
-        };
-        // Older copies give way only if that helps.
-        if (1..=self.deleted_bytes(catalog)).contains(&missing_bytes()?) {
-            self.make_room(catalog, replica.store, needed_bytes)?;
-        }
-        if missing_bytes()? > 0 {
-            tracing::warn!(
-                keyspace = record.name,
-                needed_bytes,
-                "no disk space to keep a deleted keyspace; erasing it"
-            );
+    /// Applies the replica's whole log, and renames its engine into the trash. An engine that something else keeps open
+    /// cannot be renamed, and is copied instead.
+    pub fn keep_deleted(&self, replica: Closing) -> Result<(), Error> {
+        let Closing { keyspace_id, files, log, store, is_trusted } = replica;
+        let DataIdentity { cluster_id, member_id: member, .. } = self.identity;
+        let applied = raft::last_of(store.applied());
+        let is_own = |origin: DeletedReplica| origin.cluster_id == cluster_id.get() && origin.replica_id == log.id();
+        // The engine was moved before a crash, and this empty one has taken its place.
+        let was_moved =
+            applied.is_none() && self.entries().iter().filter_map(|entry| entry.deleted_replica).any(is_own);
+        if was_moved || !self.is_durable() {
             return Ok(());
         }
-        self.keep_as(&record.name, replica, "its keyspace was deleted", Some(origin))
+        let stored = Stored { cluster_id: cluster_id.get(), member, store: &store, log };
+        let standing = stored.brief_standing().map_err(Error::fatal)?;
+        let mut history = history::of(&standing).clone();
+        if history::is_forking(&standing) {
+            // An earlier attempt has added it.
+            history.forks.pop();
+        }
+        let has_gap = log.state().purged.is_some_and(|(_, purged)| purged > applied.unwrap_or_default().index);
+        let mut origin = DeletedReplica::default();
+        origin.cluster_id = cluster_id.get();
+        origin.keyspace_id = keyspace_id;
+        origin.replica_id = log.id();
+        (origin.term, origin.index) = recency(standing.last_log);
+        origin.is_intact = is_trusted && !has_gap && store.corruption().is_none();
+        let mut entry = self.describe(&files.keyspace, log, &history, standing.last_log, "its keyspace was deleted");
+        entry.deleted_replica = Some(origin);
+        if store.is_shared() {
+            return self.write(entry, &store, Some(log));
+        }
+        // If a recovery undoes the deletion before the rename, the uncommitted entries must not return to the group.
+        raft::leave_timeline(member, log, &store)?;
+        measure(&mut entry, &store)?;
+        drop(store);
+        let mut identity = self.identity.clone();
+        if files.has_marker(UNENCRYPTED, self.env.as_ref())? {
+            identity.data_key = None;
+        }
+        self.move_in(entry, &files.engine_dir, &identity)
     }
 
     /// The ID of the keyspace that `entry` is a copy of, if `catalog` knows that it was deleted.
@@ -74,10 +101,9 @@ impl Trash {
         self.entries().iter().filter(is_purged).try_for_each(|entry| self.purge(&entry.id))
     }
 
-    /// Erases the oldest copies until `bytes` more fit on the disk of `neighbour`. It leaves a margin of half the reserve,
-    /// so that this happens before NOSPACE is raised.
+    /// Erases the oldest copies until `bytes` more fit on the disk of `neighbour`.
     pub fn make_room(&self, catalog: &Catalog, neighbour: &Store, bytes: u64) -> Result<(), Error> {
-        while neighbour.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < bytes + disk.reserve_bytes() / 2) {
+        while is_short_of_space(neighbour, bytes)? {
             let copies = self.entries().into_iter().filter(|entry| self.deleted_id(catalog, entry).is_some());
             let Some(oldest) = copies.min_by_key(|entry| entry.time_millis) else { break };
             tracing::warn!(keyspace = oldest.keyspace, "disk space is low; erasing a deleted keyspace early");

@@ -15,6 +15,8 @@ pub(crate) enum TrashError {
     MemoryEngine,
     #[error("the trash needs {needed_bytes} bytes of free disk space for a copy")]
     NoSpace { needed_bytes: u64 },
+    #[error("another command is reading that entry of the trash")]
+    InUse,
     #[error("{dir}: the engine's files are missing")]
     FilesMissing { dir: PathBuf },
 }

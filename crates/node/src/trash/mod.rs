@@ -3,9 +3,16 @@
 //! Entry `ID` is an engine in `trash/ID/` that has applied the replica's whole log. It has a copy of `IDENTITY`, so its
 //! key outlives the member's. `trash/ID.entry` describes a complete entry, and `trash/ID.partial` marks one that is
 //! being written or purged. Only an operator's purge deletes a complete entry, unless it is of a [`deleted`] keyspace.
+//!
+//! The engine of a deleted keyspace is renamed into the trash, and an undelete [renames it back](reuse). `trash/ID.entry`
+//! exists before it arrives and until it has left, so a crash can leave an entry without an engine, but not the reverse.
 
 mod deleted;
 pub(crate) mod error;
+mod reuse;
+
+pub(crate) use deleted::{Closing, is_short_of_space};
+pub(crate) use reuse::Reusable;
 
 use crate::common::config::Config;
 use crate::common::error::{Context, Error};
@@ -19,13 +26,14 @@ use crate::raft::{self, Stored};
 use crate::timeline::history::{self, recency, timeline_id};
 use crate::trash::error::TrashError;
 use parking_lot::Mutex;
-use quorate_proto::quorate_v1::{DeletedReplica, TrashEntry};
+use quorate_proto::fleet_v1::{History, LogPosition};
+use quorate_proto::quorate_v1::TrashEntry;
 use quorate_storage::Store;
 use quorate_wal::GroupLog;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 const DIR: &str = "trash";
@@ -86,6 +94,12 @@ impl Trash {
     fn load(&self, id: &str) {
         let read = read_message::<TrashEntry>(self.env.disk().as_ref(), &self.path(id, ENTRY), FORMAT);
         let mut entry = read.clone().ok().flatten().unwrap_or_default();
+        if entry.deleted_replica.is_some() && !self.has_engine(id) {
+            if let Err(error) = remove_file(self.env.disk().as_ref(), &self.dir, &self.path(id, ENTRY)) {
+                tracing::warn!(%error, "cannot delete an entry of the trash that has no engine");
+            }
+            return;
+        }
         id.clone_into(&mut entry.id);
         entry.member_name.clone_from(&self.config.name);
         if let Err(error) = read {
@@ -118,6 +132,14 @@ impl Trash {
         self.dir.join(id).with_extension(extension)
     }
 
+    /// False only if the entry's directory is known to be absent or empty.
+    fn has_engine(&self, id: &str) -> bool {
+        match self.env.disk().list(&self.dir.join(id)) {
+            Ok(names) => !names.is_empty(),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
+    }
+
     fn engine_config(&self, id: &str) -> Config {
         let data_dir = self.dir.join(id);
         Config {
@@ -146,32 +168,72 @@ impl Trash {
     /// INVARIANT(trash): a replica is deleted or overwritten only after this call, unless a surviving timeline is known
     /// to contain its writes or its keyspace was deleted.
     pub fn keep(&self, keyspace: &str, replica: Stored, reason: &str) -> Result<(), Error> {
-        self.keep_as(keyspace, replica, reason, None)
-    }
-
-    fn keep_as(
-        &self,
-        keyspace: &str,
-        replica: Stored,
-        reason: &str,
-        deleted: Option<DeletedReplica>,
-    ) -> Result<(), Error> {
         let standing = replica.brief_standing().map_err(Error::fatal)?;
         if standing.is_catalog_only || !self.is_durable() {
             return Ok(());
         }
-        let history = history::of(&standing);
-        let (term, index) = recency(standing.last_log);
+        let entry = self.describe(keyspace, replica.log, history::of(&standing), standing.last_log, reason);
+        self.write(entry, replica.store, Some(replica.log))
+    }
+
+    fn describe(
+        &self,
+        keyspace: &str,
+        log: &GroupLog,
+        history: &History,
+        last_log: Option<LogPosition>,
+        reason: &str,
+    ) -> TrashEntry {
+        let (term, index) = recency(last_log);
         let nonce = history.terms.last().map_or(0, |mark| mark.nonce);
-        let origin = [self.identity.data_dir_id, replica.log.id().into(), timeline_id(history), nonce, term, index];
+        let origin = [self.identity.data_dir_id, log.id().into(), timeline_id(history), nonce, term, index];
         let mut entry = TrashEntry::default();
         entry.id = entry_id(origin.map(u64::to_be_bytes).as_flattened());
         entry.keyspace = keyspace.to_owned();
+        entry.member_name.clone_from(&self.config.name);
         entry.timeline = format!("{:x}", timeline_id(history));
         entry.reason = reason.to_owned();
-        entry.deleted_replica = deleted;
         entry.time_millis = self.env.wall_clock_ms();
-        self.write(entry, replica.store, Some(replica.log))
+        entry
+    }
+
+    fn create_dir(&self) -> Result<(), Error> {
+        let disk = self.env.disk();
+        let created = disk.create_dir_all(&self.dir).and_then(|()| disk.sync_dir(&self.config.data_dir));
+        Ok(created.context(self.dir.display())?)
+    }
+
+    /// Renames the directory of a closed engine into the trash. `identity` has the key that opens it.
+    fn move_in(&self, entry: TrashEntry, engine_dir: &Path, identity: &DataIdentity) -> Result<(), Error> {
+        let _changing = self.changing.lock();
+        if self.has(&entry.id) {
+            return Ok(());
+        }
+        self.create_dir()?;
+        let config = Config { data_dir: engine_dir.into(), ..Config::clone(&self.config) };
+        store_identity(&config, self.env.as_ref(), identity)?;
+        write_message(self.env.disk().as_ref(), &self.dir, &self.path(&entry.id, ENTRY), FORMAT, &entry)?;
+        let moved = self.env.move_engine_dir(engine_dir, &self.dir.join(&entry.id));
+        // A rename that fails may still have happened.
+        if moved.is_ok() || self.has_engine(&entry.id) {
+            self.list(entry);
+        }
+        Ok(moved.context(engine_dir.display())?)
+    }
+
+    fn list(&self, entry: TrashEntry) {
+        if entry.deleted_replica.is_some() {
+            tracing::info!(keyspace = entry.keyspace, entry = entry.id, "put a deleted keyspace into the trash");
+        } else {
+            tracing::warn!(
+                keyspace = entry.keyspace,
+                entry = entry.id,
+                revision = entry.revision,
+                reason = entry.reason,
+                "put a replica into the trash; see `quorate trash list`"
+            );
+        }
+        self.entries.lock().insert(entry.id.clone(), entry);
     }
 
     fn write(&self, entry: TrashEntry, source: &Store, log: Option<&GroupLog>) -> Result<(), Error> {
@@ -200,11 +262,8 @@ impl Trash {
         if neighbour.engine_disk()?.is_some_and(|disk| disk.spare_bytes() < needed_bytes) {
             return Err(TrashError::NoSpace { needed_bytes }.into());
         }
-        let disk = self.env.disk();
-        disk.create_dir_all(&self.dir)
-            .and_then(|()| disk.sync_dir(&self.config.data_dir))
-            .context(self.dir.display())?;
-        write_text(disk.as_ref(), &self.dir, &self.path(&entry.id, PARTIAL), "")?;
+        self.create_dir()?;
+        write_text(self.env.disk().as_ref(), &self.dir, &self.path(&entry.id, PARTIAL), "")?;
         entry.member_name.clone_from(&self.config.name);
         Ok(Partial { trash: self, entry, is_complete: false })
     }
@@ -282,14 +341,7 @@ impl Partial<'_> {
     pub fn finish(mut self, store: Arc<Store>) -> Result<(), Error> {
         let trash = self.trash;
         let mut entry = self.entry.clone();
-        entry.revision = store.revision().get();
-        entry.keys = store.metrics().keys;
-        entry.disk_bytes = store.engine_usage()?.file_bytes;
-        if let Some(origin) = &mut entry.deleted_replica {
-            let last = raft::last_of(store.applied()).unwrap_or_default();
-            origin.term = last.term.get();
-            origin.index = last.index;
-        }
+        measure(&mut entry, &store)?;
         drop(store);
         // This also syncs the directory entry of the engine.
         store_identity(&trash.engine_config(&entry.id), trash.env.as_ref(), &trash.identity)?;
@@ -297,18 +349,7 @@ impl Partial<'_> {
         // A rename that fails may still have happened.
         self.is_complete = true;
         trash.rename(&entry.id, PARTIAL, ENTRY)?;
-        if entry.deleted_replica.is_some() {
-            tracing::info!(keyspace = entry.keyspace, entry = entry.id, "put a deleted keyspace into the trash");
-        } else {
-            tracing::warn!(
-                keyspace = entry.keyspace,
-                entry = entry.id,
-                revision = entry.revision,
-                reason = entry.reason,
-                "put a replica into the trash; see `quorate trash list`"
-            );
-        }
-        trash.entries.lock().insert(entry.id.clone(), entry);
+        trash.list(entry);
         Ok(())
     }
 }
@@ -321,6 +362,13 @@ impl Drop for Partial<'_> {
             tracing::warn!(%error, "cannot delete an incomplete entry of the trash until the next start");
         }
     }
+}
+
+fn measure(entry: &mut TrashEntry, store: &Store) -> Result<(), Error> {
+    entry.revision = store.revision().get();
+    entry.keys = store.metrics().keys;
+    entry.disk_bytes = store.engine_usage()?.file_bytes;
+    Ok(())
 }
 
 /// Derived from the content's origin, so that a copy which is repeated after a crash gets the same ID.

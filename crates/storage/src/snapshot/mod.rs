@@ -1,6 +1,7 @@
 //! Exports a store as a header plus its records in order, and installs such a snapshot while the store keeps serving.
 
 mod export;
+mod in_place;
 mod install;
 mod item;
 mod meta;

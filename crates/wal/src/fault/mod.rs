@@ -91,8 +91,10 @@ impl NameChange {
                 names.insert(path.clone(), *file);
             }
             NameChange::Rename(from, to) => {
-                if let Some(file) = names.remove(from) {
-                    names.insert(to.clone(), file);
+                // A directory takes its files along.
+                let moved: Vec<_> = names.extract_if(.., |path, _| path.starts_with(from)).collect();
+                for (path, file) in moved {
+                    names.insert(to.iter().chain(path.iter().skip(from.iter().count())).collect(), file);
                 }
             }
             NameChange::Remove(path) => {
@@ -371,7 +373,9 @@ impl Machine {
 
     fn rename_or_remove(&mut self, path: &Path, change: NameChange) -> io::Result<()> {
         let cut = self.count_operation()?;
-        if !self.names.contains_key(path) {
+        let renames_directory =
+            || matches!(change, NameChange::Rename(..)) && self.names.keys().any(|name| name.starts_with(path));
+        if !self.names.contains_key(path) && !renames_directory() {
             return Err(io::ErrorKind::NotFound.into());
         }
         if self.renames_and_removes_fail {

@@ -4,6 +4,7 @@
 //! a purge also reaches a member that is down.
 
 use super::checks::named;
+use super::expiry::Expiry;
 use crate::cluster::catalog::{CatalogEdit, Deleted, votes};
 use crate::common::options::NodeOptions;
 use crate::common::settings::Settings;
@@ -14,10 +15,12 @@ use crate::fleet::local_catalog::{Edited, LocalCatalog};
 use crate::fleet::settings::invalid;
 use crate::fleet::survey::Survey;
 use crate::trash::Trash;
+use parking_lot::Mutex;
 use quorate_core::ClusterId;
 use quorate_proto::fleet_v1::{KeyspaceRecord, Replica};
 use quorate_proto::quorate_v1::{KeyspaceDeleteRequest, KeyspaceDeleteResponse, KeyspaceSettings};
 use std::sync::Arc;
+use tokio::time::Instant;
 
 pub(crate) struct Deletions {
     pub config: Arc<Settings>,
@@ -25,6 +28,7 @@ pub(crate) struct Deletions {
     pub cluster_id: ClusterId,
     pub catalog: Arc<LocalCatalog>,
     pub trash: Arc<Trash>,
+    pub(in crate::fleet) expiry: Mutex<Expiry>,
 }
 
 impl Deletions {
@@ -95,15 +99,12 @@ impl Deletions {
             .await
     }
 
-    /// Purges the keyspaces whose time is up, except those that are being undeleted.
-    pub async fn expire_deleted(&self) -> Result<(), KeyspaceError> {
+    /// Purges the keyspaces whose time is up, except those that are being undeleted. Followers call this too, so that
+    /// they know how long each has been in the trash when they are elected.
+    pub async fn expire_deleted(&self, is_leader: bool) -> Result<(), KeyspaceError> {
         let catalog = self.catalog.current()?;
-        let has_expired = |deleted: &Deleted| {
-            deleted.tombstone.expires_millis <= self.env.wall_clock_ms()
-                && catalog.get(deleted.tombstone.successor_id).is_none()
-        };
-        let expired: Vec<_> = catalog.deleted().filter(has_expired).map(|deleted| deleted.record.id).collect();
-        if !expired.is_empty() {
+        let expired = self.expiry.lock().observe(&catalog, self.env.wall_clock_ms(), Instant::now());
+        if is_leader && !expired.is_empty() {
             self.purge_deleted(&expired).await?;
         }
         Ok(())
@@ -117,9 +118,9 @@ fn purge(edit: &mut CatalogEdit, deleted: Deleted) {
 
 /// Whether the members that responded give a reason to doubt that the keyspace can be undeleted. An earlier version
 /// erases its replica, and drops the tombstones if it becomes the leader.
-pub(crate) fn may_lack_copies(record: &KeyspaceRecord, survey: &Survey) -> bool {
-    let has_space = |replica: &Replica| {
-        survey.report(replica).is_none_or(|report| survey.has_disk_space(replica.member_id, report.disk_bytes))
-    };
+///
+/// A member keeps a copy only with half of its reserve spare. Its reserve is taken to be `reserve_bytes`.
+pub(crate) fn may_lack_copies(record: &KeyspaceRecord, survey: &Survey, reserve_bytes: u64) -> bool {
+    let has_space = |replica: &Replica| survey.has_disk_space(replica.member_id, reserve_bytes / 2);
     survey.member_without(|support| support.knows_undelete).is_some() || !votes(record, has_space).has_quorum()
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod checks;
 pub(crate) mod deletion;
+pub(super) mod expiry;
 pub(crate) mod final_backup;
 pub(super) mod keyspaces;
 pub(super) mod members;

@@ -132,12 +132,7 @@ impl HostLoop {
         host.replicas.cluster().linearize().await?;
         let catalog = host.storage.catalog.current()?;
         // After a restart, the catalog must list the new replicas even if the default keyspace has no quorum.
-        let state = &host.replicas.cluster().state;
-        blocking(|| state.store.flush()).inspect_err(|error| {
-            if !error.is_disk_full() {
-                state.fail_storage(error);
-            }
-        })?;
+        host.storage.catalog.make_durable()?;
         self.apply(host, &catalog, true).await?;
         self.matched = Arc::downgrade(&catalog);
         Ok(())

@@ -36,8 +36,9 @@ impl Starter {
         if !settings::allows_zone(record, self.storage.config.options.zone.as_deref().unwrap_or_default()) {
             return Err(FatalError::OutsideZones.into());
         }
-        if let Some(restore) = record.restore.filter(|restore| restore.replica_id == id) {
-            return restore::create_first_replica(&self.storage, &self.uploads, &record.name, restore).await;
+        if let Some(restore) = record.restore {
+            let neighbour = &self.default.group.state.store;
+            return restore::create_replica(&self.storage, &self.uploads, neighbour, record, restore, id).await;
         }
         blocking(|| self.storage.files().create(id, &record.name))
     }

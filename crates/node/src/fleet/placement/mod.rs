@@ -82,8 +82,15 @@ pub(crate) fn best_target(
     let bytes = copy_bytes(record, survey);
     let is_free = |id: &u64| !holders.contains(id) && !has_replica(record, *id);
     let targets = eligible(record, catalog, survey).filter(is_free).filter(|id| survey.has_disk_space(*id, bytes));
+    let deleted = catalog.undeleted_by(record);
     targets.min_by_key(|id| {
-        (!supplies_leader_zone(record, survey, *id, holders), crowding(survey, *id, holders), loads.replicas.get(*id))
+        let has_copy_in_trash = deleted.is_some_and(|deleted| has_replica(deleted.record, *id));
+        (
+            !supplies_leader_zone(record, survey, *id, holders),
+            crowding(survey, *id, holders),
+            !has_copy_in_trash,
+            loads.replicas.get(*id),
+        )
     })
 }
 

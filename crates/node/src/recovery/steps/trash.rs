@@ -6,7 +6,7 @@
 use crate::common::error::Error;
 use crate::common::rare_path;
 use crate::env::blocking;
-use crate::fleet::{Fleet, KeyspaceError, Relay};
+use crate::fleet::{Fleet, KeyspaceError, Relay, undelete_in_place};
 use crate::recovery::rpc::call_peer;
 use crate::snapshot::{HashedSnapshot, SnapshotReader};
 use crate::trash::error::TrashError;
@@ -42,11 +42,16 @@ impl TrashSteps {
         }
     }
 
-    /// Restores an entry of this member's trash as it would a snapshot file.
+    /// Restores an entry of this member's trash as it would a snapshot file, unless an undelete can rename it.
     pub(super) async fn upload_entry(&self, request: TrashRestore) -> Result<(), KeyspaceError> {
         let _turn = self.restoring.lock().await;
         if !self.fleet.trash.has(&request.id) {
             return Err(KeyspaceError::Invalid(format!("entry {:?} has just been purged or undeleted", request.id)));
+        }
+        if let Some(undelete) = request.upload.as_ref().filter(|upload| upload.undeletes.is_some())
+            && undelete_in_place(&self.fleet, &request.id, undelete).await?
+        {
+            return Ok(());
         }
         let store = blocking(|| self.fleet.trash.read(&request.id))?;
         let export = blocking(|| store.export());

@@ -3,7 +3,7 @@
 //! An acknowledged write is in the logs of a majority, and a copy is made only after its replica has stopped. So, as in
 //! an election, the most recent among a majority of the copies has every acknowledged write.
 
-use crate::cluster::catalog::{Deleted, votes};
+use crate::cluster::catalog::{Catalog, Deleted, votes};
 use crate::common::error::Error;
 use crate::data_dir::identity::keyspace_cluster_id;
 use crate::fleet::KeyspaceError;
@@ -66,6 +66,12 @@ impl Listing {
     /// Whether a member that responded has yet to move its replica of a deleted keyspace to the trash.
     pub fn expects_copy(&self, record: &KeyspaceRecord) -> bool {
         record.replicas.iter().any(|replica| self.stored_replicas.contains(&replica.id))
+    }
+
+    /// Whether a member that responded may have yet to give back a copy that an abandoned undelete has taken.
+    pub fn expects_return(&self, catalog: &Catalog, deleted: Deleted) -> bool {
+        let successor_id = deleted.tombstone.successor_id;
+        successor_id != 0 && self.stored_replicas.range(successor_id..).any(|id| catalog.has_released(*id))
     }
 
     pub fn describe(&self, cluster: ClusterId, Deleted { record, tombstone }: Deleted) -> DeletedKeyspace {

@@ -7,6 +7,7 @@ use super::steps::Steps;
 use super::views::member_addresses;
 use crate::cluster::catalog::{Catalog, Deleted};
 use crate::common::error::Error;
+use crate::fleet::admin::checks::check_undeletable;
 use crate::fleet::{Fleet, KeyspaceError, settings};
 use listing::{Listing, listed_id};
 use quorate_core::ClusterId;
@@ -87,7 +88,7 @@ impl TrashCommands {
 
     /// Brings a deleted keyspace back as `request.new_name`, by restoring its most recent copy as a new Raft group.
     ///
-    /// The copies stay until that group is ready, so an undelete that was interrupted can be repeated.
+    /// The copies return to the trash unless that group becomes ready, so an interrupted undelete can be repeated.
     pub async fn undelete(&self, request: &KeyspaceUndeleteRequest) -> Result<DeletedKeyspace, KeyspaceError> {
         let KeyspaceUndeleteRequest { name, id, new_name, .. } = request;
         settings::check_name(name)?;
@@ -132,12 +133,17 @@ impl TrashCommands {
         Ok(source)
     }
 
-    async fn wait_for_copies(&self, deleted: Deleted<'_>) -> Result<(Listing, DeletedKeyspace), Error> {
+    async fn wait_for_copies(&self, deleted: Deleted<'_>) -> Result<(Listing, DeletedKeyspace), KeyspaceError> {
         let deadline = Instant::now() + COPY_WAIT_MAX;
         loop {
             let listing = self.listing().await?;
+            // After the listing, because another undelete may have taken copies out of the trash.
+            self.fleet.cluster().linearize().await?;
+            let catalog = self.fleet.catalog()?;
+            check_undeletable(&catalog, deleted.record.id)?;
             let keyspace = listing.describe(self.cluster_id, deleted);
-            if keyspace.obstacle.is_empty() || !listing.expects_copy(deleted.record) || Instant::now() >= deadline {
+            let expects_copy = listing.expects_copy(deleted.record) || listing.expects_return(&catalog, deleted);
+            if keyspace.obstacle.is_empty() || !expects_copy || Instant::now() >= deadline {
                 return Ok((listing, keyspace));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

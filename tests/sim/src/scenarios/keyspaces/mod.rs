@@ -1,5 +1,5 @@
 //! Named keyspaces: [`scripted`] scenarios, their [`failures`], [`catalog_only`] members, [`incidents`],
-//! [`recovery`], [`forwarding`], [`quiescence`] and replicas with a [`backlog`].
+//! [`recovery`], [`forwarding`], [`quiescence`], the [`trash`] and replicas with a [`backlog`].
 
 mod catalog_only;
 mod convergence;
@@ -8,6 +8,7 @@ mod forwarding;
 mod quiescence;
 mod renewals;
 mod scripted;
+mod trash;
 mod unkind_network;
 
 mod slow {
