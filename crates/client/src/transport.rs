@@ -38,6 +38,10 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 /// one does, so finding the leader takes no calls of its own.
 const LEADER_METADATA: &str = "quorate-leader";
 
+/// Request metadata that repeats the endpoint's address. A member trusts a caller on its own machine, and learns from
+/// this whether a proxy there has relayed the call.
+const DIALED_METADATA: &str = "quorate-dialed";
+
 /// Whether a call is safe to repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
@@ -246,6 +250,11 @@ impl Transport {
             let mut request = self.request(method, request.clone(), token, K::SENDS_DEADLINE.then_some(until));
             if attempts.seeks_leader {
                 request.metadata_mut().insert(LEADER_METADATA, MetadataValue::from_static("true"));
+            }
+            if (self.options.is_for_outages() || method.path.starts_with("/quorate.v1.Recovery/"))
+                && let Ok(dialed) = endpoint.endpoint.authority().parse()
+            {
+                request.metadata_mut().insert(DIALED_METADATA, dialed);
             }
             let attempt = async {
                 let grpc = grpc(channel).await?;

@@ -4,7 +4,7 @@ use super::GATEWAY_HEADER;
 use crate::request::connection::{Connection, Remote, Scope};
 use http::header::{FORWARDED, HOST, ORIGIN, VIA};
 use http::uri::Authority;
-use http::{HeaderName, Request};
+use http::{HeaderName, Request, Version};
 use quorate_core::auth::ROOT_USER;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,6 +12,9 @@ use std::sync::Arc;
 /// A proxy or a browser adds one of these. Its address and its certificate say nothing about who made the request.
 static RELAY_HEADERS: [HeaderName; 5] =
     [GATEWAY_HEADER, ORIGIN, VIA, FORWARDED, HeaderName::from_static("x-forwarded-for")];
+
+/// Quorate's client repeats the address that it has dialed here, where a proxy does not rewrite it.
+const DIALED_HEADER: HeaderName = HeaderName::from_static("quorate-dialed");
 
 /// Request extension: the client at the other end of the connection made the request itself.
 #[derive(Clone)]
@@ -31,13 +34,22 @@ impl DirectCaller {
             Remote::Tcp(address) => address.ip().is_loopback(),
             Remote::Unix => true,
         };
-        // A TCP proxy on this machine adds no header, but its clients have dialed another address.
-        let host = || Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok();
-        let dialed = request.uri().authority().cloned().or_else(host);
+        let header = |name: HeaderName| Authority::try_from(request.headers().get(name)?.as_bytes()).ok();
+        let dialed = request.uri().authority().cloned().or_else(|| header(HOST));
+        // nginx adds no header, and replaces the address with the listener's. By default, it speaks HTTP/2 or HTTP/1.0.
+        let is_unchanged = match header(DIALED_HEADER) {
+            Some(original) if Some(&original) != dialed.as_ref() => return None,
+            Some(_) => true,
+            None => request.version() == Version::HTTP_11,
+        };
+        // A TCP proxy on this machine changes nothing, but its clients have dialed another address.
         let implied_port = port.map(|_| if connection.encrypted { 443 } else { 80 });
         let has_dialed_listener =
             dialed.is_some_and(|dialed| is_loopback_host(dialed.host()) && dialed.port_u16().or(implied_port) == port);
-        Some(Self { common_name: connection.common_name.clone(), is_local: is_loopback && has_dialed_listener })
+        Some(Self {
+            common_name: connection.common_name.clone(),
+            is_local: is_loopback && is_unchanged && has_dialed_listener,
+        })
     }
 
     /// Whether its certificate is root's, or has one of the common names that identify members.
@@ -75,6 +87,22 @@ mod tests {
             let request = Request::post("/").header(HOST, dialed).body(()).unwrap();
             let caller = DirectCaller::of(&request, &connection(from, None, Scope::Any), port).unwrap();
             assert_eq!(caller.is_local, expected, "{from} to {dialed}");
+        }
+    }
+
+    #[test]
+    fn a_proxy_that_rewrites_the_address_does_not_make_its_clients_local() {
+        for (case, version, original, expected) in [
+            ("the command line", Version::HTTP_2, Some("127.0.0.1:2379"), Some(true)),
+            ("curl", Version::HTTP_11, None, Some(true)),
+            ("the command line through grpc_pass", Version::HTTP_2, Some("192.0.2.1:2379"), None),
+            ("another client through grpc_pass", Version::HTTP_2, None, Some(false)),
+            ("curl through proxy_pass", Version::HTTP_10, None, Some(false)),
+        ] {
+            let mut request = Request::post("http://127.0.0.1:2379/").version(version).body(()).unwrap();
+            request.headers_mut().extend(original.map(|original| (DIALED_HEADER, original.parse().unwrap())));
+            let caller = DirectCaller::of(&request, &connection("127.0.0.1:9", None, Scope::Any), Some(2379));
+            assert_eq!(caller.map(|caller| caller.is_local), expected, "{case}");
         }
     }
 

@@ -54,7 +54,8 @@ fn check_administrator(ctx: &RequestContext) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::permission_denied(
-        "quorate: authentication is off, so this needs a direct connection to a member: on its machine, to a loopback \
-         address or Unix socket in its --listen-client-urls, or with --client-cert-auth and a certificate for root",
+        "quorate: authentication is off, so this needs a direct connection to a member: from its own `quorate` binary \
+         to a loopback address or Unix socket in its --listen-client-urls, or with --client-cert-auth and a certificate \
+         for root",
     ))
 }
